@@ -28,6 +28,7 @@ pub(crate) struct Server<C> {
     pub(crate) dialer: Arc<dyn Dialer>,
     pub(crate) address: String,
     pub(crate) connections_max: usize,
+    /// One permit is held for each connection that is in use.
     permits: Semaphore,
     /// Each connection with the time at which it became idle, oldest first.
     idle: Mutex<Vec<(Instant, C)>>,
@@ -75,7 +76,7 @@ impl<C> Server<C> {
         lock(&self.idle).push((Instant::now(), connection));
     }
 
-    /// Whether a message may ask this server now.
+    /// Whether the circuit breaker lets a message through. If a probe is due, this call claims it.
     pub(crate) fn may_ask(&self) -> bool {
         lock(&self.breaker).may_ask(Instant::now())
     }
@@ -85,10 +86,12 @@ impl<C> Server<C> {
         lock(&self.breaker).failures > 0
     }
 
+    /// Records a success, which resets the circuit breaker.
     pub(crate) fn succeeded(&self) {
         *lock(&self.breaker) = CircuitBreaker::default();
     }
 
+    /// Records a failure, which may open the circuit breaker.
     pub(crate) fn failed(&self) {
         lock(&self.breaker).fail(Instant::now());
     }

@@ -27,8 +27,9 @@ pub(crate) async fn check(
 ) -> Result<FilterResult, FilterError> {
     // Without a length, the message ends with the sending side of the connection.
     let length = chunks.whole().await?;
-    let length = length.map_or(String::new(), |length| format!("Content-length: {length}\r\n"));
-    connection.write(format!("SYMBOLS SPAMC/1.5\r\n{length}\r\n").as_bytes()).await?;
+    let length_field =
+        length.map_or(String::new(), |length| format!("Content-length: {length}\r\n"));
+    connection.write(format!("SYMBOLS SPAMC/1.5\r\n{length_field}\r\n").as_bytes()).await?;
     let mut next: Option<Bytes> = Some(chunks.header().clone());
     while let Some(chunk) = next {
         connection.write(&chunk).await?;
@@ -52,30 +53,32 @@ impl SpamdAnswer {
     /// Reads a status line, header fields up to an empty line, and a body with the names of the
     /// matching rules, separated by commas. The field `Spam` has the verdict.
     async fn read(connection: &mut Connection) -> Result<Self, FilterError> {
-        let first = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
-        let text = String::from_utf8_lossy(&first);
+        let status_line = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
+        let text = String::from_utf8_lossy(&status_line);
         let mut words = text.split_whitespace();
         // `SPAMD/1.1 0 EX_OK`; other numbers are errors.
         if !words.next().is_some_and(|word| word.starts_with("SPAMD/")) || words.next() != Some("0")
         {
-            return Err(FilterError::answer(&first));
+            return Err(FilterError::answer(&status_line));
         }
 
         let mut verdict = None;
-        let mut length = 0;
+        let mut body_length = 0;
         for _ in 0..LINES_MAX {
             let line = connection.read_until(b'\n', LINE_BYTES_MAX).await?;
             let text = String::from_utf8_lossy(&line);
             let Some((name, value)) = text.split_once(':') else { break };
             if name.eq_ignore_ascii_case("spam") {
-                verdict = Some(result(value).ok_or_else(|| FilterError::answer(&line))?);
+                verdict = Some(parse_verdict(value).ok_or_else(|| FilterError::answer(&line))?);
             } else if name.eq_ignore_ascii_case("content-length") {
-                length = value.trim().parse().unwrap_or(0);
+                body_length = value.trim().parse().unwrap_or(0);
             }
         }
 
-        let (is_spam, score) = verdict.ok_or_else(|| FilterError::answer(&first))?;
-        let rules = connection.read_exact(length.min(RULES_BYTES_MAX)).await.unwrap_or_default();
+        let (is_spam, score) = verdict.ok_or_else(|| FilterError::answer(&status_line))?;
+        // The verdict stands even if the names of the rules cannot be read.
+        let rules =
+            connection.read_exact(body_length.min(RULES_BYTES_MAX)).await.unwrap_or_default();
         Ok(Self { is_spam, score, rules: String::from_utf8_lossy(&rules).into_owned() })
     }
 
@@ -87,6 +90,7 @@ impl SpamdAnswer {
         let rules = self.rules.split([',', '\r', '\n']).filter(|rule| !rule.is_empty());
         let rules = rules.take(RULES_SHOWN_MAX).collect::<Vec<_>>().join(" ");
         let word = if self.is_spam { "spam" } else { "no spam" };
+        // The parentheses are removed if no rule has matched.
         let why = format!("{name}: {word}{points} ({rules})").replace(" ()", "");
 
         FilterResult {
@@ -106,15 +110,17 @@ pub(crate) fn names_virus(rules: &str) -> bool {
     ["VIRUS", "MALWARE", "CLAMAV"].iter().any(|word| rules.contains(word))
 }
 
-/// Marks a message as spam. Existing spam headers cannot be trusted.
+/// Returns the edits that mark a message as spam. They first remove any existing `X-Spam` field,
+/// because it cannot be trusted.
 pub(crate) fn mark() -> Vec<Edit> {
     let name = "X-Spam".to_owned();
     let value = "Yes".to_owned();
     vec![Edit::RemoveFields { name: name.clone() }, Edit::AddField { name, value }]
 }
 
-/// Reads `True ; 15.0 / 5.0`. The verdict counts even if the score cannot be read.
-fn result(text: &str) -> Option<(bool, Option<i32>)> {
+/// Parses `True ; 15.0 / 5.0` into whether the message is spam and its score in hundredths. The
+/// verdict counts even if the score cannot be read.
+fn parse_verdict(text: &str) -> Option<(bool, Option<i32>)> {
     let (word, points) = text.split_once(';').unwrap_or((text, ""));
     let is_spam = match word.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" => true,
@@ -139,12 +145,12 @@ mod tests {
 
     #[test]
     fn results_are_understood() {
-        assert_eq!(result(" True ; 15.0 / 5.0\r"), Some((true, Some(1_500))));
-        assert_eq!(result(" False ; -1.9 / 5.0"), Some((false, Some(-190))));
+        assert_eq!(parse_verdict(" True ; 15.0 / 5.0\r"), Some((true, Some(1_500))));
+        assert_eq!(parse_verdict(" False ; -1.9 / 5.0"), Some((false, Some(-190))));
         for odd in ["True", "True ; x / 5", "True ; NaN / 5", "True ; 1e9 / 5"] {
-            assert_eq!(result(odd), Some((true, None)), "{odd}");
+            assert_eq!(parse_verdict(odd), Some((true, None)), "{odd}");
         }
-        assert_eq!((result(""), result("Maybe ; 1 / 5")), (None, None));
+        assert_eq!((parse_verdict(""), parse_verdict("Maybe ; 1 / 5")), (None, None));
         let rules = "BAYES_99,GTUBE\r\n".to_owned();
         let filter_result =
             SpamdAnswer { is_spam: true, score: Some(750), rules }.filter_result("spam");

@@ -35,6 +35,7 @@ pub(crate) async fn nobody() -> String {
     listener.local_addr().unwrap().to_string()
 }
 
+/// Keeps the connection open for a minute without answering.
 pub(crate) async fn hang(stream: TcpStream) {
     tokio::time::sleep(Duration::from_secs(60)).await;
     drop(stream);
@@ -75,6 +76,7 @@ impl NewBodies for Bodies {
     }
 }
 
+/// Returns the SMTP session and the envelope of the test message.
 pub(crate) fn facts() -> Facts {
     Facts {
         host_name: "mx-1.example.org".to_owned(),
@@ -99,6 +101,7 @@ struct Filler(usize);
 #[async_trait]
 impl StoredBody for Filler {
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
+        // Part 0 is the empty line. The body follows in parts of 64 KiB.
         let Some(number) = number.checked_sub(1) else { return Ok(Some(Bytes::from("\r\n"))) };
         let size = self.0.saturating_sub(number << 16).min(1 << 16);
         if size == 0 {

@@ -57,6 +57,7 @@ impl DateOrder {
     pub(crate) fn infer<'a>(cells: impl Iterator<Item = &'a str>) -> Self {
         let mut order = Self::default();
         for date in cells.filter_map(meanings) {
+            // A date proves one order if it is invalid in the other.
             order.has_day_first |= date.month_first.is_none();
             order.has_month_first |= date.day_first.is_none();
         }
@@ -74,6 +75,7 @@ impl DateOrder {
         let date = if has_one_meaning {
             day_first.or(month_first)
         } else if self.has_day_first == self.has_month_first {
+            // The column proves neither order, or both.
             None
         } else if self.has_day_first {
             day_first

@@ -29,7 +29,7 @@ impl Row {
     }
 
     /// Returns the cells with content, and their columns.
-    pub(crate) fn filled(&self) -> impl Iterator<Item = (usize, &str)> {
+    pub(crate) fn filled_cells(&self) -> impl Iterator<Item = (usize, &str)> {
         self.cells.iter().map(String::as_str).enumerate().filter(|(_, cell)| !cell.is_empty())
     }
 
@@ -45,7 +45,7 @@ impl Row {
 
     /// Joins the cells with content.
     pub(crate) fn text(&self, separator: &str) -> String {
-        self.filled().map(|(_, cell)| cell).collect::<Vec<_>>().join(separator)
+        self.filled_cells().map(|(_, cell)| cell).collect::<Vec<_>>().join(separator)
     }
 }
 
@@ -54,13 +54,13 @@ pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>
     let mut rows = Vec::new();
     let mut cells = Vec::new();
     let mut rest = text;
-    let mut count = 0;
+    let mut cell_count = 0;
     // A row has several lines if a quoted cell contains line breaks.
     let mut line = 1;
     let mut first_line = 1;
     while !rest.is_empty() && rows.len() < limit {
-        count += 1;
-        if count > CELLS_MAX {
+        cell_count += 1;
+        if cell_count > CELLS_MAX {
             return Err(ImportError::Cells(CELLS_MAX));
         }
 
@@ -73,7 +73,7 @@ pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>
         rest = after.as_str();
         if ends_row {
             let row = Row { number: first_line, cells: std::mem::take(&mut cells) };
-            if row.filled().next().is_some() {
+            if row.filled_cells().next().is_some() {
                 rows.push(row);
             }
             line += 1;
@@ -124,7 +124,8 @@ fn quoted_length(text: &str) -> Option<usize> {
     }
 }
 
-/// Exports put an apostrophe before a cell that a spreadsheet would take for a formula.
+/// Removes the apostrophe that exports put before a cell that a spreadsheet would take for a
+/// formula.
 fn without_formula_guard(cell: &str) -> &str {
     cell.strip_prefix('\'').filter(|rest| rest.starts_with(['=', '+', '-', '@'])).unwrap_or(cell)
 }

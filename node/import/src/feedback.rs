@@ -15,6 +15,7 @@ pub const UNPACKED_BYTES_MAX: u64 = 32 << 20;
 /// Maximum nesting of elements. Reports need five levels.
 const DEPTH_MAX: usize = 16;
 
+/// A receiver's summary of the DMARC results for the mail of one domain.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Aggregate {
     pub organization: String,
@@ -29,8 +30,9 @@ pub struct Aggregate {
 pub struct Record {
     pub source: Option<IpAddr>,
     pub count: u64,
-    /// Whether DKIM passed for a domain that is aligned with the author's. The same goes for SPF.
+    /// Whether DKIM passed for a domain that is aligned with the author's.
     pub passes_dkim: bool,
+    /// Whether SPF passed for a domain that is aligned with the author's.
     pub passes_spf: bool,
     /// The domain of the envelope sender, which often shows who is behind an address.
     pub spf_domain: String,
@@ -67,14 +69,14 @@ pub fn aggregate(text: &str) -> Option<Aggregate> {
     // The names of the open elements, as in `feedback/record/row/`.
     let mut path = String::new();
     // The length of the path before each open element.
-    let mut parents = Vec::new();
+    let mut parent_path_lengths = Vec::new();
     let mut content = String::new();
     let mut reader = Reader::new(text);
     while let Some(event) = reader.read().ok()? {
         match event {
-            Event::Start(..) if parents.len() == DEPTH_MAX => return None,
+            Event::Start(..) if parent_path_lengths.len() == DEPTH_MAX => return None,
             Event::Start(name, _) => {
-                parents.push(path.len());
+                parent_path_lengths.push(path.len());
                 path.extend([name, "/"]);
                 content.clear();
             }
@@ -99,7 +101,7 @@ pub fn aggregate(text: &str) -> Option<Aggregate> {
                     "record/" => report.records.push(std::mem::take(&mut record)),
                     _ => {}
                 }
-                path.truncate(parents.pop()?);
+                path.truncate(parent_path_lengths.pop()?);
                 content.clear();
             }
         }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Rows among which the heading is looked for. Titles and details of an export come before it.
-pub(crate) const HEAD_ROWS: usize = 50;
+pub(crate) const HEADING_SEARCH_ROWS: usize = 50;
 
 /// The names that a row would give to the columns: only their letters, in lower case.
 /// "E-mail 1 - Value" becomes `emailvalue`.
@@ -35,12 +35,12 @@ impl Names {
     }
 
     /// Returns the columns that have one of these names.
-    pub(crate) fn all(&self, names: &[&str]) -> Vec<usize> {
+    pub(crate) fn columns_named(&self, names: &[&str]) -> Vec<usize> {
         self.matching(|name| names.contains(&name))
     }
 
-    /// Returns the column with the earliest of these names.
-    pub(crate) fn best(&self, names: &[&str]) -> Option<usize> {
+    /// Returns the column for one of `names`, which are in order of preference.
+    pub(crate) fn preferred_column(&self, names: &[&str]) -> Option<usize> {
         names.iter().find_map(|wanted| self.0.iter().position(|name| name == wanted))
     }
 }
@@ -70,25 +70,25 @@ pub(crate) const MAIL: [&str; 16] = [
     "correoelectrónico",
 ];
 
-/// Returns the position of the heading and the meaning of the columns. `columns` gets a possible
+/// Returns the position of the heading and the meaning of the columns. `recognize` gets a possible
 /// heading and the rows below it.
 pub(crate) fn find<C>(
     rows: &[Row],
-    columns: impl Fn(&Names, &[Row]) -> Option<C>,
+    recognize: impl Fn(&Names, &[Row]) -> Option<C>,
 ) -> Option<(usize, C)> {
     // A title or a row of group names can look like a heading. So the widest candidate above the
     // data wins, and the last of equally wide ones.
     let mut found = None;
     let mut widest = 0;
-    for (at, row) in rows.iter().enumerate().take(HEAD_ROWS) {
+    for (at, row) in rows.iter().enumerate().take(HEADING_SEARCH_ROWS) {
         if row.has_at_sign() {
             if found.is_some() {
                 break;
             }
         } else if !row.is_comment()
-            && let Some(columns) = columns(&Names::from_row(row), &rows[at + 1..])
+            && let Some(columns) = recognize(&Names::from_row(row), &rows[at + 1..])
         {
-            let width = row.filled().count();
+            let width = row.filled_cells().count();
             if width >= widest {
                 found = Some((at, columns));
                 widest = width;
@@ -102,7 +102,7 @@ pub(crate) fn find<C>(
 /// A heading with a single column does not count.
 pub(crate) fn separator<C>(
     text: &Text,
-    columns: impl Fn(&Names, &[Row]) -> Option<C>,
+    recognize: impl Fn(&Names, &[Row]) -> Option<C>,
 ) -> Result<Option<char>, ImportError> {
     if text.separator.is_some() {
         return Ok(text.separator);
@@ -111,8 +111,8 @@ pub(crate) fn separator<C>(
     let mut best = None;
     let mut widest = 1;
     for separator in SEPARATORS {
-        let rows = delimited::rows(&text.content, separator, 2 * HEAD_ROWS)?;
-        let width = find(&rows, &columns).map_or(0, |(at, _)| rows[at].cells.len());
+        let rows = delimited::rows(&text.content, separator, 2 * HEADING_SEARCH_ROWS)?;
+        let width = find(&rows, &recognize).map_or(0, |(at, _)| rows[at].cells.len());
         if width > widest {
             best = Some(separator);
             widest = width;
@@ -143,21 +143,21 @@ pub(crate) struct Titles {
     /// The number and the quoted text of each row that has not been reported yet.
     rows: Vec<(usize, String)>,
     /// Whether the top of the file has ended, so that further such rows are mistakes.
-    are_over: bool,
+    is_past_top: bool,
 }
 
 impl Titles {
     /// Notes a row that has no address.
     pub(crate) fn add(&mut self, row: usize, text: &str, report: &mut Report) {
         self.rows.push((row, quoted(text)));
-        if self.are_over || self.rows.len() > HEAD_ROWS {
-            self.refuse(report);
+        if self.is_past_top || self.rows.len() > HEADING_SEARCH_ROWS {
+            self.report_as_invalid(report);
         }
     }
 
-    /// Notes that the entries have begun.
-    pub(crate) fn end(&mut self, report: &mut Report) {
-        self.are_over = true;
+    /// Reports the rows so far as titles, because the entries have begun.
+    pub(crate) fn report_as_titles(&mut self, report: &mut Report) {
+        self.is_past_top = true;
         for (row, text) in self.rows.drain(..) {
             report.add(
                 row,
@@ -168,8 +168,8 @@ impl Titles {
     }
 
     /// Reports the rows so far as mistakes.
-    pub(crate) fn refuse(&mut self, report: &mut Report) {
-        self.are_over = true;
+    pub(crate) fn report_as_invalid(&mut self, report: &mut Report) {
+        self.is_past_top = true;
         for (row, text) in self.rows.drain(..) {
             report.add(row, RowStatus::Invalid, format!("expected a mail address, found {text}"));
         }

@@ -46,6 +46,7 @@ pub struct Report {
 }
 
 impl Report {
+    /// Counts a remark, and keeps it unless there are too many with this outcome.
     pub fn add(
         &mut self,
         row: impl Into<Option<usize>>,
@@ -77,7 +78,8 @@ impl Report {
         self.counts.iter().sum()
     }
 
-    /// Returns the remarks that were kept: the worst ones first, and otherwise in the order of the file.
+    /// Returns the remarks that were kept: the worst ones first, and otherwise in the order of the
+    /// file.
     #[must_use]
     pub fn remarks(&self) -> Vec<&Remark> {
         let mut remarks: Vec<&Remark> = self.remarks.iter().collect();

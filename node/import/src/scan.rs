@@ -74,11 +74,11 @@ enum Token<'a> {
 /// # Errors
 /// An explanation of each mistake.
 pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
-    if is_special(text) {
+    if has_special_target(text) {
         return Err(vec![AddressError::Special.explain(text)]);
     }
     let Scan { found, mut faults, strays, unmarked_name, .. } = Scan::new(&visible(text));
-    faults.extend(strays.iter().chain(&unmarked_name).map(|text| lacks_domain(text)));
+    faults.extend(strays.iter().chain(&unmarked_name).map(|text| missing_domain_remark(text)));
     if found.is_empty() && faults.is_empty() {
         faults.push("expected at least one address".to_owned());
     }
@@ -91,13 +91,13 @@ pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
 
 /// Whether a list has an item for which other mail systems would run a program, use a file, or
 /// refuse the mail.
-pub(crate) fn is_special(text: &str) -> bool {
+pub(crate) fn has_special_target(text: &str) -> bool {
     text.split(',')
         .any(|item| item.trim_start().trim_start_matches('"').starts_with(['|', '/', ':']))
 }
 
 /// Whether a word looks like an address that has lost its `@`.
-pub(crate) fn is_mistyped(word: &str) -> bool {
+pub(crate) fn is_mistyped_address(word: &str) -> bool {
     let Some((_, ending)) = word.rsplit_once('.') else { return false };
     let is_top_level_domain =
         ending.len() >= 2 && ending.bytes().all(|byte| byte.is_ascii_lowercase());
@@ -105,7 +105,7 @@ pub(crate) fn is_mistyped(word: &str) -> bool {
 }
 
 /// Returns the remark about a text that should be an address, but has no `@`.
-pub(crate) fn lacks_domain(text: &str) -> String {
+pub(crate) fn missing_domain_remark(text: &str) -> String {
     AddressError::NoDomain.explain(text)
 }
 
@@ -120,23 +120,25 @@ impl Scan {
         }
 
         let tokens = tokenize(text);
-        let mut at = 0;
+        let mut next_piece_start = 0;
         let mut surname = None;
         for piece in tokens.split(is_separator) {
-            at += piece.len() + 1;
-            let rest = tokens.get(at..).unwrap_or_default();
-            let next = rest.split(is_separator).next().unwrap_or_default();
-            let has_comma = matches!(tokens.get(at - 1), Some(Token::Separator(',')));
-            if has_comma && surname.is_none() && is_surname(piece, next) {
+            next_piece_start += piece.len() + 1;
+            let rest = tokens.get(next_piece_start..).unwrap_or_default();
+            let next_piece = rest.split(is_separator).next().unwrap_or_default();
+            let has_comma = matches!(tokens.get(next_piece_start - 1), Some(Token::Separator(',')));
+            if has_comma && surname.is_none() && is_surname(piece, next_piece) {
                 surname = Some(piece);
             } else {
-                scan.read_piece(piece, surname.take(), next);
+                scan.read_piece(piece, surname.take(), next_piece);
             }
         }
         scan
     }
 
-    /// Reads the tokens between two separators.
+    /// Reads the tokens between two separators. `surname` is the previous piece if it belongs to
+    /// this one, as in `Jones, Ben <ben@example.org>`. `next_piece` serves only to detect a torn
+    /// address.
     fn read_piece(
         &mut self,
         tokens: &[Token<'_>],
@@ -176,6 +178,7 @@ impl Scan {
                 Token::Separator(_) => {}
             }
         }
+        // The remaining words of a faulty piece are ignored, because it is reported already.
         if self.faults.len() > faults_before {
             return;
         }
@@ -186,14 +189,14 @@ impl Scan {
     /// Handles the words and comments that remain at the end of a piece. `found_before` is the
     /// number of addresses in the earlier pieces.
     fn read_leftovers(&mut self, words: &[&str], comments: &[&str], found_before: usize) {
-        let rest = words.join(" ");
+        let joined_words = words.join(" ");
         if self.found.len() > found_before {
-            self.name_last_mailbox(rest, words, comments);
+            self.name_last_mailbox(joined_words, words, comments);
         } else if let Some(inner) = comments.iter().find(|comment| comment.contains('@')) {
             // Outlook shows `Anna Smith (anna@example.org)`.
-            self.push(inner, rest);
-        } else if !rest.is_empty() {
-            self.strays.push(rest);
+            self.push(inner, joined_words);
+        } else if !joined_words.is_empty() {
+            self.strays.push(joined_words);
         }
     }
 
@@ -211,15 +214,16 @@ impl Scan {
     }
 
     /// Uses the words or the comment after an address as its name.
-    fn name_last_mailbox(&mut self, rest: String, words: &[&str], comments: &[&str]) {
-        if let Some(word) = words.iter().find(|word| is_mistyped(word)) {
-            return self.faults.push(lacks_domain(word));
+    fn name_last_mailbox(&mut self, joined_words: String, words: &[&str], comments: &[&str]) {
+        if let Some(word) = words.iter().find(|word| is_mistyped_address(word)) {
+            return self.faults.push(missing_domain_remark(word));
         }
         if let Some(last) = self.found.last_mut().filter(|last| last.name.is_empty()) {
-            last.name = if rest.is_empty() { comments.join(" ") } else { rest.clone() };
+            last.name =
+                if joined_words.is_empty() { comments.join(" ") } else { joined_words.clone() };
         }
-        if !rest.is_empty() {
-            self.unmarked_name = Some(rest);
+        if !joined_words.is_empty() {
+            self.unmarked_name = Some(joined_words);
         }
     }
 
@@ -293,7 +297,7 @@ fn is_separator(token: &Token<'_>) -> bool {
 }
 
 fn is_name(token: &Token<'_>) -> bool {
-    as_word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word))
+    as_word(token).is_some_and(|word| !word.contains('@') && !is_mistyped_address(word))
 }
 
 /// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
@@ -338,7 +342,7 @@ const fn closing_delimiter(opening: char) -> Option<char> {
 
 /// Splits a text in linear time. Brackets and quotation marks that are not closed are left out.
 fn tokenize(text: &str) -> Vec<Token<'_>> {
-    let mut all = Vec::new();
+    let mut tokens = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let after = &rest[first.len_utf8()..];
@@ -352,28 +356,30 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
         let enclosed = end.map(|end| &after[..end]);
         let mut length = end.map_or_else(|| first.len_utf8(), |end| end + 2);
         match (first, enclosed) {
-            (',' | ';' | '|' | '\t' | '\n', _) => all.push(Token::Separator(first)),
-            ('<', Some(inner)) => all.push(Token::Angle(inner)),
-            ('[', Some(inner)) if inner.starts_with("mailto:") => all.push(Token::Angle(inner)),
-            ('(' | '[', Some(inner)) => all.push(Token::Comment(inner)),
+            (',' | ';' | '|' | '\t' | '\n', _) => tokens.push(Token::Separator(first)),
+            ('<', Some(inner)) => tokens.push(Token::Angle(inner)),
+            ('[', Some(inner)) if inner.starts_with("mailto:") => tokens.push(Token::Angle(inner)),
+            ('(' | '[', Some(inner)) => tokens.push(Token::Comment(inner)),
             // A quoted local part belongs to the domain after it.
             ('"', Some(_)) if rest[length..].starts_with('@') => {
                 length += word_length(&rest[length..]);
-                all.push(Token::Word(&rest[..length]));
+                tokens.push(Token::Word(&rest[..length]));
             }
             // A quoted cell. It has no quotation marks, so this recurses only once.
             ('"', Some(inner))
                 if inner.contains('@') && !rest[length..].trim_start().starts_with('<') =>
             {
-                all.extend(tokenize(inner));
+                tokens.extend(tokenize(inner));
             }
-            ('"', Some(inner)) if !inner.trim().is_empty() => all.push(Token::Quoted(inner.trim())),
+            ('"', Some(inner)) if !inner.trim().is_empty() => {
+                tokens.push(Token::Quoted(inner.trim()));
+            }
             // Blanks, empty quotations and unmatched delimiters are skipped.
             _ if close.is_some() || word_length(&rest[..length]) == 0 => {}
             _ => {
                 length = word_length(rest);
                 // Google Contacts separates the values of a cell by three colons.
-                all.push(if &rest[..length] == ":::" {
+                tokens.push(if &rest[..length] == ":::" {
                     Token::Separator(';')
                 } else {
                     Token::Word(&rest[..length])
@@ -382,5 +388,5 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
         }
         rest = &rest[length..];
     }
-    all
+    tokens
 }

@@ -43,7 +43,7 @@ pub(crate) struct Text {
     /// The separator that the file declares for Excel, with `sep=;`.
     pub(crate) separator: Option<char>,
     /// The file is not in Unicode, so letters beyond ASCII may be wrong.
-    pub(crate) is_guessed: bool,
+    pub(crate) is_encoding_guessed: bool,
 }
 
 impl Source {
@@ -60,7 +60,7 @@ impl Source {
             return Err(ImportError::Format(name));
         }
 
-        let (text, is_guessed) = decode(file)?;
+        let (text, is_encoding_guessed) = decode(file)?;
         let text = visible(&text).replace("\r\n", "\n").replace('\r', "\n");
         if is_web_page(&text) {
             return Err(ImportError::Format("a web page"));
@@ -71,18 +71,18 @@ impl Source {
         if author == Author::Manager && text.matches([',', ';', '\t']).count() > CELLS_MAX {
             return Err(ImportError::Cells(CELLS_MAX));
         }
-        Ok(Self::Text(Text::new(&text, is_guessed)))
+        Ok(Self::Text(Text::new(&text, is_encoding_guessed)))
     }
 
-    pub(crate) const fn is_guessed(&self) -> bool {
-        matches!(self, Self::Text(Text { is_guessed: true, .. }))
+    pub(crate) const fn is_encoding_guessed(&self) -> bool {
+        matches!(self, Self::Text(Text { is_encoding_guessed: true, .. }))
     }
 }
 
 impl Text {
     /// Empties the line `sep=;`, and the code fences of a text that was copied from a chat or a
     /// README. The empty lines stay, so that rows keep their numbers.
-    fn new(text: &str, is_guessed: bool) -> Self {
+    fn new(text: &str, is_encoding_guessed: bool) -> Self {
         let separator = text.lines().next().and_then(declared_separator);
         let mut content = String::with_capacity(text.len());
         for (index, line) in text.lines().enumerate() {
@@ -93,7 +93,7 @@ impl Text {
             }
             content.push('\n');
         }
-        Self { content, separator, is_guessed }
+        Self { content, separator, is_encoding_guessed }
     }
 }
 

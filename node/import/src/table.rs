@@ -5,9 +5,9 @@ use crate::report::{Report, RowStatus, quoted};
 /// The kind of person who provides a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {
-    /// Uploads it to a node, which limits its size.
+    /// Uploads the file to a node, which limits its size.
     Manager,
-    /// Gives it to `ppswctl`, and may name local users without their domain.
+    /// Gives the file to `ppswctl`, and may name local users without their domain.
     Operator,
 }
 
@@ -57,6 +57,7 @@ impl Table {
         );
         let Self { lines, report, refused } = self;
         report.add(None, RowStatus::Used, text);
+        // Each removed line is reported, and its first word is recorded as a refused alias.
         lines.retain(|line| {
             let Some(address) = non_ascii_address(&line.text) else { return true };
             let text =

@@ -14,21 +14,21 @@ use super::{Job, ListError, discarded, done, held::past_tense};
 pub(super) const AUTOMATIC: &str = "it is automatic mail";
 
 impl Job<'_> {
-    /// Checks for mail that no person has written. Answering it would cause loops and backscatter, and
-    /// obeying it would let a robot confirm or approve.
+    /// Checks for mail that no person has written. Answering it would cause loops and backscatter,
+    /// and obeying it would let a robot confirm or approve.
     pub(super) fn is_automatic(&self) -> bool {
         self.message.envelope.sender.is_empty() || self.received.automatic != Automatic::No
     }
 
     /// Answers a command, or passes the mail on to the managers.
-    pub(super) async fn request(&mut self) -> Result<RecipientResult, ListError> {
+    pub(super) async fn handle_command(&mut self) -> Result<RecipientResult, ListError> {
         let command = match self.received.subject.trim() {
             "" => self.received.first_word(),
             subject => subject.to_lowercase(),
         };
         match command.as_str() {
-            "subscribe" | "join" => self.join_or_leave(true).await,
-            "unsubscribe" | "leave" => self.join_or_leave(false).await,
+            "subscribe" | "join" => self.request_to_join().await,
+            "unsubscribe" | "leave" => self.request_to_leave().await,
             "help" if self.is_automatic() => Ok(discarded(AUTOMATIC)),
             "help" if let Some(author) = self.received.authors.first() => {
                 let notice = Notice::help(&self.list, author);
@@ -50,7 +50,8 @@ impl Job<'_> {
         Ok(done(format!("passed to the managers as {id}")))
     }
 
-    /// Handles a moderator's reply.
+    /// Handles mail to `LIST-moderate+KEY`. It is either a moderator's reply, or the list's own
+    /// trigger for a summary of held messages.
     pub(super) async fn moderate(&mut self, key: &str) -> Result<RecipientResult, ListError> {
         if let Some(due) = self.summary_time(key) {
             return self.summarise(due).await;
@@ -72,14 +73,15 @@ impl Job<'_> {
                 return Ok(RecipientResult::Failed(Diagnostic::local(Status::CONTENT, text)));
             }
         };
-        let by = self.received.authors.first().unwrap_or(&self.message.envelope.sender).clone();
-        if self.deps().decide(&self.list, id, decision, &by, &reason).await? {
+        let moderator =
+            self.received.authors.first().unwrap_or(&self.message.envelope.sender).clone();
+        if self.deps().decide(&self.list, id, decision, &moderator, &reason).await? {
             return Ok(done(format!("{} {id}", past_tense(decision))));
         }
 
         let text =
             "This message is no longer held: it has already been moderated, or it has expired.";
-        let notice = Notice::note(&self.list, &by, "message no longer held", text);
+        let notice = Notice::note(&self.list, &moderator, "message no longer held", text);
         self.reply(&notice).await
     }
 }

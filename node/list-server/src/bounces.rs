@@ -1,4 +1,5 @@
-//! Bounces of list members. Hundreds can come within seconds, so one change of the tables counts many.
+//! Counts the bounces of list members. Hundreds can arrive within seconds, so they are written to
+//! the list's tables in batches.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,36 +36,42 @@ impl Bounces {
 
 impl Job<'_> {
     /// Handles mail to a return path. Returns only once the bounce is stored in the list's tables.
-    pub(super) async fn bounced(&mut self, member: &str) -> Result<RecipientResult, ListError> {
+    /// `verp_member` is the member that the return path encodes as `LOCAL=DOMAIN`, if any.
+    pub(super) async fn handle_bounce(
+        &mut self,
+        verp_member: &str,
+    ) -> Result<RecipientResult, ListError> {
         let program = self.program;
         let list = self.list.name;
-        let member = member.to_owned();
+        let verp_member = verp_member.to_owned();
         if !is_from_mail_system(&self.message.envelope.sender) && !self.is_automatic() {
             // Some mail programs send a person's reply to the return path.
             return self.pass_to_managers().await;
         }
-        let failed = self.head.parse(move |head| failed_members(&member, head)).await;
+        let failed = self.head.parse(move |head| failed_members(&verp_member, head)).await;
         if failed.is_empty() {
             return Ok(discarded("it reports no failure of a member's address"));
         }
 
-        let counted = done(format!("counted as a bounce of {}", failed.join(", ")));
+        let success = done(format!("counted as a bounce of {}", failed.join(", ")));
         program.bounces.add(list, failed);
-        let _turn = program.bounces.writing.lock().await;
-        let members = program.bounces.take(list);
+        let _write_guard = program.bounces.writing.lock().await;
+        let batch = program.bounces.take(list);
         // Another task may have stored this bounce together with its own.
-        if members.is_empty() {
-            return Ok(counted);
+        if batch.is_empty() {
+            return Ok(success);
         }
 
         let site = program.deps.site.clone();
         let name = list.to_owned();
-        let failed = members.clone();
+        let failed = batch.clone();
         let count = async move { count_bounces(&site, &name, &failed).await };
         let suspended = match ppsw_sys::blocking::drive(count).await {
             Ok(suspended) => suspended,
             Err(why) => {
-                program.bounces.add(list, members);
+                // The batch includes the bounces of waiting tasks, so the next writer must retry
+                // it.
+                program.bounces.add(list, batch);
                 return Err(ListError::Tables(why));
             }
         };
@@ -79,6 +86,6 @@ impl Job<'_> {
             self.send(&Notice::note(&self.list, &owner, "members suspended by bounces", &text))
                 .await?;
         }
-        Ok(counted)
+        Ok(success)
     }
 }

@@ -10,8 +10,8 @@ use ppsw_spool::{
 };
 use ppsw_sys::{blocking, limits::HEADER_BYTES_MAX};
 
-/// Bytes that are read of a message: the longest header, and as much again for the fields that were added to it and for
-/// the beginning of the text. The status part of a bounce comes early too.
+/// Bytes that are read of a message: the longest header, and as much again for the fields that were
+/// added to it and for the beginning of the text. The status part of a bounce comes early too.
 const HEAD_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 
 /// The beginning of a message.

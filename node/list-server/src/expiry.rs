@@ -1,4 +1,5 @@
-//! Returns or drops mail that has been held for too long. The node that leads a message does it.
+//! Returns or drops mail that has been held for too long. Each node does so for the queue
+//! partitions that it leads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,22 +40,22 @@ impl Expiry {
             "ppsw_queue_awaiting_review",
             "Held messages that are not in a quarantine, in the partitions that this node leads."
         );
-        let awaiting = gauge!("ppsw_queue_awaiting_review");
-        let mut searched = self.clock.instant();
+        let review_gauge = gauge!("ppsw_queue_awaiting_review");
+        let mut last_search = self.clock.instant();
         loop {
             // The wait is split into short steps, because a new policy may shorten the period.
             ticks::pause(PERIOD_MIN).await;
             let configuration = Arc::clone(&self.configuration.borrow());
-            awaiting.set(self.awaiting_review(&configuration) as f64);
+            review_gauge.set(self.awaiting_review(&configuration) as f64);
 
             let Options { hold_expiry, lists_hold_expiry, .. } = configuration.options();
             let tenths = hold_expiry.iter().chain(lists_hold_expiry).map(|expiry| *expiry / 10);
             let period = tenths.fold(PERIOD_MAX, Duration::min);
-            let waited = self.clock.instant().saturating_duration_since(searched);
+            let waited = self.clock.instant().saturating_duration_since(last_search);
             if waited < period {
                 continue;
             }
-            // Nothing may be given up while soft bounce is in force.
+            // Soft bounce turns permanent failures into temporary ones, so no hold may expire.
             if configuration.options().soft_bounce
                 || self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some()
             {
@@ -66,7 +67,7 @@ impl Expiry {
                     self.expire_in_partition(&partition, Arc::clone(&configuration)).await;
                 }
             }
-            searched = self.clock.instant();
+            last_search = self.clock.instant();
         }
     }
 
@@ -74,9 +75,16 @@ impl Expiry {
     fn awaiting_review(&self, configuration: &Configuration) -> usize {
         let has_quarantine =
             configuration.offers_quarantine() || configuration.options().hold_expiry.is_some();
-        let led = self.plane.spool().partitions().into_iter().filter(|it| it.group().leads());
-        let summaries = led.map(|partition| partition.summary());
-        summaries.map(|it| if has_quarantine { it.for_review } else { it.held }).sum()
+        let led_partitions = self
+            .plane
+            .spool()
+            .partitions()
+            .into_iter()
+            .filter(|partition| partition.group().leads());
+        let summaries = led_partitions.map(|partition| partition.summary());
+        summaries
+            .map(|summary| if has_quarantine { summary.for_review } else { summary.held })
+            .sum()
     }
 
     /// Ends the expired holds in one partition.
@@ -84,22 +92,24 @@ impl Expiry {
         let held = partition.held();
         let now = self.clock.now();
         let expired: Vec<(MessageId, QueueAction)> = blocking::run(move || {
-            held.filter_map(|it| Some((it.id, action_if_expired(&it, &configuration, now)?)))
-                .collect()
+            held.filter_map(|message| {
+                Some((message.id, action_if_expired(&message, &configuration, now)?))
+            })
+            .collect()
         })
         .await;
 
         stream::iter(expired)
-            .for_each_concurrent(RETURNED_AT_ONCE, |(id, wanted)| {
-                self.expire(partition, id, wanted)
+            .for_each_concurrent(RETURNED_AT_ONCE, |(id, action)| {
+                self.expire(partition, id, action)
             })
             .await;
     }
 
-    async fn expire(&self, partition: &Partition, id: MessageId, wanted: QueueAction) {
+    async fn expire(&self, partition: &Partition, id: MessageId, action: QueueAction) {
         let Some(message) = partition.get(id) else { return };
         let recipients: Vec<u32> = (0_u32..).take(message.recipients.len()).collect();
-        if let Err(why) = self.deliverer.operate(partition, id, &recipients, &wanted).await {
+        if let Err(why) = self.deliverer.operate(partition, id, &recipients, &action).await {
             // The message stays, and the next round finds it again.
             tracing::warn!(%id, "cannot remove a message whose hold has expired: {why}");
         }
@@ -146,15 +156,17 @@ fn is_backscatter(message: &QueuedMessage, configuration: &Configuration) -> boo
     let envelope = &message.envelope;
     let Some(hold) = &envelope.quarantine else { return false };
     if message.is_from_stranger() {
-        let is_bad =
+        let is_flagged_by_filter =
             envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam);
-        return hold.is_spam || is_bad || hold.reason.starts_with(Quarantine::UNWANTED);
+        return hold.is_spam
+            || is_flagged_by_filter
+            || hold.reason.starts_with(Quarantine::UNWANTED);
     }
 
-    let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
+    let mut pending_recipients = message.recipients.iter().filter(|attempt| attempt.is_open());
     hold.is_spam
         && configuration.offers_quarantine()
-        && open.all(|it| has_owner(&it.recipient, configuration))
+        && pending_recipients.all(|it| has_owner(&it.recipient, configuration))
 }
 
 /// Whether a recipient is a user, who can see the message in their quarantine.

@@ -19,13 +19,13 @@ use super::{Job, ListDeps, ListError, content::Head};
 /// Purpose of the tokens in moderation addresses.
 const MODERATE: &str = "moderate";
 
-/// Returns the reason with which a list holds a message. [`holder`] reads it again.
+/// Returns the reason with which a list holds a message. [`holding_list`] reads it again.
 pub(super) fn quarantine(list: &List<'_>, why: &str) -> Quarantine {
     Quarantine { reason: format!("{}: {why}", list.address()), ..Quarantine::default() }
 }
 
 /// Returns the list that has made and holds a message, and its reason.
-fn holder(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
+fn holding_list(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
     if kind_of(&message.envelope) != SenderKind::ListPost {
         return None;
     }
@@ -46,7 +46,7 @@ pub fn held_recipients(list: &List<'_>) -> [String; 2] {
 
 /// Whether a message waits for a moderator or a confirmation, and not for an operator.
 pub fn is_held_by_list(message: &QueuedMessage) -> bool {
-    holder(message).is_some()
+    holding_list(message).is_some()
 }
 
 pub(super) const fn past_tense(decision: Decision) -> &'static str {
@@ -59,24 +59,27 @@ pub(super) const fn past_tense(decision: Decision) -> &'static str {
 
 impl Job<'_> {
     /// Returns the moderation address of a held message. It contains a secret token.
-    pub(super) fn decision_address(&self, id: MessageId) -> Result<String, ListError> {
-        let number = format!("{:x}.{:x}.{:x}", id.second, id.counter, id.node);
-        let key =
-            self.deps().site.keys.truncated_mac(MODERATE, &format!("{} {number}", self.list.name));
-        let key = key.ok_or(ListError::NoSecrets)?;
-        Ok(self.deps().reply_address(&self.list, &format!("moderate+{number}.{key}")))
+    pub(super) fn moderation_address(&self, id: MessageId) -> Result<String, ListError> {
+        let encoded_id = format!("{:x}.{:x}.{:x}", id.second, id.counter, id.node);
+        let mac = self
+            .deps()
+            .site
+            .keys
+            .truncated_mac(MODERATE, &format!("{} {encoded_id}", self.list.name));
+        let mac = mac.ok_or(ListError::NoSecrets)?;
+        Ok(self.deps().reply_address(&self.list, &format!("moderate+{encoded_id}.{mac}")))
     }
 
     /// Returns the message that the key in a moderation address is about, if the key is genuine.
     pub(super) fn moderated_message(&self, key: &str) -> Option<MessageId> {
-        let (number, mac) = key.rsplit_once('.')?;
-        let number = number.to_ascii_lowercase();
-        let text = format!("{} {number}", self.list.name);
+        let (encoded_id, mac) = key.rsplit_once('.')?;
+        let encoded_id = encoded_id.to_ascii_lowercase();
+        let text = format!("{} {encoded_id}", self.list.name);
         if !self.deps().site.keys.verify_truncated(MODERATE, &text, mac) {
             return None;
         }
 
-        let mut parts = number.split('.').map(|part| u64::from_str_radix(part, 16).ok());
+        let mut parts = encoded_id.split('.').map(|part| u64::from_str_radix(part, 16).ok());
         let second = parts.next()??;
         let counter = parts.next()??;
         let node = parts.next()??;
@@ -85,7 +88,8 @@ impl Job<'_> {
 }
 
 impl ListDeps {
-    /// Releases, returns or drops what a list holds. Returns false if the message is no longer held.
+    /// Releases, returns or drops what a list holds. Returns false if the message is no longer
+    /// held.
     pub(super) async fn decide(
         &self,
         list: &List<'_>,
@@ -100,11 +104,11 @@ impl ListDeps {
             Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
         };
         let reason = format!("{} by a moderator of {}", past_tense(decision), list.address());
-        let wanted = QueueAction { verb, by: format!("moderator {by}"), reason };
+        let action = QueueAction { verb, by: format!("moderator {by}"), reason };
 
         // The ID does not tell whether this is a post or a request, so try both.
         for recipient in held_recipients(list) {
-            let was_held = self.plane.decide(id.to_string(), recipient, &wanted).await;
+            let was_held = self.plane.decide(id.to_string(), recipient, &action).await;
             if was_held.map_err(ListError::Queue)? {
                 return Ok(true);
             }
@@ -120,7 +124,7 @@ impl ListDeps {
         message: &QueuedMessage,
         verb: &Verb,
     ) -> Result<Option<Vec<Created>>, ListError> {
-        let Some((list, why)) = holder(message) else { return Ok(None) };
+        let Some((list, why)) = holding_list(message) else { return Ok(None) };
         let head = Head::read(replica, message).await.map_err(ListError::content)?;
         let post = head.received().await;
 
@@ -136,6 +140,6 @@ impl ListDeps {
             _ if !self.may_reply_to(&AddrSpec::new(to).key()).await => return Ok(Some(Vec::new())),
             _ => Notice::expired(&list, to, subject, why),
         };
-        Ok(Some(vec![self.write(replica, &list, &notice, message).await?]))
+        Ok(Some(vec![self.write_notice(replica, &list, &notice, message).await?]))
     }
 }

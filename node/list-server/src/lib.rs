@@ -120,11 +120,11 @@ impl Lists {
         let _ = self.0.set(program);
     }
 
-    /// Decides about a held message of a list. Returns false if it is no longer held. The author of a
-    /// rejected message is told the `reason`, which may be empty or have several lines.
+    /// Decides about a held message of a list. Returns false if it is no longer held. The author of
+    /// a rejected message is told the `reason`, which may be empty or have several lines.
     ///
     /// # Errors
-    /// Why it did not work.
+    /// The node is still starting, or the queue could not be changed.
     pub async fn decide(
         &self,
         list: &List<'_>,
@@ -156,8 +156,9 @@ impl ListProgram for Lists {
         let address = AddrSpec::new(address).meaning();
         let address = canonical_address(&address);
         let (local, domain) = AddrSpec::new(&address).parts_or("");
-        let full = with_full_name(local, list_names(&configuration));
-        let local = full.as_deref().unwrap_or(local);
+        // A reply address may have the list's name in a short form.
+        let expanded_local = with_full_name(local, list_names(&configuration));
+        let local = expanded_local.as_deref().unwrap_or(local);
         let found =
             purpose(local, |name| configuration.tables().has(&format!("lists/{name}/members")));
         let Some((name, purpose)) = found else {
@@ -224,7 +225,7 @@ impl ListProgram for Lists {
         let url = member.and_then(|member| {
             let address = AddrSpec::new(member).key();
             let leave = MembershipRequest { joins: false, list: name.to_lowercase(), address };
-            deps.link(&leave)
+            deps.membership_link(&leave)
         });
         personal_fields(&List { name, domain }, url.as_deref())
     }
@@ -267,13 +268,13 @@ fn add_provenance(received: &mut Received, envelope: &Envelope, configuration: &
 
 impl ListDeps {
     /// Returns the signed link with which somebody joins or leaves, if the site has web pages.
-    fn link(&self, join: &MembershipRequest) -> Option<String> {
+    fn membership_link(&self, request: &MembershipRequest) -> Option<String> {
         let url = &self.site.settings.url;
         if url.is_empty() {
             return None;
         }
-        let key = join.sign(&self.site.keys, self.clock.now().0)?;
-        Some(join.url(url, &key))
+        let key = request.sign(&self.site.keys, self.clock.now().0)?;
+        Some(request.url(url, &key))
     }
 
     /// Returns the address at which a list takes the reply to a notice.
@@ -294,8 +295,9 @@ impl ListDeps {
         self.spool.new_id().ok_or(ListError::NoMessageId)
     }
 
-    /// Writes a notice that an outcome in the partition of `replica` will create.
-    async fn write(
+    /// Stores a notice in the partition of `replica`. It is queued only when the outcome of the
+    /// message that it is `about` is recorded.
+    async fn write_notice(
         &self,
         replica: &Arc<Replica>,
         list: &List<'_>,
@@ -303,7 +305,7 @@ impl ListDeps {
         about: &QueuedMessage,
     ) -> Result<Created, ListError> {
         let id = self.new_id()?;
-        let (mut envelope, content) = self.message(list, notice, id, self.clock.now());
+        let (mut envelope, content) = self.render_notice(list, notice, id, self.clock.now());
         about.envelope.address_to_sender(&mut envelope);
         derive(replica, id, envelope, &mut InMemoryBody(Some(content)))
             .await
@@ -311,7 +313,7 @@ impl ListDeps {
     }
 
     /// Returns the envelope and the content of a notice.
-    fn message(
+    fn render_notice(
         &self,
         list: &List<'_>,
         notice: &Notice,
@@ -335,7 +337,8 @@ fn retry_later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientR
     RecipientResult::Suspended { text, rule: None, until: now.plus(wait) }
 }
 
-/// Ends the delivery to a list's address. The mail log shows the text, which says what the list has done.
+/// Ends the delivery to a list's address. The mail log shows the text, which says what the list has
+/// done.
 fn done(text: impl Into<Diagnostic>) -> RecipientResult {
     RecipientResult::Delivered(text.into())
 }
@@ -348,12 +351,12 @@ impl Job<'_> {
     async fn run(&mut self, purpose: Purpose<'_>) -> Result<RecipientResult, ListError> {
         match purpose {
             Purpose::Post => self.post().await,
-            Purpose::Request => self.request().await,
-            Purpose::Subscribe => self.join_or_leave(true).await,
-            Purpose::Unsubscribe => self.join_or_leave(false).await,
+            Purpose::Request => self.handle_command().await,
+            Purpose::Subscribe => self.request_to_join().await,
+            Purpose::Unsubscribe => self.request_to_leave().await,
             Purpose::Confirm(key) => self.confirm(key).await,
             Purpose::Moderate(key) => self.moderate(key).await,
-            Purpose::Bounces(member) => self.bounced(member).await,
+            Purpose::Bounces(member) => self.handle_bounce(member).await,
         }
     }
 
@@ -363,14 +366,15 @@ impl Job<'_> {
 
     /// Whether the list itself has queued the message for this address. A post of another list can
     /// arrive here too, if this address is among its members.
-    fn is_own(&self) -> bool {
+    fn is_queued_by_list(&self) -> bool {
         let envelope = &self.message.envelope;
         let first = envelope.recipients.first();
         kind_of(envelope) == SenderKind::ListPost
             && first.is_some_and(|first| AddrSpec::new(&first.address).is_same(self.address))
     }
 
-    /// Queues a message without a body for another address of the list. It comes back to this program.
+    /// Queues a message without a body for another address of the list. It comes back to this
+    /// program.
     async fn queue_own(
         &mut self,
         envelope: Envelope,
@@ -388,29 +392,30 @@ impl Job<'_> {
 
     /// Returns the envelope with which this message goes on to the address `LIST-ending`.
     fn envelope_to(&self, ending: &str) -> Envelope {
-        let old = &self.message.envelope;
-        // If the author is one of ours, a transport will add their disclaimer and sign for them again.
-        let own = old.provenance.as_ref().filter(|_| self.received.is_from_site);
+        let incoming = &self.message.envelope;
+        // If the author is one of ours, a transport will add their disclaimer and sign for them
+        // again.
+        let site_provenance = incoming.provenance.as_ref().filter(|_| self.received.is_from_site);
         Envelope {
-            sender: old.sender.clone(),
-            sender_owner: old.sender_owner.clone(),
+            sender: incoming.sender.clone(),
+            sender_owner: incoming.sender_owner.clone(),
             recipients: vec![Recipient {
                 address: self.list.other(ending),
                 ..Recipient::default()
             }],
             origin: self.deps().origin(),
             received: self.deps().clock.now(),
-            eight_bit: old.eight_bit,
-            smtputf8: old.smtputf8,
-            nul_count: old.nul_count,
-            message_id_field: old.message_id_field.clone(),
-            received_count: old.received_count,
+            eight_bit: incoming.eight_bit,
+            smtputf8: incoming.smtputf8,
+            nul_count: incoming.nul_count,
+            message_id_field: incoming.message_id_field.clone(),
+            received_count: incoming.received_count,
             provenance: Some(Provenance {
                 kind: SenderKind::ListPost,
-                author: own.map(|it| it.author.clone()).unwrap_or_default(),
-                signs: own.is_some_and(|it| it.signs),
-                is_verified_post: is_verified_post(old),
-                is_outside_post: old.provenance.as_ref().is_some_and(is_from_outside),
+                author: site_provenance.map(|it| it.author.clone()).unwrap_or_default(),
+                signs: site_provenance.is_some_and(|it| it.signs),
+                is_verified_post: is_verified_post(incoming),
+                is_outside_post: incoming.provenance.as_ref().is_some_and(is_from_outside),
                 ..Provenance::default()
             }),
             ..Envelope::default()
@@ -419,7 +424,8 @@ impl Job<'_> {
 
     /// Adds a notice to the messages that this job creates.
     async fn send(&mut self, notice: &Notice) -> Result<(), ListError> {
-        let created = self.deps().write(self.replica, &self.list, notice, self.message).await?;
+        let created =
+            self.deps().write_notice(self.replica, &self.list, notice, self.message).await?;
         self.created.push(created);
         Ok(())
     }
@@ -427,7 +433,7 @@ impl Job<'_> {
     /// Counts an automatic reply to an address that may be forged. Returns whether it may be sent.
     async fn may_reply_to(&self, to: &str) -> bool {
         let deps = self.deps();
-        deps.is_repeated(self.message.id, self.address).await || deps.may_reply_to(to).await
+        deps.is_repeated_attempt(self.message.id, self.address).await || deps.may_reply_to(to).await
     }
 
     /// Sends an automatic reply, unless its recipient has had too many.

@@ -1,8 +1,8 @@
 //! Tells moderators about held messages: about each one, or in summaries when there are many.
 //!
-//! A summary is triggered by a message to `LIST-moderate+summary.TIME`. The list queues that message
-//! together with a held one, and defers it until `TIME`. So the summary survives the failure of a
-//! node.
+//! A summary is triggered by a message to `LIST-moderate+summary.TIME`. The list queues that
+//! message together with a held one, and defers it until `TIME`. So the summary survives the
+//! failure of a node.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -18,8 +18,8 @@ use super::{Job, ListError, done, held::held_recipients};
 /// The prefix of the key in the address of a summary. The time follows it, in seconds since 1970.
 const SUMMARY: &str = "summary.";
 
-/// Time for the last messages of a period to be stored.
-const GRACE: Duration = Duration::from_secs(5);
+/// A summary waits this long after its period, so that the last held messages are stored.
+const SUMMARY_DELAY: Duration = Duration::from_secs(5);
 
 /// Held messages that a summary counts, and those that it shows.
 const COUNTED_MAX: usize = 10_000;
@@ -51,22 +51,22 @@ impl Job<'_> {
         held: HeldKind<'_>,
     ) -> Result<(), ListError> {
         let deps = self.deps();
-        let decide = self.decision_address(id)?;
+        let reply_to = self.moderation_address(id)?;
 
         // Send a notice now if summaries are switched off or not yet supported by the cluster, if
         // this attempt repeats an earlier one, or if the list is within its hourly limit.
         if !Settings::of(self.configuration.tables(), &self.list).batches_notices
             || !deps.plane.supports(SUMMARY_LEVEL)
-            || deps.is_repeated(self.message.id, &self.list.other("moderators")).await
+            || deps.is_repeated_attempt(self.message.id, &self.list.other("moderators")).await
             || deps.may_notify(&self.list).await
         {
             let page = self.held_page();
             let list = &self.list;
             let page = page.as_deref();
             let notice = match held {
-                HeldKind::Post { why } => Notice::held(list, &self.received, why, decide, page),
+                HeldKind::Post { why } => Notice::held(list, &self.received, why, reply_to, page),
                 HeldKind::Request { subscriber } => {
-                    Notice::requested(list, subscriber, decide, page)
+                    Notice::requested(list, subscriber, reply_to, page)
                 }
             };
             return self.send_to_moderators(notice).await;
@@ -74,7 +74,7 @@ impl Job<'_> {
 
         // Otherwise queue the trigger of a summary, unless a queued one will cover this message.
         let Some(due) = deps.next_summary(&self.list).await else { return Ok(()) };
-        let ending = format!("moderate+{SUMMARY}{}", due.plus(GRACE).0 / 1_000);
+        let ending = format!("moderate+{SUMMARY}{}", due.plus(SUMMARY_DELAY).0 / 1_000);
         let envelope = Envelope {
             sender: String::new(),
             message_id_field: String::new(),
@@ -86,7 +86,8 @@ impl Job<'_> {
 
     /// Returns the time of the summary that this message stands for, if it does.
     pub(super) fn summary_time(&self, key: &str) -> Option<UnixMs> {
-        let seconds: u64 = key.strip_prefix(SUMMARY).filter(|_| self.is_own())?.parse().ok()?;
+        let seconds: u64 =
+            key.strip_prefix(SUMMARY).filter(|_| self.is_queued_by_list())?.parse().ok()?;
         Some(UnixMs(seconds.saturating_mul(1_000)))
     }
 
@@ -113,7 +114,7 @@ impl Job<'_> {
                 continue;
             };
             let message = blocking::run(move || Received::read(&head)).await;
-            newest.push(Waiting { message, decide: self.decision_address(id)? });
+            newest.push(Waiting { message, decide: self.moderation_address(id)? });
         }
 
         let notice = Notice::summary(&self.list, held.len(), &newest, self.held_page().as_deref());
@@ -136,8 +137,8 @@ impl Job<'_> {
                 timeout(ROUTING_TIMEOUT, Box::pin(route(routes, dns, &context, &notice.to))).await;
             let all_fail = targets.is_ok_and(|targets| {
                 // Copies that a router with `unseen` makes do not count as reaching a moderator.
-                let mut own = targets.iter().filter(|target| target.copy.is_none());
-                own.all(|target| matches!(target.result, RouteResult::Fail(_)))
+                let mut moderator_targets = targets.iter().filter(|target| target.copy.is_none());
+                moderator_targets.all(|target| matches!(target.result, RouteResult::Fail(_)))
             });
             if all_fail {
                 notice.to = self.list.other("owner");

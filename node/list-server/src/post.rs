@@ -71,7 +71,7 @@ impl Job<'_> {
         let copy = Box::pin(self.copy_for_members(&settings, &provenance)).await?;
         let id = self.deps().new_id()?;
         if let Some(why) = &hold_reason {
-            self.ask_about(id, &verdict, why).await?;
+            self.request_approval(id, &verdict, why).await?;
         }
 
         let text = match &hold_reason {
@@ -123,40 +123,40 @@ impl Job<'_> {
     }
 
     /// Asks the moderators or the author whether the held copy should go out.
-    async fn ask_about(
+    async fn request_approval(
         &mut self,
-        copy: MessageId,
+        copy_id: MessageId,
         verdict: &PostVerdict,
         why: &str,
     ) -> Result<(), ListError> {
-        if let PostVerdict::Confirm(members) = verdict
+        if let PostVerdict::Confirm(member_count) = verdict
             && let Some(author) = self.received.authors.first()
             && !self.is_automatic()
             && self.may_reply_to(author).await
         {
-            let decide = self.decision_address(copy)?;
+            let reply_to = self.moderation_address(copy_id)?;
             let is_verified = is_verified_post(&self.message.envelope);
             let subject = if is_verified { Some(self.received.subject.as_str()) } else { None };
-            let notice = Notice::large(&self.list, author, *members, subject, decide);
+            let notice = Notice::large(&self.list, author, *member_count, subject, reply_to);
             return self.send(&notice).await;
         }
-        self.tell_moderators(copy, HeldKind::Post { why }).await
+        self.tell_moderators(copy_id, HeldKind::Post { why }).await
     }
 
     /// Returns what is known about the origin of the post, or infers it if nothing was recorded.
     async fn provenance(&self) -> Provenance {
         let envelope = &self.message.envelope;
-        if let Some(known) = &envelope.provenance {
+        if let Some(recorded) = &envelope.provenance {
             // Another list may have replaced the author in its copy.
-            let signs = known.signs && known.kind != SenderKind::ListPost;
-            return Provenance { signs, ..known.clone() };
+            let signs = recorded.signs && recorded.kind != SenderKind::ListPost;
+            return Provenance { signs, ..recorded.clone() };
         }
         let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
         Box::pin(inferred(&self.configuration, envelope, authors)).await
     }
 
-    /// Decides whose address goes into `From`. The list takes the author's place if `with_author`, the copy
-    /// that still names the author, would fail DMARC or would pass it undeservedly.
+    /// Decides whose address goes into `From`. The list takes the author's place if `with_author`,
+    /// the copy that still names the author, would fail DMARC or would pass it undeservedly.
     async fn choose_author(
         &self,
         settings: &Settings,
@@ -164,19 +164,20 @@ impl Job<'_> {
         with_author: &MessageCopy,
     ) -> Result<Author, ListError> {
         let dns = &*self.deps().dns;
-        let ring = self.deps().keys.current().await;
-        let is_proven = alignment::is_proven(provenance);
+        let key_ring = self.deps().keys.current().await;
+        let is_authenticated = alignment::is_proven(provenance);
         // The list's DKIM signature must not vouch for an unauthenticated author in our domains.
-        let signer = ring.of(self.list.domain).first().filter(|_| !is_proven);
+        let vouching_key = key_ring.of(self.list.domain).first().filter(|_| !is_authenticated);
         let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
-        if authors.addresses().is_empty() && (settings.changes_messages() || signer.is_some()) {
+        if authors.addresses().is_empty() && (settings.changes_messages() || vouching_key.is_some())
+        {
             return Ok(Author::List);
         }
 
         let mut strict_domains = Vec::new();
         for domain in authors.domains() {
             let domain = canonical(domain).into_owned();
-            if let Some(key) = signer
+            if let Some(key) = vouching_key
                 && alignment::is_vouched_for(dns, &domain, &key.domain).await
             {
                 return Ok(Author::List);
@@ -192,23 +193,25 @@ impl Job<'_> {
             return Ok(Author::List);
         }
 
-        // The author's SPF never covers a list, and a signature may cover fields that the list adds.
-        let added = personal_fields(&self.list, Some("https://list.invalid/"));
+        // The author's SPF never covers a list, so the copy needs a valid DKIM signature. The
+        // fields that each member gets may break one, so it is verified with a sample of them.
+        let unsubscribe_fields = personal_fields(&self.list, Some("https://list.invalid/"));
         let mut copy = with_author.reader(self.replica, self.message);
         let now = self.deps().clock.now();
         let signers = alignment::valid_signers(
             &self.deps().dns,
             &mut copy,
-            &added,
+            &unsubscribe_fields,
             strict_domains.clone(),
             now,
         );
         let mut confirmed_domains = signers.await.map_err(ListError::content)?;
 
         // The signatures that this cluster is going to add count as well.
-        let own = self.signing_domain(provenance).and_then(|domain| ring.of(domain).first());
-        confirmed_domains.extend(own.map(|key| key.domain.to_string()));
-        if is_proven {
+        let author_key =
+            self.signing_domain(provenance).and_then(|domain| key_ring.of(domain).first());
+        confirmed_domains.extend(author_key.map(|key| key.domain.to_string()));
+        if is_authenticated {
             confirmed_domains.push(self.list.domain.to_owned());
         }
 
@@ -240,7 +243,8 @@ impl Job<'_> {
             .await
     }
 
-    /// Signs a copy for its author, if this cluster would do so without the list. Otherwise it could fail DMARC.
+    /// Signs a copy for its author, if this cluster would do so without the list. Otherwise it
+    /// could fail DMARC.
     async fn sign(
         &self,
         copy: MessageCopy,

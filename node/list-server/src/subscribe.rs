@@ -80,7 +80,7 @@ impl Lists {
         let JoinResponse::Send(notice) = answer else {
             return Ok(Asked::Withheld);
         };
-        deps.own_mail.send(|id, now| deps.message(list, &notice, id, now)).await?;
+        deps.own_mail.send(|id, now| deps.render_notice(list, &notice, id, now)).await?;
         Ok(Asked::Sent)
     }
 }
@@ -108,12 +108,12 @@ impl ListDeps {
             Admission::Open | Admission::NeedsApproval => {
                 let key = request.sign(&self.site.keys, self.clock.now().0);
                 let key = key.ok_or(ListError::NoSecrets)?;
-                if !is_counted && !self.may_ask(request).await {
+                if !is_counted && !self.may_request_confirmation(request).await {
                     return Ok(JoinResponse::Withhold(
                         "its sender has already been asked to confirm",
                     ));
                 }
-                let url = self.link(request).filter(|_| admission == Admission::Open);
+                let url = self.membership_link(request).filter(|_| admission == Admission::Open);
                 let reply_to = self.reply_address(list, &format!("confirm+{key}"));
                 Notice::confirm(list, subscriber, request.joins, reply_to, url.as_deref())
             }
@@ -134,11 +134,16 @@ impl Job<'_> {
         Some(MembershipRequest { joins, list: self.list.name.to_owned(), address })
     }
 
+    pub(super) async fn request_to_join(&mut self) -> Result<RecipientResult, ListError> {
+        self.join_or_leave(true).await
+    }
+
+    pub(super) async fn request_to_leave(&mut self) -> Result<RecipientResult, ListError> {
+        self.join_or_leave(false).await
+    }
+
     /// Asks the sender to confirm a subscription change.
-    pub(super) async fn join_or_leave(
-        &mut self,
-        joins: bool,
-    ) -> Result<RecipientResult, ListError> {
+    async fn join_or_leave(&mut self, joins: bool) -> Result<RecipientResult, ListError> {
         // The unsubscribe button of a mail program sends automatic mail, but on a person's behalf.
         let is_unsubscribe_button =
             !joins && self.received.asks_to_leave && !self.message.envelope.sender.is_empty();
@@ -147,7 +152,8 @@ impl Job<'_> {
         }
         let Some(request) = self.author_request(joins) else { return Ok(discarded(NO_AUTHOR)) };
 
-        // The mail program has asked its user already, who will not expect another question.
+        // An authenticated member who pressed that button leaves at once. Their mail program has
+        // already asked them, so they will not expect another question.
         if self.is_automatic()
             && self.received.authors.len() == 1
             && self.message.envelope.provenance.as_ref().is_some_and(is_proven)
@@ -156,7 +162,7 @@ impl Job<'_> {
             return self.change_membership(request).await;
         }
 
-        let is_counted = self.deps().is_repeated(self.message.id, self.address).await;
+        let is_counted = self.deps().is_repeated_attempt(self.message.id, self.address).await;
         match self.deps().answer(&self.list, &request, is_counted).await? {
             JoinResponse::Send(notice) => self.send(&notice).await.map(|()| done("answered")),
             JoinResponse::Withhold(why) => Ok(discarded(why)),
@@ -168,14 +174,14 @@ impl Job<'_> {
         if self.is_automatic() {
             return Ok(discarded(AUTOMATIC));
         }
-        let Some(request) = self.author_request(MembershipRequest::kind(key).unwrap_or_default())
-        else {
+        let joins = MembershipRequest::kind(key).unwrap_or_default();
+        let Some(request) = self.author_request(joins) else {
             return Ok(discarded(NO_AUTHOR));
         };
 
         // An approved request needs no valid key. That was checked before the request was held, and
         // may have expired since.
-        let is_approved = self.is_own();
+        let is_approved = self.is_queued_by_list();
         if !is_approved
             && !request.is_signed(&self.deps().site.keys, key, self.deps().clock.now().0)
         {
@@ -218,7 +224,8 @@ impl Job<'_> {
         Ok(done(text))
     }
 
-    /// Holds a subscription request for moderation. If a moderator approves it, it comes to [`Self::confirm`] again.
+    /// Holds a subscription request for moderation. If a moderator approves it, it comes to
+    /// [`Self::confirm`] again.
     async fn hold_request(
         &mut self,
         subscriber: &str,

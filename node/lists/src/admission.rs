@@ -29,8 +29,8 @@ pub fn admission(tables: &Tables, list: &List<'_>, address: &str) -> Admission {
     }
 }
 
-/// Checks if a line of the table `bans` covers an address. An address covers itself with any `+tag`,
-/// and a domain covers its subdomains.
+/// Checks if a line of the table `bans` covers an address. An address covers itself with any
+/// `+tag`, and a domain covers its subdomains.
 #[must_use]
 pub fn is_banned(tables: &Tables, list: &List<'_>, address: &str) -> bool {
     let address = AddrSpec::new(address).key();

@@ -36,7 +36,8 @@ const DOMINO_PHRASE: &str = " is out of the office";
 pub enum Automatic {
     #[default]
     No,
-    /// A newsletter, or the post of another list. It may be posted, but is never obeyed as a command.
+    /// A newsletter, or the post of another list. It may be posted, but is never obeyed as a
+    /// command.
     Bulk,
     /// A program has written it, such as cron.
     Generated,
@@ -64,17 +65,17 @@ impl Automatic {
             || (media.main == "multipart" && media.sub == "report");
 
         // A person can write such a subject, too, so it is not enough to discard a message.
-        let looks_like_reply = has_responder_prefix(subject);
+        let has_reply_subject = has_responder_prefix(subject);
         // Some servers mark replies and bounces as generated, and vacation(1) only as junk.
-        let answers = subject.contains(DOMINO_PHRASE)
+        let has_reply_hint = subject.contains(DOMINO_PHRASE)
             || has_flag(header, "X-MS-Exchange-Inbox-Rules-Loop")
             || has_flag(header, "In-Reply-To")
             || has_flag(header, "X-Failed-Recipients")
             || (has_precedence(header, &["junk"]) && !has_flag(header, "Auto-Submitted"));
 
-        if is_reply || (looks_like_reply && (is_generated || is_bulk)) {
+        if is_reply || (has_reply_subject && (is_generated || is_bulk)) {
             Self::Reply
-        } else if looks_like_reply || (is_generated && answers) {
+        } else if has_reply_subject || (is_generated && has_reply_hint) {
             Self::PossibleReply
         } else if is_generated {
             Self::Generated

@@ -144,14 +144,15 @@ fn first_word<'a>(group: &'a str, name: &str) -> Option<&'a str> {
     field(group, name)?.split([' ', '\t', '(']).next()
 }
 
-/// Checks if a failure is about the address, and not about the post, its author or our servers. Otherwise an author or a
-/// blocklist could have members suspended whose addresses work.
+/// Checks if a failure is about the address, and not about the post, its author or our servers.
+/// Otherwise an author or a blocklist could have members suspended whose addresses work.
 fn blames_the_address(status: Option<Status>, reply: &str) -> bool {
+    // The failure is classified as if it were a permanent refusal of `RCPT TO`.
     classify(Step::Rcpt, 550, status, reply).scope.is_about_address()
 }
 
-/// Reads a report in free text. Returns the addresses that it clearly names, or `None` if it reports
-/// no failure.
+/// Reads a report in free text. Returns the addresses that it clearly names, or `None` if it
+/// reports no failure.
 fn read_free_text(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
     let text = first_text(header, body).to_lowercase();
     let lines = text.lines().take(LINES_MAX).map(str::trim);
@@ -199,6 +200,7 @@ fn quoted_reply(lines: &[&str]) -> Option<String> {
         let words = paragraph.iter().flat_map(|line| line.split(' '));
         let reply: Vec<&str> = words.skip_while(|word| !is_failure_code(word)).collect();
         if !reply.is_empty() {
+            // In a reply of several lines, a hyphen follows the code, as in `550-5.1.1`.
             return Some(reply.join(" ").replacen('-', " ", 1));
         }
     }

@@ -37,13 +37,13 @@ pub enum Author {
 /// Returns the header for the members, given the header and the envelope sender of a post.
 #[must_use]
 pub fn compose(
-    old: &[u8],
+    post_header: &[u8],
     sender: &str,
     list: &List<'_>,
     settings: &Settings,
     author: Author,
 ) -> Vec<u8> {
-    let mut header = Header::new(old.to_vec());
+    let mut header = Header::new(post_header.to_vec());
     for name in REMOVED {
         header.remove(name, |_| true);
     }
@@ -59,12 +59,12 @@ pub fn compose(
         replace_author(&mut header, NewAuthor { address: &list.address(), via: list.name, sender });
     }
 
-    header.add(&own_fields(list, settings));
+    header.add(&common_list_fields(list, settings));
     header.into_bytes()
 }
 
 /// The fields of a list that are the same for all members (RFC 2369, RFC 2919).
-fn own_fields(list: &List<'_>, settings: &Settings) -> String {
+fn common_list_fields(list: &List<'_>, settings: &Settings) -> String {
     let request = list.other("request");
     let address = list.address();
     HeaderBuilder::default()

@@ -3,7 +3,8 @@
 use crate::notice::{HELD_OPENING, REQUEST_OPENING};
 
 /// The beginnings of lines after which a reply has only a signature or the quoted notice.
-const ENDINGS: [&str; 6] = [">", "-----", "_____", "From:", "Von:", "Sent from my "];
+const SIGNATURE_OR_QUOTE_PREFIXES: [&str; 6] =
+    [">", "-----", "_____", "From:", "Von:", "Sent from my "];
 
 /// The Latin, full-width and Arabic question marks.
 const QUESTION_MARKS: [char; 3] = ['?', '\u{ff1f}', '\u{61f}'];
@@ -59,7 +60,7 @@ fn introduces_reason(text: &str) -> bool {
 }
 
 fn begins_signature_or_quotation(line: &str) -> bool {
-    line == "--" || ENDINGS.iter().any(|start| line.starts_with(start))
+    line == "--" || SIGNATURE_OR_QUOTE_PREFIXES.iter().any(|start| line.starts_with(start))
 }
 
 /// Cuts a text where the quoted notice begins. In HTML, nothing else may mark it.
@@ -70,20 +71,22 @@ fn before_notice(text: &str) -> &str {
 
 /// Returns the moderator's own words from the text after the decision.
 fn reason(text: &str) -> String {
-    let own = before_notice(text);
-    let is_cut = own.len() < text.len();
-    let lines: Vec<&str> = own.lines().map(str::trim).collect();
+    let own_words = before_notice(text);
+    let has_quoted_notice = own_words.len() < text.len();
+    let lines: Vec<&str> = own_words.lines().map(str::trim).collect();
     let end = lines.iter().position(|line| begins_signature_or_quotation(line));
-    let is_quoted = end.map_or(is_cut, |end| lines[end].starts_with('>'));
+    let precedes_quotation = end.map_or(has_quoted_notice, |end| lines[end].starts_with('>'));
 
-    let own = lines[..end.unwrap_or(lines.len())].join("\n");
-    let mut own = own.trim_end();
-    if is_quoted && own.ends_with(':') {
-        // An attribution such as "On Friday, the list wrote:" is removed. It may span several lines.
-        let before = own.rsplit_once("\n\n").or_else(|| own.rsplit_once('\n'));
-        own = before.map_or("", |(before, _)| before);
+    let own_words = lines[..end.unwrap_or(lines.len())].join("\n");
+    let mut own_words = own_words.trim_end();
+    if precedes_quotation && own_words.ends_with(':') {
+        // An attribution such as "On Friday, the list wrote:" is removed. It may span several
+        // lines.
+        let before = own_words.rsplit_once("\n\n").or_else(|| own_words.rsplit_once('\n'));
+        own_words = before.map_or("", |(before, _)| before);
     }
-    own.trim_start_matches(|c: char| c.is_whitespace() || ":,.!-*\"".contains(c))
+    own_words
+        .trim_start_matches(|c: char| c.is_whitespace() || ":,.!-*\"".contains(c))
         .trim_end()
         .to_owned()
 }

@@ -5,10 +5,10 @@ use ppsw_policy::tokens::TokenKeys;
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
 /// Lifetime of a confirmation token, in days.
-const ANSWER_DAYS: u64 = 7;
+const JOIN_KEY_DAYS: u64 = 7;
 
 /// Lifetime of an unsubscribe link, in days. It is long, because people read old mail.
-const LINK_DAYS: u64 = 400;
+const LEAVE_KEY_DAYS: u64 = 400;
 
 /// A request to subscribe or unsubscribe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,15 +39,15 @@ impl MembershipRequest {
     /// Whether a key was made for this request, and has not expired.
     #[must_use]
     pub fn is_signed(&self, keys: &TokenKeys, key: &str, now_ms: u64) -> bool {
-        let days = if self.joins { ANSWER_DAYS } else { LINK_DAYS };
+        let lifetime_days = if self.joins { JOIN_KEY_DAYS } else { LEAVE_KEY_DAYS };
         let parts: Vec<&str> = key.split('.').collect();
-        let [action, day, mac] = *parts.as_slice() else { return false };
-        let Ok(day) = u64::from_str_radix(day, 16) else { return false };
+        let [action, issue_day, mac] = *parts.as_slice() else { return false };
+        let Ok(issue_day) = u64::from_str_radix(issue_day, 16) else { return false };
 
         let today = now_ms / DAY_MS;
         action.eq_ignore_ascii_case(if self.joins { "j" } else { "l" })
-            && (day..=day.saturating_add(days)).contains(&today)
-            && keys.verify_truncated("join", &self.signed_text(day), mac)
+            && (issue_day..=issue_day.saturating_add(lifetime_days)).contains(&today)
+            && keys.verify_truncated("join", &self.signed_text(issue_day), mac)
     }
 
     /// Returns true for a key to join, false for a key to leave, and `None` for any other text.

@@ -1,8 +1,8 @@
-//! Mailing lists: what the addresses of a list are for, who may post, what members receive, and the list's own notices.
-//! Decides and writes texts, but sends nothing.
+//! Mailing lists: what the addresses of a list are for, who may post, what members receive, and the
+//! list's own notices. Decides and writes texts, but sends nothing.
 //!
-//! A message to `LIST@DOMAIN` becomes a new one for `LIST-outgoing@DOMAIN`, whose router leads to the members. If a
-//! moderator has to decide, the queue holds this new message until then.
+//! A message to `LIST@DOMAIN` becomes a new one for `LIST-outgoing@DOMAIN`, whose router leads to
+//! the members. If a moderator has to decide, the queue holds this new message until then.
 
 mod admission;
 mod automatic;

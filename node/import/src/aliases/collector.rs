@@ -54,6 +54,7 @@ pub(super) struct Alias {
     /// Empty if the line has something other than addresses.
     pub(super) targets: Vec<String>,
     pub(super) note: String,
+    /// The last day on which the alias is valid.
     pub(super) until: Option<Date>,
     /// The line of the file, if the table can have it as it is.
     pub(super) line: Option<String>,
@@ -74,20 +75,26 @@ impl Alias {
 pub(super) struct Collector<'a> {
     pub(super) domain: &'a str,
     pub(super) report: Report,
-    all: Vec<Alias>,
-    /// Positions in `all` by name, in lower case.
-    places: HashMap<String, usize>,
-    /// See [`Table::refused`].
+    entries: Vec<Alias>,
+    /// Positions in `entries` by name, in lower case.
+    index_by_name: HashMap<String, usize>,
+    /// The aliases of unusable rows, whose old entries an import must leave in place.
     refused: Vec<String>,
 }
 
 impl<'a> Collector<'a> {
     pub(super) fn new(domain: &'a str, report: Report) -> Self {
-        Self { domain, report, all: Vec::new(), places: HashMap::new(), refused: Vec::new() }
+        Self {
+            domain,
+            report,
+            entries: Vec::new(),
+            index_by_name: HashMap::new(),
+            refused: Vec::new(),
+        }
     }
 
     /// Returns the name of an alias, which may be written as a whole address of the domain.
-    pub(super) fn name(&self, text: &str) -> Result<String, NameError> {
+    pub(super) fn parse_name(&self, text: &str) -> Result<String, NameError> {
         let (name, domain) = AddrSpec::new(text).parts_or(self.domain);
         // The dummy local part lets the domains be compared in any spelling.
         if !AddrSpec::new(&format!("x@{domain}")).is_same(&format!("x@{}", self.domain)) {
@@ -109,14 +116,14 @@ impl<'a> Collector<'a> {
     }
 
     /// Notes that a row which is not used may be about this alias.
-    pub(super) fn leave_out(&mut self, alias: &str) {
-        let name = self.name(alias).unwrap_or_else(|_| alias.to_owned());
+    pub(super) fn record_refused_alias(&mut self, alias: &str) {
+        let name = self.parse_name(alias).unwrap_or_else(|_| alias.to_owned());
         self.refused.push(name);
     }
 
     /// Leaves a row out, and reports its mistakes.
     pub(super) fn refuse(&mut self, row: usize, alias: &str, faults: Vec<String>) {
-        self.leave_out(alias);
+        self.record_refused_alias(alias);
 
         // Each row gets a single remark, so that the number of remarks is that of the rows.
         let shown = faults.len().min(FAULTS_SHOWN_MAX);
@@ -129,7 +136,7 @@ impl<'a> Collector<'a> {
 
     /// Keeps a comment or an empty line.
     pub(super) fn keep(&mut self, row: usize, line: &str) {
-        self.all.push(Alias { row, line: Some(line.to_owned()), ..Alias::default() });
+        self.entries.push(Alias { row, line: Some(line.to_owned()), ..Alias::default() });
     }
 
     /// Adds an alias, or merges it into an earlier one with the same name.
@@ -141,35 +148,40 @@ impl<'a> Collector<'a> {
         }
 
         // A new name gets the position after the end, and is appended there.
-        let place = *self.places.entry(new.name.to_lowercase()).or_insert(self.all.len());
-        let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
-        let again = format!("{} is already in row {}", quoted(&new.name), first.row);
-        if first.targets.is_empty() || new.targets.is_empty() {
-            return self.refuse(new.row, &new.name, vec![format!("{again}; remove one of them")]);
+        let index =
+            *self.index_by_name.entry(new.name.to_lowercase()).or_insert(self.entries.len());
+        let Some(existing) = self.entries.get_mut(index) else { return self.entries.push(new) };
+        let duplicate_remark = format!("{} is already in row {}", quoted(&new.name), existing.row);
+        if existing.targets.is_empty() || new.targets.is_empty() {
+            return self.refuse(
+                new.row,
+                &new.name,
+                vec![format!("{duplicate_remark}; remove one of them")],
+            );
         }
-        if first.until != new.until {
-            let fault = format!("{again}, with another last day; give both the same");
+        if existing.until != new.until {
+            let fault = format!("{duplicate_remark}, with another last day; give both the same");
             return self.refuse(new.row, &new.name, vec![fault]);
         }
 
-        first.line = None;
-        first.targets.extend(new.targets);
-        if first.note.len() < NOTE_BYTES_MAX && !first.note.contains(&new.note) {
-            if !first.note.is_empty() {
-                first.note.push_str("; ");
+        existing.line = None;
+        existing.targets.extend(new.targets);
+        if existing.note.len() < NOTE_BYTES_MAX && !existing.note.contains(&new.note) {
+            if !existing.note.is_empty() {
+                existing.note.push_str("; ");
             }
-            first.note.push_str(&new.note);
+            existing.note.push_str(&new.note);
         }
         self.report.add(
             new.row,
             RowStatus::Used,
-            format!("{again}, so its mail goes to the addresses of both rows"),
+            format!("{duplicate_remark}, so its mail goes to the addresses of both rows"),
         );
     }
 
     pub(super) fn finish(self) -> Table {
         Table {
-            lines: self.all.into_iter().map(Alias::into_line).collect(),
+            lines: self.entries.into_iter().map(Alias::into_line).collect(),
             report: self.report,
             refused: self.refused,
         }

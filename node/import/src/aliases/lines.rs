@@ -12,9 +12,9 @@
 use super::collector::{Alias, Collector, UNTIL};
 use crate::{
     delimited::SEPARATORS,
-    heading::HEAD_ROWS,
+    heading::HEADING_SEARCH_ROWS,
     report::{RowStatus, quoted},
-    scan::{is_special, targets},
+    scan::{has_special_target, targets},
     table::{Author, report_comment},
 };
 
@@ -32,8 +32,8 @@ struct Entry<'a> {
 /// character after the alias decides.
 pub(super) fn separator(text: &str) -> Option<char> {
     let has_addresses = text.contains('@');
-    let first = text.lines().find(|line| content_of(line).contains('@'));
-    let is_table = first.is_some_and(|line| {
+    let first_address_line = text.lines().find(|line| content_of(line).contains('@'));
+    let is_table = first_address_line.is_some_and(|line| {
         indentation(line) == 0 && matches!(first_separator(content_of(line)), None | Some(':'))
     });
 
@@ -42,7 +42,7 @@ pub(super) fn separator(text: &str) -> Option<char> {
         .filter(|line| !may_continue_entry(line, is_table))
         .map(content_of)
         .filter(|line| !line.is_empty() && line.contains('@') == has_addresses)
-        .take(HEAD_ROWS)
+        .take(HEADING_SEARCH_ROWS)
         .filter_map(first_separator)
         .collect();
     let commonest = SEPARATORS.into_iter().max_by_key(|c| count(&separators, *c))?;
@@ -65,6 +65,7 @@ fn first_separator(line: &str) -> Option<char> {
     let rest = line.trim_start_matches(|c: char| c != ' ' && c != ':' && !SEPARATORS.contains(&c));
     let after_blanks = rest.trim_start_matches(' ');
     match after_blanks.chars().next()? {
+        // A single tab also occurs in tables, but quotes or further tabs indicate a spreadsheet.
         '\t' if line.starts_with('"') || after_blanks.trim().contains('\t') => Some('\t'),
         '\t' => None,
         // In `name |program`, the bar begins the value.
@@ -105,20 +106,23 @@ fn join_continuations<'a>(
     let content = content_of(line);
     let (key, rest) = split_key(content);
     let is_virtual = !rest.trim_start().starts_with(':');
-    let mut whole = content.to_owned();
+    let mut joined = content.to_owned();
     while let Some((next_row, next)) = lines.clone().find(|(_, next)| !content_of(next).is_empty())
     {
-        let more = content_of(next);
-        let (first, others) = split_key(more);
-        let expects_target = whole.ends_with([',', ':']) || more.starts_with(',');
+        let next_content = content_of(next);
+        let (first_word, other_words) = split_key(next_content);
+        let expects_target = joined.ends_with([',', ':']) || next_content.starts_with(',');
         // Postfix needs no comma. In other tables, indentation without one may be an accident.
-        let is_postfix = is_virtual
+        let is_postfix_continuation = is_virtual
             && indentation(next) > indentation(line)
-            && (key.contains('@') || first.contains('@'));
-        if indentation(next) == 0 || more.contains(':') || !(expects_target || is_postfix) {
+            && (key.contains('@') || first_word.contains('@'));
+        if indentation(next) == 0
+            || next_content.contains(':')
+            || !(expects_target || is_postfix_continuation)
+        {
             break;
         }
-        if !expects_target && !others.is_empty() && !first.ends_with(',') {
+        if !expects_target && !other_words.is_empty() && !first_word.ends_with(',') {
             let text = format!(
                 "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
                 quoted(key)
@@ -130,10 +134,10 @@ fn join_continuations<'a>(
         for (row, line) in lines.by_ref().take_while(|(row, _)| *row < next_row) {
             keep_comment(row, line, author, aliases);
         }
-        whole.push(' ');
-        whole.push_str(more);
+        joined.push(' ');
+        joined.push_str(next_content);
     }
-    whole
+    joined
 }
 
 fn keep_comment(row: usize, line: &str, author: Author, aliases: &mut Collector<'_>) {
@@ -168,11 +172,12 @@ fn add_entry(
         return Ok(());
     }
 
+    // Such a key needs no conversion, so the original line can be kept.
     let is_table_key = !key.is_empty() && !key.contains(['@', ',', ';']);
     let name = if is_table_key {
         key.to_owned()
     } else {
-        aliases.name(key).map_err(|error| vec![error.to_string()])?
+        aliases.parse_name(key).map_err(|error| vec![error.to_string()])?
     };
     let (until, note) = last_day(comment);
     if until.is_none() && comment.starts_with(UNTIL) {
@@ -183,7 +188,7 @@ fn add_entry(
 
     let line = if is_table_key { line.map(str::to_owned) } else { None };
     let mut alias = Alias { row, name, targets: Vec::new(), note: note.to_owned(), until, line };
-    if value.is_empty() || is_special(value) {
+    if value.is_empty() || has_special_target(value) {
         // The caller decides whether the policy and the author allow a value such as `:fail:`.
         let comment = if comment.is_empty() { String::new() } else { format!("  # {comment}") };
         alias.line = alias.line.or_else(|| Some(format!("{}{rest}{comment}", alias.name)));
@@ -228,7 +233,8 @@ fn begins_with_keyword(text: &str) -> bool {
     })
 }
 
-/// Splits a value if a table would understand it in the same way as its author.
+/// Splits a value at its unquoted commas. Returns `None` unless each item is a single word or a
+/// complete `Name <address>`, because any other value has to be rewritten for our tables.
 fn table_items(value: &str) -> Option<Vec<String>> {
     let mut is_quoted = false;
     let items = value.split(|c: char| {

@@ -37,7 +37,7 @@ pub fn aliases(file: &[u8], domain: &str, author: Author) -> Result<Table, Impor
         }
     }
     let mut table = aliases.finish();
-    if source.is_guessed() {
+    if source.is_encoding_guessed() {
         table.refuse_non_ascii_addresses();
     }
     Ok(table)

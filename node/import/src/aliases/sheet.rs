@@ -10,11 +10,11 @@ use crate::{
     delimited::Row,
     heading::{self, MAIL, Names, Titles},
     report::{RowStatus, quoted},
-    scan::{is_mistyped, targets},
+    scan::{is_mistyped_address, targets},
     table::one_line,
 };
 
-// The known titles of each column, in the form of `Names`.
+// The known titles of each column, reduced to their letters in lower case.
 const ALIAS: [&str; 9] = [
     "alias",
     "aliases",
@@ -64,7 +64,7 @@ const LAST_DAY: [&str; 10] = [
 ];
 
 /// Without a heading, the last day is in the fourth column, as in our own exports.
-const USUAL_LAST_DAY: usize = 3;
+const LAST_DAY_OFFSET: usize = 3;
 
 /// The indexes of the columns, by their meaning.
 pub(super) struct Columns {
@@ -79,9 +79,9 @@ impl Columns {
     /// Returns `None` unless the names include an alias and its targets.
     pub(super) fn recognize(names: &Names, _below: &[Row]) -> Option<Self> {
         let mut addresses = names.matching(|name| ADDRESS.contains(&name) || MAIL.contains(&name));
-        let mut targets = names.all(&TARGETS);
-        let name = names.best(&["name"]);
-        let alias = match names.best(&ALIAS) {
+        let mut targets = names.columns_named(&TARGETS);
+        let name = names.preferred_column(&["name"]);
+        let alias = match names.preferred_column(&ALIAS) {
             Some(alias) => alias,
             // The only column of addresses is needed for the targets.
             None if targets.is_empty() && addresses.len() == 1 => name?,
@@ -96,15 +96,15 @@ impl Columns {
             return None;
         }
 
-        let note = names.best(&NOTE).filter(|column| *column != alias);
-        Some(Self { alias, targets, note, until: names.best(&LAST_DAY) })
+        let note = names.preferred_column(&NOTE).filter(|column| *column != alias);
+        Some(Self { alias, targets, note, until: names.preferred_column(&LAST_DAY) })
     }
 
     fn last_day<'a>(&self, row: &'a Row) -> &'a str {
         self.until.map_or("", |column| row.cell(column))
     }
 
-    fn has(&self, column: usize) -> bool {
+    fn is_known(&self, column: usize) -> bool {
         [Some(self.alias), self.note, self.until].contains(&Some(column))
             || self.targets.binary_search(&column).is_ok()
     }
@@ -131,8 +131,9 @@ pub(super) fn read(rows: &[Row], aliases: &mut Collector<'_>) {
 }
 
 fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Collector<'_>) {
-    let order = DateOrder::infer(rows.iter().map(|row| columns.last_day(row)));
-    let mut unused = std::collections::BTreeSet::new();
+    let date_order = DateOrder::infer(rows.iter().map(|row| columns.last_day(row)));
+    let mut unused_columns = std::collections::BTreeSet::new();
+    // Exports of several pages repeat their heading.
     for row in rows.iter().filter(|row| row.cells != heading.cells) {
         if row.is_comment() {
             report_comment(row, aliases);
@@ -143,16 +144,16 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
             until: columns.last_day(row),
             ..Cells::default()
         };
-        for (column, cell) in row.filled() {
+        for (column, cell) in row.filled_cells() {
             // Further targets spill into columns without a name.
             let spills =
-                !columns.has(column) && heading.cell(column).is_empty() && cell.contains('@');
+                !columns.is_known(column) && heading.cell(column).is_empty() && cell.contains('@');
             if spills || columns.targets.binary_search(&column).is_ok() {
                 cells.targets.push(cell);
             } else if Some(column) == columns.note {
                 cells.notes.push(cell);
-            } else if !columns.has(column) {
-                unused.insert(column);
+            } else if !columns.is_known(column) {
+                unused_columns.insert(column);
             }
         }
         if cells.notes.iter().any(|note| targets(note).is_ok()) {
@@ -162,10 +163,10 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
                 "the note is an address, which gets no mail; if it should, move it to the targets",
             );
         }
-        add(row.number, &cells, order, aliases);
+        add(row.number, &cells, date_order, aliases);
     }
 
-    for column in unused {
+    for column in unused_columns {
         let text = format!(
             "column {} ({}) is left out; the known headings are alias, targets, note and until",
             column + 1,
@@ -178,7 +179,7 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
 /// Reads rows whose first used column has the aliases.
 fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
     let alias_column = first_used_column(rows);
-    let order = DateOrder::infer(rows.iter().map(|row| row.cell(alias_column + USUAL_LAST_DAY)));
+    let order = DateOrder::infer(rows.iter().map(|row| row.cell(alias_column + LAST_DAY_OFFSET)));
     let mut titles = Titles::default();
     for row in rows {
         if row.is_comment() {
@@ -187,16 +188,18 @@ fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
         }
         // A row with nothing like an address is a title at the top, and a mistake further down.
         if !row.has_at_sign()
-            && !row.filled().any(|(column, cell)| column > alias_column && is_mistyped(cell))
+            && !row
+                .filled_cells()
+                .any(|(column, cell)| column > alias_column && is_mistyped_address(cell))
         {
-            aliases.leave_out(row.cell(alias_column));
+            aliases.record_refused_alias(row.cell(alias_column));
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
         }
 
-        titles.end(&mut aliases.report);
+        titles.report_as_titles(&mut aliases.report);
         if row.cell(alias_column).contains('@')
-            && let Err(why) = aliases.name(row.cell(alias_column))
+            && let Err(why) = aliases.parse_name(row.cell(alias_column))
         {
             let hint =
                 "if the aliases are not in the first column, add a heading such as targets, alias";
@@ -210,14 +213,14 @@ fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
         let cells = guess_cells(row, alias_column, aliases);
         add(row.number, &cells, order, aliases);
     }
-    titles.refuse(&mut aliases.report);
+    titles.report_as_invalid(&mut aliases.report);
 }
 
 /// Returns the leftmost column that has content in any row with an address.
 fn first_used_column(rows: &[Row]) -> usize {
     rows.iter()
         .filter(|row| row.has_at_sign())
-        .filter_map(|row| row.filled().next())
+        .filter_map(|row| row.filled_cells().next())
         .map(|(column, _)| column)
         .min()
         .unwrap_or_default()
@@ -226,15 +229,15 @@ fn first_used_column(rows: &[Row]) -> usize {
 /// Sorts the cells after the alias by what they look like.
 fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_>) -> Cells<'a> {
     let mut cells = Cells { alias: row.cell(alias_column), ..Cells::default() };
-    for (column, cell) in row.filled().filter(|(column, _)| *column > alias_column) {
-        let is_first = cells.targets.is_empty();
+    for (column, cell) in row.filled_cells().filter(|(column, _)| *column > alias_column) {
+        let has_no_target_yet = cells.targets.is_empty();
         // A faulty address also counts as a target, so that it is reported as a mistake.
         if targets(cell).is_ok()
-            || cell.contains('@') && (is_first || !cell.contains(' '))
-            || is_mistyped(cell) && cells.notes.is_empty()
+            || cell.contains('@') && (has_no_target_yet || !cell.contains(' '))
+            || is_mistyped_address(cell) && cells.notes.is_empty()
         {
             cells.targets.push(cell);
-        } else if is_date(cell) && column == alias_column + USUAL_LAST_DAY {
+        } else if is_date(cell) && column == alias_column + LAST_DAY_OFFSET {
             cells.until = cell;
         } else {
             if is_date(cell) || cell.contains('@') {
@@ -259,7 +262,7 @@ fn report_comment(row: &Row, aliases: &mut Collector<'_>) {
 fn add(row: usize, cells: &Cells<'_>, order: DateOrder, aliases: &mut Collector<'_>) {
     let mut faults = Vec::new();
     let mut alias = Alias { row, note: one_line(&cells.notes.join("\n")), ..Alias::default() };
-    match aliases.name(cells.alias) {
+    match aliases.parse_name(cells.alias) {
         _ if cells.alias.is_empty() => {
             faults.push("expected an alias, found an empty cell".to_owned())
         }

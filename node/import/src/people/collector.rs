@@ -1,9 +1,9 @@
 //! Builds a table of people, in which each address appears once.
 //!
 //! The readers of the file formats pass on as much as they know: a finished line, a field that is
-//! meant for addresses, or a whole row of unknown columns. The latter two go through [`Scan`], whose
-//! *strays* are the pieces without an address. In a field, they are mistakes, while in a row they
-//! may be the person's name or state.
+//! meant for addresses, or a whole row of unknown columns. The latter two go through [`Scan`],
+//! whose *strays* are the pieces without an address. In a field, they are mistakes, while in a row
+//! they may be the person's name or state.
 
 use std::collections::{HashMap, HashSet, hash_map::Entry};
 
@@ -14,7 +14,7 @@ use crate::{
     error::ImportError,
     heading::Titles,
     report::{Report, RowStatus, quoted},
-    scan::{Mailbox, Scan, is_mistyped, lacks_domain},
+    scan::{Mailbox, Scan, is_mistyped_address, missing_domain_remark},
     table::{Author, Line, Table, one_line},
 };
 
@@ -26,13 +26,20 @@ pub(super) struct Collector {
     pub(super) report: Report,
     lines: Vec<Line>,
     /// The row in which each address first appears.
-    rows: HashMap<String, usize>,
+    row_by_address: HashMap<String, usize>,
+    /// The rows without an address at the top of the file, which may be its titles.
     titles: Titles,
 }
 
 impl Collector {
     pub(super) fn new(author: Author, report: Report) -> Self {
-        Self { author, report, lines: Vec::new(), rows: HashMap::new(), titles: Titles::default() }
+        Self {
+            author,
+            report,
+            lines: Vec::new(),
+            row_by_address: HashMap::new(),
+            titles: Titles::default(),
+        }
     }
 
     /// Keeps a comment or an empty line.
@@ -42,12 +49,12 @@ impl Collector {
 
     /// Adds a person whose line is ready.
     pub(super) fn add_line(&mut self, row: usize, address: &str, line: &str) {
-        self.titles.end(&mut self.report);
-        if self.rows.len() > self.author.rows_max() {
+        self.titles.report_as_titles(&mut self.report);
+        if self.row_by_address.len() > self.author.rows_max() {
             // `finish` will refuse the whole file.
             return;
         }
-        match self.rows.entry(AddrSpec::new(address).key()) {
+        match self.row_by_address.entry(AddrSpec::new(address).key()) {
             Entry::Occupied(first) => {
                 let text = format!("{} is already in row {}", quoted(address), first.get());
                 return self.report.add(row, RowStatus::Skipped, text);
@@ -78,7 +85,8 @@ impl Collector {
         }
     }
 
-    /// Reads a text, and reports the addresses that may be [`torn`]. Certain cases become faults.
+    /// Scans a text, and reports the addresses that a mistyped dot may have [`torn`] in two, such
+    /// as `bob@example.ac,uk`. Those that are certainly torn become faults.
     fn scan(&mut self, row: usize, text: &str) -> Scan {
         let mut scan = Scan::new(text);
         // A text without an address may be too long to be read.
@@ -88,25 +96,26 @@ impl Collector {
 
         let found: HashSet<&str> =
             scan.found.iter().map(|mailbox| mailbox.address.as_str()).collect();
-        let mut wrong = HashSet::new();
+        let mut certainly_torn = HashSet::new();
         for torn in torn::find(text).iter().filter(|torn| found.contains(torn.address)) {
             if torn.is_certain {
-                wrong.insert(torn.address);
+                certainly_torn.insert(torn.address);
                 scan.faults.push(torn.explanation());
             } else {
                 self.report.add(row, RowStatus::Used, torn.explanation());
             }
         }
-        scan.found.retain(|mailbox| !wrong.contains(mailbox.address.as_str()));
+        scan.found.retain(|mailbox| !certainly_torn.contains(mailbox.address.as_str()));
         scan
     }
 
-    /// Adds everybody in a field that is meant for addresses. `name` is from another field.
+    /// Adds everybody in a field that is meant for addresses. `name` is from another field. Returns
+    /// the valid mailboxes of the field.
     pub(super) fn add_field(&mut self, row: usize, field: &str, name: &str) -> Vec<Mailbox> {
         let Scan { found, mut faults, strays, .. } = self.scan(row, field);
-        faults.extend(strays.iter().map(|stray| lacks_domain(stray)));
+        faults.extend(strays.iter().map(|stray| missing_domain_remark(stray)));
         if found.is_empty() && faults.is_empty() {
-            faults.push(lacks_domain(field));
+            faults.push(missing_domain_remark(field));
         }
         for fault in faults {
             self.report.add(row, RowStatus::Invalid, fault);
@@ -135,8 +144,8 @@ impl Collector {
         }
 
         let (mistyped, strays): (Vec<_>, Vec<_>) =
-            strays.into_iter().partition(|stray| is_mistyped(stray));
-        faults.extend(mistyped.iter().map(|word| lacks_domain(word)));
+            strays.into_iter().partition(|stray| is_mistyped_address(stray));
+        faults.extend(mistyped.iter().map(|word| missing_domain_remark(word)));
         if found.is_empty() && faults.is_empty() {
             return self.titles.add(row, text, &mut self.report);
         }
@@ -147,6 +156,7 @@ impl Collector {
         let strays =
             strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic));
         let mut name = comment.to_owned();
+        // In a list of people, a stray is somebody whose address is missing.
         if has_brackets || found.len() > 1 {
             for stray in strays {
                 self.report.add(
@@ -170,10 +180,10 @@ impl Collector {
 
     /// Returns the table, unless it has more people than its author may import.
     pub(super) fn finish(mut self) -> Result<Table, ImportError> {
-        if self.rows.len() > self.author.rows_max() {
+        if self.row_by_address.len() > self.author.rows_max() {
             return Err(ImportError::Rows(self.author.rows_max()));
         }
-        self.titles.refuse(&mut self.report);
+        self.titles.report_as_invalid(&mut self.report);
         Ok(Table { lines: self.lines, report: self.report, ..Table::default() })
     }
 }

@@ -6,13 +6,13 @@ use ppsw_mail::smtp::mailbox_fault;
 use super::{collector::Collector, sheet::is_heading, torn};
 use crate::{
     report::{RowStatus, quoted},
-    scan::is_mistyped,
+    scan::is_mistyped_address,
     table::{Author, report_comment},
 };
 
 pub(super) fn read(text: &str, people: &mut Collector) {
     let mut has_heading = false;
-    let mut is_top = true;
+    let mut is_before_addresses = true;
     for (row, line) in (1..).zip(text.lines()) {
         let (content, comment) = split_comment(line.trim());
         if content.is_empty() {
@@ -20,14 +20,16 @@ pub(super) fn read(text: &str, people: &mut Collector) {
             people.keep(row, line);
         } else if content.trim_matches([',', ';', '\t', ' ', '"']).is_empty() {
             // An empty row of a spreadsheet.
-        } else if is_top && is_heading(content) {
+        } else if is_before_addresses && is_heading(content) {
             has_heading = true;
         } else if is_plain_address(content) {
             people.add_line(row, content, line.trim());
-        } else if has_heading || !add_local_users(row, content, line, people) {
+        } else if !has_heading && names_local_users(content, people.author) {
+            add_local_users(row, content, line, people);
+        } else {
             people.add_row(row, content, comment);
         }
-        is_top &= !content.contains('@');
+        is_before_addresses &= !content.contains('@');
     }
 }
 
@@ -70,20 +72,23 @@ fn items(content: &str) -> impl Iterator<Item = &str> {
     content.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// Adds a line that names users without their domain, as tables may. Returns false for other lines.
-fn add_local_users(row: usize, content: &str, line: &str, people: &mut Collector) -> bool {
-    let is_alone = is_user(content);
+/// Whether a line names users without their domain, as tables may.
+fn names_local_users(content: &str, author: Author) -> bool {
+    let is_single_user = is_user(content);
     // Next to addresses, a word is more often a name. Only operators have a reason to mix them.
-    let is_mixed = people.author == Author::Operator
+    let is_mixed = author == Author::Operator
         && items(content).any(is_user)
         && items(content).all(|item| is_user(item) && is_lower(item) || is_plain_address(item))
         && !torn::find(content).iter().any(|torn| torn.is_certain);
-    if !is_alone && !is_mixed {
-        return false;
-    }
+    is_single_user || is_mixed
+}
 
+/// Adds everybody in a line that names local users, and warns operators about doubtful names.
+fn add_local_users(row: usize, content: &str, line: &str, people: &mut Collector) {
+    let is_single_user = is_user(content);
     for item in items(content) {
-        let is_doubtful = is_user(item) && (!is_alone || !is_lower(item) || is_mistyped(item));
+        let is_doubtful =
+            is_user(item) && (!is_single_user || !is_lower(item) || is_mistyped_address(item));
         if is_doubtful && people.author == Author::Operator {
             let text = format!(
                 "{} has no domain, so it is taken for a user in the qualify_domain",
@@ -91,7 +96,6 @@ fn add_local_users(row: usize, content: &str, line: &str, people: &mut Collector
             );
             people.report.add(row, RowStatus::Used, text);
         }
-        people.add_line(row, item, if is_alone { line.trim() } else { item });
+        people.add_line(row, item, if is_single_user { line.trim() } else { item });
     }
-    true
 }

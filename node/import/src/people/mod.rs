@@ -41,7 +41,7 @@ pub fn people(file: &[u8], author: Author) -> Result<Table, ImportError> {
         },
     }
     let mut table = people.finish()?;
-    if source.is_guessed() {
+    if source.is_encoding_guessed() {
         table.refuse_non_ascii_addresses();
     }
     Ok(table)
@@ -67,7 +67,7 @@ pub fn words(file: &[u8], author: Author) -> Result<Table, ImportError> {
             lines.push(Line { row: row.number, text: one_line(&row.text(", ")) });
             continue;
         }
-        for (_, cell) in row.filled() {
+        for (_, cell) in row.filled_cells() {
             lines.push(Line { row: row.number, text: one_line(cell) });
         }
     }

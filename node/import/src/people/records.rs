@@ -23,6 +23,7 @@ impl Record<'_> {
             let text = format!("the contact {} has no mail address", quoted(self.name));
             return people.report.add(self.row, RowStatus::Skipped, text);
         }
+        // A vCard escapes the commas in a name.
         people.add_field(self.row, &self.addresses.join(", "), &self.name.replace("\\,", ","));
     }
 }
@@ -52,25 +53,34 @@ pub(super) fn read_sympa(text: &str, people: &mut Collector) {
             }
         } else if !line.starts_with('#') {
             let record = record.get_or_insert_with(|| Record { row, ..Record::default() });
-            match line.split_once(char::is_whitespace).unwrap_or((line, "")) {
-                ("email", address) => record.addresses.push(address),
-                ("gecos", name) => record.name = name,
-                ("reception", "nomail") | ("suspend", "1") => {
-                    let text = format!(
-                        "this member gets no mail from Sympa ({line}), but will get it here"
-                    );
-                    people.report.add(row, RowStatus::Used, text);
-                }
-                _ if line.contains('@') => {
-                    people.report.add(
-                        row,
-                        RowStatus::Skipped,
-                        format!("{} is not an email line of Sympa", quoted(line)),
-                    );
-                }
-                _ => {}
-            }
+            read_sympa_attribute(row, line, record, people);
         }
+    }
+}
+
+/// Stores an address or a name (`gecos`) in `record`, and reports attributes that need attention.
+fn read_sympa_attribute<'a>(
+    row: usize,
+    line: &'a str,
+    record: &mut Record<'a>,
+    people: &mut Collector,
+) {
+    match line.split_once(char::is_whitespace).unwrap_or((line, "")) {
+        ("email", address) => record.addresses.push(address),
+        ("gecos", name) => record.name = name,
+        ("reception", "nomail") | ("suspend", "1") => {
+            let text =
+                format!("this member gets no mail from Sympa ({line}), but will get it here");
+            people.report.add(row, RowStatus::Used, text);
+        }
+        _ if line.contains('@') => {
+            people.report.add(
+                row,
+                RowStatus::Skipped,
+                format!("{} is not an email line of Sympa", quoted(line)),
+            );
+        }
+        _ => {}
     }
 }
 

@@ -38,9 +38,9 @@ const ADDRESS_COLUMNS_MAX: usize = 16;
 
 /// The indexes of the columns, by their meaning.
 pub(super) struct Columns {
-    /// The first of them that has content counts.
+    /// The columns with addresses. In each row, the first one with content is used.
     addresses: Vec<usize>,
-    /// Together, they are the name.
+    /// The columns that are joined to form the person's name.
     name: Vec<usize>,
     /// Outlook's "E-mail Display Name", which has the real address of an Exchange contact.
     display: Option<usize>,
@@ -50,34 +50,42 @@ pub(super) struct Columns {
 impl Columns {
     /// Returns `None` unless a column has mail addresses.
     pub(super) fn recognize(names: &Names, below: &[Row]) -> Option<Self> {
-        let display = names.best(&["emaildisplayname"]);
-        let mut addresses = names.all(&MAIL);
+        let display = names.preferred_column(&["emaildisplayname"]);
+        let mut addresses = names.columns_named(&MAIL);
         addresses.truncate(ADDRESS_COLUMNS_MAX);
         if addresses.is_empty() {
             // Take the first column with a name such as "College e-mail". A second one may be that
             // of a parent or a supervisor.
-            let mut likely =
-                names.all(&VAGUE).into_iter().chain(names.matching(|name| name.contains("mail")));
+            let mut likely = names
+                .columns_named(&VAGUE)
+                .into_iter()
+                .chain(names.matching(|name| name.contains("mail")));
             addresses.push(likely.find(|column| has_addresses(below, *column))?);
         }
 
         let mut name: Vec<usize> =
-            [names.best(&GIVEN_NAME), names.best(&FAMILY_NAME)].into_iter().flatten().collect();
+            [names.preferred_column(&GIVEN_NAME), names.preferred_column(&FAMILY_NAME)]
+                .into_iter()
+                .flatten()
+                .collect();
         if name.len() < 2 {
-            name.extend(names.best(&FULL_NAME));
+            name.extend(names.preferred_column(&FULL_NAME));
         }
         Some(Self { addresses, name, display, status: StatusColumns::recognize(names) })
     }
 }
 
 fn has_addresses(rows: &[Row], column: usize) -> bool {
-    rows.iter().take(heading::HEAD_ROWS).any(|row| row.cell(column).contains('@'))
+    rows.iter().take(heading::HEADING_SEARCH_ROWS).any(|row| row.cell(column).contains('@'))
 }
 
 /// Whether a line is the heading of a single column.
 pub(super) fn is_heading(line: &str) -> bool {
     let rows = [Row { number: 1, cells: vec![line.to_owned()] }];
-    heading::find(&rows, |names, _| names.best(&MAIL).or_else(|| names.best(&VAGUE))).is_some()
+    heading::find(&rows, |names, _| {
+        names.preferred_column(&MAIL).or_else(|| names.preferred_column(&VAGUE))
+    })
+    .is_some()
 }
 
 /// Adds the people of a sheet. Without a heading, all cells are searched for addresses.
@@ -110,12 +118,14 @@ fn add_person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collecto
     let Some(mut column) =
         columns.addresses.iter().copied().find(|column| !row.cell(*column).is_empty())
     else {
-        let wanted = quoted(columns.addresses.first().map_or("", |column| heading.cell(*column)));
-        let text = format!("{} has no address in the column {wanted}", quoted(&row.text(", ")));
+        let column_title =
+            quoted(columns.addresses.first().map_or("", |column| heading.cell(*column)));
+        let text =
+            format!("{} has no address in the column {column_title}", quoted(&row.text(", ")));
         return people.report.add(row.number, RowStatus::Skipped, text);
     };
-    if let Some(objection) = columns.status.objection(row) {
-        let state = format!("{}: {}", heading.cell(objection), row.cell(objection));
+    if let Some(status_column) = columns.status.column_forbidding_mail(row) {
+        let state = format!("{}: {}", heading.cell(status_column), row.cell(status_column));
         let text = status::explanation(row.cell(column), &state);
         return people.report.add(row.number, RowStatus::Skipped, text);
     }
@@ -125,7 +135,8 @@ fn add_person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collecto
         if torn.is_certain {
             return people.report.add(row.number, RowStatus::Invalid, torn.explanation());
         }
-        if row.filled().any(|(column, _)| column >= heading.cells.len()) {
+        // A doubtful case is reported only if the row is wider than the heading.
+        if row.filled_cells().any(|(column, _)| column >= heading.cells.len()) {
             people.report.add(row.number, RowStatus::Used, torn.explanation());
         }
     }
@@ -170,14 +181,15 @@ fn report_other_addresses(
     people: &mut Collector,
 ) {
     let used: HashSet<String> = added.iter().map(address_key).collect();
-    for (other, cell) in row.filled().filter(|(other, cell)| *other != column && cell.contains('@'))
+    for (other, cell) in
+        row.filled_cells().filter(|(other, cell)| *other != column && cell.contains('@'))
     {
         let found = Scan::new(cell).found;
         if let Some(unused) = found.iter().find(|mailbox| !used.contains(&address_key(mailbox))) {
             let address = quoted(&unused.address);
-            let place = quoted(heading.cell(column));
+            let column_title = quoted(heading.cell(column));
             let text = format!(
-                "{address} in column {} is left out, because the column {place} is used",
+                "{address} in column {} is left out, because the column {column_title} is used",
                 other + 1
             );
             people.report.add(row.number, RowStatus::Used, text);

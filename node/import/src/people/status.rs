@@ -6,7 +6,7 @@ use crate::{
     report::quoted,
 };
 
-/// The states of such people, with only their letters.
+/// The states in which a person should get no mail, reduced to their letters in lower case.
 const INACTIVE: [&str; 36] = [
     "archived",
     "banned",
@@ -57,7 +57,7 @@ const STATE: [&str; 7] = [
     "subscription",
 ];
 
-/// Names of a column that says "no" for such people.
+/// Names of a column that says "no" for people who should get no mail.
 const ACTIVE: [&str; 4] = ["active", "subscribed", "optin", "optedin"];
 
 const YES: [&str; 5] = ["yes", "y", "true", "1", "x"];
@@ -72,7 +72,8 @@ fn begins_with_inactive_state(cell: &str) -> bool {
     INACTIVE.iter().any(|word| state.starts_with(word))
 }
 
-/// Whether a cell is nothing but such a state. Without a heading, anything longer may be a name.
+/// Whether a cell is nothing but an inactive state. Without a heading, anything longer may be a
+/// name.
 pub(super) fn is_inactive(cell: &str) -> bool {
     INACTIVE.contains(&letters(cell).as_str())
 }
@@ -95,14 +96,15 @@ impl StatusColumns {
     pub(super) fn recognize(names: &Names) -> Self {
         Self {
             states: names.matching(|name| name.contains("status") || STATE.contains(&name)),
-            inactive: names.all(&INACTIVE),
-            active: names.all(&ACTIVE),
+            inactive: names.columns_named(&INACTIVE),
+            active: names.columns_named(&ACTIVE),
         }
     }
 
     /// Returns the column which says that the person in a row should get no mail.
-    pub(super) fn objection(&self, row: &Row) -> Option<usize> {
-        let (column, _) = row.filled().find(|(column, cell)| self.forbids_mail(*column, cell))?;
+    pub(super) fn column_forbidding_mail(&self, row: &Row) -> Option<usize> {
+        let (column, _) =
+            row.filled_cells().find(|(column, cell)| self.forbids_mail(*column, cell))?;
         Some(column)
     }
 

@@ -3,7 +3,7 @@
 
 use ppsw_mail::AddrSpec;
 
-use crate::{report::quoted, scan::is_mistyped};
+use crate::{report::quoted, scan::is_mistyped_address};
 
 /// Top-level domains that are hardly ever names. Those of countries are recognized by their length.
 const TOP_LEVEL: [&str; 9] = ["com", "org", "net", "edu", "gov", "mil", "int", "info", "biz"];
@@ -33,7 +33,7 @@ impl Torn<'_> {
 
 /// Checks the addresses in a text that have no brackets or quotation marks around them.
 pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
-    let mut all = Vec::new();
+    let mut torn_addresses = Vec::new();
     // Nobody types a tab for a dot.
     for cell in text.split('\t') {
         let words: Vec<&str> =
@@ -42,13 +42,13 @@ pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
             if let Some(next) = words.get(at + 1)
                 && let Some(torn) = in_domain(word, next)
             {
-                all.push(torn);
+                torn_addresses.push(torn);
             } else if let Some(previous) = words[..at].last() {
-                all.extend(in_local_part(previous, word, at == 1));
+                torn_addresses.extend(in_local_part(previous, word, at == 1));
             }
         }
     }
-    all
+    torn_addresses
 }
 
 /// Recognizes `bob@example.ac,uk`, where `word` is the address and `next` is the word after it.
@@ -86,10 +86,14 @@ fn is_among(labels: &[&str], label: &str) -> bool {
 
 /// Recognizes `anna,smith@example.org`. A capital letter marks `previous` as a name, unless it is
 /// the first word of its cell and the address begins with a capital too.
-fn in_local_part<'a>(previous: &str, word: &'a str, is_first: bool) -> Option<Torn<'a>> {
+fn in_local_part<'a>(
+    previous: &str,
+    word: &'a str,
+    previous_begins_cell: bool,
+) -> Option<Torn<'a>> {
     let address = word.trim_end_matches('.');
     let case_fits = previous.starts_with(char::is_lowercase)
-        || is_first && address.starts_with(char::is_uppercase);
+        || previous_begins_cell && address.starts_with(char::is_uppercase);
     if !case_fits || !is_fragment(previous, address) {
         return None;
     }
@@ -107,6 +111,6 @@ fn is_fragment(word: &str, address: &str) -> bool {
     word.starts_with(char::is_alphabetic)
         && word.chars().all(|c| c.is_alphanumeric() || "._-'".contains(c))
         && word != "and"
-        && !is_mistyped(word)
+        && !is_mistyped_address(word)
         && !parts.any(|part| part.eq_ignore_ascii_case(word))
 }

@@ -38,34 +38,34 @@ pub(crate) fn read(
     report: &mut Report,
 ) -> Result<Vec<Row>, ImportError> {
     let mut archive = Archive::open(file)?;
-    let Some(index) = archive.text("xl/workbook.xml")? else {
+    let Some(workbook_xml) = archive.text("xl/workbook.xml")? else {
         return Err(ImportError::Format(describe_other_format(&archive)));
     };
     let paths = part_paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default())?;
-    let properties = Reader::new(&index).find("workbookPr")?;
+    let properties = Reader::new(&workbook_xml).find("workbookPr")?;
     let is_1904 = properties.is_some_and(|properties| properties.is_set("date1904"));
     let mut book = Workbook {
         strings: shared_strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
         date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default())?,
         epoch: if is_1904 { date(1904, 1, 1) } else { date(1899, 12, 30) },
-        cells: 0,
+        cell_count: 0,
         rows_max,
         archive,
     };
-    choose_sheet(&mut book, &index, &paths, report)
+    choose_sheet(&mut book, &workbook_xml, &paths, report)
 }
 
-/// Reads each sheet that `index` lists, and returns the rows of the one to import.
+/// Reads each sheet that `workbook_xml` lists, and returns the rows of the one to import.
 fn choose_sheet(
     book: &mut Workbook<'_>,
-    index: &str,
+    workbook_xml: &str,
     paths: &HashMap<String, String>,
     report: &mut Report,
 ) -> Result<Vec<Row>, ImportError> {
     // Until a sheet with addresses turns up, the first visible one with content is the fallback.
     let mut chosen: Option<Vec<Row>> = None;
     let mut chosen_has_addresses = false;
-    let mut sheets = Reader::new(index);
+    let mut sheets = Reader::new(workbook_xml);
     while let Some(sheet) = sheets.find("sheet")? {
         let path = sheet.get("id").and_then(|id| paths.get(&id));
         let content = match path {
@@ -185,6 +185,7 @@ fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
 
     let mut styles = Vec::new();
     let mut reader = Reader::new(document);
+    // Skip to the styles of cells, each of which is an `xf` element.
     reader.find("cellXfs")?;
     while let Some(event) = reader.read()? {
         match event {
@@ -202,12 +203,14 @@ fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
 /// The data that all sheets of a workbook share.
 struct Workbook<'a> {
     archive: Archive<'a>,
+    /// The shared strings, to which cells refer by index.
     strings: Vec<String>,
+    /// For each style, whether it shows numbers as dates.
     date_styles: Vec<bool>,
     /// The day from which dates are counted.
     epoch: Date,
     /// Cells of all sheets so far, including the empty ones before a cell with content.
-    cells: usize,
+    cell_count: usize,
     rows_max: usize,
 }
 
@@ -223,9 +226,9 @@ impl Workbook<'_> {
         let mut rows = Vec::new();
         let mut row = Row::default();
         let mut value = Value::default();
-        let mut cell = None;
+        let mut open_cell = None;
         let mut next_column = 0;
-        let mut is_hidden = false;
+        let mut is_row_hidden = false;
         let mut hides_rows = false;
         let mut in_sheet_data = false;
         let mut reader = Reader::new(sheet);
@@ -236,19 +239,19 @@ impl Workbook<'_> {
                 Event::Start("row", attributes) => {
                     row.number =
                         attributes.number("r").unwrap_or_else(|| row.number.saturating_add(1));
-                    is_hidden = attributes.is_set("hidden");
+                    is_row_hidden = attributes.is_set("hidden");
                     next_column = 0;
                 }
                 Event::End("row") if !row.cells.is_empty() => {
                     if rows.len() == self.rows_max {
                         return Err(ImportError::Rows(self.rows_max));
                     }
-                    hides_rows |= is_hidden;
+                    hides_rows |= is_row_hidden;
                     rows.push(Row { number: row.number, cells: std::mem::take(&mut row.cells) });
                 }
-                Event::Start("c", attributes) => cell = Some(attributes),
+                Event::Start("c", attributes) => open_cell = Some(attributes),
                 Event::End("c") => {
-                    let Some(attributes) = cell.take() else { continue };
+                    let Some(attributes) = open_cell.take() else { continue };
                     let column = attributes
                         .get("r")
                         .and_then(|name| column_index(&name))
@@ -257,7 +260,7 @@ impl Workbook<'_> {
                     let text = self.cell_text(attributes, value.take())?;
                     self.put_cell(&mut row, column, text)?;
                 }
-                event if cell.is_some() => value.add(event),
+                event if open_cell.is_some() => value.add(event),
                 _ => {}
             }
         }
@@ -276,8 +279,8 @@ impl Workbook<'_> {
         let Some(gap) = column.checked_sub(row.cells.len()) else {
             return Err(ImportError::Damaged("the cells of a row are out of order"));
         };
-        self.cells += gap + 1;
-        if self.cells > CELLS_MAX {
+        self.cell_count += gap + 1;
+        if self.cell_count > CELLS_MAX {
             return Err(ImportError::Cells(CELLS_MAX));
         }
         row.cells.resize(column, String::new());
@@ -290,11 +293,12 @@ impl Workbook<'_> {
         let is_date =
             cell.number("s").is_some_and(|style| self.date_styles.get(style) == Some(&true));
         match cell.get("t").as_deref() {
+            // The type `s` is a shared string, and `n`, the default, is a number.
             Some("s") if !value.is_empty() => {
                 let text = value.parse().ok().and_then(|number: usize| self.strings.get(number));
                 let text = text.ok_or(ImportError::Damaged("the text of a cell is missing"))?;
                 // Many cells can refer to one long text.
-                self.archive.spend(text.len())?;
+                self.archive.charge_budget(text.len())?;
                 Ok(text.clone())
             }
             None | Some("n") if is_date => {

@@ -33,22 +33,23 @@ pub(crate) struct Archive<'a> {
 
 impl<'a> Archive<'a> {
     pub(crate) fn open(file: &'a [u8]) -> Result<Self, ImportError> {
-        let left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
-        let metered = Metered { file: Cursor::new(file), left: Rc::clone(&left) };
+        let bytes_left = Rc::new(Cell::new(DIRECTORY_BYTES_MAX));
+        let metered = Metered { file: Cursor::new(file), bytes_left: Rc::clone(&bytes_left) };
         let config = Config { archive_offset: ArchiveOffset::Known(0) };
-        let files = ZipArchive::with_config(config, metered).map_err(|_| match left.get() {
-            0 => ImportError::Damaged("its list of parts is too long"),
-            _ => ImportError::Damaged("it is incomplete"),
-        })?;
+        let files =
+            ZipArchive::with_config(config, metered).map_err(|_| match bytes_left.get() {
+                0 => ImportError::Damaged("its list of parts is too long"),
+                _ => ImportError::Damaged("it is incomplete"),
+            })?;
         // The directory has been read, so lift its limit. From here on, `budget` applies.
-        left.set(usize::MAX);
+        bytes_left.set(usize::MAX);
 
         let names = files.file_names_raw().map(String::from_utf8_lossy);
         let indexes = names.map(|name| name.replace('\\', "/").to_lowercase()).zip(0..).collect();
         Ok(Self { files, indexes, budget: UNPACKED_MIB_MAX << 20 })
     }
 
-    /// Returns the name of some file that ends like this.
+    /// Returns the alphabetically first file name with this ending, in lower case.
     pub(crate) fn find(&self, ending: &str) -> Option<String> {
         self.indexes.keys().filter(|name| name.ends_with(ending)).min().cloned()
     }
@@ -64,7 +65,7 @@ impl<'a> Archive<'a> {
         let size = entry.size();
         // Packed bytes count too, because many names can point to the same ones.
         let cost = size.max(entry.compressed_size());
-        self.spend(usize::try_from(cost).unwrap_or(usize::MAX))?;
+        self.charge_budget(usize::try_from(cost).unwrap_or(usize::MAX))?;
 
         let mut content = Vec::new();
         // The library stops after the claimed size, and verifies the checksum.
@@ -78,8 +79,8 @@ impl<'a> Archive<'a> {
             .map_err(|_| ImportError::Damaged("a part of it is not in UTF-8"))
     }
 
-    /// Counts bytes that the content takes in memory.
-    pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), ImportError> {
+    /// Deducts bytes that the content takes in memory from the budget, or fails if they exceed it.
+    pub(crate) fn charge_budget(&mut self, bytes: usize) -> Result<(), ImportError> {
         self.budget =
             self.budget.checked_sub(bytes).ok_or(ImportError::Unpacked(UNPACKED_MIB_MAX))?;
         Ok(())
@@ -91,13 +92,13 @@ struct Metered<'a> {
     file: Cursor<&'a [u8]>,
     /// The bytes that may still be read. It is shared, so that the limit can be inspected and
     /// lifted after the library has taken ownership of the reader.
-    left: Rc<Cell<usize>>,
+    bytes_left: Rc<Cell<usize>>,
 }
 
 impl Read for Metered<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.by_ref().take(self.left.get() as u64).read(buffer)?;
-        self.left.update(|left| left - count);
+        let count = self.file.by_ref().take(self.bytes_left.get() as u64).read(buffer)?;
+        self.bytes_left.update(|bytes_left| bytes_left - count);
         Ok(count)
     }
 }
