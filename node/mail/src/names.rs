@@ -17,8 +17,8 @@ pub fn canonical_user(name: &str) -> String {
     }
 }
 
-/// Returns the one spelling of all names that a directory regards as the same (RFC 4518): in NFKC,
-/// without invisible characters, and with single spaces only between words. The case is kept,
+/// Returns the one spelling of all names that an LDAP directory regards as the same (RFC 4518): in
+/// NFKC, without invisible characters, and with single spaces only between words. The case is kept,
 /// because it matters to PAM.
 #[must_use]
 pub fn canonical_login(name: &str) -> String {
@@ -30,7 +30,7 @@ pub fn canonical_login(name: &str) -> String {
     composed.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Returns the form under which locks and rates know all spellings of a login.
+/// Returns the key that all spellings of a login share in account locks and rate limits.
 #[must_use]
 pub fn login_key(name: &str) -> String {
     // Directories fold these letters too (RFC 3454, table B.2).
@@ -43,6 +43,7 @@ pub fn canonical_path(path: &str) -> Cow<'_, str> {
     let parts = path.strip_prefix("domains/").and_then(|rest| rest.split_once('/'));
     let Some((domain, table)) = parts else { return Cow::Borrowed(path) };
     match canonical(domain) {
+        // A borrowed domain is unchanged only if nothing has been trimmed from it.
         Cow::Borrowed(same) if same.len() == domain.len() => Cow::Borrowed(path),
         other => Cow::Owned(["domains/", &other, "/", table].concat()),
     }

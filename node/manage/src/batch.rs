@@ -1,5 +1,6 @@
-//! Collects the subscriptions to a list that arrive while an earlier one is being saved. After a post, hundreds of
-//! people may leave at once, and reading the members of a large list takes longer than the rest of a change.
+//! Collects the subscriptions to a list that arrive while an earlier one is being saved. After a
+//! post, hundreds of people may leave at once, and reading the members of a large list takes longer
+//! than the rest of a change.
 
 use std::{
     collections::HashMap,
@@ -32,12 +33,13 @@ struct Queue {
     saving: tokio::sync::Mutex<()>,
 }
 
-/// The queues of the lists that are being changed.
+/// The queues of the lists that are being changed, by the name of the list.
 #[derive(Default)]
 pub(crate) struct Batches(Mutex<HashMap<String, Arc<Queue>>>);
 
 impl Batches {
-    /// Waits until a subscription is saved, either by this call of `save` or by that of another request.
+    /// Waits until a subscription is saved, either by this call of `save` or by that of another
+    /// request.
     pub(crate) async fn submit<F: Future<Output = Result<(), WriteError>>>(
         &self,
         list: &str,
@@ -46,29 +48,31 @@ impl Batches {
     ) -> Result<(), WriteError> {
         let queue = self.queue(list);
         loop {
-            let (done, mut result) = oneshot::channel();
-            queue.waiting.locked().push((subscription.clone(), done));
-            let result = loop {
-                let _turn = tokio::select! {
+            let (sender, mut receiver) = oneshot::channel();
+            queue.waiting.locked().push((subscription.clone(), sender));
+
+            // Until its own result arrives, each request takes turns at saving the oldest batch.
+            let outcome = loop {
+                let _saving_guard = tokio::select! {
                     biased;
-                    result = &mut result => break result,
-                    turn = queue.saving.lock() => turn,
+                    outcome = &mut receiver => break outcome,
+                    guard = queue.saving.lock() => guard,
                 };
-                let (batch, requests): (Vec<_>, Vec<_>) = {
+                let (batch, result_senders): (Vec<_>, Vec<_>) = {
                     let mut waiting = queue.waiting.locked();
                     let count = waiting.len().min(BATCH_MAX);
                     waiting.drain(..count).unzip()
                 };
-                let saved = save(batch).await;
-                for request in requests {
-                    // Fails if its client has gone away.
-                    let _ = request.send(saved.clone());
+                let batch_result = save(batch).await;
+                for result_sender in result_senders {
+                    // Sending fails only if the waiting request has been cancelled.
+                    let _ = result_sender.send(batch_result.clone());
                 }
             };
 
             // The channel closes without a result if the request that was saving the batch was
             // cancelled. The subscription is then queued again.
-            if let Ok(result) = result {
+            if let Ok(result) = outcome {
                 return result;
             }
         }

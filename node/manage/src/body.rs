@@ -47,13 +47,17 @@ impl BodyLimits {
     pub(crate) fn limit(self, router: Router<Site>) -> Router<Site> {
         router
             .route_layer(DefaultBodyLimit::max(self.bytes))
-            .route_layer(from_fn_with_state(self, with_deadline))
+            .route_layer(from_fn_with_state(self, enforce_limits))
     }
 }
 
-/// Lets the reading of a body fail at its deadline. The handler itself may take longer, so it is never cut off while it saves.
-/// A body that is announced as too large is refused at once.
-async fn with_deadline(State(limits): State<BodyLimits>, request: Request, next: Next) -> Response {
+/// Lets the reading of a body fail at its deadline. The handler itself may take longer, so it is
+/// never cut off while it saves. A body that is announced as too large is refused at once.
+async fn enforce_limits(
+    State(limits): State<BodyLimits>,
+    request: Request,
+    next: Next,
+) -> Response {
     let BodyLimits { bytes, time } = limits;
     let announced = request.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok());
     let announced = announced.and_then(|length| length.parse::<usize>().ok());
@@ -64,20 +68,24 @@ async fn with_deadline(State(limits): State<BodyLimits>, request: Request, next:
     }
 
     let deadline = Instant::now() + time;
-    let is_late = Arc::new(AtomicBool::new(false));
+    // The handler sees a timeout only as a failed read. This flag lets us replace its response.
+    let has_timed_out = Arc::new(AtomicBool::new(false));
     let request = request.map(|body| {
-        let start = (body.into_data_stream(), Arc::clone(&is_late));
-        Body::from_stream(stream::try_unfold(start, move |(mut chunks, is_late)| async move {
-            let Ok(chunk) = timeout_at(deadline, chunks.next()).await else {
-                is_late.store(true, Ordering::Relaxed);
-                return Err(axum::Error::new(io::Error::from(io::ErrorKind::TimedOut)));
-            };
-            Ok(chunk.transpose()?.map(|chunk| (chunk, (chunks, is_late))))
-        }))
+        let stream_state = (body.into_data_stream(), Arc::clone(&has_timed_out));
+        Body::from_stream(stream::try_unfold(
+            stream_state,
+            move |(mut chunks, has_timed_out)| async move {
+                let Ok(chunk) = timeout_at(deadline, chunks.next()).await else {
+                    has_timed_out.store(true, Ordering::Relaxed);
+                    return Err(axum::Error::new(io::Error::from(io::ErrorKind::TimedOut)));
+                };
+                Ok(chunk.transpose()?.map(|chunk| (chunk, (chunks, has_timed_out))))
+            },
+        ))
     });
 
     let response = next.run(request).await;
-    if !is_late.load(Ordering::Relaxed) {
+    if !has_timed_out.load(Ordering::Relaxed) {
         return response;
     }
     let text = format!("The request did not arrive within {} s. Try again.\n", time.as_secs());

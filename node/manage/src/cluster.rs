@@ -28,7 +28,8 @@ pub trait Cluster: Services + 'static {
     /// Returns the policy and tables that this node uses now.
     fn configuration(&self) -> Arc<Configuration>;
 
-    /// Returns the domains in which a user `anna` has the address `anna@…`. Managers are known by these addresses.
+    /// Returns the domains in which a user `anna` has the address `anna@…`. Managers are known by
+    /// these addresses.
     fn user_domains(&self) -> Vec<String>;
 
     /// Returns the content of a file in the active configuration, if it exists.
@@ -38,6 +39,7 @@ pub trait Cluster: Services + 'static {
     async fn read(&self, path: &str) -> Result<Option<Bytes>, String>;
 
     /// Returns the current point in the history of the cluster's state.
+    /// A caller takes it before reading tables, so that [`Self::write`] can detect conflicts.
     fn stamp(&self) -> Stamp;
 
     /// Changes lines of tables on all nodes at once.
@@ -59,7 +61,8 @@ pub trait Cluster: Services + 'static {
 
     // Logins.
 
-    /// Whether a login has been ended. `revision` is the [`Stamp::revision`] at which it began.
+    /// Whether the browser session with the ID `login` has been ended. `revision` is the
+    /// [`Stamp::revision`] at which it began.
     fn has_login_ended(&self, user: &str, login: &str, revision: u64) -> bool;
 
     /// Ends a login on all nodes.
@@ -71,7 +74,7 @@ pub trait Cluster: Services + 'static {
     /// Checks a user's password.
     ///
     /// # Errors
-    /// Why this user cannot sign in.
+    /// Fails if the password is wrong or cannot be checked, or if the client is blocked.
     async fn check_password(
         &self,
         client: IpAddr,
@@ -102,10 +105,12 @@ pub trait Cluster: Services + 'static {
     /// Lists the messages that wait for a moderator of a list.
     async fn held(&self, list: &List<'_>) -> Waiting;
 
-    /// Counts the messages that wait for the moderators of the lists in a domain, by list. Some may be missed.
+    /// Counts the messages that wait for the moderators of the lists in a domain, by list. Some may
+    /// be missed.
     async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize>;
 
-    /// Returns the beginning of a message that [`Self::held`] has listed, if a reachable node has it.
+    /// Returns the beginning of a message that [`Self::held`] has listed, if a reachable node has
+    /// it.
     async fn held_content(&self, id: &str, bytes_max: usize) -> Option<Vec<u8>>;
 
     /// Applies the decision of the moderator `by` to a held message. The author of a rejected one
@@ -122,7 +127,8 @@ pub trait Cluster: Services + 'static {
         reason: &str,
     ) -> Result<bool, String>;
 
-    /// Answers an address as if it had written to the list's `-subscribe` address, within the same limits.
+    /// Answers an address as if it had written to the list's `-subscribe` address, within the same
+    /// limits.
     ///
     /// # Errors
     /// Fails if the request cannot be handled. The text is shown to the user.
@@ -149,11 +155,11 @@ pub struct Waiting {
 pub struct Held {
     pub id: String,
     pub received_ms: u64,
-    /// Why it waits.
+    /// The reason why the message needs a moderator.
     pub reason: String,
     /// The sender in its envelope.
     pub sender: String,
-    /// In bytes.
+    /// The size of the message in bytes.
     pub size: u64,
 }
 
@@ -161,7 +167,7 @@ pub struct Held {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Approve,
-    /// The author gets it back.
+    /// The message is returned to its author.
     Reject,
     Discard,
 }

@@ -37,17 +37,17 @@ const TABLE: &str = "accounts/digests/records";
 const KEY: &str = "progress";
 
 /// The progress is saved after this many digests, so a crash repeats no more than that.
-const BATCH: usize = 100;
+const DIGESTS_PER_SAVE: usize = 100;
 
 /// The most messages that one digest lists.
-const NAMED_MAX: usize = 20;
+const LISTED_MESSAGES_MAX: usize = 20;
 
 /// How far the latest round of digests has come.
 struct Progress {
     /// The times of arrival that the latest digests cover.
     period: Range<u64>,
     /// The key of the first account that may still lack its digest, while a round is under way.
-    next: Option<String>,
+    next_account: Option<String>,
 }
 
 /// Somebody who wants a digest.
@@ -70,27 +70,29 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
     if !configuration.offers_quarantine() || !site.cluster.supports(QUARANTINE_LEVEL) {
         return Ok(());
     }
-    let Some(due) = last_due(&configuration, site.cluster.now_ms()) else { return Ok(()) };
+    let Some(due) = last_due_ms(&configuration, site.cluster.now_ms()) else { return Ok(()) };
 
     let table = read_progress_table(site).await?;
     let saved = table.get(KEY).and_then(|it| Progress::read(line::split(it).1));
-    let Some(Progress { period, next }) = round_to_run(saved, due) else { return Ok(()) };
+    let Some(Progress { period, next_account }) = round_to_run(saved, due) else { return Ok(()) };
 
     let mut readers = find_readers(site, &configuration).await?;
-    if readers.is_empty() && next.is_none() && !configuration.options().quarantine_digest {
+    // A site at which nobody uses digests does not need to record any progress.
+    if readers.is_empty() && next_account.is_none() && !configuration.options().quarantine_digest {
         return Ok(());
     }
-    readers.retain(|key, _| Some(key) >= next.as_ref());
+    // Skip the accounts that this round has served. In a new round, `None` sorts before every key.
+    readers.retain(|key, _| Some(key) >= next_account.as_ref());
     send_round(site, &configuration, period, readers).await
 }
 
 /// Returns the unfinished round, or else a new one up to the time `due`, unless that is done.
 fn round_to_run(saved: Option<Progress>, due: u64) -> Option<Progress> {
     match saved {
-        Some(saved) if saved.next.is_some() => Some(saved),
+        Some(saved) if saved.next_account.is_some() => Some(saved),
         Some(saved) if saved.period.end >= due => None,
-        Some(saved) => Some(Progress { period: saved.period.end..due, next: None }),
-        None => Some(Progress { period: due.saturating_sub(DAY_MS)..due, next: None }),
+        Some(saved) => Some(Progress { period: saved.period.end..due, next_account: None }),
+        None => Some(Progress { period: due.saturating_sub(DAY_MS)..due, next_account: None }),
     }
 }
 
@@ -101,25 +103,25 @@ async fn send_round(
     period: Range<u64>,
     readers: BTreeMap<String, Reader>,
 ) -> Result<(), PageError> {
-    // Starting with a full batch forces a save before the first digest. If saving does not work,
+    // Starting at the limit forces a save before the first digest. If saving does not work,
     // nothing must be sent, or each call would send it again.
-    let mut unsaved = BATCH;
+    let mut sent_since_save = DIGESTS_PER_SAVE;
     for (key, Reader { account, addresses }) in readers {
-        let progress = Progress { period: period.clone(), next: Some(key) };
-        if unsaved >= BATCH {
+        let progress = Progress { period: period.clone(), next_account: Some(key) };
+        if sent_since_save >= DIGESTS_PER_SAVE {
             progress.save(site).await?;
-            unsaved = 0;
+            sent_since_save = 0;
         }
         let quarantine = Quarantine { site, configuration, account: &account };
         match send_digest(&quarantine, addresses, &period).await {
-            Ok(is_sent) => unsaved += usize::from(is_sent),
+            Ok(is_sent) => sent_since_save += usize::from(is_sent),
             Err(error) => {
                 progress.save(site).await?;
                 return Err(error);
             }
         }
     }
-    Progress { period, next: None }.save(site).await
+    Progress { period, next_account: None }.save(site).await
 }
 
 /// Returns the people who want a digest, by the keys of their accounts.
@@ -129,6 +131,7 @@ async fn find_readers(
 ) -> Result<BTreeMap<String, Reader>, PageError> {
     let mut readers = BTreeMap::new();
     if !configuration.options().quarantine_digest {
+        // Digests are off by default, so only those who have asked for them get one.
         for account in configuration.accounts_with("digest=yes") {
             readers.insert(account.key(), Reader { account, addresses: None });
         }
@@ -138,9 +141,10 @@ async fn find_readers(
     // There may be no table of all users, so they are found through the addresses of held spam.
     let (addresses, is_complete) = all_held_addresses(site).await;
     if !is_complete {
-        return Err(no_leader());
+        return Err(incomplete_search_error());
     }
     for address in addresses {
+        // Let other tasks run during this long loop.
         consume_budget().await;
         for account in configuration.accounts_behind(&address) {
             let record = account.record(configuration.tables()).unwrap_or_default();
@@ -156,12 +160,13 @@ async fn find_readers(
     Ok(readers)
 }
 
-fn no_leader() -> PageError {
+/// Returns the error for a search of held spam that could not reach a part of the queue.
+fn incomplete_search_error() -> PageError {
     PageError::Unavailable("a partition has no leader".to_owned())
 }
 
 /// Returns the latest time at which digests became due.
-fn last_due(configuration: &Configuration, now_ms: u64) -> Option<u64> {
+fn last_due_ms(configuration: &Configuration, now_ms: u64) -> Option<u64> {
     let now = configuration.options().organisation.local(now_ms);
     let day = if now.hour() < DUE_HOUR { now.date().yesterday().ok()? } else { now.date() };
     let due = now.time_zone().to_timestamp(day.at(DUE_HOUR, 0, 0, 0)).ok()?;
@@ -185,10 +190,12 @@ async fn send_digest(
         None => quarantine.list().await,
     };
     if !listing.is_complete {
-        return Err(no_leader());
+        return Err(incomplete_search_error());
     }
     listing.messages.retain(|message| period.contains(&message.received_ms));
-    let Some(named) = listing.messages.chunks(NAMED_MAX).next() else { return Ok(false) };
+    let Some(listed) = listing.messages.chunks(LISTED_MESSAGES_MAX).next() else {
+        return Ok(false);
+    };
 
     let mut text = format!(
         "{} has held back mail for you that looks like spam, or that you refuse.\n\
@@ -197,12 +204,15 @@ async fn send_digest(
         configuration.options().organisation_name(),
         site.settings.url,
     );
-    for (message, subject) in named.iter().zip(quarantine.subjects(named).await) {
+    for (message, subject) in listed.iter().zip(quarantine.subjects(listed).await) {
         text += &format!("\n  From: {}\n  Subject: {subject}\n", author(message));
     }
     let count = listing.messages.len();
-    if count > NAMED_MAX {
-        text += &format!("\nThe page lists {}.\n", counted(count - NAMED_MAX, "more message"));
+    if count > LISTED_MESSAGES_MAX {
+        text += &format!(
+            "\nThe page lists {}.\n",
+            counted(count - LISTED_MESSAGES_MAX, "more message")
+        );
     }
 
     let subject = format!("{} in your quarantine", counted(count, "new message"));
@@ -222,14 +232,14 @@ impl Progress {
         let mut words = value.split_whitespace();
         let start = words.next()?.parse().ok()?;
         let end = words.next()?.parse().ok()?;
-        Some(Self { period: start..end, next: words.next().map(str::to_owned) })
+        Some(Self { period: start..end, next_account: words.next().map(str::to_owned) })
     }
 
     async fn save(&self, site: &Site) -> Result<(), PageError> {
         let seen = site.cluster.stamp();
         let old = read_progress_table(site).await?;
-        let next = self.next.as_deref().unwrap_or_default();
-        let line = format!("{KEY}: {} {} {next}", self.period.start, self.period.end);
+        let next_account = self.next_account.as_deref().unwrap_or_default();
+        let line = format!("{KEY}: {} {} {next_account}", self.period.start, self.period.end);
         let mut new = old.clone();
         new.set(KEY, Some(line.trim_end()));
         let edit = old.edit(&new, TABLE.to_owned());

@@ -1,4 +1,5 @@
-//! Edits the file of a table line by line, so that comments and the order of the lines stay as people wrote them.
+//! Edits the file of a table line by line, so that comments and the order of the lines stay as
+//! people wrote them.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -64,11 +65,12 @@ impl Document {
         if let Some(indices) = self.indices.get_mut(key) {
             // The first line with this key takes the new text, and any duplicates are removed. The
             // indices of removed lines are dropped, so that no later call has to skip them.
-            indices.retain(|index| {
-                let Some(old) = self.lines.get_mut(*index) else { return false };
-                *old = unplaced.take().map(str::to_owned);
-                old.is_some()
-            });
+            for index in &*indices {
+                if let Some(old) = self.lines.get_mut(*index) {
+                    *old = unplaced.take().map(str::to_owned);
+                }
+            }
+            indices.retain(|index| self.lines.get(*index).is_some_and(Option::is_some));
         }
         if let Some(line) = unplaced {
             self.push(line.to_owned());

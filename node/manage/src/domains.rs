@@ -1,7 +1,7 @@
 //! Lets the managers of a domain list and edit its addresses, and check its DNS records.
 //!
 //! One form both adds and changes an address. For a change, its hidden field `was` has the original
-//! alias, which allows a rename. The field `opened` has a stamp of the original line, which reveals
+//! alias, which allows a rename. The field `opened` has a hash of the original line, which reveals
 //! if somebody else has edited it meanwhile. Each change is previewed before it is saved.
 
 use axum::{
@@ -50,7 +50,7 @@ pub(crate) async fn page(
     let opened = line.map(stamp).unwrap_or_default();
     let targets = target_addresses(&edited.targets).join("\n");
     let until = edited.until.map(|until| until.to_string()).unwrap_or_default();
-    let typed = AliasForm {
+    let alias_form = AliasForm {
         was: &edited.alias,
         opened: &opened,
         alias: &edited.alias,
@@ -59,8 +59,8 @@ pub(crate) async fn page(
         until: &until,
         problems: &[],
     };
-    let saved = saved(&site, &object, query.get("saved")).await;
-    Ok(show(&site, &user, &object, document, &query, saved.as_ref(), typed))
+    let saved_change = saved(&site, &object, query.get("saved")).await;
+    Ok(show(&site, &user, &object, document, &query, saved_change.as_ref(), alias_form))
 }
 
 /// Previews or saves the change of one address.
@@ -79,7 +79,7 @@ pub(crate) async fn change(
     let applied =
         if form.is_going_back() { Err(Vec::new()) } else { apply(form, &object, document) };
     if let Err(problems) = applied {
-        let typed = AliasForm {
+        let alias_form = AliasForm {
             was: form.get("was"),
             opened: form.get("opened"),
             alias: form.get("alias"),
@@ -88,10 +88,19 @@ pub(crate) async fn change(
             until: form.get("until"),
             problems: &problems,
         };
-        return Ok(show(&site, &posted.user, &object, document, &Form::default(), None, typed));
+        return Ok(show(
+            &site,
+            &posted.user,
+            &object,
+            document,
+            &Form::default(),
+            None,
+            alias_form,
+        ));
     }
 
     let findings = Findings { notices, ..Findings::default() };
+    // The domain's page both receives the confirmed preview and opens after saving.
     review(&site, &posted, &object, draft, findings, &object.page(), &object.page()).await
 }
 
@@ -161,18 +170,18 @@ fn read_entry(form: &Form, object: &ManagedObject) -> Result<Entry, Vec<Problem>
 
 /// Adds, changes or removes one address.
 fn apply(form: &Form, object: &ManagedObject, document: &mut Document) -> Result<(), Vec<Problem>> {
-    let was = form.get("was").to_lowercase();
+    let original_alias = form.get("was").to_lowercase();
     if form.has("delete") {
-        document.set(&was, None);
+        document.set(&original_alias, None);
         return Ok(());
     }
     let entry = read_entry(form, object)?;
-    if !was.is_empty() && was != entry.alias {
+    if !original_alias.is_empty() && original_alias != entry.alias {
         if document.get(&entry.alias).is_some() {
             let text = format!("the address {} already exists", entry.alias);
             return Err(vec![Problem::new("alias", text)]);
         }
-        document.set(&was, None);
+        document.set(&original_alias, None);
     }
     document.set(&entry.alias, Some(&entry.to_line()));
     Ok(())
@@ -183,13 +192,13 @@ fn search_lines<'a>(document: &'a Document, domain: &str, search: &str) -> Vec<&
     let wanted = bare(search).to_lowercase();
     // The lines do not have the domain of the alias, but people search for the whole address.
     let wanted_alias = match AddrSpec::new(&wanted).parts() {
-        Some((alias, typed)) if domain.starts_with(&*canonical(typed)) => Some(alias),
+        Some((alias, typed_domain)) if domain.starts_with(&*canonical(typed_domain)) => Some(alias),
         _ => None,
     };
     let mut lines = Vec::new();
     for (key, line) in document.entries() {
-        let is_named = wanted_alias.is_some_and(|alias| key.ends_with(alias));
-        if is_named || line.to_lowercase().contains(&wanted) {
+        let matches_alias = wanted_alias.is_some_and(|alias| key.ends_with(alias));
+        if matches_alias || line.to_lowercase().contains(&wanted) {
             lines.push(line);
         }
     }

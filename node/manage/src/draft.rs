@@ -99,8 +99,8 @@ impl Draft {
         Ok(number)
     }
 
-    /// Activates the change on all nodes, and adds `records` to the history. `by` and `reason` are for the cluster's
-    /// audit trail. Conflicts only with another change of the same entries.
+    /// Activates the change on all nodes, and adds `records` to the history. `by` and `reason` are
+    /// for the cluster's audit trail. Conflicts only with another change of the same entries.
     pub(crate) async fn write(
         self,
         site: &Site,
@@ -168,7 +168,7 @@ fn table_format(table: &str) -> Kind {
     }
 }
 
-/// Identifies changes. A form is saved only if it still does what its preview has shown.
+/// Hashes changes. A form is saved only if it still does what its preview has shown.
 pub(crate) fn fingerprint(changes: &[EntryChange]) -> String {
     // A list of texts always has a JSON form.
     let text = serde_json::to_vec(changes).unwrap_or_default();
@@ -178,13 +178,15 @@ pub(crate) fn fingerprint(changes: &[EntryChange]) -> String {
 /// Describes changes in a few words.
 fn summary(changes: &[EntryChange]) -> String {
     // Resuming a member also removes their bounce score, which is not worth a mention.
-    let has_others = changes.iter().any(|changed| changed.table != BOUNCES);
-    let changes: Vec<&EntryChange> =
-        changes.iter().filter(|changed| !has_others || changed.table != BOUNCES).collect();
+    let changes_other_tables = changes.iter().any(|changed| changed.table != BOUNCES);
+    let changes: Vec<&EntryChange> = changes
+        .iter()
+        .filter(|changed| !changes_other_tables || changed.table != BOUNCES)
+        .collect();
     match changes.as_slice() {
         [] => "nothing changed".to_owned(),
-        [one] if one.table == "tokens" => token_summary(one),
-        [one] => format!("{} {}", verb(one), shorten(&one.key)),
+        [change] if change.table == "tokens" => token_summary(change),
+        [change] => format!("{} {}", verb(change), shorten(&change.key)),
         [first, rest @ ..] if rest.iter().all(|other| verb(other) == verb(first)) => {
             format!("{} {} and {} more", verb(first), shorten(&first.key), rest.len())
         }

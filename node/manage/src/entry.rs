@@ -10,7 +10,7 @@ use ppsw_import::UNTIL;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     aliases,
-    files::control,
+    files::control as find_control_character,
     lists::ban,
     tables::line::{self, Kind},
 };
@@ -78,8 +78,9 @@ impl Problem {
             None => self.text.clone(),
         };
         // An address or a domain keeps its case.
-        let is_word = text.chars().take_while(|c| *c != ' ').all(|c| c.is_ascii_lowercase());
-        if is_word && let Some(first) = text.get_mut(..1) {
+        let starts_with_plain_word =
+            text.chars().take_while(|c| *c != ' ').all(|c| c.is_ascii_lowercase());
+        if starts_with_plain_word && let Some(first) = text.get_mut(..1) {
             first.make_ascii_uppercase();
         }
         if !text.ends_with(['.', '?']) {
@@ -109,7 +110,7 @@ impl Entry {
     /// Checks what a manager of `domain` typed.
     ///
     /// # Errors
-    /// The mistake in each field.
+    /// Returns the mistakes of all fields.
     pub(crate) fn check(
         domain: &str,
         alias: &str,
@@ -121,7 +122,7 @@ impl Entry {
 
         // The alias may be typed with or without the domain.
         let alias = match AddrSpec::new(alias.trim()).parts() {
-            Some((alias, other)) if other.eq_ignore_ascii_case(domain) => alias,
+            Some((alias, typed_domain)) if typed_domain.eq_ignore_ascii_case(domain) => alias,
             _ => alias.trim(),
         };
         let alias = aliases::local_part(alias).unwrap_or_else(|why| {
@@ -129,8 +130,8 @@ impl Entry {
             String::new()
         });
 
-        let targets = addresses(targets).unwrap_or_else(|faults| {
-            problems.extend(faults.into_iter().map(|why| Problem::new("targets", why)));
+        let targets = addresses(targets).unwrap_or_else(|mistakes| {
+            problems.extend(mistakes.into_iter().map(|why| Problem::new("targets", why)));
             Vec::new()
         });
 
@@ -161,7 +162,7 @@ impl Entry {
 }
 
 fn check_note(note: &str, problems: &mut Vec<Problem>) {
-    if let Some(character) = control(note) {
+    if let Some(character) = find_control_character(note) {
         problems.push(Problem::new("note", format!("the note must not contain {character:?}")));
     }
     if note.chars().count() > NOTE_CHARS_MAX {
@@ -183,45 +184,52 @@ fn read_last_day(typed: &str, problems: &mut Vec<Problem>) -> Option<Date> {
     date
 }
 
-/// Reads the addresses in a field, each of them once. They may have names, as mail programs copy them.
+/// Reads the addresses in a field, each of them once. They may have names, as mail programs copy
+/// them.
 ///
 /// # Errors
-/// The first mistakes.
+/// Returns the descriptions of up to [`MISTAKES_MAX`] mistakes.
 pub(crate) fn addresses(text: &str) -> Result<Vec<String>, Vec<String>> {
-    let (found, mut faults) = match ppsw_import::targets(text) {
+    let (found, mut mistakes) = match ppsw_import::targets(text) {
         Ok(found) => (found, Vec::new()),
-        Err(faults) => (Vec::new(), faults),
+        Err(mistakes) => (Vec::new(), mistakes),
     };
 
     let mut valid = Vec::new();
     let mut seen = HashSet::new();
     for address in found {
         match aliases::address(&address) {
-            Ok(address) if !seen.insert(address.clone()) => {}
-            Ok(address) => valid.push(address),
-            Err(why) => faults.push(why),
+            Ok(address) => {
+                let is_new = seen.insert(address.clone());
+                if is_new {
+                    valid.push(address);
+                }
+            }
+            Err(why) => mistakes.push(why),
         }
     }
-    faults.truncate(MISTAKES_MAX);
-    if faults.is_empty() { Ok(valid) } else { Err(faults) }
+    mistakes.truncate(MISTAKES_MAX);
+    if mistakes.is_empty() { Ok(valid) } else { Err(mistakes) }
 }
 
 /// Reads a field with a single address.
 ///
 /// # Errors
-/// The first mistake.
+/// Returns the first mistake in the field.
 pub(crate) fn one_address(text: &str) -> Result<String, AddressError> {
     match addresses(text) {
         Ok(mut found) if found.len() == 1 => Ok(found.remove(0)),
         Ok(_) => Err(AddressError::Several),
-        Err(faults) => Err(AddressError::Invalid(faults.into_iter().next().unwrap_or_default())),
+        Err(mistakes) => {
+            Err(AddressError::Invalid(mistakes.into_iter().next().unwrap_or_default()))
+        }
     }
 }
 
 /// Reads a field with addresses and domains, each of them once and in canonical form.
 ///
 /// # Errors
-/// The first mistake.
+/// Returns the first mistake in the field.
 pub(crate) fn senders(text: &str, limit: usize) -> Result<Vec<String>, SendersError> {
     let mut found = Vec::new();
     for word in typed::entries(text)? {
@@ -242,8 +250,10 @@ pub(crate) fn senders(text: &str, limit: usize) -> Result<Vec<String>, SendersEr
 /// Whether an entry can match a sender. An IP address cannot.
 fn is_sender(entry: &str) -> bool {
     let domain = AddrSpec::new(entry).parts().map_or(entry, |(_, domain)| domain);
-    let is_name = domain.rsplit_once('.').is_some_and(|(_, top)| top.contains(char::is_alphabetic));
-    is_name && entry.len() <= SENDER_BYTES_MAX && control(entry).is_none()
+    let is_domain_name = domain
+        .rsplit_once('.')
+        .is_some_and(|(_, top_level)| top_level.contains(char::is_alphabetic));
+    is_domain_name && entry.len() <= SENDER_BYTES_MAX && find_control_character(entry).is_none()
 }
 
 #[cfg(test)]

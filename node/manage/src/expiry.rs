@@ -10,12 +10,12 @@ use crate::{
 };
 
 /// The user name that the history shows for expiries.
-const NAME: &str = "last day";
+const HISTORY_AUTHOR: &str = "last day";
 
 /// Removes what has expired, and sends reminders about what will. One node should call this now
 /// and then. Whatever fails is tried again the next time.
 pub async fn remove_expired(site: &Site) {
-    remove_addresses(site).await;
+    remove_expired_addresses(site).await;
     reminders::run(site).await;
 
     let configuration = site.cluster.configuration();
@@ -37,7 +37,7 @@ fn domain_with_aliases(table: &str) -> Option<String> {
 }
 
 /// Removes all addresses whose last day is over in the organisation's time zone.
-async fn remove_addresses(site: &Site) {
+async fn remove_expired_addresses(site: &Site) {
     let configuration = site.cluster.configuration();
     let today = configuration.options().organisation.date(site.cluster.now_ms());
     for name in configuration.tables().names().filter_map(domain_with_aliases) {
@@ -62,7 +62,8 @@ async fn remove_addresses(site: &Site) {
         for key in &expired {
             document.set(key, None);
         }
-        if let Err(error) = draft.save(site, &User::program(NAME.to_owned()), None).await {
+        if let Err(error) = draft.save(site, &User::program(HISTORY_AUTHOR.to_owned()), None).await
+        {
             tracing::warn!(domain = object.name, %error, "cannot remove expired addresses");
         }
     }

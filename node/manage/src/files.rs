@@ -1,4 +1,5 @@
-//! Serves the tables of a domain or list as files, and lets programs with an API token replace them.
+//! Serves the tables of a domain or list as files, and lets programs with an API token replace
+//! them.
 
 use axum::{
     Extension,
@@ -28,21 +29,22 @@ use crate::{
 /// Answers with the page of a table, or with its file if the name ends in `.txt` or `.csv`.
 pub(crate) async fn get(
     State(site): State<Site>,
-    Path((path, name, file)): Path<(String, String, String)>,
+    Path((kind_segment, name, file)): Path<(String, String, String)>,
     UrlQuery(query): UrlQuery,
     headers: HeaderMap,
     client: Option<Extension<Client>>,
     signed_in: Result<SignedIn, Response>,
 ) -> Result<Response, PageError> {
-    let kind = kind(&path)?;
-    let named = ManagedObject { kind, name: name.to_lowercase() };
+    let kind = kind(&kind_segment)?;
+    let requested_object = ManagedObject { kind, name: name.to_lowercase() };
     let client = client_of(&site, &headers, client);
 
     // An API token or a manager's session grants access. Without either, a program gets status
     // 401, and a browser is sent to the sign-in page.
-    let by_token = scripts::owner(&site, &named, &file, &headers, client).is_some();
+    let has_valid_token =
+        scripts::owner(&site, &requested_object, &file, &headers, client).is_some();
     let object = match signed_in {
-        _ if by_token => named,
+        _ if has_valid_token => requested_object,
         Ok(SignedIn(user)) => {
             let object = managed(&site, &user, kind, &name)?;
             if people::is_table(kind, &file) {
@@ -51,16 +53,17 @@ pub(crate) async fn get(
             object
         }
         Err(_) if headers.contains_key(header::AUTHORIZATION) => return Ok(unauthorized()),
-        Err(to_sign_in) => return Ok(to_sign_in),
+        Err(sign_in_redirect) => return Ok(sign_in_redirect),
     };
 
-    let (table, form) = split_file_name(kind, &file)?;
+    let (table, extension) = split_file_name(kind, &file)?;
     let mut draft = Draft::open(&site, &object, &[table]).await?;
     let document = draft.table(table).ok_or(PageError::NotFound)?;
-    let (media, text) = match form {
+    let (media_type, text) = match extension {
         "txt" => ("text/plain; charset=utf-8", document.to_text()),
         _ => {
-            let reader = if by_token { Reader::Script } else { Reader::Spreadsheet };
+            let reader = if has_valid_token { Reader::Script } else { Reader::Spreadsheet };
+            // Suspended members are stored as comments, which CSV cannot express.
             let table_with_suspended = person::with_suspended(document);
             ("text/csv; charset=utf-8", sheet::export(table, &table_with_suspended, reader))
         }
@@ -68,22 +71,23 @@ pub(crate) async fn get(
 
     let disposition = format!("attachment; filename=\"{}-{file}\"", object.name);
     let headers =
-        [(header::CONTENT_TYPE, media.to_owned()), (header::CONTENT_DISPOSITION, disposition)];
+        [(header::CONTENT_TYPE, media_type.to_owned()), (header::CONTENT_DISPOSITION, disposition)];
     Ok((headers, [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], text).into_response())
 }
 
 /// Replaces a table by a file. Only for programs with a token.
 pub(crate) async fn put(
     State(site): State<Site>,
-    Path((path, name, file)): Path<(String, String, String)>,
+    Path((kind_segment, name, file)): Path<(String, String, String)>,
     UrlQuery(query): UrlQuery,
     client: Option<Extension<Client>>,
     request: Request,
 ) -> Result<Response, PageError> {
-    let kind = kind(&path)?;
+    let kind = kind(&kind_segment)?;
     let object = ManagedObject { kind, name: name.to_lowercase() };
     let client = client_of(&site, request.headers(), client);
-    let Some(by) = scripts::owner(&site, &object, &file, request.headers(), client) else {
+    // A valid token yields the name under which the history records the change.
+    let Some(author) = scripts::owner(&site, &object, &file, request.headers(), client) else {
         return Ok(unauthorized());
     };
     let (table, _) = split_file_name(kind, &file)?;
@@ -115,7 +119,7 @@ pub(crate) async fn put(
         return Ok(unprocessable(vec![text.to_owned()]));
     }
 
-    Ok(match draft.save(&site, &User::program(by), None).await {
+    Ok(match draft.save(&site, &User::program(author), None).await {
         Ok(_) => format!("{count} changed\n{remarks}").into_response(),
         Err(WriteError::Refused(lines)) => unprocessable(lines),
         Err(error @ WriteError::Changed) => {

@@ -23,7 +23,7 @@ use crate::{
 /// The most fields in a form. A page has one for each entry that it shows, and a few more.
 const FIELDS_MAX: usize = 10_000;
 
-/// The most files in a form. Each is unpacked within limits of its own.
+/// The most files in a form. The limits on unpacking apply to each file separately.
 const FILES_MAX: usize = 1;
 
 /// The fields of a form in their order, and its files.
@@ -144,9 +144,10 @@ fn is_multipart(headers: &HeaderMap) -> bool {
 
 /// Refuses a user who has no rights at all in the domain or list of a request. Its handler decides
 /// which ones are needed.
-async fn admit(parts: &mut Parts, site: &Site, user: &User) -> Result<(), PageError> {
+async fn require_some_right(parts: &mut Parts, site: &Site, user: &User) -> Result<(), PageError> {
     let parameters = RawPathParams::from_request_parts(parts, site).await;
     let parameters = parameters.map_err(|_| PageError::NotFound)?;
+    // A route without the parameter `name` is not about a domain or list.
     let Some((_, name)) = parameters.iter().find(|(key, _)| *key == "name") else { return Ok(()) };
     let object = if parts.uri.path().starts_with("/manage/domains/") {
         managed(site, user, Kind::Domain, name)
@@ -168,9 +169,10 @@ impl FromRequest<Site> for Posted {
     async fn from_request(request: Request, site: &Site) -> Result<Self, Response> {
         let (mut parts, body) = request.into_parts();
         let SignedIn(user) = SignedIn::from_request_parts(&mut parts, site).await?;
-        admit(&mut parts, site, &user).await.map_err(PageError::into_response)?;
+        require_some_right(&mut parts, site, &user).await.map_err(PageError::into_response)?;
         let form = Form::read(Request::from_parts(parts, body), site).await;
         let form = form.map_err(PageError::into_response)?;
+        // The field `key` holds the CSRF token.
         if !user.owns_form(site, form.get("key")) {
             let text = "This page belongs to an earlier session. Reload it and try again.";
             return Err(PageError::Form(text.to_owned()).into_response());

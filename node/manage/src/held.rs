@@ -56,7 +56,7 @@ struct Choice {
     /// The value of the button in the form.
     name: &'static str,
     /// The word that reports the decision afterwards.
-    past: &'static str,
+    past_tense: &'static str,
     decision: Decision,
 }
 
@@ -67,10 +67,10 @@ impl Choice {
 }
 
 const CHOICES: [Choice; 4] = [
-    Choice { name: "approve", past: "approved", decision: Decision::Approve },
-    Choice { name: "reject", past: "rejected", decision: Decision::Reject },
-    Choice { name: "discard", past: "discarded", decision: Decision::Discard },
-    Choice { name: BAN, past: "discarded", decision: Decision::Discard },
+    Choice { name: "approve", past_tense: "approved", decision: Decision::Approve },
+    Choice { name: "reject", past_tense: "rejected", decision: Decision::Reject },
+    Choice { name: "discard", past_tense: "discarded", decision: Decision::Discard },
+    Choice { name: BAN, past_tense: "discarded", decision: Decision::Discard },
 ];
 
 /// The choice that discards messages and also bans their authors.
@@ -127,7 +127,7 @@ fn describe_decision(query: &Form) -> Option<String> {
     let banned: usize = query.get("banned").parse().unwrap_or_default();
     let gone: usize = query.get("gone").parse().unwrap_or_default();
 
-    let mut text = format!("You have {} {}", choice.past, counted(count, "message"));
+    let mut text = format!("You have {} {}", choice.past_tense, counted(count, "message"));
     if choice.name == BAN {
         text += &format!(" and banned {}", counted(banned, "sender"));
     }
@@ -153,15 +153,16 @@ async fn fetch_posts<'a>(site: &Site, list: &List<'_>, messages: &'a [Held]) -> 
 
 /// Prepares a message for the page. `content` is `None` if no node could supply it.
 fn parse_post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Post<'a> {
-    let whole = content.unwrap_or_default();
-    let (header, body) = header_and_body(whole);
+    let bytes = content.unwrap_or_default();
+    let (header, body) = header_and_body(bytes);
     let mut scan = MimeScan::new(header);
     scan.add(body);
     let parts = scan.finish();
-    let received = Received::read(whole);
+    let received = Received::read(bytes);
     // The list may have put its own address into `From`, because of DMARC.
-    let is_replaced = received.authors == [list.address()] && !received.original_authors.is_empty();
-    let authors = if is_replaced { &received.original_authors } else { &received.authors };
+    let is_from_rewritten =
+        received.authors == [list.address()] && !received.original_authors.is_empty();
+    let authors = if is_from_rewritten { &received.original_authors } else { &received.authors };
     Post {
         held,
         is_readable: content.is_some(),
@@ -169,7 +170,7 @@ fn parse_post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Po
         subject: received.subject,
         text: received.text,
         header: String::from_utf8_lossy(&header[..header.len().min(HEADER_BYTES_MAX)]).into_owned(),
-        may_have_more: parts.fault.is_some() || whole.len() >= READ_BYTES_MAX,
+        may_have_more: parts.fault.is_some() || bytes.len() >= READ_BYTES_MAX,
         parts: parts.list,
     }
 }
@@ -207,12 +208,12 @@ pub(crate) async fn decide(
         return Ok(show(&site, user, &object, form, Some(&problem)).await);
     }
 
-    let place = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);
-    let to = format!(
-        "{}/held?done={choice}&count={count}&gone={gone}&banned={banned}&{place}",
+    let search_and_page = pages::query(&[("q", form.get("q")), ("page", form.get("page"))]);
+    let location = format!(
+        "{}/held?done={choice}&count={count}&gone={gone}&banned={banned}&{search_and_page}",
         object.page()
     );
-    Ok(Redirect::to(to.trim_end_matches('&')).into_response())
+    Ok(Redirect::to(location.trim_end_matches('&')).into_response())
 }
 
 /// The result of a decision about several messages.
@@ -293,9 +294,9 @@ async fn ban_authors(
         save(site, user, draft).await?;
     }
 
-    let by_banned =
+    let from_banned_senders =
         others.into_iter().filter(|held| senders.contains(&AddrSpec::new(&held.sender).key()));
     let room = DECIDED_MAX.saturating_sub(ids.len());
-    ids.extend(by_banned.take(room).map(|held| held.id));
+    ids.extend(from_banned_senders.take(room).map(|held| held.id));
     Ok(senders.len())
 }

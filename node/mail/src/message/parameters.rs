@@ -1,5 +1,5 @@
-//! Reads the parameters of `Content-Type` and `Content-Disposition` by the letter of RFC 2045 §5.1 and
-//! RFC 2231: the value is unfolded first, and sections are joined before they are decoded.
+//! Reads the parameters of `Content-Type` and `Content-Disposition` by the letter of RFC 2045 §5.1
+//! and RFC 2231: the value is unfolded first, and sections are joined before they are decoded.
 //!
 //! The value is split into [`Token`]s, and these at each `;` and `=`. A name with `*` marks a
 //! *section* of a long or encoded value, as in `name*0*=utf-8''a; name*1=b`. Where mail programs
@@ -26,6 +26,7 @@ enum Token<'a> {
 struct Section {
     /// `None` for `name*=`, which is a whole value.
     number: Option<u32>,
+    /// Whether the text is percent-encoded, as a `*` at the end of the name announces.
     is_encoded: bool,
     text: Vec<u8>,
 }
@@ -40,9 +41,12 @@ pub(super) fn without_comments(value: &[u8]) -> Vec<u8> {
     unquoted_text(&tokenize(&unfolded(value)))
 }
 
-/// Returns the plain parameters of a value, and those in the form of RFC 2231. Both may have the same
-/// name, and programs disagree about which counts then. The last list has the plain values that some
-/// programs read differently.
+/// Reads the parameters of a field's value, and returns three lists:
+///
+/// 1. The plain parameters, such as `name=a`.
+/// 2. The parameters in the form of RFC 2231, with their sections joined. A name can be in both of
+///    these lists, and programs then disagree about which value counts.
+/// 3. The other readings of malformed plain parameters (see [`python_reading`]).
 pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     let value = unfolded(value);
     let mut plain = Vec::new();
@@ -74,8 +78,8 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     [plain, joined, variants]
 }
 
-/// Returns what Python's `email`, which Mailman and many filters use, may make of a malformed value.
-/// Returns `None` if that is the same as our own reading, `standard`.
+/// Returns what Python's `email`, which Mailman and many filters use, may make of a malformed
+/// value. Returns `None` if that is the same as our own reading, `standard`.
 fn python_reading(name: &str, tokens: &[Token<'_>], standard: &[u8]) -> Option<Vec<u8>> {
     if let Some(inner) = standard.strip_prefix(b"<").and_then(|rest| rest.strip_suffix(b">")) {
         return Some(inner.to_vec());
@@ -95,12 +99,15 @@ fn python_reading(name: &str, tokens: &[Token<'_>], standard: &[u8]) -> Option<V
 /// Returns the values that the sorted sections of one name stand for: one for each section without
 /// a number, and one for all numbered sections together.
 fn section_values(sections: &[Section]) -> impl Iterator<Item = String> {
-    let unnumbered = sections.partition_point(|section| section.number.is_none());
-    // Some programs write `name*` for `name*0*`.
-    let lacks_first = sections.get(unnumbered).is_some_and(|section| section.number != Some(0));
-    let start = if lacks_first { unnumbered.saturating_sub(1) } else { unnumbered };
+    let unnumbered_count = sections.partition_point(|section| section.number.is_none());
+    // Some programs write `name*` for `name*0*`, so the last section without a number can also
+    // begin the numbered ones.
+    let lacks_section_zero =
+        sections.get(unnumbered_count).is_some_and(|section| section.number != Some(0));
+    let start =
+        if lacks_section_zero { unnumbered_count.saturating_sub(1) } else { unnumbered_count };
 
-    let groups = sections[..unnumbered].chunks(1).chain([&sections[start..]]);
+    let groups = sections[..unnumbered_count].chunks(1).chain([&sections[start..]]);
     groups.filter(|group| !group.is_empty()).map(join_sections)
 }
 
@@ -161,7 +168,8 @@ fn parameter_name(tokens: &[Token<'_>]) -> String {
 /// mean them, as in `name=setup (1).exe`.
 fn unquoted_text(tokens: &[Token<'_>]) -> Vec<u8> {
     let mut text = Vec::new();
-    let mut end = 0;
+    // Only a token that is not a gap advances this length, so trailing gaps are cut off.
+    let mut trimmed_length = 0;
     for token in tokens.iter().skip_while(|token| matches!(token, Token::Gap(_))) {
         match token {
             Token::Gap(gap) => {
@@ -176,9 +184,9 @@ fn unquoted_text(tokens: &[Token<'_>]) -> Vec<u8> {
                 }
             }
         }
-        end = text.len();
+        trimmed_length = text.len();
     }
-    text.truncate(end);
+    text.truncate(trimmed_length);
     text
 }
 
@@ -191,7 +199,7 @@ fn tokenize(mut value: &[u8]) -> Vec<Token<'_>> {
         let (token, length) = match first {
             b' ' | b'\t' => (Token::Gap(&value[..1]), 1),
             b'"' => {
-                let end = unescaped(value).skip(1).find(|(_, byte)| *byte == b'"');
+                let end = unescaped_bytes(value).skip(1).find(|(_, byte)| *byte == b'"');
                 let end = end.map_or(value.len(), |(at, _)| at);
                 (Token::Quoted(&value[1..end]), value.len().min(end + 1))
             }
@@ -213,7 +221,7 @@ fn tokenize(mut value: &[u8]) -> Vec<Token<'_>> {
 /// Returns the length of the comment with which a text begins, if it has an end.
 fn comment_length(text: &[u8]) -> Option<usize> {
     let mut depth = 0_isize;
-    for (at, byte) in unescaped(text) {
+    for (at, byte) in unescaped_bytes(text) {
         match byte {
             b'(' => depth += 1,
             b')' => depth -= 1,
@@ -227,7 +235,7 @@ fn comment_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Returns the bytes that follow no backslash, with their offsets.
-fn unescaped(text: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+fn unescaped_bytes(text: &[u8]) -> impl Iterator<Item = (usize, u8)> {
     let mut is_escaped = false;
     text.iter().copied().enumerate().filter(move |(_, byte)| {
         let was_escaped = is_escaped;

@@ -1,4 +1,5 @@
-//! Finds the end of a header, and splits it into fields. Both take linear time and allocate nothing.
+//! Finds the end of a header, and splits it into fields. Both take linear time and allocate
+//! nothing.
 //!
 //! No library does this for us, because edits and signatures need exact ranges, and the count of
 //! `Received` fields must not depend on a liberal parser.
@@ -9,7 +10,7 @@ use std::ops::Range;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HeaderScan {
     /// Start of the first line that is not complete yet.
-    line: usize,
+    line_start: usize,
     /// Bytes that were searched for a line end already, so that a long line in small pieces is not
     /// searched repeatedly.
     searched: usize,
@@ -28,15 +29,16 @@ impl HeaderScan {
     /// Continues the search. `header` must contain everything that has arrived so far.
     pub fn end(&mut self, header: &[u8]) -> Option<HeaderEnd> {
         while let Some(length) = memchr::memchr(b'\n', &header[self.searched..]) {
-            let line = &header[self.line..=self.searched + length];
+            let line = &header[self.line_start..=self.searched + length];
             if line == b"\r\n" || line == b"\n" {
-                return Some(HeaderEnd { fields: self.line, separator_missing: false });
+                return Some(HeaderEnd { fields: self.line_start, separator_missing: false });
             }
-            if !(is_field(line) || (self.line > 0 && is_continuation(line))) {
-                return Some(HeaderEnd { fields: self.line, separator_missing: true });
+            let is_header_line = is_field(line) || (self.line_start > 0 && is_continuation(line));
+            if !is_header_line {
+                return Some(HeaderEnd { fields: self.line_start, separator_missing: true });
             }
-            self.line += line.len();
-            self.searched = self.line;
+            self.line_start += line.len();
+            self.searched = self.line_start;
         }
         self.searched = header.len();
         None

@@ -1,5 +1,7 @@
 //! The `Received` field (RFC 5321 §4.4). It names the node and personality that received the
 //! message, the protocol, the client, and the return path.
+//!
+//! A *personality* is one of the named mail services that a node offers.
 
 use std::borrow::Cow;
 
@@ -38,33 +40,33 @@ impl Trace<'_> {
         let origin = self.origin;
         let (client, port) = address_and_port(&origin.client);
         let (server, server_port) = address_and_port(&origin.server);
-        let name = comment(&origin.client_name);
+        let name = escape_comment(&origin.client_name);
         let space = if name.is_empty() { "" } else { " " };
 
         let mut field = HeaderBuilder::with_capacity(FIELD_BYTES);
         field.begin("Received");
-        let helo = percent_escaped(domain(&origin.helo));
+        let helo = percent_escaped(helo_or_unknown(&origin.helo));
         if !self.hides_client {
             field.word(&["from ", &helo, " (", &name, space, "[", &client, "]:", port, ")"]);
         }
-        let service = comment(self.service_name);
+        let service = escape_comment(self.service_name);
         let host = percent_escaped(self.host_name);
         field.word(&["by ", &host, " (", &service, " [", &server, "]:", server_port, ")"]);
 
         field.word(&["with ", &origin.protocol]);
         let shows_user = !self.hides_client && !origin.authenticated.is_empty();
         if shows_user && let Some(mechanism) = self.mechanism {
-            field.word(&["(", mechanism, ":", &comment(&origin.authenticated), ")"]);
+            field.word(&["(", mechanism, ":", &escape_comment(&origin.authenticated), ")"]);
         }
         if !origin.tls.is_empty() {
-            field.word(&["(", &comment(&origin.tls), ")"]);
+            field.word(&["(", &escape_comment(&origin.tls), ")"]);
         }
 
         field.word(&["id ", &self.id.to_string(), " (ppswitch ", env!("CARGO_PKG_VERSION"), ")"]);
         if let Some(recipient) = self.recipient.and_then(ascii_address) {
             field.word(&["for <", &recipient, ">"]);
         }
-        field.word(&["(return-path <", &comment(&escaped_address(self.sender)), ">);"]);
+        field.word(&["(return-path <", &escape_comment(&escaped_address(self.sender)), ">);"]);
         field.word(&[&rfc5322_date(self.received)]);
         field.end().finish()
     }
@@ -87,12 +89,12 @@ fn address_and_port(text: &str) -> (Cow<'_, str>, &str) {
 }
 
 /// Returns the HELO name, or a placeholder, because the grammar requires a domain here.
-fn domain(helo: &str) -> &str {
+fn helo_or_unknown(helo: &str) -> &str {
     if helo.is_empty() { "unknown" } else { helo }
 }
 
 /// Escapes a text for use in a comment (RFC 5322 §3.2.2).
-fn comment(text: &str) -> Cow<'_, str> {
+fn escape_comment(text: &str) -> Cow<'_, str> {
     if text.bytes().all(is_comment_text) {
         return Cow::Borrowed(text);
     }

@@ -15,10 +15,11 @@ use super::{
 /// Bytes of a part that are decoded. HTML can begin with long style sheets.
 const PART_BYTES_MAX: usize = 256 * 1024;
 
-/// Returns the beginning of the first text that a mail program shows, without HTML.
+/// Returns the beginning of the first text that a mail program shows, without HTML. Parts of
+/// an enclosed message are skipped.
 #[must_use]
 pub fn first_text(header: &[u8], body: &[u8]) -> String {
-    let parts = parts(header, body);
+    let parts = scan_parts(header, body);
     if parts.is_empty() {
         // The structure is broken, so there is nothing better to show.
         return String::from_utf8_lossy(&body[..body.len().min(PART_BYTES_MAX)]).into_owned();
@@ -28,7 +29,7 @@ pub fn first_text(header: &[u8], body: &[u8]) -> String {
     else {
         return String::new();
     };
-    let (text, _) = text(part, body);
+    let (text, _may_be_cut) = decode_text(part, body);
     if part.content_type == "text/html" { html_to_text(&text) } else { text }
 }
 
@@ -36,8 +37,8 @@ pub fn first_text(header: &[u8], body: &[u8]) -> String {
 /// programs read (RFC 3464, RFC 6533). Reports within an attached message do not count.
 #[must_use]
 pub fn delivery_status(header: &[u8], body: &[u8]) -> Option<String> {
-    let part = parts(header, body).into_iter().find(is_delivery_status)?;
-    let (mut text, may_be_cut) = text(&part, body);
+    let part = scan_parts(header, body).into_iter().find(is_delivery_status)?;
+    let (mut text, may_be_cut) = decode_text(&part, body);
     if may_be_cut {
         // A cut address could be that of somebody else.
         text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
@@ -47,10 +48,10 @@ pub fn delivery_status(header: &[u8], body: &[u8]) -> Option<String> {
 
 /// Returns the decoded content of each part of a complete message, except for its inline texts.
 pub fn files<'a>(header: &[u8], body: &'a [u8]) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a> {
-    parts(header, body)
+    scan_parts(header, body)
         .into_iter()
         .filter(|part| !is_inline_text(part))
-        .map(move |part| decoded(&part, raw(&part, body)))
+        .map(move |part| decode_content(&part, encoded_content(&part, body)))
 }
 
 fn is_inline_text(part: &Part) -> bool {
@@ -62,13 +63,13 @@ fn is_delivery_status(part: &Part) -> bool {
 }
 
 /// Returns the encoded content of a part, as far as `body` contains it.
-fn raw<'a>(part: &Part, body: &'a [u8]) -> &'a [u8] {
+fn encoded_content<'a>(part: &Part, body: &'a [u8]) -> &'a [u8] {
     let end = part.body.end.unwrap_or(usize::MAX).min(body.len());
     body.get(part.body.start..end).unwrap_or_default()
 }
 
 /// Removes the transfer encoding. Content that cannot be decoded stays as it is.
-fn decoded<'a>(part: &Part, raw: &'a [u8]) -> Cow<'a, [u8]> {
+fn decode_content<'a>(part: &Part, raw: &'a [u8]) -> Cow<'a, [u8]> {
     let decoded = match part.body.encoding {
         Encoding::Base64 => base64_decode(raw),
         Encoding::QuotedPrintable => quoted_printable_decode(raw),
@@ -77,23 +78,24 @@ fn decoded<'a>(part: &Part, raw: &'a [u8]) -> Cow<'a, [u8]> {
     decoded.map_or(Cow::Borrowed(raw), Cow::Owned)
 }
 
-fn parts(header: &[u8], body: &[u8]) -> Vec<Part> {
+fn scan_parts(header: &[u8], body: &[u8]) -> Vec<Part> {
     let mut scan = MimeScan::new(header);
     scan.add(body);
     scan.finish().list
 }
 
 /// Decodes the beginning of a part. Also returns whether more may follow.
-fn text(part: &Part, body: &[u8]) -> (String, bool) {
-    let whole = part.body.end.map(|end| end.saturating_sub(part.body.start));
-    let raw = raw(part, body);
+fn decode_text(part: &Part, body: &[u8]) -> (String, bool) {
+    let full_length = part.body.end.map(|end| end.saturating_sub(part.body.start));
+    let raw = encoded_content(part, body);
     let raw = &raw[..raw.len().min(PART_BYTES_MAX)];
-    let bytes = decoded(part, raw);
+    let bytes = decode_content(part, raw);
     let text = match part.body.charset.as_ref().and_then(|name| charset_decoder(name.as_bytes())) {
         Some(decode) => decode(&bytes),
         None => String::from_utf8_lossy(&bytes).into_owned(),
     };
-    (text, whole != Some(raw.len()))
+    let may_be_cut = full_length != Some(raw.len());
+    (text, may_be_cut)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use mail_parser::decoders::{base64::base64_decode, quoted_printable::quoted_printable_decode};
 
-use super::{parameters::without_comments, values::decoded};
+use super::{parameters::without_comments, values};
 
 /// The value of `Content-Transfer-Encoding`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(super) enum Encoding {
 
 impl Encoding {
     pub(super) fn read(value: &[u8]) -> Self {
-        match &*decoded(&without_comments(value)).to_ascii_lowercase() {
+        match &*values::decoded(&without_comments(value)).to_ascii_lowercase() {
             "" | "7bit" | "8bit" | "binary" => Self::Identity,
             "base64" => Self::Base64,
             "quoted-printable" => Self::QuotedPrintable,
@@ -50,6 +50,7 @@ impl LineDecoder {
             }
             Encoding::QuotedPrintable => {
                 let line = line.trim_ascii_end();
+                // A final `=` is a soft line break, which is not part of the content.
                 match line.strip_suffix(b"=") {
                     Some(continued) => quoted_printable_decode(continued),
                     None => Some([quoted_printable_decode(line)?, b"\r\n".to_vec()].concat()),

@@ -13,12 +13,12 @@ use super::{
     reader::field_values,
 };
 
-/// Encoded words in a row that may begin without ending. The parser searches the rest of the field for
-/// the end of each.
+/// The most encoded words (RFC 2047) in a row that may be *open*, which means that they begin but
+/// do not end. The parser searches the rest of the field for the end of each.
 const OPEN_WORDS_MAX: usize = 8;
 
-/// Longest value with parameters that is read. The parser compares each parameter with all others. The
-/// longest name of a file takes half of this, with all its characters encoded.
+/// Longest value with parameters that is read. The parser compares each parameter with all others.
+/// The longest name of a file takes half of this, with all its characters encoded.
 pub(super) const PARAMETERS_BYTES_MAX: usize = 8 * 1024;
 
 /// A name with an address. Either may be missing.
@@ -40,7 +40,8 @@ pub struct MediaType {
 }
 
 impl MediaType {
-    /// Returns the type of a message or part with this header: `text/plain`, unless it names another.
+    /// Returns the type of a message or part with this header: `text/plain`, unless it names
+    /// another.
     #[must_use]
     pub fn of(header: &[u8]) -> Self {
         Self::or_plain(field_values(header, "Content-Type").last())
@@ -68,7 +69,7 @@ impl MediaType {
     /// Reads a value. If it is missing or unreadable, the type is `text/plain`.
     pub(super) fn or_plain(value: Option<&[u8]>) -> Self {
         match value.and_then(Self::read) {
-            Some(kind) => kind,
+            Some(media_type) => media_type,
             None => Self { main: "text".into(), sub: "plain".into(), readings: Vec::new() },
         }
     }
@@ -76,9 +77,9 @@ impl MediaType {
     /// Reads a value both leniently and by the letter of the standards.
     pub(super) fn read(value: &[u8]) -> Option<Self> {
         let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
-        let mut kind = Self::read_leniently(value)?;
-        kind.readings.extend(parameters::read(value));
-        Some(kind)
+        let mut media_type = Self::read_leniently(value)?;
+        media_type.readings.extend(parameters::read(value));
+        Some(media_type)
     }
 
     /// Reads a value as programs do that forgive mistakes. Some of them take a fold for a missing
@@ -89,24 +90,25 @@ impl MediaType {
             return as_written;
         }
         let Some(unfolded) = Self::parse(&unfolded(value)) else { return as_written };
-        let Some(mut kind) = as_written else { return Some(unfolded) };
-        if kind.sub.is_empty() && !unfolded.sub.is_empty() {
-            kind.main = unfolded.main;
-            kind.sub = unfolded.sub;
+        let Some(mut media_type) = as_written else { return Some(unfolded) };
+        if media_type.sub.is_empty() && !unfolded.sub.is_empty() {
+            media_type.main = unfolded.main;
+            media_type.sub = unfolded.sub;
         }
-        kind.readings.extend(unfolded.readings);
-        Some(kind)
+        media_type.readings.extend(unfolded.readings);
+        Some(media_type)
     }
 
     fn parse(value: &[u8]) -> Option<Self> {
-        let line = line(value);
-        let HeaderValue::ContentType(read) = MessageStream::new(&line).parse_content_type() else {
+        let input = parser_input(value);
+        let HeaderValue::ContentType(parsed) = MessageStream::new(&input).parse_content_type()
+        else {
             return None;
         };
-        let parameters = read.attributes.into_iter().flatten();
+        let parameters = parsed.attributes.into_iter().flatten();
         Some(Self {
-            main: read.c_type.to_ascii_lowercase(),
-            sub: read.c_subtype.unwrap_or_default().to_ascii_lowercase(),
+            main: parsed.c_type.to_ascii_lowercase(),
+            sub: parsed.c_subtype.unwrap_or_default().to_ascii_lowercase(),
             readings: vec![parameters.map(|pair| (pair.name.into(), pair.value.into())).collect()],
         })
     }
@@ -121,8 +123,8 @@ pub fn field_texts(header: &[u8], name: &str) -> Vec<String> {
 /// Returns the mailboxes in the value of a field such as `From`, including the members of groups.
 #[must_use]
 pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
-    let line = line(value);
-    let HeaderValue::Address(list) = MessageStream::new(&line).parse_address() else {
+    let input = parser_input(value);
+    let HeaderValue::Address(list) = MessageStream::new(&input).parse_address() else {
         return Vec::new();
     };
     list.iter()
@@ -135,35 +137,37 @@ pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
 
 /// Decodes a text with encoded words (RFC 2047).
 pub(super) fn decoded(text: &[u8]) -> String {
-    match MessageStream::new(&line(text.trim_ascii())).parse_unstructured() {
+    match MessageStream::new(&parser_input(text.trim_ascii())).parse_unstructured() {
         HeaderValue::Text(text) => text.trim().to_owned(),
         _ => String::new(),
     }
 }
 
 /// Prepares a value for the parser, which expects a line end.
-fn line(value: &[u8]) -> Vec<u8> {
+fn parser_input(value: &[u8]) -> Vec<u8> {
     [&*without_open_words(value), b"\r\n"].concat()
 }
 
-/// Makes fields safe for a parser of encoded words (RFC 2047): where many words begin (`=?`) before one
-/// ends (`?=`), all but the last few begin with `=_` instead. Real mail stays as it is.
+/// Makes fields safe for a parser of encoded words (RFC 2047): where many words begin (`=?`) before
+/// one ends (`?=`), all but the last few begin with `=_` instead. Real mail stays as it is.
 #[must_use]
 pub fn without_open_words(text: &[u8]) -> Cow<'_, [u8]> {
     let mut safe = Cow::Borrowed(text);
-    let mut open = 0;
+    // The text is read backwards. This counts the words that begin between the current position and
+    // the next `?=` or the end of the field.
+    let mut open_words = 0;
     for at in memchr::memchr2_iter(b'?', b'\n', text).rev() {
         let next = text.get(at + 1);
         if text[at] == b'\n' {
             let is_fold = matches!(next, Some(b' ' | b'\t'));
             if !is_fold {
-                open = 0;
+                open_words = 0;
             }
         } else if next == Some(&b'=') {
-            open = 0;
+            open_words = 0;
         } else if text[..at].ends_with(b"=") {
-            open += 1;
-            if open > OPEN_WORDS_MAX {
+            open_words += 1;
+            if open_words > OPEN_WORDS_MAX {
                 safe.to_mut()[at] = b'_';
             }
         }
@@ -206,9 +210,12 @@ mod tests {
     #[test]
     fn only_the_first_parameters_are_read() {
         let many: String = (0..90_000).map(|number| format!("; p{number}*1=x")).collect();
-        let kind = MediaType::of(format!("Content-Type: Text/HTML{many}\r\n").as_bytes());
-        assert_eq!((&*kind.main, &*kind.sub, kind.parameter("p7")), ("text", "html", Some("x")));
-        assert_eq!(kind.parameter("p89999"), None);
+        let media_type = MediaType::of(format!("Content-Type: Text/HTML{many}\r\n").as_bytes());
+        assert_eq!(
+            (&*media_type.main, &*media_type.sub, media_type.parameter("p7")),
+            ("text", "html", Some("x"))
+        );
+        assert_eq!(media_type.parameter("p89999"), None);
         assert_eq!(MediaType::of(b"Subject: x\r\n").sub, "plain");
     }
 }

@@ -18,6 +18,7 @@ pub fn orcpt(address: &str) -> String {
     for character in address.chars() {
         let is_plain = character.is_ascii_graphic() && !matches!(character, '+' | '=');
         let code = u32::from(character);
+        // Writing to a `String` cannot fail.
         let _ = if is_plain && (is_ascii || character != '\\') {
             out.write_char(character)
         } else if is_ascii {
@@ -58,9 +59,9 @@ pub(crate) fn decode_utf8(text: &str) -> String {
     while let Some((before, after)) = rest.split_once(r"\x{") {
         out.push_str(before);
         match escaped_character(after) {
-            Some((character, behind)) => {
+            Some((character, after_escape)) => {
                 out.push(character);
-                rest = behind;
+                rest = after_escape;
             }
             None => {
                 out.push_str(r"\x{");
@@ -75,7 +76,7 @@ pub(crate) fn decode_utf8(text: &str) -> String {
 /// Decodes the `+XX` at the start of `text`.
 fn escaped_byte(text: &[u8]) -> Option<u8> {
     let digits = text.strip_prefix(b"+")?.get(..2)?;
-    u8::try_from(hexadecimal(digits)?).ok()
+    u8::try_from(parse_hexadecimal(digits)?).ok()
 }
 
 /// Decodes what follows `\x{`. Returns the character and the text after the closing brace.
@@ -84,11 +85,11 @@ fn escaped_character(text: &str) -> Option<(char, &str)> {
     if digits.len() > CODE_POINT_DIGITS_MAX {
         return None;
     }
-    let character = char::from_u32(hexadecimal(digits.as_bytes())?)?;
+    let character = char::from_u32(parse_hexadecimal(digits.as_bytes())?)?;
     Some((character, rest))
 }
 
-fn hexadecimal(digits: &[u8]) -> Option<u32> {
+fn parse_hexadecimal(digits: &[u8]) -> Option<u32> {
     // `from_str_radix` alone would accept a sign.
     if !digits.iter().all(u8::is_ascii_hexdigit) {
         return None;

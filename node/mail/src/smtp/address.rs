@@ -61,12 +61,13 @@ enum FinalDot {
 }
 
 /// Parses `<>`, or an address in angle brackets with an optional source route.
-fn parse_bracketed(text: &str, dot: FinalDot) -> Result<(Path, &str), PathError> {
+fn parse_bracketed(text: &str, final_dot: FinalDot) -> Result<(Path, &str), PathError> {
     let text = text.strip_prefix('<').ok_or(PathError::NoBrackets)?;
     if let Some(rest) = text.strip_prefix('>') {
         return Ok((Path::Null, rest));
     }
-    let (path, rest) = parse_address(skip_source_route(text)?, dot, |rest| rest.starts_with('>'))?;
+    let (path, rest) =
+        parse_address(skip_source_route(text)?, final_dot, |rest| rest.starts_with('>'))?;
     Ok((path, rest.strip_prefix('>').ok_or(PathError::Domain)?))
 }
 
@@ -76,25 +77,26 @@ pub fn parse_bare_path(text: &str) -> Result<(Path, &str), PathError> {
     if text.starts_with('<') {
         return parse_bracketed(text, FinalDot::Removed);
     }
-    let bare =
+    let unbracketed =
         parse_address(text, FinalDot::Removed, |rest| rest.is_empty() || rest.starts_with(' '));
-    match bare {
+    match unbracketed {
         // In `a@example.org <b@example.org>`, the first address is a display name.
-        Ok((_, rest)) if !rest.trim_start().starts_with('<') => bare,
-        _ => skip_display_name(text).map_or(bare, |path| parse_bracketed(path, FinalDot::Removed)),
+        Ok((_, rest)) if !rest.trim_start().starts_with('<') => unbracketed,
+        _ => skip_display_name(text)
+            .map_or(unbracketed, |path| parse_bracketed(path, FinalDot::Removed)),
     }
 }
 
-/// Parses a path that [`parse_path`] or [`parse_bare_path`] has found to lack a domain, and gives it
-/// this one.
+/// Parses a path that [`parse_path`] or [`parse_bare_path`] has found to lack a domain, and gives
+/// it `domain`. Returns the path and the text after it.
 pub(super) fn qualified_path<'a>(
     text: &'a str,
     domain: &str,
 ) -> Result<(Path, &'a str), PathError> {
     let text = if text.starts_with('<') { text } else { skip_display_name(text).unwrap_or(text) };
-    let inner = text.strip_prefix('<');
-    let (local, mut rest) = parse_local_part(skip_source_route(inner.unwrap_or(text))?)?;
-    if inner.is_some() {
+    let after_bracket = text.strip_prefix('<');
+    let (local, mut rest) = parse_local_part(skip_source_route(after_bracket.unwrap_or(text))?)?;
+    if after_bracket.is_some() {
         rest = rest.strip_prefix('>').ok_or(PathError::LocalPart)?;
     }
 
@@ -109,7 +111,7 @@ pub(super) fn qualified_path<'a>(
 /// something else, as in `AUTH=<>`.
 fn skip_display_name(text: &str) -> Option<&str> {
     let mut quoted = false;
-    let mut before = None;
+    let mut previous = None;
     let mut characters = text.char_indices();
     while let Some((at, c)) = characters.next() {
         match c {
@@ -117,19 +119,19 @@ fn skip_display_name(text: &str) -> Option<&str> {
                 characters.next();
             }
             '"' => quoted = !quoted,
-            '<' if !quoted && matches!(before, Some(' ' | '"')) => return Some(&text[at..]),
+            '<' if !quoted && matches!(previous, Some(' ' | '"')) => return Some(&text[at..]),
             _ => {}
         }
-        before = Some(c);
+        previous = Some(c);
     }
     None
 }
 
-/// Parses `local-part@domain` or `postmaster`. `is_at_end` tells whether the rest of the text begins
-/// after the address.
+/// Parses `local-part@domain` or `postmaster`. `is_at_end` tells whether the rest of the text
+/// begins after the address.
 fn parse_address(
     text: &str,
-    dot: FinalDot,
+    final_dot: FinalDot,
     is_at_end: impl Fn(&str) -> bool,
 ) -> Result<(Path, &str), PathError> {
     let (local, rest) = parse_local_part(text)?;
@@ -138,7 +140,7 @@ fn parse_address(
         return if postmaster { Ok((Path::Postmaster, rest)) } else { Err(PathError::NoDomain) };
     }
     let rest = rest.strip_prefix('@').ok_or(PathError::LocalPart)?;
-    let (domain, rest) = parse_domain(rest, dot)?;
+    let (domain, rest) = parse_domain(rest, final_dot)?;
     let address = [local, "@", domain].concat();
     if address.len() > ADDRESS_BYTES_MAX {
         return Err(PathError::TooLong);
@@ -192,6 +194,7 @@ fn quoted_string_length(text: &str) -> Option<usize> {
         match c {
             '"' => return Some(at + 1),
             '\\' => {
+                // A backslash must be followed by a printable ASCII character, which is skipped.
                 characters.next().filter(|(_, c)| matches!(c, ' '..='~'))?;
             }
             ' '..='~' => {}
@@ -210,7 +213,7 @@ fn is_atext(c: char) -> bool {
 }
 
 /// Splits `text` into the domain or address literal at its start and the rest.
-fn parse_domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
+fn parse_domain(text: &str, final_dot: FinalDot) -> Result<(&str, &str), PathError> {
     if text.starts_with('[') {
         let end = text.find(']').ok_or(PathError::Literal)? + 1;
         let (literal, rest) = text.split_at(end);
@@ -219,7 +222,7 @@ fn parse_domain(text: &str, dot: FinalDot) -> Result<(&str, &str), PathError> {
 
     let end = text.find(['>', ',', ':', ' ']).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);
-    let name = match dot {
+    let name = match final_dot {
         FinalDot::Removed => name.strip_suffix('.').unwrap_or(name),
         FinalDot::Refused => name,
     };

@@ -12,7 +12,9 @@ pub struct Enhanced {
 /// Whether a refusal is temporary or permanent: the first digit of both codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
+    /// The refusal is temporary.
     Later = 4,
+    /// The refusal is permanent.
     Never = 5,
 }
 
@@ -90,13 +92,14 @@ impl Codes {
     pub fn parse(text: &str) -> Option<Self> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let codes = match words.as_slice() {
-            [one] => match reply_code(one) {
+            [one] => match parse_reply_code(one) {
                 Some(reply) => Self { reply: Some(reply), enhanced: None },
                 None => Self::of(Enhanced::parse(one)?),
             },
-            [reply, enhanced] => {
-                Self { reply: Some(reply_code(reply)?), enhanced: Some(Enhanced::parse(enhanced)?) }
-            }
+            [reply, enhanced] => Self {
+                reply: Some(parse_reply_code(reply)?),
+                enhanced: Some(Enhanced::parse(enhanced)?),
+            },
             _ => return None,
         };
         // Refuse two codes whose classes disagree.
@@ -106,11 +109,12 @@ impl Codes {
     /// Splits off the codes at the start of a text, as Exim does: `550 5.1.1 text` or `550 text`.
     pub fn split(text: &str) -> Option<(Self, &str)> {
         let (first, rest) = split_first_word(text);
-        let reply = reply_code(first)?;
-        let (second, behind) = split_first_word(rest);
+        let reply = parse_reply_code(first)?;
+        let (second, after_codes) = split_first_word(rest);
         if let Some(enhanced) = Enhanced::parse(second) {
             let codes = Self { reply: Some(reply), enhanced: Some(enhanced) };
-            return codes.class().map(|_| (codes, behind));
+            // Two codes whose classes disagree are not split off.
+            return codes.class().map(|_| (codes, after_codes));
         }
         if !is_refusal(reply) {
             return None;
@@ -155,7 +159,7 @@ fn is_sub_code(part: &str) -> bool {
 }
 
 /// Parses a reply code from 400 to 599.
-fn reply_code(word: &str) -> Option<u16> {
+fn parse_reply_code(word: &str) -> Option<u16> {
     if word.len() != 3 || !word.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
     }

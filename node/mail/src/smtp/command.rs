@@ -11,7 +11,7 @@ use super::{
         DOMAIN_BYTES_MAX, Path, PathError, is_domain, is_literal, parse_bare_path, parse_path,
         qualified_path,
     },
-    repair::repaired,
+    repair::repair_path,
     reply::{self, Reply},
 };
 
@@ -50,21 +50,21 @@ pub enum Command<'a> {
 /// Parameters of MAIL. The session decides whether each is allowed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MailParameters {
-    /// RFC 1870.
+    /// The announced size of the message in bytes (RFC 1870).
     pub size: Option<u64>,
-    /// RFC 6152; true for 8BITMIME.
+    /// Whether BODY is 8BITMIME rather than 7BIT (RFC 6152).
     pub eight_bit: Option<bool>,
-    /// RFC 6531.
+    /// Whether addresses and header fields may contain UTF-8 (RFC 6531).
     pub smtputf8: bool,
-    /// RFC 8689 §2.
+    /// Whether the message may be relayed only over TLS (RFC 8689 §2).
     pub requires_tls: bool,
     /// The client takes a reply for each recipient after the content (draft-hall-prdr-00).
     pub prdr: bool,
-    /// RFC 4954 §5, as given (xtext).
+    /// The original submitter, still encoded as xtext (RFC 4954 §5).
     pub auth: Option<String>,
-    /// RFC 3461 §4.3; true for HDRS.
+    /// Whether RET is HDRS rather than FULL (RFC 3461 §4.3).
     pub return_headers_only: Option<bool>,
-    /// RFC 3461 §4.4, as given (xtext).
+    /// The value of ENVID, still encoded as xtext (RFC 3461 §4.4).
     pub envelope_id: Option<String>,
     /// The client gave the address without its domain.
     pub was_bare: bool,
@@ -73,9 +73,9 @@ pub struct MailParameters {
 /// Parameters of RCPT.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RcptParameters {
-    /// RFC 3461 §4.1, as given.
+    /// The events to notify the sender of, in upper case (RFC 3461 §4.1).
     pub notify: Option<String>,
-    /// RFC 3461 §4.2, as given.
+    /// The original recipient from ORCPT, as `type;xtext` (RFC 3461 §4.2).
     pub original: Option<String>,
     /// The client gave the address without its domain.
     pub was_bare: bool,
@@ -156,16 +156,16 @@ pub fn chunk_size(line: &[u8]) -> Option<u64> {
     }
 }
 
-/// Parses a line without its line end. With `bare_addresses`, angle brackets are optional, a domain
+/// Parses a line without its line end. With `is_lenient`, angle brackets are optional, a domain
 /// may end with a dot, and words after the name in EHLO or HELO are ignored.
-pub fn parse(line: &[u8], bare_addresses: bool) -> Result<Command<'_>, CommandError> {
-    parse_qualifying(line, bare_addresses, None)
+pub fn parse(line: &[u8], is_lenient: bool) -> Result<Command<'_>, CommandError> {
+    parse_qualifying(line, is_lenient, None)
 }
 
 /// Like [`parse`], but addresses without a domain get `domain` if there is one.
 pub fn parse_qualifying<'a>(
     line: &'a [u8],
-    bare_addresses: bool,
+    is_lenient: bool,
     domain: Option<&str>,
 ) -> Result<Command<'a>, CommandError> {
     if has_control_characters(line) {
@@ -175,9 +175,9 @@ pub fn parse_qualifying<'a>(
     let line = line.trim_end_matches([' ', '\t']);
     let (name, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
     let rest = rest.trim_start_matches([' ', '\t']);
-    let path = PathParser { bare_addresses, domain };
-    let host = match rest.split_once([' ', '\t']) {
-        Some((first_word, _)) if bare_addresses => first_word,
+    let path_parser = PathParser { is_lenient, domain };
+    let hello_name = match rest.split_once([' ', '\t']) {
+        Some((first_word, _)) if is_lenient => first_word,
         _ => rest,
     };
 
@@ -185,13 +185,13 @@ pub fn parse_qualifying<'a>(
         "AUTH" => parse_auth(rest),
         "BDAT" => parse_bdat(rest),
         "DATA" => without_arguments(Command::Data, "DATA", rest),
-        "EHLO" => Ok(Command::Ehlo(check_hello_name(host, "EHLO")?)),
-        "HELO" => Ok(Command::Helo(check_hello_name(host, "HELO")?)),
+        "EHLO" => Ok(Command::Ehlo(check_hello_name(hello_name, "EHLO")?)),
+        "HELO" => Ok(Command::Helo(check_hello_name(hello_name, "HELO")?)),
         "HELP" => Ok(Command::Help),
-        "MAIL" => parse_mail(rest, path),
+        "MAIL" => parse_mail(rest, path_parser),
         "NOOP" => Ok(Command::Noop),
         "QUIT" => without_arguments(Command::Quit, "QUIT", rest),
-        "RCPT" => parse_rcpt(rest, path),
+        "RCPT" => parse_rcpt(rest, path_parser),
         "RSET" => without_arguments(Command::Rset, "RSET", rest),
         "STARTTLS" => without_arguments(Command::StartTls, "STARTTLS", rest),
         "VRFY" if rest.is_empty() => Err(CommandError::Syntax("VRFY user or address")),
@@ -225,15 +225,15 @@ pub fn parse_sloppy(line: &[u8], domain: Option<&str>) -> Option<Command<'static
         return None;
     }
     let (_, rest) = str::from_utf8(line).ok()?.split_once([' ', '\t'])?;
-    let paths = PathParser { bare_addresses: true, domain };
+    let path_parser = PathParser { is_lenient: true, domain };
     match verb(line) {
         "MAIL" => {
-            let path = repaired(after_keyword(rest.trim(), "FROM")?)?;
-            parse_mail(&format!("FROM:{path}"), paths).ok()
+            let path = repair_path(after_keyword(rest.trim(), "FROM")?)?;
+            parse_mail(&format!("FROM:{path}"), path_parser).ok()
         }
         "RCPT" => {
-            let path = repaired(after_keyword(rest.trim(), "TO")?)?;
-            parse_rcpt(&format!("TO:{path}"), paths).ok()
+            let path = repair_path(after_keyword(rest.trim(), "TO")?)?;
+            parse_rcpt(&format!("TO:{path}"), path_parser).ok()
         }
         _ => None,
     }
@@ -364,8 +364,8 @@ fn set_once<T>(
 /// The forms of addresses that a client may use.
 #[derive(Clone, Copy)]
 struct PathParser<'a> {
-    /// Angle brackets are optional.
-    bare_addresses: bool,
+    /// Whether angle brackets are optional, and a domain may end with a dot.
+    is_lenient: bool,
     /// The domain that is added to an address without one.
     domain: Option<&'a str>,
 }
@@ -380,7 +380,7 @@ struct ParsedPath<'a> {
 
 impl PathParser<'_> {
     fn parse(self, text: &str) -> Result<ParsedPath<'_>, PathError> {
-        let path = if self.bare_addresses { parse_bare_path(text) } else { parse_path(text) };
+        let path = if self.is_lenient { parse_bare_path(text) } else { parse_path(text) };
         let was_bare = matches!(path, Err(PathError::NoDomain) | Ok((Path::Postmaster, _)));
         let (path, rest) = match self.domain {
             Some(domain) if was_bare => qualified_path(text, domain)?,
@@ -390,11 +390,11 @@ impl PathParser<'_> {
     }
 }
 
-fn parse_mail(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
+fn parse_mail(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("MAIL FROM:<reverse-path> [parameters]");
     let path = after_keyword(rest, "FROM").ok_or(SYNTAX)?;
     let ParsedPath { path: sender, rest, was_bare } =
-        paths.parse(path).map_err(CommandError::Sender)?;
+        path_parser.parse(path).map_err(CommandError::Sender)?;
     if sender == Path::Postmaster {
         return Err(CommandError::Sender(PathError::NoDomain));
     }
@@ -411,9 +411,10 @@ fn parse_mail_parameters(rest: &str, was_bare: bool) -> Result<MailParameters, C
             "SIZE" => set_once(&mut parsed.size, value.and_then(parse_size), "SIZE")?,
             "BODY" => set_once(&mut parsed.eight_bit, value.and_then(parse_body_type), "BODY")?,
             "SMTPUTF8" if value.is_none() => {
-                if std::mem::replace(&mut parsed.smtputf8, true) {
+                if parsed.smtputf8 {
                     return Err(CommandError::RepeatedParameter("SMTPUTF8"));
                 }
+                parsed.smtputf8 = true;
             }
             "SMTPUTF8" => return Err(CommandError::BadParameter("SMTPUTF8")),
             "REQUIRETLS" if value.is_none() && !parsed.requires_tls => parsed.requires_tls = true,
@@ -455,32 +456,32 @@ fn parse_ret(value: &str) -> Option<bool> {
 }
 
 /// Validates xtext: printable ASCII without `=`, and `+` only before two hex digits (RFC 3461 §4).
-fn parse_xtext(value: &str, longest: usize) -> Option<String> {
-    if value.is_empty() || value.len() > longest {
+fn parse_xtext(value: &str, bytes_max: usize) -> Option<String> {
+    if value.is_empty() || value.len() > bytes_max {
         return None;
     }
 
     let bytes = value.as_bytes();
-    let mut checked = value.to_owned();
+    let mut normalised = value.to_owned();
     for (at, byte) in bytes.iter().enumerate() {
         match byte {
             // Some gateways write the digits in lower case, which the next hop might refuse.
             b'+' if bytes.get(at + 1..at + 3)?.iter().all(u8::is_ascii_hexdigit) => {
-                checked.get_mut(at..at + 3)?.make_ascii_uppercase();
+                normalised.get_mut(at..at + 3)?.make_ascii_uppercase();
             }
             b'+' | b'=' => return None,
             _ if !byte.is_ascii_graphic() => return None,
             _ => {}
         }
     }
-    Some(checked)
+    Some(normalised)
 }
 
-fn parse_rcpt(rest: &str, paths: PathParser<'_>) -> Result<Command<'static>, CommandError> {
+fn parse_rcpt(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static>, CommandError> {
     const SYNTAX: CommandError = CommandError::Syntax("RCPT TO:<forward-path> [parameters]");
     let path = after_keyword(rest, "TO").ok_or(SYNTAX)?;
     let ParsedPath { path: recipient, rest, was_bare } =
-        paths.parse(path).map_err(CommandError::Recipient)?;
+        path_parser.parse(path).map_err(CommandError::Recipient)?;
     if recipient == Path::Null || !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }

@@ -23,9 +23,9 @@ pub enum LineEnds {
     Refuse,
     /// Convert it to CRLF.
     Normalise,
-    /// Convert it too, for a trusted client that has ended all its commands with a bare LF. The
-    /// final dot may be followed by one. It may also follow one, unless the first line ends with
-    /// CRLF.
+    /// Convert it to CRLF, for a trusted client that has ended all its commands with a bare LF.
+    /// `CR LF . LF` then ends the content too. So do `LF . LF` and `LF . CR LF`, unless the first
+    /// line of the content ends with CRLF.
     Lf,
 }
 
@@ -98,7 +98,8 @@ impl ContentReader {
         self.has_bare_line_end
     }
 
-    /// Whether the server before us may have seen more header fields than the converted chunks have.
+    /// Whether the server before us may have seen more header fields than the converted chunks
+    /// have.
     pub fn may_have_cut_header(&self) -> bool {
         self.separator.is_doubtful()
     }
@@ -116,10 +117,10 @@ impl ContentReader {
             self.separator.add(input);
         }
         out.reserve(input.len());
-        let mut next = 0;
-        while next < input.len() && self.state != State::End {
-            next += self.copy_plain_blocks(&input[next..], out);
-            if next == input.len() {
+        let mut consumed = 0;
+        while consumed < input.len() && self.state != State::End {
+            consumed += self.copy_plain_blocks(&input[consumed..], out);
+            if consumed == input.len() {
                 break;
             }
 
@@ -127,21 +128,21 @@ impl ContentReader {
             if self.state == State::Inside
                 || (self.state == State::LineStart && !self.is_dot_stuffed)
             {
-                let rest = &input[next..];
-                let run = memchr::memchr2(b'\r', b'\n', rest).unwrap_or(rest.len());
-                self.emit(&rest[..run], out);
-                next += run;
-                if run > 0 {
+                let rest = &input[consumed..];
+                let text_length = memchr::memchr2(b'\r', b'\n', rest).unwrap_or(rest.len());
+                self.emit(&rest[..text_length], out);
+                consumed += text_length;
+                if text_length > 0 {
                     self.state = State::Inside;
                 }
-                if next == input.len() {
+                if consumed == input.len() {
                     break;
                 }
             }
-            self.step(input[next], out);
-            next += 1;
+            self.step(input[consumed], out);
+            consumed += 1;
         }
-        next
+        consumed
     }
 
     /// Must be called after the last BDAT chunk: a CR at its end is a bare one.
@@ -154,6 +155,7 @@ impl ContentReader {
 
     /// Copies whole blocks that need no change, in which every CR and LF belongs to a CRLF and no
     /// line begins with a dot. Almost all content consists of such blocks.
+    /// Returns the number of bytes copied.
     fn copy_plain_blocks(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
         let Some(first) = input.first() else { return 0 };
         let starts_plainly = match self.state {
@@ -167,6 +169,7 @@ impl ContentReader {
             | State::LfDot
             | State::End => false,
         };
+        // While `lf_begins_line` is undecided, `step` must see the end of the first line.
         if !starts_plainly || self.lf_begins_line.is_none() {
             return 0;
         }
@@ -262,9 +265,9 @@ impl ContentReader {
     }
 }
 
-/// Returns the length of the whole blocks at the start of `content` that look the same on the wire and
-/// in the queue: every CR and LF belongs to a CRLF, and no line begins with a dot or a NUL. The caller
-/// must check the first byte, whose meaning depends on what came before.
+/// Returns the length of the whole blocks at the start of `content` that look the same on the wire
+/// and in the queue: every CR and LF belongs to a CRLF, and no line begins with a dot or a NUL. The
+/// caller must check the first byte, whose meaning depends on what came before.
 #[must_use]
 pub fn plain_length(content: &[u8]) -> usize {
     let (blocks, _) = content.as_chunks();
@@ -280,8 +283,8 @@ pub fn plain_length(content: &[u8]) -> usize {
 fn is_plain(block: &[u8; BLOCK_BYTES], next: &[u8; BLOCK_BYTES]) -> bool {
     let needs_change = block.iter().zip(next).fold(0, |needs_change, (byte, next)| {
         let has_bare_line_end = (*byte == b'\r') != (*next == b'\n');
-        let dot = (*byte == b'\n') & ((*next == b'.') | (*next == 0));
-        needs_change | u8::from(has_bare_line_end | dot)
+        let begins_with_dot_or_nul = (*byte == b'\n') & ((*next == b'.') | (*next == 0));
+        needs_change | u8::from(has_bare_line_end | begins_with_dot_or_nul)
     });
     needs_change == 0
 }

@@ -58,21 +58,23 @@ impl LineReader {
         };
 
         self.scanned = 0;
-        self.has_seen_crlf |= !end.bare;
-        let mut line = input.split_to(end.after);
-        if std::mem::take(&mut self.skipping) || line.len() > COMMAND_LINE_BYTES_MAX {
+        self.has_seen_crlf |= !end.is_bare;
+        let mut line = input.split_to(end.next_line);
+        let was_skipping = std::mem::take(&mut self.skipping);
+        if was_skipping || line.len() > COMMAND_LINE_BYTES_MAX {
             return Some(Line::TooLong);
         }
 
-        line.truncate(end.text);
-        if strict && (end.bare || memchr::memchr(b'\r', &line).is_some()) {
+        line.truncate(end.text_length);
+        if strict && (end.is_bare || memchr::memchr(b'\r', &line).is_some()) {
             self.refused = Some(line).filter(|line| !line.contains(&b'\r'));
             return Some(Line::BareLineEnd);
         }
         Some(Line::Whole(line))
     }
 
-    /// After [`Line::BareLineEnd`], returns the line for a caller that tolerates a bare LF after all.
+    /// After [`Line::BareLineEnd`], returns the line for a caller that tolerates a bare LF after
+    /// all.
     pub fn take_refused(&mut self) -> Option<BytesMut> {
         self.refused.take()
     }
@@ -82,7 +84,7 @@ impl LineReader {
     }
 
     /// Finds the end of the first line, resuming where the last search has stopped.
-    fn find_end(&mut self, input: &BytesMut, strict: bool) -> Option<End> {
+    fn find_end(&mut self, input: &BytesMut, strict: bool) -> Option<LineEnd> {
         let mut at = self.scanned.min(input.len());
         loop {
             let rest = input.get(at..)?;
@@ -97,15 +99,21 @@ impl LineReader {
             };
             if input[found] == b'\n' {
                 let crlf = found > 0 && input[found - 1] == b'\r';
-                let text = if crlf { found - 1 } else { found };
-                return Some(End { text, after: found + 1, bare: !crlf });
+                let text_length = if crlf { found - 1 } else { found };
+                return Some(LineEnd { text_length, next_line: found + 1, is_bare: !crlf });
             }
 
             // This is a CR. The next byte tells whether it is bare or begins a CRLF. If that byte
             // has not arrived, the next search starts at the CR again.
             match input.get(found + 1) {
                 Some(b'\n') => at = found + 1,
-                Some(_) => return Some(End { text: found, after: found + 1, bare: true }),
+                Some(_) => {
+                    return Some(LineEnd {
+                        text_length: found,
+                        next_line: found + 1,
+                        is_bare: true,
+                    });
+                }
                 None => {
                     self.scanned = found;
                     return None;
@@ -116,13 +124,13 @@ impl LineReader {
 }
 
 /// The end of a line.
-struct End {
+struct LineEnd {
     /// Length of the line's text.
-    text: usize,
+    text_length: usize,
     /// Offset of the next line.
-    after: usize,
+    next_line: usize,
     /// The line end is not CRLF.
-    bare: bool,
+    is_bare: bool,
 }
 
 #[cfg(test)]

@@ -9,24 +9,25 @@ use crate::{
 
 /// Rewrites the text after `FROM:` or `TO:` so that it starts with a plain path, which must still
 /// be parsed. Returns `None` unless the path names exactly one address.
-pub(super) fn repaired(text: &str) -> Option<String> {
-    let (tokens, parameters) = tokens(text)?;
+pub(super) fn repair_path(text: &str) -> Option<String> {
+    let (tokens, parameters) = tokenize(text)?;
 
     // Join the tokens of the address. Blanks within it are dropped next to `@` or a dot. Anywhere
     // else they separate two words, which cannot be one address.
     let mut address = String::new();
-    let mut is_separated = false;
-    for token in innermost(&tokens)? {
+    let mut follows_blank = false;
+    for token in address_tokens(&tokens)? {
         match token {
-            Token::Blank => is_separated = true,
+            Token::Blank => follows_blank = true,
             Token::Open | Token::Close | Token::Separator(_) => return None,
             Token::Text(text) => {
-                let is_joined = address.ends_with(['@', '.']) || text.starts_with(['@', '.']);
-                if is_separated && !address.is_empty() && !is_joined {
+                let is_next_to_punctuation =
+                    address.ends_with(['@', '.']) || text.starts_with(['@', '.']);
+                if follows_blank && !address.is_empty() && !is_next_to_punctuation {
                     return None;
                 }
                 address.push_str(text);
-                is_separated = false;
+                follows_blank = false;
             }
         }
     }
@@ -57,8 +58,9 @@ enum Token<'a> {
     Separator(char),
 }
 
-/// Splits the path, which ends at the first blank outside of brackets. Also returns the text after it.
-fn tokens(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
+/// Splits the path, which ends at the first blank outside of brackets. Also returns the text after
+/// it.
+fn tokenize(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
     let mut tokens = Vec::new();
     let mut depth = 0_usize;
     let mut rest = text;
@@ -77,11 +79,11 @@ fn tokens(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
             }
             ',' | ';' => Token::Separator(c),
             '(' => {
-                length = enclosed(rest, ')')?;
+                length = enclosed_length(rest, ')')?;
                 Token::Blank
             }
             '"' => {
-                length = enclosed(rest, '"')?;
+                length = enclosed_length(rest, '"')?;
                 Token::Text(&rest[..length])
             }
             '\\' => {
@@ -101,7 +103,7 @@ fn tokens(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
 
 /// Returns the length of the comment or the quoted string at the start of a text, including its
 /// closing character `end`. Comments can be nested.
-fn enclosed(text: &str, end: char) -> Option<usize> {
+fn enclosed_length(text: &str, end: char) -> Option<usize> {
     let mut depth = 0;
     let mut characters = text.char_indices().skip(1);
     while let Some((at, c)) = characters.next() {
@@ -110,16 +112,16 @@ fn enclosed(text: &str, end: char) -> Option<usize> {
                 characters.next();
             }
             '(' if end == ')' => depth += 1,
-            _ if c != end => {}
-            _ if depth == 0 => return Some(at + 1),
-            _ => depth -= 1,
+            _ if c == end && depth == 0 => return Some(at + 1),
+            _ if c == end => depth -= 1,
+            _ => {}
         }
     }
     None
 }
 
 /// Removes the brackets, the name of a person or a group, and the punctuation at the end.
-fn innermost<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
+fn address_tokens<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
     let start = tokens.iter().rposition(|token| *token == Token::Open).map_or(0, |at| at + 1);
     let (name, mut address) = tokens.split_at(start);
     // An address before the last bracket would be lost.

@@ -83,7 +83,7 @@ pub struct Reply {
 /// The rule of a policy that has caused a reply. It is logged, and never sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// 0 for a built-in rule.
+    /// The line number in the policy, or 0 for a built-in rule.
     pub line: u32,
     pub text: Box<str>,
 }
@@ -106,13 +106,13 @@ impl Reply {
         }
     }
 
-    /// Returns the same reply, after which the session ends.
+    /// Marks the reply as the last one of its session.
     #[must_use]
     pub fn closing(self) -> Self {
         Self { closes: true, ..self }
     }
 
-    /// Returns the same reply, with the rule that has caused it.
+    /// Records the rule that has caused the reply.
     #[must_use]
     pub fn caused_by(self, rule: Option<Rule>) -> Self {
         Self { rule: rule.map(Box::new), ..self }
@@ -128,7 +128,7 @@ impl Reply {
         let code = match self.code {
             ..500 => return self,
             _ if self.closes => 421,
-            // RFC 4954 §6.
+            // This is the temporary failure of authentication (RFC 4954 §6).
             530..=538 => 454,
             550 | 551 | 553 => 450,
             552 => 452,
@@ -206,7 +206,7 @@ impl Reply {
         let space = if enhanced.is_empty() { "" } else { " " };
         let text_bytes_max =
             REPLY_LINE_BYTES_MAX - "250-".len() - enhanced.len() - space.len() - "\r\n".len();
-        // Always three digits (RFC 5321 §4.2).
+        // The code is always written as three digits (RFC 5321 §4.2).
         let code = [100, 10, 1].map(|unit| b'0' + (self.code / unit % 10) as u8);
 
         let printable_text = self.printable_text();

@@ -1,5 +1,6 @@
 //! Classifies another server's refusal by what it is about, such as one recipient or our IP
-//! address. Pacing, callouts and the bounce handling of lists all depend on this.
+//! address. The pacing of deliveries, the verification of addresses by callouts, and the bounce
+//! handling of mailing lists all depend on this.
 //!
 //! Servers use status codes loosely, so [`classify`] looks up both the code and the text in
 //! [`KNOWN_REPLIES`]. An unknown reply is taken to be about the subject of the refused command.
@@ -53,7 +54,7 @@ pub enum Step {
 pub struct Meaning {
     pub scope: Scope,
     pub limit: Option<Limit>,
-    /// If false, `scope` is only the narrowest one that the step allows.
+    /// Whether `scope` comes from a known reply. Otherwise it is the default for the command.
     pub is_known: bool,
 }
 
@@ -61,15 +62,15 @@ pub struct Meaning {
 struct KnownReply {
     /// Subject and detail of enhanced status codes, such as `2.2`, `6.*` or `7.500-699`.
     statuses: &'static str,
-    /// In lower case, separated by `|`.
+    /// The phrases to look for in the text, in lower case and separated by `|`.
     phrases: &'static str,
-    /// `None`: servers use the reply for any scope.
+    /// The scope of the reply, or `None` if servers use it for any scope.
     scope: Option<Scope>,
     limit: Option<Limit>,
 }
 
 /// Makes a row for a refusal. An empty list of statuses or phrases matches every reply.
-const fn about(scope: Scope, statuses: &'static str, phrases: &'static str) -> KnownReply {
+const fn refusal_about(scope: Scope, statuses: &'static str, phrases: &'static str) -> KnownReply {
     KnownReply { statuses, phrases, scope: Some(scope), limit: None }
 }
 
@@ -96,9 +97,9 @@ const BLOCKLIST_PHRASES: &str = "blocklist|blacklist|block list|black list|spamh
 /// lists of errors that Google and Microsoft publish. Rows with a limit apply only to temporary
 /// replies.
 const KNOWN_REPLIES: [KnownReply; 21] = [
-    about(Scope::Message, "2.3 3.4 6.*", ""),
-    about(Scope::Sender, "1.7-8", ""),
-    about(Scope::Recipient, "1.1-6 1.10 2.1-2 7.13 7.17", ""),
+    refusal_about(Scope::Message, "2.3 3.4 6.*", ""),
+    refusal_about(Scope::Sender, "1.7-8", ""),
+    refusal_about(Scope::Recipient, "1.1-6 1.10 2.1-2 7.13 7.17", ""),
     limit(Limit::Transaction, Some(Scope::Recipient), "", "multiple destination domains"),
     limit(Limit::Transaction, Some(Scope::Recipient), "5.3", ""),
     limit(
@@ -112,21 +113,21 @@ const KNOWN_REPLIES: [KnownReply; 21] = [
     limit(Limit::Rate, Some(Scope::Domain), "7.500-699", ""),
     limit(Limit::Rate, Some(Scope::Provider), "", "unexpected volume"),
     limit(Limit::Rate, None, "", RATE_PHRASES),
-    about(Scope::Recipient, "", "greylist|graylist|grey-list|grey list"),
-    about(Scope::Source, "7.25", ""),
-    about(Scope::Message, "7.20-27 7.509 7.515", ""),
-    about(Scope::Recipient, "", UNKNOWN_USER_PHRASES),
-    about(Scope::Message, "", "dmarc|dkim|spf |unauthenticated"),
-    about(Scope::Source, "", BLOCKLIST_PHRASES),
-    about(
+    refusal_about(Scope::Recipient, "", "greylist|graylist|grey-list|grey list"),
+    refusal_about(Scope::Source, "7.25", ""),
+    refusal_about(Scope::Message, "7.20-27 7.509 7.515", ""),
+    refusal_about(Scope::Recipient, "", UNKNOWN_USER_PHRASES),
+    refusal_about(Scope::Message, "", "dmarc|dkim|spf |unauthenticated"),
+    refusal_about(Scope::Source, "", BLOCKLIST_PHRASES),
+    refusal_about(
         Scope::Message,
         "",
         "spam|virus|malware|content|attachment|too large|too big|message size",
     ),
-    about(Scope::Sender, "", "sender address|sender verif|sender rejected|sender denied"),
-    about(Scope::Recipient, "", "recipient address rejected"),
-    about(Scope::Source, "7.8-12 7.29-999", ""),
-    about(Scope::Domain, "4.4", ""),
+    refusal_about(Scope::Sender, "", "sender address|sender verif|sender rejected|sender denied"),
+    refusal_about(Scope::Recipient, "", "recipient address rejected"),
+    refusal_about(Scope::Source, "7.8-12 7.29-999", ""),
+    refusal_about(Scope::Domain, "4.4", ""),
 ];
 
 /// Classifies a refusal by its code, its enhanced status code if it has one, and its text.
@@ -141,16 +142,17 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
     let default_scope = match step {
         Step::Connect => Scope::Host,
         Step::Mail => Scope::Sender,
-        // A policy refuses the client or the mail, whether the address exists or not (RFC 3463 §3.8).
+        // A policy refuses the client or the mail, whether the address exists or not
+        // (RFC 3463 §3.8).
         Step::Rcpt if is_policy && !is_temporary => Scope::Source,
         Step::Rcpt => Scope::Recipient,
         Step::Data => Scope::Message,
     };
-    let known = row.and_then(|row| row.scope).filter(|scope| scope.can_be_judged_at(step));
+    let known_scope = row.and_then(|row| row.scope).filter(|scope| scope.can_be_judged_at(step));
     Meaning {
-        scope: known.unwrap_or(default_scope),
+        scope: known_scope.unwrap_or(default_scope),
         limit: row.and_then(|row| row.limit),
-        is_known: known.is_some(),
+        is_known: known_scope.is_some(),
     }
 }
 
@@ -159,10 +161,13 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
 /// rate must not be evaded.
 #[must_use]
 pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
+    // These phrases show that the refusal has a cause other than our IP address.
     const UNRELATED_PHRASES: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
         sending domain|your domain|content|contain|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
+    // These phrases blame the connecting host, even if the reply names no IP address.
     const ADDRESS_PHRASES: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|banned sender[|\
         relay access|relaying|relay not|unable to relay";
+    // These phrases count only if the reply also mentions an IP address.
     const BLOCKING_PHRASES: &str = "block|blacklist|black list|listed|banned|spamhaus|not accepted|not allowed|\
         not authorized|permanently deferred";
 
@@ -228,7 +233,8 @@ impl Scope {
         matches!(self, Self::Recipient | Self::Domain)
     }
 
-    /// A server cannot object to something that it has not seen yet.
+    /// Whether a refusal at `step` can have this scope. A server cannot object to something that it
+    /// has not seen yet.
     const fn can_be_judged_at(self, step: Step) -> bool {
         match self {
             Self::Recipient | Self::Domain => matches!(step, Step::Rcpt | Step::Data),
@@ -255,11 +261,11 @@ impl KnownReply {
 /// Whether a status matches one pattern of [`KnownReply::statuses`].
 fn matches_pattern(status: Status, pattern: &str) -> bool {
     let (subject, detail) = status.subject_and_detail();
-    let Some((wanted, details)) = pattern.split_once('.') else { return false };
+    let Some((wanted_subject, details)) = pattern.split_once('.') else { return false };
     let (first, last) = details.split_once('-').unwrap_or((details, details));
     // `*` is not a number, and so stands for the whole range.
     let range = first.parse().unwrap_or(0)..=last.parse().unwrap_or(u16::MAX);
-    wanted.parse() == Ok(subject) && range.contains(&detail)
+    wanted_subject.parse() == Ok(subject) && range.contains(&detail)
 }
 
 #[cfg(test)]

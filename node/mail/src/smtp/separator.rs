@@ -1,27 +1,29 @@
 //! Finds out whether servers can disagree about the empty line after a header.
 //!
-//! A server that knows only CRLF passes on `X: a LF Trusted: forged LF LF` as one field, and may add
-//! its own `Trusted` after that. Once the line feeds are converted, the header has only the forged one.
+//! A server that knows only CRLF passes on `X: a LF Trusted: forged LF LF` as one field, and may
+//! add its own `Trusted` after that. Once the line feeds are converted, the header has only the
+//! forged one.
 
 /// Reads a message as it was sent, up to its first empty line.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Separator {
     /// Bytes of the current line.
-    length: usize,
+    line_length: usize,
     ends_with_cr: bool,
     /// Whether the first line has ended with CRLF, once it has ended.
     first_has_crlf: Option<bool>,
     previous_has_bare_lf: bool,
-    /// Known after the empty line.
+    /// Whether servers can disagree about the end of the header, or `None` before the empty line.
     is_doubtful: Option<bool>,
 }
 
 impl Separator {
+    /// Reads the next piece of the message. Anything after the first empty line is ignored.
     pub(super) fn add(&mut self, mut bytes: &[u8]) {
         while self.is_doubtful.is_none() {
             let end = memchr::memchr(b'\n', bytes);
             let text = &bytes[..end.unwrap_or(bytes.len())];
-            self.length = self.length.saturating_add(text.len());
+            self.line_length = self.line_length.saturating_add(text.len());
             if let Some(last) = text.last() {
                 self.ends_with_cr = *last == b'\r';
             }
@@ -38,7 +40,9 @@ impl Separator {
 
     fn end_line(&mut self) {
         let is_crlf = std::mem::take(&mut self.ends_with_cr);
-        let is_empty = std::mem::take(&mut self.length) == usize::from(is_crlf);
+        let line_length = std::mem::take(&mut self.line_length);
+        // The length includes the CR of a CRLF.
+        let is_empty = line_length == usize::from(is_crlf);
         let first_has_crlf = *self.first_has_crlf.get_or_insert(is_crlf);
         if is_empty {
             self.is_doubtful = Some(first_has_crlf && (self.previous_has_bare_lf || !is_crlf));

@@ -23,12 +23,13 @@ impl ServerReply {
         Self { step, code, status: Status::of_reply(code, &text, step == Step::Rcpt), text }
     }
 
+    /// Classifies a refusal by its subject, and by the limit that it announces, if any.
     #[must_use]
     pub fn meaning(&self) -> Meaning {
         scope::classify(self.step, self.code, Status::find(&self.text), &self.text)
     }
 
-    /// See [`scope::blocks_our_address`].
+    /// Whether the reply refuses only our IP address, so that another of our addresses may try.
     #[must_use]
     pub fn blocks_our_address(&self) -> bool {
         self.code >= 400 && scope::blocks_our_address(self.step, self.code, &self.text)

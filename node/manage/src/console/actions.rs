@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// How long the browser waits for an action. A longer one goes on without it.
-const WAIT: Duration = Duration::from_secs(15);
+const BROWSER_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// An action, and the messages that it is for.
 struct PlannedAction<'a> {
@@ -47,19 +47,20 @@ struct PlannedAction<'a> {
 /// The hidden fields of a confirmation.
 struct Confirmed {
     counted_ms: u64,
-    messages: u64,
+    message_count: u64,
     /// The number under which the nodes remember the counted messages (`QueueFilter::remembered`).
     /// A form that version 0.5.0 has rendered does not have it.
-    list: Option<u64>,
+    remembered_as: Option<u64>,
 }
 
 impl Confirmed {
     fn read(form: &Form) -> Option<Self> {
-        let list = if form.has("list") { Some(form.get("list").parse().ok()?) } else { None };
+        let remembered_as =
+            if form.has("list") { Some(form.get("list").parse().ok()?) } else { None };
         Some(Self {
             counted_ms: form.get("counted").parse().ok()?,
-            messages: form.get("count").parse().ok()?,
-            list,
+            message_count: form.get("count").parse().ok()?,
+            remembered_as,
         })
     }
 }
@@ -93,16 +94,17 @@ pub(crate) async fn carry_out(
         ));
     };
     let mut plan = PlannedAction::read(&console, &form, confirmed.counted_ms)?;
-    plan.filter.remembered = confirmed.list;
+    plan.filter.remembered = confirmed.remembered_as;
 
     let reason = form.get("reason").trim();
     let user_to_lock = plan.selection.lockable_user().filter(|_| form.has("lock"));
     let needs_reason = plan.action.is_final() || user_to_lock.is_some();
     let problems = Vec::from_iter(check_reason(reason, needs_reason));
     if plan.action.needs_exact_count() || !problems.is_empty() {
-        // Nodes of 0.5.0 do not remember what they have counted, so more messages may match there now.
+        // Nodes of 0.5.0 do not remember what they have counted, so more messages may match there
+        // now.
         let found = plan.count(None).await?;
-        let has_grown = found.messages > confirmed.messages;
+        let has_grown = found.messages > confirmed.message_count;
         if has_grown || !problems.is_empty() {
             return Ok(plan.confirmation(&found, &problems, has_grown));
         }
@@ -110,14 +112,17 @@ pub(crate) async fn carry_out(
 
     if let Some(user) = user_to_lock.map(str::to_owned) {
         let reason = reason.to_owned();
-        let what = format!("lock the user {user} ({reason})");
-        console.run(what, |operator| async move { operator.lock(&user, &reason).await }).await?;
+        let description = format!("lock the user {user} ({reason})");
+        console
+            .run(description, |operator| async move { operator.lock(&user, &reason).await })
+            .await?;
     }
     let result = plan.run(reason).await.transpose()?;
     plan.report(result).await
 }
 
-/// An empty selection must never be taken for all messages.
+/// Whether the operator has ticked messages, or has asked for all that match. An empty selection
+/// must never be taken for all messages.
 fn is_anything_chosen(form: &Form) -> bool {
     form.has("id") || form.has("all")
 }
@@ -150,10 +155,10 @@ impl<'a> PlannedAction<'a> {
             filter.state.get_or_insert_with(|| "held".to_owned());
         }
 
-        // Ages are measured from the time of the count, so that the same messages match later.
-        // For example, "younger than 5 minutes", confirmed after 2 minutes, becomes "younger than 7".
-        let passed_ms = console.site.cluster.now_ms().saturating_sub(counted_ms);
-        filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(passed_ms));
+        // Ages are measured from the time of the count, so that the same messages match later. For
+        // example, "younger than 5 minutes", confirmed after 2 minutes, becomes "younger than 7".
+        let elapsed_ms = console.site.cluster.now_ms().saturating_sub(counted_ms);
+        filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(elapsed_ms));
         if filter.ids.is_empty() {
             filter.received_until_ms =
                 Some(counted_ms.saturating_sub(filter.older_than_ms.unwrap_or(0)));
@@ -169,6 +174,7 @@ impl<'a> PlannedAction<'a> {
         Ok(found)
     }
 
+    /// Counts the matching messages. The nodes remember them under `remember_as`, if it is given.
     async fn count(&self, remember_as: Option<u64>) -> Result<QueueGroups, HookError> {
         let request = BrowseRequest {
             filter: Some(self.filter.clone()),
@@ -190,40 +196,48 @@ impl<'a> PlannedAction<'a> {
         )
     }
 
-    /// Runs the action in a task of its own. Returns `None` if it has not ended within [`WAIT`].
+    /// Runs the action in a task of its own. Returns `None` if it has not ended within
+    /// [`BROWSER_WAIT_MAX`].
     async fn run(&self, reason: &str) -> Option<Result<Operated, HookError>> {
         let request = OperateRequest {
             filter: Some(self.filter.clone()),
             verb: self.action.verb.to_proto().0.into(),
             reason: reason.to_owned(),
+            // This allows an empty filter, which selects every message.
             all: true,
             ..<_>::default()
         };
-        let what = format!("run `{}`", self.action.command(self.selection, reason).join(" "));
+        let description =
+            format!("run `{}`", self.action.command(self.selection, reason).join(" "));
         let console = self.console.clone();
         // Logged before as well, in case this node fails halfway.
-        console.log(&what, "started");
+        console.log(&description, "started");
         let task = tokio::spawn(async move {
             let result = console.operator.operate(request).await;
             match &result {
-                Ok(it) => console.log(&what, format!("{} done, {} refused", it.done, it.refused)),
-                Err(error) => console.log(&what, error),
+                Ok(outcome) => console.log(
+                    &description,
+                    format!("{} done, {} refused", outcome.done, outcome.refused),
+                ),
+                Err(error) => console.log(&description, error),
             }
             result
         });
-        timeout(WAIT, task).await.ok()?.ok()
+        timeout(BROWSER_WAIT_MAX, task).await.ok()?.ok()
     }
 
     /// Returns to the list from which the action was started. `result` is `None` while it runs.
     async fn report(&self, result: Option<Operated>) -> Result<Response, PageError> {
-        let done = result.as_ref().map_or_else(|| "running".to_owned(), |it| it.done.to_string());
+        let done = result
+            .as_ref()
+            .map_or_else(|| "running".to_owned(), |outcome| outcome.done.to_string());
         let query = self.selection.query(&[("verb", self.action.word), ("done", &done)]);
         let mut warnings = Vec::new();
         if let Some(Operated { refused: refused @ 1.., why, .. }) = &result {
             let past = self.action.verb.past();
             warnings.push(format!("{} could not be {past}: {why}.", counted(refused, "message")));
         }
-        if result.is_some_and(|it| !it.is_complete) {
+        if result.is_some_and(|outcome| !outcome.is_complete) {
             warnings.push(
                 "Some of the messages may be left, because a part of the queue has changed its leader or the confirmation is too old. Repeat the action.".to_owned(),
             );

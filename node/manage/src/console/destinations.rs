@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How many queued messages are searched for the last reply that each node has received.
-const SAMPLE: u32 = 100;
+const SAMPLED_MESSAGES_MAX: u32 = 100;
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -48,7 +48,7 @@ async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Re
         Ok(domain) => Some(BrowseRequest {
             filter: Some(QueueFilter { domain: Some(domain.text().to_owned()), ..<_>::default() }),
             grouping: Grouping::Reason.into(),
-            limit: SAMPLE,
+            limit: SAMPLED_MESSAGES_MAX,
             ..<_>::default()
         }),
         Err(_) if name.is_empty() => Some(BrowseRequest {
@@ -60,6 +60,7 @@ async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Re
         Err(_) => None,
     };
 
+    // Without a request, the queue is not searched and this future yields `None`.
     let browsing = async { Some(operator.browse(request?).await) };
     let (queue, slowed, known) =
         tokio::join!(browsing, operator.slowed(), operator.destinations(name));
@@ -98,24 +99,25 @@ async fn resume(console: &Console, id: &str) -> Result<(), PageError> {
     let mut suspensions = console.operator.suspensions().into_iter();
     // After a double click, it has ended already.
     let Some(rule) = suspensions.find(|rule| rule.id.to_string() == id) else { return Ok(()) };
-    let what = format!("resume {}", rule.destination);
-    Ok(console.run(what, |operator| async move { operator.resume(rule.id).await }).await?)
+    let description = format!("resume {}", rule.destination);
+    Ok(console.run(description, |operator| async move { operator.resume(rule.id).await }).await?)
 }
 
 async fn suspend(console: &Console, form: &Form) -> Result<(), Problem> {
     let destination = Pattern::destination(form.get("destination").trim())
         .map_err(|why| Problem::new("destination", why))?;
-    let Some((minutes, word, _)) =
-        DURATIONS.into_iter().find(|(_, word, _)| *word == form.get("for"))
+    let Some((minutes, duration_name, _)) =
+        DURATIONS.into_iter().find(|(_, duration_name, _)| *duration_name == form.get("for"))
     else {
         return Err(Problem::new("for", "choose one of the durations"));
     };
     let reason = form.get("reason").trim().to_owned();
-    if let Some(problem) = check_reason(&reason, true) {
+    let needs_reason = true;
+    if let Some(problem) = check_reason(&reason, needs_reason) {
         return Err(problem);
     }
 
-    let what = format!("suspend {} for {word} ({reason})", destination.text());
+    let description = format!("suspend {} for {duration_name} ({reason})", destination.text());
     let duration = Duration::from_secs(60 * minutes);
     let until_ms = console.site.cluster.now_ms() + minutes * MINUTE_MS;
     for rule in console.operator.suspensions() {
@@ -129,7 +131,7 @@ async fn suspend(console: &Console, form: &Form) -> Result<(), Problem> {
         }
     }
 
-    let suspending = console.run(what, |operator| async move {
+    let suspending = console.run(description, |operator| async move {
         operator.suspend(destination.text(), duration, &reason).await
     });
     suspending.await.map_err(|error| Problem::new("destination", error.to_string()))

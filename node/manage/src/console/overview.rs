@@ -40,8 +40,8 @@ pub(crate) async fn unlock(
                 "This user has been locked again since you opened the page. Reload it to see why.";
             return Err(PageError::Form(text.to_owned()));
         }
-        let what = format!("unlock the user {name}");
-        console.run(what, |operator| async move { operator.unlock(&name).await }).await?;
+        let description = format!("unlock the user {name}");
+        console.run(description, |operator| async move { operator.unlock(&name).await }).await?;
     }
     Ok(Redirect::to(&format!("{PATH}?unlocked")).into_response())
 }

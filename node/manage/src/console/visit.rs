@@ -13,7 +13,8 @@ use crate::{
     site::Site,
 };
 
-/// An operator on a page of the console. The commands of the cluster can only be reached through this.
+/// An operator on a page of the console. The commands of the cluster can only be reached through
+/// this.
 #[derive(Clone)]
 pub(super) struct Console {
     pub(super) site: Site,
@@ -28,11 +29,13 @@ impl Console {
             let text = "The console is only for the operators whom an administrator has listed in users/console.";
             return Err(PageError::Refused(text.to_owned()));
         }
-        // The name of a credential cannot contain a space, so this cannot be mistaken for one.
+        // Other operators act under the names of their credentials. Those cannot contain a space,
+        // so this name cannot be mistaken for one.
         let operator = site.cluster.operator(format!("{} (console)", user.name));
         Ok(Self { operator: operator.ok_or(PageError::NoPage)?, site, user })
     }
 
+    /// Records an action of this operator and its result in the audit trail.
     pub(super) fn log(&self, action: &str, result: impl Display) {
         self.site
             .cluster
@@ -42,7 +45,7 @@ impl Console {
     /// Runs an action in a task, so that it is completed and logged even if the browser leaves.
     pub(super) async fn run<Action>(
         &self,
-        what: String,
+        description: String,
         action: impl FnOnce(Operator) -> Action,
     ) -> Result<(), HookError>
     where
@@ -53,14 +56,15 @@ impl Console {
         let task = tokio::spawn(async move {
             let result = running.await;
             match &result {
-                Ok(()) => console.log(&what, "done"),
-                Err(error) => console.log(&what, error),
+                Ok(()) => console.log(&description, "done"),
+                Err(error) => console.log(&description, error),
             }
             result
         });
         task.await.map_err(|_| HookError::Unavailable("this node is stopping".to_owned()))?
     }
 
+    /// Collects the facts that every page of the console needs.
     pub(super) fn frame(&self) -> Frame {
         Frame {
             visitor: Visitor::new(&self.site, &self.user),

@@ -1,7 +1,5 @@
 //! Lets the help desk clean up a compromised account: undoes what an attacker has set in it, and in
 //! the domains and lists that it manages.
-//!
-//! Throughout, `member` is the person at the help desk, and `named` is the affected user.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +29,7 @@ pub(super) enum Part {
 }
 
 impl Part {
+    /// Returns the groups that a form's action removes, or `None` if it is not a reset.
     pub(super) fn for_action(action: &str) -> Option<&'static [Self]> {
         match action {
             "reset" => Some(&[Self::Forwarding, Self::Spam, Self::Secrets]),
@@ -68,31 +67,31 @@ impl Part {
 
 /// Removes some groups of a user's settings, and logs the result.
 pub(super) async fn remove(
-    member: &Member<'_>,
-    named: &NamedUser,
+    staff_member: &Member<'_>,
+    user: &NamedUser,
     parts: &[Part],
 ) -> Result<(), PageError> {
     let names: Vec<&str> = parts.iter().map(|part| part.name()).collect();
-    let action = format!("remove {} of {}", names.join(", "), named.name);
+    let action = format!("remove {} of {}", names.join(", "), user.name);
     // Both steps run even if one fails, so that the attacker loses as much access as possible.
-    let mut result = clear_record(member, named, parts).await;
+    let mut result = clear_record(staff_member, user, parts).await;
     if parts.contains(&Part::Secrets) {
-        result = revoke_tokens(member, named).await.and(result);
+        result = revoke_tokens(staff_member, user).await.and(result);
     }
-    member.logged(&action, result)
+    staff_member.logged(&action, result)
 }
 
 /// Clears the settings in the user's record, and notifies them if that ends a forwarding.
 async fn clear_record(
-    member: &Member<'_>,
-    named: &NamedUser,
+    staff_member: &Member<'_>,
+    user: &NamedUser,
     parts: &[Part],
 ) -> Result<(), PageError> {
-    let Some(account) = &named.account else { return Ok(()) };
-    let site = member.site;
-    let ended = named.record().forwarding.filter(|_| parts.contains(&Part::Forwarding));
+    let Some(account) = &user.account else { return Ok(()) };
+    let site = staff_member.site;
+    let ended_forwarding = user.record().forwarding.filter(|_| parts.contains(&Part::Forwarding));
     // Change the record first, so that the forwarding ends even if no notice can be sent.
-    records::change(site, account, &member.title(), |record| {
+    records::change(site, account, &staff_member.title(), |record| {
         for part in parts {
             part.clear(record);
         }
@@ -100,19 +99,19 @@ async fn clear_record(
     })
     .await?;
 
-    let addresses = named.configuration.addresses_of(account).await;
-    for notice in notices(site, &addresses, ended.as_ref(), None) {
+    let addresses = user.configuration.addresses_of(account).await;
+    for notice in notices(site, &addresses, ended_forwarding.as_ref(), None) {
         let text = "The settings have been removed, but the user could not be told.";
         site.cluster.notify(&notice).await.map_err(|_| PageError::Unavailable(text.to_owned()))?;
     }
     Ok(())
 }
 
-async fn revoke_tokens(member: &Member<'_>, named: &NamedUser) -> Result<(), PageError> {
-    for (object, token) in named.tokens() {
-        let mut draft = Draft::open(member.site, &object, &[tokens::TABLE]).await?;
+async fn revoke_tokens(staff_member: &Member<'_>, user: &NamedUser) -> Result<(), PageError> {
+    for (object, token) in user.tokens() {
+        let mut draft = Draft::open(staff_member.site, &object, &[tokens::TABLE]).await?;
         draft.table(tokens::TABLE).ok_or(PageError::NotFound)?.set(&token.id, None);
-        draft.save(member.site, &User::program(member.title()), None).await?;
+        draft.save(staff_member.site, &User::program(staff_member.title()), None).await?;
     }
     Ok(())
 }
@@ -121,13 +120,13 @@ async fn revoke_tokens(member: &Member<'_>, named: &NamedUser) -> Result<(), Pag
 /// help desk must not bring a revoked one back.
 pub(super) async fn undoable(
     site: &Site,
-    named: &NamedUser,
+    user: &NamedUser,
     objects: BTreeSet<ManagedObject>,
 ) -> Result<Vec<Change>, PageError> {
     let since_ms = site.cluster.now_ms().saturating_sub(UNDO_MS);
-    let mut changes = named.changes(site, objects, since_ms).await?;
-    changes.retain(|it| {
-        !it.is_undone && it.record.entries.iter().all(|entry| entry.table != tokens::TABLE)
+    let mut changes = user.changes(site, objects, since_ms).await?;
+    changes.retain(|change| {
+        !change.is_undone && change.record.entries.iter().all(|entry| entry.table != tokens::TABLE)
     });
     Ok(changes)
 }
@@ -135,21 +134,24 @@ pub(super) async fn undoable(
 /// Undoes the user's change with this `number` in the history of a domain or list. `page` is the
 /// path of the web page of that domain or list.
 pub(super) async fn undo(
-    member: &Member<'_>,
-    named: &NamedUser,
+    staff_member: &Member<'_>,
+    user: &NamedUser,
     page: &str,
     number: &str,
 ) -> Result<(), PageError> {
-    let mut objects = ManagedObject::all(&named.configuration);
+    let mut objects = ManagedObject::all(&user.configuration);
     objects.retain(|object| object.page() == page);
-    let changes = undoable(member.site, named, objects).await?;
-    let change =
-        changes.iter().find(|it| number.parse() == Ok(it.record.number) && !it.record.shortened);
+    let changes = undoable(staff_member.site, user, objects).await?;
+    // A shortened record has lost some of its entries, so it cannot be undone.
+    let change = changes
+        .iter()
+        .find(|change| number.parse() == Ok(change.record.number) && !change.record.shortened);
     let Some(Change { object, record, .. }) = change else {
         let text = "This user has made no such change, or it can no longer be undone.";
         return Err(PageError::Form(text.to_owned()));
     };
-    let result = revert(member.site, object, record, &User::program(member.title())).await;
-    let action = format!("undo a change by {} to {object} ({})", named.name, record.what);
-    member.logged(&action, result.map(drop))
+    let result =
+        revert(staff_member.site, object, record, &User::program(staff_member.title())).await;
+    let action = format!("undo a change by {} to {object} ({})", user.name, record.what);
+    staff_member.logged(&action, result.map(drop))
 }
