@@ -1,5 +1,6 @@
-//! Finds out whether a sender would fail SPF when its mail leaves this node. Our machines then forward
-//! somebody else's mail, as a store does for Sieve, and it needs SRS.
+//! Finds out whether a sender would fail SPF when its mail leaves this node. This happens when our
+//! machines forward somebody else's mail, as a mail store does for a Sieve redirect. The sender
+//! must then be rewritten with SRS.
 
 use std::{
     net::IpAddr,
@@ -21,14 +22,15 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses that are checked for one message.
 const ADDRESSES_MAX: usize = 32;
 
-/// How long the node's addresses are remembered. Finding them costs a third as much as the rest of a message.
+/// How long the node's addresses are remembered. Finding them costs a third as much as the rest of
+/// a message.
 const ADDRESSES_LIFETIME: Duration = Duration::from_secs(120);
 
 /// This node, as other mail servers see it.
 pub struct SendingHost {
     name: String,
     local_addresses: Box<dyn Fn() -> Vec<IpAddr> + Send + Sync>,
-    known: Mutex<Option<PublicAddresses>>,
+    cached: Mutex<Option<PublicAddresses>>,
 }
 
 #[derive(Clone)]
@@ -43,34 +45,34 @@ impl SendingHost {
         name: String,
         local_addresses: impl Fn() -> Vec<IpAddr> + Send + Sync + 'static,
     ) -> Self {
-        Self { name, local_addresses: Box::new(local_addresses), known: Mutex::default() }
+        Self { name, local_addresses: Box::new(local_addresses), cached: Mutex::default() }
     }
 
     /// Whether the sender's SPF record excludes this node. In any doubt, it does not.
     pub(crate) async fn is_excluded(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
-        timeout(CHECK_TIMEOUT, self.check(dns, sender)).await.unwrap_or(false)
+        timeout(CHECK_TIMEOUT, self.fails_for_all_addresses(dns, sender)).await.unwrap_or(false)
     }
 
-    async fn check(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
-        let clients = self.public_addresses(&**dns).await;
-        for client in clients.iter().copied().take(ADDRESSES_MAX) {
+    async fn fails_for_all_addresses(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
+        let own_addresses = self.public_addresses(&**dns).await;
+        for client in own_addresses.iter().copied().take(ADDRESSES_MAX) {
             let sender = Sender { client, helo: self.name.clone(), address: sender.to_owned() };
             let result = SpfCheck::when_needed(Arc::clone(dns), sender).outcome().await;
             if !matches!(result, AuthResult::Fail | AuthResult::SoftFail) {
                 return false;
             }
         }
-        !clients.is_empty()
+        !own_addresses.is_empty()
     }
 
     async fn public_addresses(&self, dns: &dyn Dns) -> Arc<[IpAddr]> {
-        let known = self.known.locked().clone();
-        if let Some(known) = known.as_ref().filter(|known| Instant::now() < known.expires) {
-            return Arc::clone(&known.list);
+        let cached = self.cached.locked().clone();
+        if let Some(cached) = cached.as_ref().filter(|cached| Instant::now() < cached.expires) {
+            return Arc::clone(&cached.list);
         }
         // Behind NAT, only the name leads to the public address.
-        let mut found = match (dns.addresses(&self.name).await, known) {
-            (Err(DnsError::Temporary(_)), Some(known)) => known.list.to_vec(),
+        let mut found = match (dns.addresses(&self.name).await, cached) {
+            (Err(DnsError::Temporary(_)), Some(cached)) => cached.list.to_vec(),
             (answer, _) => answer.unwrap_or_default(),
         };
         found.extend((self.local_addresses)());
@@ -79,7 +81,7 @@ impl SendingHost {
         found.dedup();
         let list: Arc<[IpAddr]> = found.into();
         let expires = Instant::now() + ADDRESSES_LIFETIME;
-        *self.known.locked() = Some(PublicAddresses { list: Arc::clone(&list), expires });
+        *self.cached.locked() = Some(PublicAddresses { list: Arc::clone(&list), expires });
         list
     }
 }

@@ -61,13 +61,13 @@ pub trait Queues: Send + Sync + 'static {
 /// Policy and tables of one version: the same for a whole attempt.
 #[async_trait]
 pub trait Routing: Send + Sync + 'static {
-    /// See [`route_recipients`]; `numbers` are the indexes of recipients.
-    async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>>;
+    /// See [`route_recipients`]; the result has the targets of each given recipient.
+    async fn route(&self, message: &QueuedMessage, recipient_indexes: &[u32]) -> Vec<Vec<Target>>;
     /// Like [`Self::route`], but defers the addresses whose lookups take longer than `limit`.
     async fn route_within(
         &self,
         _message: &QueuedMessage,
-        _numbers: &[u32],
+        _recipient_indexes: &[u32],
         _limit: Duration,
     ) -> Vec<Vec<Target>> {
         Vec::new()
@@ -76,7 +76,8 @@ pub trait Routing: Send + Sync + 'static {
     async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
         provenance::return_path(envelope).unwrap_or(ReturnPath::Plausible)
     }
-    /// Returns the standing rule of the grace period that belongs to this version, if there is one.
+    /// Returns the number of the rule that suspends mail during the grace period of this version,
+    /// if there is one. See [`Self::protected_addresses`].
     fn grace_rule(&self) -> Option<u64> {
         None
     }
@@ -85,7 +86,7 @@ pub trait Routing: Send + Sync + 'static {
     async fn protected_addresses(
         &self,
         _message: &QueuedMessage,
-        _numbers: &[u32],
+        _recipient_indexes: &[u32],
     ) -> Option<ProtectedAddresses> {
         None
     }
@@ -114,8 +115,8 @@ pub trait Routing: Send + Sync + 'static {
     async fn fails_spf(&self, _sender: &str) -> bool {
         false
     }
-    /// Returns the sender of a list's mail to one member, so that a bounce names the member. `None`: this
-    /// return path belongs to no list.
+    /// Returns the sender of a list's mail to one member, so that a bounce names the member.
+    /// Returns `None` if this return path belongs to no list.
     fn verp_sender_for_member(&self, _return_path: &str, _member: &str) -> Option<String> {
         None
     }
@@ -143,8 +144,9 @@ pub trait ListProgram: Send + Sync + 'static {
         message: &QueuedMessage,
         address: &str,
     ) -> ListResult;
-    /// Writes the notice for the author of a post that is rejected or has expired. `None`: this is
-    /// another verb, or no list holds the message. Empty: the author is not told.
+    /// Writes the notice for the author of a post that is rejected or has expired. Returns `None`
+    /// if `verb` is another command, or if no list holds the message. Returns no messages if the
+    /// author is not to be told.
     ///
     /// # Errors
     /// Why there is no notice now, so that the post has to stay.
@@ -154,8 +156,8 @@ pub trait ListProgram: Send + Sync + 'static {
         message: &QueuedMessage,
         verb: &Verb,
     ) -> Result<Option<Vec<Created>>, String>;
-    /// Returns the fields by which a member leaves the list with this return path. Without `member`, those
-    /// that are the same for all.
+    /// Returns the header fields by which a member leaves the list with this return path. Without
+    /// `member`, those that are the same for all.
     fn member_fields(&self, return_path: &str, member: Option<&str>) -> String;
 }
 
@@ -235,9 +237,9 @@ impl Forward for ppsw_control::Plane {
     async fn run_program(
         &self,
         node: &str,
-        chunks: mpsc::Receiver<pb::ProgramPiece>,
+        pieces: mpsc::Receiver<pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
-        Self::run_program(self, node, ReceiverStream::new(chunks)).await
+        Self::run_program(self, node, ReceiverStream::new(pieces)).await
     }
 }
 
@@ -370,7 +372,8 @@ impl Router for ConfiguredRouter {
 }
 
 impl ConfiguredRouting {
-    /// Returns where domains publish their demands for TLS, unless these do not apply to the message.
+    /// Returns where domains publish their demands for TLS, unless these do not apply to the
+    /// message.
     fn tls_policy_sources(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
         if envelope.tls == TlsDemand::Optional {
             return None;
@@ -394,10 +397,10 @@ fn context_for_delivery(message: &QueuedMessage) -> MessageContext<'_> {
 
 #[async_trait]
 impl Routing for ConfiguredRouting {
-    async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
+    async fn route(&self, message: &QueuedMessage, recipient_indexes: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
         let context = context_for_delivery(message);
-        let recipients = recipients_of(message, numbers);
+        let recipients = recipients_of(message, recipient_indexes);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
         if let Some(sources) = self.tls_policy_sources(envelope)
@@ -414,12 +417,12 @@ impl Routing for ConfiguredRouting {
     async fn route_within(
         &self,
         message: &QueuedMessage,
-        numbers: &[u32],
+        recipient_indexes: &[u32],
         limit: Duration,
     ) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
         let context = context_for_delivery(message);
-        let recipients = recipients_of(message, numbers);
+        let recipients = recipients_of(message, recipient_indexes);
         let routes = self.configuration.routes();
 
         // Routing and the lookup of TLS policies each get half of the time.
@@ -443,7 +446,7 @@ impl Routing for ConfiguredRouting {
     async fn protected_addresses(
         &self,
         message: &QueuedMessage,
-        numbers: &[u32],
+        recipient_indexes: &[u32],
     ) -> Option<ProtectedAddresses> {
         let grace = self.grace.clone()?;
         let Some(baseline) = &grace.baseline else {
@@ -451,7 +454,7 @@ impl Routing for ConfiguredRouting {
             return Some(ProtectedAddresses { grace, keys: None });
         };
         let context = context_of(message);
-        let recipients = recipients_of(message, numbers);
+        let recipients = recipients_of(message, recipient_indexes);
         let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
         if changed.is_empty() {
             return None;
@@ -478,8 +481,12 @@ impl Routing for ConfiguredRouting {
             return rule.clone();
         }
         let domain = AddrSpec::new(address).domain();
-        let ours = self.configuration.retries_longer(domain);
-        if ours { self.rules.for_own_domains.clone() } else { self.rules.for_other_domains.clone() }
+        let is_own_domain = self.configuration.retries_longer(domain);
+        if is_own_domain {
+            self.rules.for_own_domains.clone()
+        } else {
+            self.rules.for_other_domains.clone()
+        }
     }
 
     fn tagged_sender(
@@ -535,14 +542,17 @@ pub fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
 }
 
 /// Returns the recipients with these indexes, as routers see them.
-pub fn recipients_of<'a>(message: &'a QueuedMessage, numbers: &[u32]) -> Vec<QueuedRecipient<'a>> {
+pub fn recipients_of<'a>(
+    message: &'a QueuedMessage,
+    recipient_indexes: &[u32],
+) -> Vec<QueuedRecipient<'a>> {
     let received_ms = message.envelope.received.0;
-    let mut recipients = Vec::with_capacity(numbers.len());
-    for number in numbers {
-        let recipient = message.recipients.get(*number as usize).map(|attempt| &attempt.recipient);
+    let mut recipients = Vec::with_capacity(recipient_indexes.len());
+    for index in recipient_indexes {
+        let recipient = message.recipients.get(*index as usize).map(|attempt| &attempt.recipient);
         recipients.push(QueuedRecipient {
             address: recipient.map_or("", |it| &it.address),
-            ancestors: message.ancestors(*number),
+            ancestors: message.ancestors(*index),
             accepted: recipient.map(|it| Acceptance { owner: &it.owner, received_ms }),
         });
     }

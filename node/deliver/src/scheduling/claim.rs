@@ -35,7 +35,8 @@ pub(crate) struct Claims {
     pub(crate) wakeup: Notify,
 }
 
-/// Keeps a message in the state `Running`. Dropping it applies `ended`.
+/// Keeps a message in the state `Running`. When it is dropped, `ended` decides whether the message
+/// waits in the scheduler or returns to the spool.
 pub(crate) struct Claim {
     claims: Arc<Claims>,
     pub(crate) replica: Arc<Replica>,
@@ -81,7 +82,8 @@ impl Claims {
         self.start(&mut scheduler, replica, id, turn)
     }
 
-    /// Claims a message while the scheduler is locked. The claim must outlive the lock.
+    /// Claims a message while the scheduler is locked. Dropping the claim takes that lock, so the
+    /// caller must release it first.
     pub(crate) fn start(
         self: &Arc<Self>,
         scheduler: &mut Scheduler,
@@ -105,7 +107,8 @@ impl Claims {
         })
     }
 
-    /// Begins the command of an operator. With `stops_attempt`, a running attempt sends no further final dot.
+    /// Begins the command of an operator. With `stops_attempt`, a running attempt sends no further
+    /// final dot.
     pub(crate) fn lock_for_operator(
         &self,
         key: MessageKey,
@@ -130,13 +133,16 @@ impl Claims {
         self.running.locked().iter().map(|(key, running)| (*key, Arc::clone(running))).collect()
     }
 
-    /// Returns the number of attempts that another leader of a partition might repeat.
+    /// Returns the number of attempts that another leader of a partition might repeat. *Parked*
+    /// attempts do not count, because they have deferred the addresses that may have the message
+    /// already.
     pub(crate) fn unparked_in(&self, partition: PartitionId) -> usize {
         let running = self.running.locked();
         running.iter().filter(|(key, running)| key.0 == partition && !running.is_parked()).count()
     }
 
-    /// Notes that addresses of a message may have been made due. The spool tells only if no other was due before.
+    /// Notes that addresses of a message may have been made due. The spool reports this itself only
+    /// if no other address was due before.
     pub(crate) fn note_wake(&self, key: MessageKey) {
         let clock = &self.context.deps.clock;
         let mut scheduler = self.scheduler();
@@ -183,8 +189,8 @@ impl Claim {
         }
     }
 
-    /// Returns what the message has to wait for, if anything. The scheduler must be locked, so that no
-    /// slot can become free between this and the start of the wait.
+    /// Returns what the message has to wait for, if anything. The scheduler must be locked, so that
+    /// no slot can become free between this and the start of the wait.
     fn end_attempt_and_choose_wait(&self) -> Option<Event> {
         let context = &self.claims.context;
         let wants_slot = self.ended == AttemptEnd::Waiting;

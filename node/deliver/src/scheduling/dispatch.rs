@@ -1,4 +1,5 @@
-//! Borrows due messages from the spool, and starts an attempt for each one that the scheduler allows.
+//! Borrows due messages from the spool, and starts an attempt for each one that the scheduler
+//! allows.
 //!
 //! The dispatcher works in *rounds*. Each takes a [`Claim`] on every message that may start, writes
 //! them all to the crash journal, and then spawns their attempts. A [`Turn`] says whether a message
@@ -53,7 +54,7 @@ pub(crate) struct Dispatcher {
 struct PendingAttempt {
     claim: Claim,
     /// Its entry in the crash journal.
-    work: Work,
+    journal_entry: Work,
 }
 
 /// The receivers of queue changes, by partition.
@@ -77,7 +78,7 @@ impl Dispatcher {
             let replicas = self.context.deps.queues.partitions();
             watchers.retain(|id, _| replica_of_partition(&replicas, *id).is_some());
             for replica in &replicas {
-                // Before the queue is read, so that no change is missed.
+                // Mark the changes as seen before the queue is read, so that no change is missed.
                 watchers.entry(replica.id()).or_insert_with(|| replica.watch()).mark_unchanged();
             }
             let pending = self.claim_startable_messages(&replicas);
@@ -97,18 +98,18 @@ impl Dispatcher {
         replicas: &[Arc<Replica>],
     ) -> Vec<PendingAttempt> {
         let clock = &*self.context.deps.clock;
-        let mut led = replicas.to_vec();
-        led.retain(|replica| self.context.may_deliver(replica));
-        for replica in &led {
+        let mut led_replicas = replicas.to_vec();
+        led_replicas.retain(|replica| self.context.may_deliver(replica));
+        for replica in &led_replicas {
             self.containment.suspects.inherit(replica.take_inherited(), clock);
         }
-        self.hold_poison_messages(&led);
+        self.hold_poison_messages(&led_replicas);
         let turns = self.turns_allowed_by_load();
 
         let mut round =
-            Round { dispatcher: self, replicas, led_replicas: &led, pending: Vec::new() };
+            Round { dispatcher: self, replicas, led_replicas: &led_replicas, pending: Vec::new() };
         let mut scheduler = self.claims.scheduler();
-        for replica in &led {
+        for replica in &led_replicas {
             for id in replica.take_changed_loans() {
                 scheduler.review((replica.id(), id), clock.instant());
             }
@@ -118,7 +119,7 @@ impl Dispatcher {
         round.start_suspects(&mut scheduler, &turns);
         for &turn in &turns {
             round.start_ready(&mut scheduler, turn);
-            for replica in &led {
+            for replica in &led_replicas {
                 round.borrow_and_start(&mut scheduler, replica, turn);
             }
         }
@@ -126,9 +127,10 @@ impl Dispatcher {
     }
 
     /// Holds the messages that have caused crashes, whether they are due or not.
-    fn hold_poison_messages(self: &Arc<Self>, led: &[Arc<Replica>]) {
+    fn hold_poison_messages(self: &Arc<Self>, led_replicas: &[Arc<Replica>]) {
         for id in self.containment.suspects.convicted() {
-            let Some(replica) = led.iter().find(|replica| replica.get(id).is_some()) else {
+            let Some(replica) = led_replicas.iter().find(|replica| replica.get(id).is_some())
+            else {
                 continue;
             };
             let state = self.claims.scheduler().state((replica.id(), id));
@@ -171,11 +173,11 @@ impl Dispatcher {
         deps.load.hundredths(deps.clock.instant()).is_none_or(|load| load <= limit)
     }
 
-    /// Starts the messages for which a destination keeps a slot. They need not wait for room, nor for the
-    /// next round.
+    /// Starts the messages for which a destination keeps a slot. They need not wait for room, nor
+    /// for the next round.
     pub(crate) async fn start_with_slots(
         self: &Arc<Self>,
-        led: &[Arc<Replica>],
+        led_replicas: &[Arc<Replica>],
         keys: Vec<MessageKey>,
     ) {
         if keys.is_empty() || self.context.is_stopping.load(Ordering::Acquire) {
@@ -185,11 +187,12 @@ impl Dispatcher {
         let mut pending = Vec::new();
         for key in keys {
             if let Some(running) = self.claims.running(key) {
-                // The round that was waiting for the slot has ended, but another one may take long.
+                // The attempt no longer waits for this slot, but its other work may take long. Ask
+                // it to look at its waiting addresses now.
                 running.review_by(self.context.deps.clock.now());
             }
             self.claims.scheduler().slot_is_free(key);
-            match self.claim_with_slot(led, key, &turns) {
+            match self.claim_with_slot(led_replicas, key, &turns) {
                 Some(attempt) => pending.push(attempt),
                 None => self.claims.wakeup.notify_one(),
             }
@@ -200,11 +203,11 @@ impl Dispatcher {
     /// Claims a message for which a slot is reserved. Frees the slot if the message is gone.
     fn claim_with_slot(
         &self,
-        led: &[Arc<Replica>],
+        led_replicas: &[Arc<Replica>],
         (partition, id): MessageKey,
         turns: &[Turn],
     ) -> Option<PendingAttempt> {
-        let replica = replica_of_partition(led, partition);
+        let replica = replica_of_partition(led_replicas, partition);
         let Some(message) = replica.and_then(|replica| replica.get(id)) else {
             self.context.destinations.end_attempt(id, false);
             return None;
@@ -215,8 +218,9 @@ impl Dispatcher {
             return None;
         }
         let claim = self.claims.claim_for_delivery(replica?, id, turn)?;
-        let work = self.containment.suspects.begin(id, self.context.deps.clock.instant())?;
-        Some(PendingAttempt { claim, work })
+        let journal_entry =
+            self.containment.suspects.begin(id, self.context.deps.clock.instant())?;
+        Some(PendingAttempt { claim, journal_entry })
     }
 
     async fn journal_and_spawn(self: &Arc<Self>, pending: Vec<PendingAttempt>) {
@@ -230,7 +234,10 @@ impl Dispatcher {
     }
 
     /// Spawns an attempt, unless the message is no longer due.
-    fn spawn_attempt(self: &Arc<Self>, PendingAttempt { mut claim, work }: PendingAttempt) {
+    fn spawn_attempt(
+        self: &Arc<Self>,
+        PendingAttempt { mut claim, journal_entry }: PendingAttempt,
+    ) {
         // Only now can no other attempt or command change the message.
         let Some(message) = claim.replica.get(claim.id) else { return };
         let now = self.context.deps.clock.now();
@@ -244,7 +251,7 @@ impl Dispatcher {
         self.attempts.spawn(Box::pin(async move {
             let Self { containment, context, .. } = &*dispatcher;
             let Claim { replica, running, ended, .. } = &mut claim;
-            *ended = containment.attempt(context, replica, &message, work, running).await;
+            *ended = containment.attempt(context, replica, &message, journal_entry, running).await;
             // The claim ends when the outcome is recorded, not before.
             drop(claim);
         }));
@@ -321,10 +328,11 @@ impl Round<'_> {
             if has_started_any {
                 break;
             }
-            // After a change of leader, fresh mail comes behind all the messages that are waiting here.
+            // After a change of leader, fresh mail comes behind all the messages that are waiting
+            // here.
             limit = BORROW_MAX;
         }
-        // There may be more.
+        // More messages may be due, so ask for another round.
         self.dispatcher.claims.wakeup.notify_one();
     }
 
@@ -341,7 +349,8 @@ impl Round<'_> {
         }
     }
 
-    /// Starts a ready message, or else gives it another state.
+    /// Starts a ready message, unless it must wait for a trial. If this node may no longer deliver
+    /// it, gives it back to the spool.
     fn start(&mut self, scheduler: &mut Scheduler, key: MessageKey, turn: Turn) {
         let Dispatcher { context, containment, claims, .. } = self.dispatcher;
         let (partition, id) = key;
@@ -352,12 +361,13 @@ impl Round<'_> {
             }
             return;
         };
-        let Some(work) = containment.suspects.begin(id, context.deps.clock.instant()) else {
+        let Some(journal_entry) = containment.suspects.begin(id, context.deps.clock.instant())
+        else {
             scheduler.wait(key, turn, Event::Trial);
             return;
         };
         if let Some(claim) = claims.start(scheduler, replica, id, turn) {
-            self.pending.push(PendingAttempt { claim, work });
+            self.pending.push(PendingAttempt { claim, journal_entry });
         }
     }
 }

@@ -1,5 +1,9 @@
-//! Watches the hosts that an earlier leader could not reach, so that their mail follows when they answer. The queue knows
-//! only that an address was unreachable, so it is routed again to find its hosts.
+//! Watches the hosts that an earlier leader could not reach, so that their mail follows when they
+//! answer. The queue knows only that an address was unreachable, so it is routed again to find its
+//! hosts.
+//!
+//! The *crash journal* lists the messages that are being worked on. A message that was listed
+//! during a crash is a *suspect*.
 
 use std::{pin::pin, sync::Arc};
 
@@ -20,10 +24,12 @@ use crate::context::DeliveryContext;
 /// Messages that are routed at the same time, and share a write of the crash journal.
 const ROUTED_AT_ONCE: usize = 50;
 
+/// Whether an address is not due yet, and was deferred because its host was unreachable.
 pub(super) fn waits_for_host(schedule: Schedule, now: UnixMs) -> bool {
     schedule.due > now && matches!(schedule.reason, Reason::Unreached { .. })
 }
 
+/// Watches the hosts of these messages, in batches. Stops early if the leadership changes.
 pub(super) async fn watch_hosts(
     dispatcher: Arc<Dispatcher>,
     replica: Arc<Replica>,
@@ -32,19 +38,25 @@ pub(super) async fn watch_hosts(
     let context = &dispatcher.context;
     let suspects = &dispatcher.containment.suspects;
     let term = replica.leading_term();
-    let mut left = messages;
-    while !left.is_empty() {
-        let mut waiting = Vec::new();
-        for batch in left.chunks(ROUTED_AT_ONCE) {
+    let mut remaining = messages;
+    while !remaining.is_empty() {
+        let mut postponed = Vec::new();
+        for batch in remaining.chunks(ROUTED_AT_ONCE) {
             if replica.leading_term() != term {
                 return;
             }
             let mut routings = Vec::new();
             for &id in batch {
-                // Routing a message may be what has crashed the last leader, so a suspect waits for its turn.
+                // Routing a message may be what has crashed the last leader, so a suspect waits for
+                // its turn.
                 match suspects.begin(id, context.deps.clock.instant()) {
-                    Some(work) => routings.push(contained(context, &replica, id, work)),
-                    None => waiting.push(id),
+                    Some(journal_entry) => routings.push(watch_hosts_catching_panics(
+                        context,
+                        &replica,
+                        id,
+                        journal_entry,
+                    )),
+                    None => postponed.push(id),
                 }
             }
             if !routings.is_empty() {
@@ -52,38 +64,49 @@ pub(super) async fn watch_hosts(
                 join_all(routings).await;
             }
         }
-        left = waiting;
+        remaining = postponed;
         sleep(FENCE_POLL).await;
     }
 }
 
-async fn contained(context: &DeliveryContext, replica: &Replica, id: MessageId, work: Work) {
+async fn watch_hosts_catching_panics(
+    context: &DeliveryContext,
+    replica: &Replica,
+    id: MessageId,
+    journal_entry: Work,
+) {
     let routing = pin!(watch_hosts_of(context, replica, id));
     // A panic is logged, and the message keeps its retry time.
-    let _ = work.scope(Task::Delivery).catch(routing).await;
+    let _ = journal_entry.scope(Task::Delivery).catch(routing).await;
 }
 
+/// Routes the unreached addresses of a message, and registers each for a retry when a probe finds
+/// one of its hosts up again.
 async fn watch_hosts_of(context: &DeliveryContext, replica: &Replica, id: MessageId) {
     let Some(message) = replica.get(id) else { return };
     let now = context.deps.clock.now();
-    let mut numbers = Vec::new();
-    for (number, attempt) in (0..).zip(&message.recipients).filter(|it| it.1.is_open()) {
-        if attempt.schedules().any(|(_, schedule)| waits_for_host(schedule, now)) {
-            numbers.push(number);
+    let mut recipient_indexes = Vec::new();
+    for (index, recipient_state) in (0..).zip(&message.recipients).filter(|it| it.1.is_open()) {
+        if recipient_state.schedules().any(|(_, schedule)| waits_for_host(schedule, now)) {
+            recipient_indexes.push(index);
         }
     }
     let routing = context.deps.router.current();
-    let routed = routing.route(&message, &numbers).await;
-    for (recipient, targets) in numbers.into_iter().zip(routed) {
-        let attempt = &message.recipients[recipient as usize];
+    let routed = routing.route(&message, &recipient_indexes).await;
+    for (recipient, targets) in recipient_indexes.into_iter().zip(routed) {
+        let recipient_state = &message.recipients[recipient as usize];
         for target in targets {
             let RouteResult::Deliver(destination) = &target.result else { continue };
             let key = target.key();
-            if attempt.done.contains(&key) || !waits_for_host(attempt.schedule_of(&key), now) {
+            if recipient_state.done.contains(&key)
+                || !waits_for_host(recipient_state.schedule_of(&key), now)
+            {
                 continue;
             }
+            // Name the final address only if the recipient has separate schedules for its
+            // addresses.
             let mut address = FinalAddress::others(recipient);
-            if !attempt.waits.is_empty() {
+            if !recipient_state.waits.is_empty() {
                 address.address = key;
             }
             let domain = AddrSpec::new(&target.address).domain();

@@ -1,8 +1,8 @@
 //! Decides when messages and their transactions start. docs/internals/scheduler.md explains it.
 //!
-//! `dispatch` borrows due messages from the spool, and the `scheduler` knows the state of each. An attempt runs
-//! under a `claim`, and asks `destinations` for a slot for each transaction. `wakeups` ends the waits, and
-//! `reasons` finds the addresses whose recorded reason has ended.
+//! `dispatch` borrows due messages from the spool, and the `scheduler` knows the state of each. An
+//! attempt runs under a `claim`, and asks `destinations` for a slot for each transaction. `wakeups`
+//! ends the waits, and `reasons` finds the addresses whose recorded reason for waiting has ended.
 
 pub(crate) mod claim;
 pub(crate) mod destinations;

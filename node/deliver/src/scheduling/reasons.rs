@@ -1,5 +1,6 @@
-//! Makes addresses due when the reason that the queue has recorded for them has ended: a suspension, the lock of a user, or
-//! a wrong clock. Each new leader does the same, so no ending is lost in a restart or a failover.
+//! Makes addresses due when the reason that the queue has recorded for them has ended: a
+//! suspension, the lock of a user, or a wrong clock. Each new leader does the same, so no ending is
+//! lost in a restart or a failover.
 //!
 //! Searching a partition is expensive. So [`follow`] polls three counters: the leader's term, the
 //! endings of suspensions and locks, and the corrections of the clock. It searches a partition
@@ -28,17 +29,18 @@ use crate::{attempt::result::SUSPENDED_RETRY, context::DeliveryContext, traits::
 /// How often a node checks whether a reason has ended. For people, mail then goes out at once.
 const POLL: Duration = Duration::from_secs(1);
 
-/// An attempt that is this much further away than its retry rule allows was planned by a wrong clock. If the mail really waits
-/// so long, for example under a rule for a certain error, the price is one early attempt.
+/// An attempt that is this much further away than its retry rule allows was planned by a wrong
+/// clock. If the mail really waits so long, for example under a rule for a certain error, the price
+/// is one early attempt.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
-/// The moment as of which a partition was searched.
+/// The values of the three counters when a partition was searched.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Searched {
+struct SearchCounters {
     term: Option<u64>,
     /// The number of times that suspensions or locks had ended.
     endings: u64,
-    /// See [`crate::ConfirmedClock`].
+    /// The counter for corrections of the clock. See [`crate::ConfirmedClock`].
     clock: u64,
 }
 
@@ -56,23 +58,25 @@ struct Search {
 /// Searches the partitions whenever a reason has ended, and notes outages. Never returns.
 pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let context = &dispatcher.context;
-    let mut searched: BTreeMap<PartitionId, Searched> = BTreeMap::new();
+    let mut last_searches: BTreeMap<PartitionId, SearchCounters> = BTreeMap::new();
     let mut endings = 0;
-    let mut watchers = JoinSet::new();
+    let mut host_watchers = JoinSet::new();
     loop {
         ticks::pause(POLL).await;
-        while watchers.try_join_next().is_some() {}
+        // Remove the tasks that have finished.
+        while host_watchers.try_join_next().is_some() {}
         let now = context.deps.clock.now();
-        endings += u64::from(forget_ended(context, now));
-        let mut led = context.deps.queues.partitions();
-        led.retain(|replica| replica.may_deliver());
-        context.outages.poll(!led.is_empty(), now);
+        let has_any_ended = refresh_suspensions_and_locks(context, now);
+        endings += u64::from(has_any_ended);
+        let mut led_replicas = context.deps.queues.partitions();
+        led_replicas.retain(|replica| replica.may_deliver());
+        context.outages.poll(!led_replicas.is_empty(), now);
 
-        for replica in led.into_iter().filter(|replica| context.may_deliver(replica)) {
-            let never = Searched { term: None, endings, clock: 0 };
-            let last = searched.get(&replica.id()).copied().unwrap_or(never);
+        for replica in led_replicas.into_iter().filter(|replica| context.may_deliver(replica)) {
+            let never_searched = SearchCounters { term: None, endings, clock: 0 };
+            let last = last_searches.get(&replica.id()).copied().unwrap_or(never_searched);
             let clock = (context.deps.confirmed_clock)().unwrap_or(0).max(last.clock);
-            let current = Searched { term: replica.leading_term(), endings, clock };
+            let current = SearchCounters { term: replica.leading_term(), endings, clock };
             if current == last {
                 continue;
             }
@@ -92,44 +96,51 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
             let Some(unreached) = search_and_wake(dispatcher, &replica, search).await else {
                 continue;
             };
-            searched.insert(replica.id(), current);
+            last_searches.insert(replica.id(), current);
             if !unreached.is_empty() {
-                watchers.spawn(inherited::watch_hosts(Arc::clone(dispatcher), replica, unreached));
+                host_watchers.spawn(inherited::watch_hosts(
+                    Arc::clone(dispatcher),
+                    replica,
+                    unreached,
+                ));
             }
         }
     }
 }
 
-/// Returns the numbers of the rules that suspend mail, including that of a grace period.
+/// Returns the numbers of the rules that suspend mail, including that of the grace period after a
+/// push of the configuration, during which rerouted mail is kept from failing.
 fn suspending(context: &DeliveryContext, now: UnixMs) -> BTreeSet<u64> {
     let mut rules = BTreeSet::from_iter((context.deps.active_rules)().suspending(now));
     rules.extend(context.deps.router.current().grace_rule());
     rules
 }
 
-/// Updates the suspensions and locks for which mail may be waiting, and returns whether one has ended.
-fn forget_ended(context: &DeliveryContext, now: UnixMs) -> bool {
+/// Updates the suspensions and locks for which mail may be waiting, and returns whether one has
+/// ended.
+fn refresh_suspensions_and_locks(context: &DeliveryContext, now: UnixMs) -> bool {
     let locked = (context.deps.active_rules)().locks.users(now);
     let mut users = context.locked_users();
-    let unlocked = users.extract_if(.., |user| context.user_lock(user).is_none()).count();
+    let unlocked_count = users.extract_if(.., |user| context.user_lock(user).is_none()).count();
     users.extend(locked);
     drop(users);
     let current = suspending(context, now);
-    let mut known = context.suspending_rules();
-    let has_ended = !known.is_subset(&current);
-    *known = current;
-    has_ended || unlocked > 0
+    let mut previous_rules = context.suspending_rules();
+    let has_ended = !previous_rules.is_subset(&current);
+    *previous_rules = current;
+    has_ended || unlocked_count > 0
 }
 
-/// Wakes what a search finds. Returns the messages with hosts to watch, or `None` if it must be repeated.
+/// Wakes what a search finds. Returns the messages with hosts to watch, or `None` if it must be
+/// repeated.
 async fn search_and_wake(
     dispatcher: &Arc<Dispatcher>,
     replica: &Arc<Replica>,
     search: Search,
 ) -> Option<Vec<MessageId>> {
-    let searched = Arc::clone(replica);
+    let replica_for_task = Arc::clone(replica);
     // A search through a long queue takes a while.
-    let (ended, unreached) = spawn_blocking(move || search.run(&searched)).await.ok()?;
+    let (ended, unreached) = spawn_blocking(move || search.run(&replica_for_task)).await.ok()?;
     if ended.is_empty() {
         return Some(unreached);
     }
@@ -139,17 +150,26 @@ async fn search_and_wake(
 }
 
 impl Search {
-    /// Returns the addresses whose reason has ended. For a new leader, also returns the messages that wait for a host.
+    /// Returns the addresses whose reason has ended. For a new leader, also returns the messages
+    /// that wait for a host.
     fn run(&self, replica: &Arc<Replica>) -> (Waiters, Vec<MessageId>) {
         let mut ended = Waiters::default();
         let mut unreached = Vec::new();
         for message in replica.messages().filter(|it| it.state == MessageState::Queued) {
             let mut waits_for_host = false;
-            for (recipient, attempt) in (0..).zip(&message.recipients).filter(|it| it.1.is_open()) {
-                for (address, schedule) in attempt.schedules().filter(|it| it.1.due > self.now) {
-                    let to = if address.is_empty() { &attempt.recipient.address } else { address };
+            for (recipient, recipient_state) in
+                (0..).zip(&message.recipients).filter(|it| it.1.is_open())
+            {
+                for (address, schedule) in
+                    recipient_state.schedules().filter(|it| it.1.due > self.now)
+                {
+                    let to = if address.is_empty() {
+                        &recipient_state.recipient.address
+                    } else {
+                        address
+                    };
                     if self.has_ended(&message, schedule)
-                        || self.is_too_late(&message, to, schedule)
+                        || self.is_planned_too_late(&message, to, schedule)
                     {
                         let address = FinalAddress { recipient, address: address.to_owned() };
                         ended.insert((replica.id(), message.id), address);
@@ -178,10 +198,16 @@ impl Search {
         }
     }
 
-    /// Whether the next attempt for an address is further away than a right clock would have planned it.
-    fn is_too_late(&self, message: &QueuedMessage, address: &str, schedule: Schedule) -> bool {
+    /// Whether the next attempt for an address is further away than a right clock would have
+    /// planned it.
+    fn is_planned_too_late(
+        &self,
+        message: &QueuedMessage,
+        address: &str,
+        schedule: Schedule,
+    ) -> bool {
         let Some(routing) = &self.retry_rules else { return false };
-        let longest = match schedule.reason {
+        let longest_delay = match schedule.reason {
             Reason::Suspended { .. } | Reason::Locked => SUSPENDED_RETRY,
             Reason::Unanswered => return false,
             _ => {
@@ -191,6 +217,6 @@ impl Search {
                 rule.next(age).max(rule.next(Duration::ZERO)).unwrap_or_default()
             }
         };
-        schedule.due.since(self.now).saturating_sub(CLOCK_TOLERANCE) > longest
+        schedule.due.since(self.now).saturating_sub(CLOCK_TOLERANCE) > longest_delay
     }
 }

@@ -25,16 +25,18 @@ use crate::attempt::waiting::REVIEW;
 /// destination answers.
 const RETRIES_RUNNING_MAX: usize = MESSAGES_TAKEN_MAX / 2;
 
-/// With this many messages, no more are borrowed. They stay due in the spool, which needs less memory.
+/// With this many messages, no more are borrowed. They stay due in the spool, which needs less
+/// memory.
 const MESSAGES_MAX: usize = 1_000_000;
 
 /// Time between two searches for waits that are over.
 pub(crate) const TIMER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits that one search ends, so that fresh mail is not delayed when all must be routed again.
-const TIMEOUTS_MAX: usize = 1_000;
+const ENDED_WAITS_MAX: usize = 1_000;
 
-/// Messages that one search looks at for their routine review, which is not urgent. A million take 100 searches.
+/// Messages that one search looks at for their routine review, which is not urgent. A million take
+/// 100 searches.
 const SWEPT_MAX: usize = 10_000;
 
 /// Only waits shorter than this get a timer, because timers for all would need too much memory.
@@ -53,7 +55,8 @@ pub(crate) enum State {
 /// The event that ends the wait of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// A destination has a slot for it, and allows it by its rates. At `review`, it is routed again anyway.
+    /// A destination has a slot for it, and allows it by its rates. At `review`, it is routed again
+    /// anyway.
     Slot { review: Instant },
     /// The pause after a local error is over.
     Backoff { until: Instant },
@@ -67,8 +70,8 @@ pub(crate) enum Event {
 struct Entry {
     state: State,
     turn: Turn,
-    /// The value of `Scheduler::review_generation` when the message got this state. If they differ, the next
-    /// sweep ends its wait.
+    /// The value of `Scheduler::review_generation` when the message got this state. If they differ,
+    /// the next sweep ends its wait.
     review_generation: u32,
 }
 
@@ -97,8 +100,9 @@ pub(crate) struct Scheduler {
     ready: [VecDeque<MessageKey>; 2],
     /// The messages that wait for [`Event::Trial`]. This list may contain stale keys, too.
     crash_suspects: Vec<MessageKey>,
-    /// The number of running messages in each partition, and of those among all that are retries.
+    /// The number of running messages in each partition.
     running_by_partition: BTreeMap<PartitionId, usize>,
+    /// The number of running messages, in all partitions, that were tried before.
     running_retries: usize,
     /// The number of commands that operators are applying to a message.
     operator_command_counts: HashMap<MessageKey, usize>,
@@ -149,14 +153,16 @@ impl Scheduler {
         self.messages.len() < MESSAGES_MAX + self.ready[Turn::Again as usize].len()
     }
 
-    /// Adds a due message. After a change of leader, the spool lends messages again, which keep their state.
+    /// Adds a due message. After a change of leader, the spool lends messages again, which keep
+    /// their state.
     pub(crate) fn add(&mut self, key: MessageKey, turn: Turn) {
         if self.entry(key).is_none() {
             self.set_state(key, State::Ready, turn);
         }
     }
 
-    /// Returns the next ready message of a turn. The caller must start it, make it wait, or remove it.
+    /// Returns the next ready message of a turn. The caller must start it, make it wait, or remove
+    /// it.
     pub(crate) fn next_ready(&mut self, turn: Turn) -> Option<MessageKey> {
         while let Some(key) = self.ready[turn as usize].pop_front() {
             let Some(entry) = self.entry(key) else { continue };
@@ -228,7 +234,8 @@ impl Scheduler {
         }
     }
 
-    /// Has all waiting messages routed again soon, because the routes or the partitions have changed.
+    /// Has all waiting messages routed again soon, because the routes or the partitions have
+    /// changed.
     pub(crate) fn review_all(&mut self) {
         self.review_generation = self.review_generation.wrapping_add(1);
     }
@@ -239,8 +246,9 @@ impl Scheduler {
             return;
         }
         self.next_timer_search = Some(now + TIMER_INTERVAL);
-        let over = self.timers.iter().take_while(|(at, _)| *at <= now).take(TIMEOUTS_MAX);
-        for key in Vec::from_iter(over.map(|(_, key)| *key)) {
+        let expired_timers =
+            self.timers.iter().take_while(|(at, _)| *at <= now).take(ENDED_WAITS_MAX);
+        for key in Vec::from_iter(expired_timers.map(|(_, key)| *key)) {
             self.make_ready(key);
         }
         for key in self.sweep(now) {
@@ -251,9 +259,9 @@ impl Scheduler {
     /// Looks at the next messages in turn, and returns those that must be routed again.
     fn sweep(&mut self, now: Instant) -> Vec<MessageKey> {
         let after = self.last_swept.map_or(Bound::Unbounded, Bound::Excluded);
-        let in_turn = self.messages.range((after, Bound::Unbounded)).chain(&self.messages);
+        let wrapping_around = self.messages.range((after, Bound::Unbounded)).chain(&self.messages);
         let mut found = Vec::new();
-        for (key, entry) in in_turn.take(SWEPT_MAX.min(self.messages.len())) {
+        for (key, entry) in wrapping_around.take(SWEPT_MAX.min(self.messages.len())) {
             self.last_swept = Some(*key);
             if entry
                 .state
@@ -262,7 +270,7 @@ impl Scheduler {
             {
                 found.push(key.unpack());
             }
-            if found.len() == TIMEOUTS_MAX {
+            if found.len() == ENDED_WAITS_MAX {
                 break;
             }
         }
@@ -299,7 +307,9 @@ impl Scheduler {
             self.leave_state(key, old);
         }
         if let Some(deadline) = state.deadline()
-            && self.next_timer_search.is_none_or(|soon| deadline < soon + TIMED_WAIT_MAX)
+            && self
+                .next_timer_search
+                .is_none_or(|next_search| deadline < next_search + TIMED_WAIT_MAX)
         {
             self.timers.insert((deadline, key));
         }

@@ -1,5 +1,7 @@
-//! Takes up messages outside the order of their due times: those whose turn has come, and those whose destination takes
-//! mail again. Also probes the hosts that are down, or that need a detour.
+//! Takes up messages outside the order of their due times: those whose turn has come, and those
+//! whose destination takes mail again. Also probes the hosts that are down, or that need a
+//! *detour*, which sends their mail through another node. To *wake* an address is to make it due
+//! now.
 
 use std::{
     sync::{Arc, Mutex},
@@ -23,39 +25,43 @@ use crate::context::DeliveryContext;
 /// How often the hosts that are down are searched for probes that are due.
 const PROBE_POLL: Duration = Duration::from_millis(500);
 
-/// Messages that are made due in parallel, so that their entries share syncs. A hundred thousand take seconds, and
-/// other proposals still have room.
+/// Messages that are made due in parallel, so that their log entries share disk syncs. A hundred
+/// thousand take seconds, and other writes to the log still have room.
 const WOKEN_AT_ONCE: usize = 100;
 
 /// The pause before wake-ups that have failed are repeated.
-const WAKE_AGAIN: Duration = Duration::from_secs(1);
+const WAKE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs the three loops of this module. Early retries have their own loop, fed by a channel, so
 /// that their writes to the log do not delay the messages that have a slot. Never returns.
 pub(crate) async fn run(dispatcher: &Arc<Dispatcher>) {
-    let (woken, to_wake) = mpsc::unbounded_channel();
+    let (retry_sender, retry_receiver) = mpsc::unbounded_channel();
     tokio::join!(
-        start_granted_messages(dispatcher, woken),
-        retry_early(dispatcher, to_wake),
+        start_granted_messages(dispatcher, retry_sender),
+        retry_early(dispatcher, retry_receiver),
         probe_hosts(dispatcher)
     );
 }
 
 /// Makes the addresses from the channel due, in batches. Failures are resubmitted after a pause.
-async fn retry_early(dispatcher: &Dispatcher, mut to_wake: mpsc::UnboundedReceiver<Waiters>) {
-    while let Some(mut waiters) = to_wake.recv().await {
-        while let Ok(mut more) = to_wake.try_recv() {
+async fn retry_early(
+    dispatcher: &Dispatcher,
+    mut retry_receiver: mpsc::UnboundedReceiver<Waiters>,
+) {
+    while let Some(mut waiters) = retry_receiver.recv().await {
+        while let Ok(mut more) = retry_receiver.try_recv() {
             waiters.take_from(&mut more);
         }
         let mut failed = wake_all(dispatcher, waiters).await;
         if !failed.is_empty() {
-            sleep(WAKE_AGAIN).await;
+            sleep(WAKE_RETRY_PAUSE).await;
             dispatcher.context.destinations.retry_early(&mut failed);
         }
     }
 }
 
-/// Makes addresses due. Returns those for which that has failed although this node still leads their partition.
+/// Makes addresses due. Returns those for which that has failed although this node still leads
+/// their partition.
 pub(super) async fn wake_all(dispatcher: &Dispatcher, mut waiters: Waiters) -> Waiters {
     let failed = Mutex::new(Waiters::default());
     let messages = stream::iter(std::iter::from_fn(|| waiters.pop_message()));
@@ -76,7 +82,7 @@ async fn wake(
     let context = &dispatcher.context;
     // A message that has moved or is held needs no wake-up: the next leader searches its queue
     // itself, and a release makes a held message due.
-    let Some(replica) = queuing_replica(context, message) else { return };
+    let Some(replica) = led_replica_of(context, message) else { return };
     if replica.may_deliver() {
         match replica.wake(id, &addresses, context.deps.clock.now(), OPERATE_TIMEOUT).await {
             Ok(_) => return dispatcher.claims.note_wake(message),
@@ -86,35 +92,35 @@ async fn wake(
     failed.locked().extend([(message, addresses)]);
 }
 
-/// Starts the messages that have been granted a slot, and sends early retries to `to_wake`.
+/// Starts the messages that have been granted a slot, and sends early retries to `retry_sender`.
 async fn start_granted_messages(
     dispatcher: &Arc<Dispatcher>,
-    to_wake: mpsc::UnboundedSender<Waiters>,
+    retry_sender: mpsc::UnboundedSender<Waiters>,
 ) {
     let context = &dispatcher.context;
-    let mut known = None;
+    let mut last_routing_inputs = None;
     let deps = &context.deps;
     loop {
         let Wakeups { granted, mut early_retries } = context.destinations.next_wakeups().await;
 
         // Route all waiting mail again if the partitions, routes or suspensions have changed.
-        let mut led = deps.queues.partitions();
-        led.retain(|replica| context.may_deliver(replica));
-        let partitions: Vec<_> = led.iter().map(|replica| replica.id()).collect();
+        let mut led_replicas = deps.queues.partitions();
+        led_replicas.retain(|replica| context.may_deliver(replica));
+        let partitions: Vec<_> = led_replicas.iter().map(|replica| replica.id()).collect();
         let suspending = (deps.active_rules)().suspending(deps.clock.now());
-        let current = (partitions, deps.router.version(), suspending);
-        if known.as_ref() != Some(&current) {
-            context.destinations.keep_partitions(&current.0);
+        let routing_inputs = (partitions, deps.router.version(), suspending);
+        if last_routing_inputs.as_ref() != Some(&routing_inputs) {
+            context.destinations.keep_partitions(&routing_inputs.0);
             dispatcher.claims.review_all();
-            known = Some(current);
+            last_routing_inputs = Some(routing_inputs);
         }
 
         early_retries.take_from(&mut context.transmitter.down_hosts().take_mail_to_retry());
         if !early_retries.is_empty() {
             // The receiver lives as long as this loop.
-            let _ = to_wake.send(early_retries);
+            let _ = retry_sender.send(early_retries);
         }
-        dispatcher.start_with_slots(&led, granted).await;
+        dispatcher.start_with_slots(&led_replicas, granted).await;
     }
 }
 
@@ -123,6 +129,7 @@ async fn probe_hosts(dispatcher: &Arc<Dispatcher>) {
     let mut probes = JoinSet::new();
     loop {
         ticks::pause(PROBE_POLL).await;
+        // Remove the tasks that have finished.
         while probes.try_join_next().is_some() {}
         let hosts = dispatcher.context.transmitter.down_hosts();
         for target in hosts.begin_probes(|message| is_queued(dispatcher, message)) {
@@ -139,11 +146,11 @@ async fn probe_hosts(dispatcher: &Arc<Dispatcher>) {
 /// Whether a message waits in a partition that this node leads. The lease is not checked, because
 /// a short gap in it must not remove the message from those that wait for a host.
 fn is_queued(dispatcher: &Dispatcher, message: MessageKey) -> bool {
-    queuing_replica(&dispatcher.context, message).is_some()
+    led_replica_of(&dispatcher.context, message).is_some()
 }
 
 /// Returns the replica of a message that is not held, if this node leads it.
-fn queuing_replica(context: &DeliveryContext, (partition, id): MessageKey) -> Option<Arc<Replica>> {
+fn led_replica_of(context: &DeliveryContext, (partition, id): MessageKey) -> Option<Arc<Replica>> {
     let mut replicas = context.deps.queues.partitions().into_iter();
     let replica = replicas.find(|replica| replica.id() == partition)?;
     if replica.leading_term().is_some() && replica.are_open(id, &[]) { Some(replica) } else { None }

@@ -1,5 +1,8 @@
 //! Delivery to the addresses of mailing lists, which this node handles itself, one address at a
 //! time.
+//!
+//! The *attempt mark* is a log entry that tells a later leader that the message may have been
+//! delivered. The *fence* stops a delivery when this node may no longer make it.
 
 use std::sync::Arc;
 
@@ -38,23 +41,23 @@ pub(crate) async fn deliver_to_list(
 ) -> Vec<DeliveryAnswer> {
     let Some(address) = delivery.addresses.first() else { return Vec::new() };
     let clock = &context.deps.clock;
-    let begin = clock.instant();
+    let started_at = clock.instant();
 
     // As before a final dot, wait for the attempt mark, and check that this node may still deliver.
-    let begun = tokio::select! {
-        begun = fence.begun() => begun,
+    let has_mark = tokio::select! {
+        has_mark = fence.begun() => has_mark,
         () = fence.broken() => false,
     };
-    if !begun || !fence.is_open() || !fence.holds() {
+    if !has_mark || !fence.is_open() || !fence.holds() {
         return vec![DeliveryAnswer::new(RecipientResult::Fenced)];
     }
 
     // Run the list program. Unless it has made new messages, there is nothing to queue.
     let ListResult { answer, new_messages } =
         context.deps.list_processor.process(replica, message, &address.rcpt.address).await;
-    let duration = clock.instant().saturating_duration_since(begin);
+    let duration = clock.instant().saturating_duration_since(started_at);
     let text = match answer {
-        RecipientResult::Delivered(what) if !new_messages.is_empty() => what.text,
+        RecipientResult::Delivered(diagnostic) if !new_messages.is_empty() => diagnostic.text,
         // A failure to read or write may only mean that another node leads by now.
         _ if !fence.holds() => return vec![DeliveryAnswer::new(RecipientResult::Fenced)],
         answer => return vec![DeliveryAnswer { duration, ..DeliveryAnswer::new(answer) }],
@@ -70,9 +73,9 @@ pub(crate) async fn deliver_to_list(
         success_report: Some(success_report_kind(delivery.destination.protocol)),
         ..AddressResult::without_host(address.clone(), AddressStatus::Delivered, text)
     };
-    let attempted = context.attempt_context(message, routing);
+    let attempt = context.attempt_context(message, routing);
     let answer = tokio::select! {
-        answer = queue_list_messages(context, replica, &attempted, result, new_messages) => answer,
+        answer = queue_list_messages(context, replica, &attempt, result, new_messages) => answer,
         () = fence.broken() => RecipientResult::Fenced,
     };
     vec![DeliveryAnswer { duration, sends_dsn: true, ..DeliveryAnswer::new(answer) }]
@@ -87,15 +90,15 @@ pub(crate) async fn deliver_to_list(
 async fn queue_list_messages(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
-    attempted: &AttemptContext<'_>,
+    attempt: &AttemptContext<'_>,
     result: AddressResult,
-    made: Vec<Created>,
+    new_messages: Vec<Created>,
 ) -> RecipientResult {
-    let id = attempted.message.id;
+    let id = attempt.message.id;
     let results = [result];
     let outcome = outcome_of(id, &results);
-    let mut outcome = AttemptOutcome { creates: made, partial: true, ..outcome };
-    if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {
+    let mut outcome = AttemptOutcome { creates: new_messages, partial: true, ..outcome };
+    if let Err(why) = context.add_reports(replica, attempt, &results, &mut outcome).await {
         return cannot_queue(id, why.to_string());
     }
     match record_here(replica, &outcome).await {
@@ -104,9 +107,10 @@ async fn queue_list_messages(
         Err(why @ RecordError::Refused(_)) => return cannot_queue(id, why.to_string()),
     }
 
-    context.log(attempted, &results);
+    context.log(attempt, &results);
     context.log_created(id, &outcome.creates);
     let [AddressResult { address, text, .. }] = results;
+    // Keep the end of the attempt from logging this delivery again.
     context.logged_deliveries.lock().insert((id, address.key));
     RecipientResult::Delivered(text.into())
 }

@@ -4,6 +4,9 @@
 //! one, even if this process dies. It starts only when the attempt mark is in the log and the lease
 //! holds: the start corresponds to the final dot. From then on only the program knows what it has
 //! done, so we wait for its end.
+//!
+//! The *attempt mark* is a log entry that tells a later leader that the message may have been
+//! delivered. The *fence* stops a delivery when this node may no longer make it.
 
 use std::{
     collections::HashMap,
@@ -50,10 +53,11 @@ enum PipeError {
     Fenced,
     /// The message cannot be read.
     Unread(String),
-    /// The runner cannot be reached, so no program can start.
+    /// The program cannot be prepared, for example because the runner, which starts programs
+    /// outside the node's sandbox, cannot be reached.
     NoRunner(String),
     /// Another local problem, which somebody may solve before the next attempt.
-    Later(String),
+    Temporary(String),
 }
 
 /// Where a program runs.
@@ -72,19 +76,19 @@ pub(crate) async fn deliver_to_program(
     fence: &Lease<'_>,
 ) -> Vec<DeliveryAnswer> {
     let clock = &context.deps.clock;
-    let begin = clock.instant();
-    let ended = run(context, body, message, delivery, program, fence).await;
-    let is_unreached = matches!(ended, Err(PipeError::NoRunner(_)));
-    let (answer, output) = match ended {
+    let started_at = clock.instant();
+    let run_result = run(context, body, message, delivery, program, fence).await;
+    let is_unreached = matches!(run_result, Err(PipeError::NoRunner(_)));
+    let (answer, output) = match run_result {
         Ok(run) => run.to_answer(&delivery.destination.transport, program),
         Err(PipeError::Fenced) => (RecipientResult::Fenced, String::new()),
         Err(PipeError::Unread(why)) => (RecipientResult::Unread(why), String::new()),
-        Err(PipeError::NoRunner(why) | PipeError::Later(why)) => {
+        Err(PipeError::NoRunner(why) | PipeError::Temporary(why)) => {
             let text = format!("{}: {why}", delivery.destination.transport);
             (RecipientResult::deferred(text), String::new())
         }
     };
-    let duration = clock.instant().saturating_duration_since(begin);
+    let duration = clock.instant().saturating_duration_since(started_at);
     let sent = DeliveryAnswer {
         duration,
         is_unreached,
@@ -105,15 +109,15 @@ async fn run(
 ) -> Result<ProgramResult, PipeError> {
     let programs = &context.deps.programs;
     let request = program_request(message, program);
-    let elsewhere = program.via.as_deref().filter(|node| !context.deps.forward.is_here(node));
-    let place = match elsewhere {
+    let other_node = program.via.as_deref().filter(|node| !context.deps.forward.is_here(node));
+    let place = match other_node {
         Some(node) => Place::OtherNode(node),
         None => Place::Here(programs.prepare(&request).await.map_err(PipeError::NoRunner)?),
     };
 
-    let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
+    let strips_nul = delivery.destination.strip_nul && message.envelope.nul_count > 0;
     let input = tokio::select! {
-        input = write_input_file(&programs.input_dir, program, &mut body, strips) => input,
+        input = write_input_file(&programs.input_dir, program, &mut body, strips_nul) => input,
         () = fence.broken() => Err(PipeError::Fenced),
     };
     let input = match input {
@@ -127,7 +131,7 @@ async fn run(
     match place {
         Place::Here(prepared) => {
             wait_for_attempt_mark(fence).await?;
-            Programs::run(prepared, input, &request).await.map_err(PipeError::Later)
+            Programs::run(prepared, input, &request).await.map_err(PipeError::Temporary)
         }
         Place::OtherNode(node) => run_elsewhere(context, node, &request, input, fence).await,
     }
@@ -159,8 +163,8 @@ fn program_request(message: &QueuedMessage, program: &Program) -> ProgramRequest
     }
 }
 
-/// Has another node run the program. It gets the whole message first, and starts the program when the last piece arrives,
-/// which corresponds to the final dot.
+/// Has another node run the program. It gets the whole message first, and starts the program when
+/// the last piece arrives, which corresponds to the final dot.
 async fn run_elsewhere(
     context: &DeliveryContext,
     node: &str,
@@ -178,7 +182,7 @@ async fn run_elsewhere(
         while sender.send(std::mem::take(&mut next)).await.is_ok() {
             let mut piece = vec![0; CHUNK_BYTES];
             let length = input.read(&mut piece).await.map_err(|error| {
-                PipeError::Later(format!("cannot read the message from a file: {error}"))
+                PipeError::Temporary(format!("cannot read the message from a file: {error}"))
             })?;
             piece.truncate(length);
             if length == 0 {
@@ -191,9 +195,10 @@ async fn run_elsewhere(
         Ok(())
     };
 
-    let (fed, ended) = tokio::join!(feed, context.deps.forward.run_program(node, pieces));
-    fed?;
-    ended.map(ProgramResult::from_proto).map_err(PipeError::Later)
+    let (feed_result, run_result) =
+        tokio::join!(feed, context.deps.forward.run_program(node, pieces));
+    feed_result?;
+    run_result.map(ProgramResult::from_proto).map_err(PipeError::Temporary)
 }
 
 /// Writes the message to an unnamed file with the line ends of this machine, ready to be read from
@@ -226,7 +231,7 @@ async fn write_input_file(
 }
 
 fn cannot_write(error: std::io::Error) -> PipeError {
-    PipeError::Later(format!("cannot write the message to a file: {error}"))
+    PipeError::Temporary(format!("cannot write the message to a file: {error}"))
 }
 
 /// Converts CRLF to LF, and removes NUL bytes if `strips_nul` is set.
@@ -262,9 +267,9 @@ impl ProgramResult {
     fn to_answer(&self, transport: &str, program: &Program) -> (RecipientResult, String) {
         let name = program.words.first().map_or("", String::as_str);
         let output = String::from_utf8_lossy(&self.output).into_owned();
-        let first = output.lines().map(str::trim).find(|line| !line.is_empty());
-        let output_suffix = first.map_or_else(String::new, |line| format!(": {line}"));
-        let status = first.and_then(Status::find);
+        let first_line = output.lines().map(str::trim).find(|line| !line.is_empty());
+        let output_suffix = first_line.map_or_else(String::new, |line| format!(": {line}"));
+        let status = first_line.and_then(Status::find);
 
         let text = match self.end {
             ProgramExit::Exited(0) => {
@@ -289,18 +294,19 @@ impl ProgramResult {
 
         let is_temporary = match self.end {
             ProgramExit::Exited(code) => program.temp_errors.contains(&code),
-            // A program that was killed, perhaps during a shutdown, has not decided about the message.
+            // A program that was killed, perhaps during a shutdown, has not decided about the
+            // message.
             ProgramExit::TimedOut | ProgramExit::Killed(_) => true,
         };
         if is_temporary {
             return (RecipientResult::deferred(why), String::new());
         }
-        let returned = if program.return_fail_output {
+        let bounce_output = if program.return_fail_output {
             truncate_output(&output).to_owned()
         } else {
             String::new()
         };
-        (RecipientResult::Failed(why), returned)
+        (RecipientResult::Failed(why), bounce_output)
     }
 }
 

@@ -149,7 +149,7 @@ impl Programs {
     /// Why it did not run.
     pub async fn serve(
         &self,
-        mut chunks: BoxStream<'static, pb::ProgramPiece>,
+        mut pieces: BoxStream<'static, pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
         let file = files::anonymous(&self.input_dir).map_err(cannot_write)?;
         let mut file = tokio::fs::File::from_std(file);
@@ -157,22 +157,22 @@ impl Programs {
         // Collect the request and the message, until a piece gives the signal to start.
         let mut order = None;
         loop {
-            let next = timeout(CHUNK_TIMEOUT, chunks.next()).await;
-            let Ok(Some(chunk)) = next else {
+            let next = timeout(CHUNK_TIMEOUT, pieces.next()).await;
+            let Ok(Some(piece)) = next else {
                 return Err("the message has not arrived".to_owned());
             };
-            order = chunk.order.or(order);
-            file.write_all(&chunk.content).await.map_err(cannot_write)?;
-            if chunk.start {
+            order = piece.order.or(order);
+            file.write_all(&piece.content).await.map_err(cannot_write)?;
+            if piece.start {
                 break;
             }
         }
         file.flush().await.map_err(cannot_write)?;
         file.rewind().await.map_err(cannot_write)?;
 
-        let order = ProgramRequest::from_proto(order.ok_or("no program was named")?);
+        let request = ProgramRequest::from_proto(order.ok_or("no program was named")?);
         let input = file.into_std().await;
-        let run = Self::run(self.prepare(&order).await?, input, &order).await?;
+        let run = Self::run(self.prepare(&request).await?, input, &request).await?;
         Ok(run.to_proto())
     }
 }
@@ -239,7 +239,7 @@ async fn capture_output(mut output: Receiver, captured: Arc<Mutex<Vec<u8>>>, lim
             break;
         }
         let mut captured = captured.locked();
-        let room = limit.saturating_sub(captured.len()).min(length);
-        captured.extend_from_slice(&chunk[..room]);
+        let kept_bytes = limit.saturating_sub(captured.len()).min(length);
+        captured.extend_from_slice(&chunk[..kept_bytes]);
     }
 }

@@ -1,4 +1,7 @@
 //! Sends the TLS reports (RFC 8460) about each finished day, by mail or by HTTPS.
+//!
+//! Sessions are counted in pairs of a [`Subject`], which names the day, domain, host and result,
+//! and the number of such sessions.
 
 use std::sync::Arc;
 
@@ -49,23 +52,23 @@ impl Reporter {
         loop {
             job.turn().await;
             let finished = self.sessions.finished(daily::today(self.clock.now()));
-            let Some(last) = finished.last().map(|(subject, _)| subject.day) else { continue };
+            let Some(last_day) = finished.last().map(|(subject, _)| subject.day) else { continue };
             let from = self.configuration.borrow().options().tls_report_sender.clone();
             if let Some(from) = from {
                 for sessions in finished.chunk_by(is_same_report) {
-                    self.report(&from, sessions).await;
+                    self.send_report(&from, sessions).await;
                 }
             }
-            self.sessions.forget(last);
+            self.sessions.forget(last_day);
         }
     }
 
     /// Reports about one domain and one day, if the domain wants that.
-    async fn report(&self, from: &str, sessions: &[(Subject, u32)]) {
+    async fn send_report(&self, from: &str, sessions: &[(Subject, u32)]) {
         let Some((Subject { day, domain, .. }, _)) = sessions.first() else { return };
         let records = self.dns.texts(&format!("_smtp._tls.{domain}")).await.unwrap_or_default();
-        let to = report_addresses(&records);
-        if to.is_empty() {
+        let destinations = report_addresses(&records);
+        if destinations.is_empty() {
             return;
         }
 
@@ -87,7 +90,7 @@ impl Reporter {
         });
         let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
 
-        for to in to.iter().take(DESTINATIONS_MAX) {
+        for to in destinations.iter().take(DESTINATIONS_MAX) {
             let sent = match to.strip_prefix("mailto:") {
                 Some(address) => {
                     let address = address.split('?').next().unwrap_or_default();

@@ -36,15 +36,16 @@ const DESTINATIONS_MAX: usize = 4_000;
 const RESERVATION_TIME: Duration = Duration::from_secs(2);
 
 /// One turn in so many goes to mail that was tried before, even while fresh mail waits.
-const RETRY_TURN: usize = 8;
+const SLOTS_PER_RETRY_TURN: usize = 8;
 
 /// The longest and the shortest time between two passes over all queues. These are needed because
 /// other nodes change the limits.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(2);
 
-/// A wait is short if no more transactions wait than this: for the destination, and on the node.
+/// A wait counts as short only if at most this many transactions wait for the destination.
 const SHORT_QUEUE: usize = 100;
+/// A wait counts as short only if at most this many attempts wait on the whole node.
 const SHORT_WAITS_MAX: usize = 400;
 
 /// A transaction that wants to start.
@@ -150,7 +151,8 @@ impl SlotAllocator {
         }
     }
 
-    /// Returns the name of a queue, which exists afterwards.
+    /// Creates the queue if it is missing, and returns its shared name, which is its key in
+    /// `queues`.
     pub(super) fn get_or_create_queue(
         &mut self,
         name: &str,
@@ -160,6 +162,7 @@ impl SlotAllocator {
         if let Some((name, _)) = self.queues.get_key_value(name) {
             return Arc::clone(name);
         }
+        // Eviction visits every queue, so it runs only for every hundredth new one.
         if self.queues.len() >= DESTINATIONS_MAX && self.queues.len().is_multiple_of(100) {
             self.queues.retain(|_, queue| queue.is_busy() || queue.has_limits_to_remember(now));
             if self.queues.len() >= DESTINATIONS_MAX {
@@ -171,7 +174,8 @@ impl SlotAllocator {
         name
     }
 
-    /// Starts a transaction if it may, and otherwise gives it an entry or renews the one that it has.
+    /// Starts a transaction if it may, and otherwise gives it an entry or renews the one that it
+    /// has.
     pub(super) fn request_slot(&mut self, request: &SlotRequest<'_>, now: Instant) -> SlotAnswer {
         let name = self.get_or_create_queue(request.queue, request.is_program, now);
         let entry = self.entries.get(&request.key);
@@ -179,9 +183,9 @@ impl SlotAllocator {
             Some(entry) if entry.queue == name => Some(entry.state),
             _ => None,
         };
-        let since = entry.map_or(now, |entry| entry.enqueued_at);
+        let enqueued_at = entry.map_or(now, |entry| entry.enqueued_at);
         if !matches!(state, Some(State::Waiting | State::Reserved(_))) {
-            self.remove(request.key, now);
+            self.remove_entry(request.key, now);
             let has_had_turn = matches!(state, Some(State::Missed));
             if let Some(slot) = self.start_at_once(&name, request, has_had_turn, now) {
                 return SlotAnswer::Start(name, slot);
@@ -189,7 +193,7 @@ impl SlotAllocator {
             if !request.may_enqueue && !has_had_turn {
                 return SlotAnswer::NotQueued;
             }
-            self.enqueue(&name, request, since);
+            self.enqueue(&name, request, enqueued_at);
             self.serve_queue(&name, now);
         }
         self.take_reservation_or_wait(name, request, now)
@@ -261,7 +265,8 @@ impl SlotAllocator {
     fn enqueue(&mut self, name: &Arc<str>, request: &SlotRequest<'_>, enqueued_at: Instant) {
         let Some(queue) = self.queues.get_mut(name) else { return };
         self.last_entry_number += 1;
-        // In the other fair queue, throttled mail would seem to be ahead of mail that may start at once.
+        // Among the unthrottled mail, throttled mail would seem to be ahead of mail that may start
+        // at once.
         let throttle =
             queue.throttles.throttles.iter().position(|it| it.pattern.matches(&request.mail));
         queue.fair_queues(throttle)[fair_queue_index(request.is_retry, request.is_large)]
@@ -307,46 +312,46 @@ impl SlotAllocator {
         }
     }
 
-    /// Ends an attempt. With `keeps_requested`, the entries that it has asked for stay in their queues.
-    /// Returns whether there are any.
+    /// Ends an attempt. With `keeps_requested`, the entries that it has asked for stay in their
+    /// queues. Returns whether there are any.
     pub(super) fn end_attempt(
         &mut self,
         message: MessageId,
         keeps_requested: bool,
         now: Instant,
     ) -> bool {
-        let mut void = Vec::new();
-        let mut waits = false;
+        let mut obsolete_keys = Vec::new();
+        let mut has_kept_entries = false;
         for (key, entry) in self.entries.range_mut(transaction_keys_of(message)) {
             if entry.notify.take().is_some() {
                 self.waiting_attempts -= 1;
             }
             let was_requested = std::mem::take(&mut entry.is_requested);
             if !was_requested || !keeps_requested {
-                void.push(*key);
+                obsolete_keys.push(*key);
                 continue;
             }
-            waits = true;
+            has_kept_entries = true;
             if !matches!(entry.state, State::Waiting) {
                 self.granted_messages.push((entry.partition, message));
             }
         }
-        for key in void {
-            self.remove(key, now);
+        for key in obsolete_keys {
+            self.remove_entry(key, now);
         }
-        waits
+        has_kept_entries
     }
 
     /// Removes the entries of all partitions but these.
     pub(super) fn keep_partitions(&mut self, partitions: &[PartitionId], now: Instant) {
-        let mut void = Vec::new();
+        let mut obsolete_keys = Vec::new();
         for (key, entry) in &self.entries {
             if !partitions.contains(&entry.partition) {
-                void.push(*key);
+                obsolete_keys.push(*key);
             }
         }
-        for key in void {
-            self.remove(key, now);
+        for key in obsolete_keys {
+            self.remove_entry(key, now);
         }
     }
 
@@ -359,7 +364,7 @@ impl SlotAllocator {
     }
 
     /// Removes an entry, and frees the slot that is reserved for it, if any.
-    fn remove(&mut self, key: TransactionKey, now: Instant) {
+    fn remove_entry(&mut self, key: TransactionKey, now: Instant) {
         let Some(entry) = self.entries.remove(&key) else { return };
         // Whoever waits for it must ask again.
         if let Some(notify) = &entry.notify {
@@ -379,8 +384,9 @@ impl SlotAllocator {
         }
     }
 
-    fn schedule_round(&mut self, time: Duration, now: Instant) {
-        self.next_round = self.next_round.min(now + time.max(ROUND_INTERVAL_MIN));
+    /// Brings the next round forward, if it would otherwise come later than `delay` from now.
+    fn schedule_round(&mut self, delay: Duration, now: Instant) {
+        self.next_round = self.next_round.min(now + delay.max(ROUND_INTERVAL_MIN));
     }
 
     /// Whether a round would find nothing to do.
@@ -394,11 +400,14 @@ impl SlotAllocator {
         while let Some(lapsed) = self.reservations.pop_front_if(|it| now >= it.lapses_at) {
             if let Some(entry) = self.entries.get_mut(&lapsed.key)
                 && entry.number == lapsed.entry_number
-                && let State::Reserved(slot) = std::mem::replace(&mut entry.state, State::Missed)
-                && let Some(queue) = self.queues.get_mut(&entry.queue)
             {
-                self.pools.give_back(slot);
-                queue.refund(&entry.mail.unpack(), slot, now);
+                let previous_state = std::mem::replace(&mut entry.state, State::Missed);
+                if let State::Reserved(slot) = previous_state
+                    && let Some(queue) = self.queues.get_mut(&entry.queue)
+                {
+                    self.pools.give_back(slot);
+                    queue.refund(&entry.mail.unpack(), slot, now);
+                }
             }
         }
     }
@@ -415,7 +424,7 @@ impl SlotAllocator {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             queue.is_backlogged = queue.waiting > 0;
             if !queue.is_backlogged {
-                // Only void entries are left.
+                // Only void items are left.
                 queue.unthrottled = FairQueues::default();
                 queue.following_transactions = HashMap::new();
                 for throttle in &mut queue.throttles.throttles {
@@ -430,7 +439,8 @@ impl SlotAllocator {
         self.backlogged_queues.append(&mut served);
     }
 
-    /// Reserves slots for as many transactions of a queue as may start. Returns whether there were any.
+    /// Reserves slots for as many transactions of a queue as may start. Returns whether there were
+    /// any.
     fn serve_queue(&mut self, name: &str, now: Instant) -> bool {
         let mut has_granted = false;
         while self.grant_next_slot(name, now) {
@@ -452,7 +462,8 @@ impl SlotAllocator {
         queue.throttles.remove_ended(now);
         let load = queue.load(self.is_only_node, now);
         // Large messages get one turn in three, which is independent of the turns of retries.
-        let sizes = if queue.total_slots_granted % 3 == 0 { [true, false] } else { [false, true] };
+        let size_order =
+            if queue.total_slots_granted % 3 == 0 { [true, false] } else { [false, true] };
         if !queue.has_room(false) && !queue.has_room(true) {
             return false;
         }
@@ -464,38 +475,35 @@ impl SlotAllocator {
 
         let mut delay = ROUND_INTERVAL_MAX;
         let retries_first = is_turn_of_retries(queue);
-        let count = queue.throttles.throttles.len() + 1;
-        let turns = queue.total_slots_granted;
+        let group_count = queue.throttles.throttles.len() + 1;
+        let slots_granted = queue.total_slots_granted;
         for is_retry in [retries_first, !retries_first] {
-            for is_large in sizes {
+            for is_large in size_order {
                 if !queue.has_room(is_large) {
                     continue;
                 }
-                let index = fair_queue_index(is_retry, is_large);
-                for step in 0..count {
+                let fair_queue = fair_queue_index(is_retry, is_large);
+                for step in 0..group_count {
                     // The mail without a throttle takes turns with that of each throttle.
                     // With two throttles, the cycle is `None`, `Some(0)`, `Some(1)`.
-                    let throttle = ((turns + step) % count).checked_sub(1);
-                    if let Some(throttle) =
-                        throttle.map(|number| &queue.throttles.throttles[number])
-                        && !throttle.waiting[index].is_empty()
-                        && let wait = throttle.delay(is_retry, load)
-                        && !wait.is_zero()
+                    let throttle = ((slots_granted + step) % group_count).checked_sub(1);
+                    if let Some(wait) = throttle_delay(queue, throttle, fair_queue, is_retry, load)
                     {
                         delay = delay.min(wait);
                         continue;
                     }
 
                     let first =
-                        first_unblocked(queue, &self.entries, throttle, index, is_retry, load);
+                        first_unblocked(queue, &self.entries, throttle, fair_queue, is_retry, load);
                     let Some(key) = first else { continue };
                     let Some(entry) = self.entries.get_mut(&key) else { continue };
                     let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
                     let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
 
-                    queue.fair_queues(throttle)[index].pop();
+                    // Reserve the slot, and wake the waiting attempt or ask for a new one.
+                    queue.fair_queues(throttle)[fair_queue].pop();
                     queue.waiting -= 1;
-                    queue.total_slots_granted = turns.wrapping_add(1);
+                    queue.total_slots_granted = slots_granted.wrapping_add(1);
                     queue.start(&entry.mail.unpack(), slot, load);
                     entry.state = State::Reserved(slot);
                     self.reservations.push_back(Reservation {
@@ -516,36 +524,55 @@ impl SlotAllocator {
     }
 }
 
+/// Returns how long the throttle with this index holds back one of its fair queues. Returns `None`
+/// if there is no throttle, no mail in that queue, or no delay.
+fn throttle_delay(
+    queue: &DestinationQueue,
+    throttle: Option<usize>,
+    fair_queue: usize,
+    is_retry: bool,
+    load: QueueLoad,
+) -> Option<Duration> {
+    let throttle = &queue.throttles.throttles[throttle?];
+    if throttle.waiting[fair_queue].is_empty() {
+        return None;
+    }
+    let delay = throttle.delay(is_retry, load);
+    if delay.is_zero() { None } else { Some(delay) }
+}
+
 /// Whether retries come before fresh mail for the next slot. They get every second one while a
 /// throttle is on trial, because their success decides that trial.
 fn is_turn_of_retries(queue: &DestinationQueue) -> bool {
     let turn = queue.total_slots_granted;
-    turn % RETRY_TURN == RETRY_TURN - 1 || (queue.throttles.is_on_trial() && turn % 2 == 1)
+    turn % SLOTS_PER_RETRY_TURN == SLOTS_PER_RETRY_TURN - 1
+        || (queue.throttles.is_on_trial() && turn % 2 == 1)
 }
 
-/// Returns the first transaction in a fair queue that no throttle holds back, and leaves it there. The items before it are
-/// dropped if they are void, or moved to the throttle that holds them back.
+/// Returns the first transaction in a fair queue that no throttle holds back, and leaves it there.
+/// The items before it are dropped if they are void, or moved to the throttle that holds them back.
 fn first_unblocked(
     queue: &mut DestinationQueue,
     entries: &BTreeMap<TransactionKey, Box<QueueEntry>>,
     throttle: Option<usize>,
-    index: usize,
+    fair_queue: usize,
     is_retry: bool,
     load: QueueLoad,
 ) -> Option<TransactionKey> {
     loop {
-        let (key, number) = *queue.fair_queues(throttle)[index].first()?;
+        let (key, number) = *queue.fair_queues(throttle)[fair_queue].first()?;
         let Some(entry) = entries.get(&key).filter(|it| it.number == number) else {
-            queue.fair_queues(throttle)[index].pop();
+            queue.fair_queues(throttle)[fair_queue].pop();
             continue;
         };
-        let Some(obstacle) = queue.blocking_throttle(&entry.mail.unpack(), is_retry, load) else {
+        let Some(blocking_throttle) = queue.blocking_throttle(&entry.mail.unpack(), is_retry, load)
+        else {
             return Some(key);
         };
-        if Some(obstacle) == throttle {
+        if Some(blocking_throttle) == throttle {
             return None;
         }
-        let sender = queue.fair_queues(throttle)[index].pop().unwrap_or_default();
-        queue.fair_queues(Some(obstacle))[index].push(&sender, (key, number));
+        let sender = queue.fair_queues(throttle)[fair_queue].pop().unwrap_or_default();
+        queue.fair_queues(Some(blocking_throttle))[fair_queue].push(&sender, (key, number));
     }
 }

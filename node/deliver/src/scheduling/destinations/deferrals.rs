@@ -3,7 +3,7 @@
 //! A reply seldom says whether it is about a sender, a recipient or all mail. So each refusal is
 //! tested against the possible *extents*, from the widest to the narrowest. An extent is the set of
 //! parts that a pattern keeps, and it leaves the others *open*. It is justified if refusals with
-//! the same codes have had [`UNRELATED_MIN`] different values in each open part. A refusal is
+//! the same codes have had [`DISTINCT_VALUES_MIN`] different values in each open part. A refusal is
 //! *refuted* for an extent, and does not count, once other mail within that extent has succeeded.
 //!
 //! For example, if a host refuses `MAIL` from three senders, the extent that keeps only the host is
@@ -28,7 +28,7 @@ use ppsw_spool::queue::FinalAddress;
 use super::pattern::{DOMAIN, HOST, MailPattern, PARTS, PartMask, RECIPIENT, SENDER, mask_of_part};
 
 /// A throttle stops being about one sender, recipient, domain or host when this many have had it.
-const UNRELATED_MIN: usize = 3;
+const DISTINCT_VALUES_MIN: usize = 3;
 
 /// The refusals that are remembered, and for how long.
 const DEFERRALS_MAX: usize = 64;
@@ -54,7 +54,8 @@ const fn is_subset(inner: PartMask, outer: PartMask) -> bool {
     inner & outer == inner
 }
 
-/// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
+/// The codes by which refusals of the same kind are recognised. Their texts differ, because they
+/// contain ids and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ReplyCodes {
     pub(super) code: u16,
@@ -79,11 +80,11 @@ pub(super) struct Deferral {
     /// The addresses that the transaction has left waiting with these codes.
     pub(super) addresses: Vec<FinalAddress>,
     pub(super) codes: ReplyCodes,
-    /// The parts beyond which the throttle cannot extend.
+    /// The parts that the pattern of any resulting throttle must keep.
     fixed_parts: PartMask,
     /// The reply is known to be a limit on all this mail.
     pub(super) is_limit: bool,
-    /// The host has refused a connection, or their number.
+    /// The host has refused the connection, or has said that there are too many.
     pub(super) is_connection_refusal: bool,
     /// The reply names our IP address, so it says nothing about other addresses.
     pub(super) is_about_source_ip: bool,
@@ -113,13 +114,13 @@ impl Deferral {
         };
         let is_connection_refusal =
             step == Step::Connect || meaning.limit == Some(Limit::Connections);
-        let seen = match step {
+        let seen_parts = match step {
             _ if is_connection_refusal => mask_of_part(HOST),
             Step::Mail => mask_of_part(HOST) | mask_of_part(SENDER),
             _ => PartMask::MAX,
         };
         Some(Self {
-            mail_pattern: mail.keeping_only_parts(seen),
+            mail_pattern: mail.keeping_only_parts(seen_parts),
             message,
             addresses: Vec::new(),
             codes: ReplyCodes { code, status },
@@ -133,7 +134,8 @@ impl Deferral {
         })
     }
 
-    /// Confines the refusal to the recipient's domain, which alone has chosen the host that replied.
+    /// Confines the refusal to the recipient's domain, which alone has chosen the host that
+    /// replied.
     pub(super) fn confine_to_domain(&mut self, mail: &MailPattern<&str>) {
         self.mail_pattern = mail.keeping_only_parts(self.mail_pattern.mask() | TO_DOMAIN);
         self.fixed_parts |= TO_DOMAIN;
@@ -146,7 +148,8 @@ pub(super) struct RecentDeferrals {
 }
 
 impl RecentDeferrals {
-    /// Counts mail that the destination has taken.
+    /// Refutes each recent refusal for the extents that it shares with this accepted mail. Refusals
+    /// that are known to be limits are never refuted.
     pub(super) fn note_success(&mut self, mail: &MailPattern<&str>, now: Instant) {
         self.forget_old(now);
         for deferral in self.deferrals.iter_mut().filter(|deferral| !deferral.is_limit) {
@@ -159,8 +162,8 @@ impl RecentDeferrals {
         }
     }
 
-    /// Counts a refusal. Returns the widest set of mail that the refusals now show to be throttled, if it is
-    /// one that `is_wanted`.
+    /// Counts a refusal. Returns the widest set of mail that the refusals now show to be throttled,
+    /// if it is one that `is_wanted`.
     pub(super) fn note_deferral(
         &mut self,
         new: &Deferral,
@@ -171,9 +174,9 @@ impl RecentDeferrals {
             self.deferrals.pop_front();
         }
         self.deferrals.push_back(new.clone());
-        let seen = new.mail_pattern.mask();
+        let seen_parts = new.mail_pattern.mask();
         for (extent_index, extent) in EXTENTS.into_iter().enumerate() {
-            let is_possible = is_subset(extent, seen) && is_subset(new.fixed_parts, extent);
+            let is_possible = is_subset(extent, seen_parts) && is_subset(new.fixed_parts, extent);
             if is_possible && is_wanted(extent) && self.justifies_extent(new, extent_index) {
                 return Some(new.mail_pattern.keeping_only_parts(extent));
             }
@@ -192,7 +195,8 @@ impl RecentDeferrals {
             .filter(move |it| it.codes == codes && pattern.matches(&it.mail_pattern))
     }
 
-    /// Whether the refusals like `new` differ in everything that one of the [`EXTENTS`] leaves open.
+    /// Whether the refusals like `new` differ in everything that one of the [`EXTENTS`] leaves
+    /// open.
     fn justifies_extent(&self, new: &Deferral, extent_index: usize) -> bool {
         let extent = EXTENTS[extent_index];
         let pattern = new.mail_pattern.keeping_only_parts(extent);
@@ -209,28 +213,30 @@ impl RecentDeferrals {
             }
         }
 
-        let open = new.mail_pattern.mask() & !extent;
-        if open == 0 {
-            // A single message may be refused for what it is.
+        let open_parts = new.mail_pattern.mask() & !extent;
+        if open_parts == 0 {
+            // One refusal may be about the message itself, so it takes a second message, unless the
+            // reply is clearly about a limit or a connection.
             return new.is_limit
                 || new.is_connection_refusal
                 || unrefuted.iter().any(|it| it.message != new.message);
         }
 
         for part in 0..PARTS {
-            if open & mask_of_part(part) == 0 {
+            if open_parts & mask_of_part(part) == 0 {
                 continue;
             }
-            let mut unrelated = BTreeSet::new();
+            let mut distinct_values = BTreeSet::new();
             for deferral in &unrefuted {
-                // What was deferred while other mail passed has a throttle of its own.
+                // A value that was deferred while other mail passed is throttled by itself, so it
+                // is no evidence for this wider extent.
                 if let Some(value) = deferral.mail_pattern.part(part)
                     && refuted.iter().all(|it| it.mail_pattern.part(part) != Some(value))
                 {
-                    unrelated.insert(value);
+                    distinct_values.insert(value);
                 }
             }
-            if unrelated.len() < UNRELATED_MIN {
+            if distinct_values.len() < DISTINCT_VALUES_MIN {
                 return false;
             }
         }

@@ -1,5 +1,5 @@
-//! Waiting mail, in the order in which it leaves. Senders take turns, so a personal message does not
-//! wait behind a mail merge. Pure.
+//! Waiting mail, in the order in which it leaves. Senders take turns, so a personal message does
+//! not wait behind a mail merge. This module does no I/O.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -11,10 +11,12 @@ use ppsw_base::MessageId;
 /// Names a transaction in all attempts: its message, and a hash of its first address.
 pub(super) type TransactionKey = (MessageId, u64);
 
-/// The fair queues of a destination, by [`fair_queue_index`]. An item whose entry is gone, or has another number, is void.
+/// The fair queues of a destination, indexed by [`fair_queue_index`]. An item is a transaction and
+/// the number of its entry in the allocator, which skips the item if that entry is gone.
 pub(super) type FairQueues = [FairQueue<(TransactionKey, u64)>; 4];
 
-/// Returns the index of a fair queue. Mail that was tried before does not hold up fresh mail, nor do large messages hold up small ones.
+/// Returns the index of a fair queue. Mail that was tried before does not hold up fresh mail, nor
+/// do large messages hold up small ones.
 pub(super) fn fair_queue_index(is_retry: bool, is_large: bool) -> usize {
     usize::from(is_retry) + 2 * usize::from(is_large)
 }
@@ -23,7 +25,7 @@ pub(super) fn fair_queue_index(is_retry: bool, is_large: bool) -> usize {
 pub(super) struct FairQueue<T> {
     /// The senders that have mail, beginning with the one whose turn it is.
     senders: VecDeque<Arc<str>>,
-    /// Never empty.
+    /// The items of each sender, oldest first. A sender without items is removed.
     waiting: HashMap<Arc<str>, VecDeque<T>>,
 }
 

@@ -1,10 +1,11 @@
-//! Divides the limits of a destination among the nodes that have mail for it. Pure.
+//! Divides the limits of a destination among the nodes that have mail for it. This module does no
+//! I/O.
 //!
-//! Each of these nodes announces its demand several times a second, and all compute the same shares.
-//! A node *claims* its share of the connections, and uses it only after the others have heard the
-//! claim, so two nodes never count on the same connection. It spaces its messages by its share of
-//! the rate. Nodes also announce how much of the rate they have spent, which keeps the average right
-//! when messages are so rare that the nodes seldom want to send at the same time.
+//! Each of these nodes announces its demand several times a second, and all compute the same
+//! shares. A node *claims* its share of the connections, and uses it only after the others have
+//! heard the claim, so two nodes never count on the same connection. It spaces its messages by its
+//! share of the rate. Nodes also announce how much of the rate they have spent, which keeps the
+//! average right when messages are so rare that the nodes seldom want to send at the same time.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,8 @@ pub(super) const CONNECTIONS_MAX: u32 = 20;
 /// A node that has been silent for this long loses its share.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// Demand beyond this does not increase a node's share of the rate, so busy nodes have equal shares.
+/// Demand beyond this does not increase a node's share of the rate, so busy nodes have equal
+/// shares.
 const WEIGHT_MAX: u32 = 8;
 
 /// How far the cluster may be ahead of its rate. It must cover the delay of announcements.
@@ -97,6 +99,7 @@ pub(super) struct RateLimiter {
     configured: Limits,
     /// The limits that were learned from throttling replies.
     slowdown: Option<Slowdown>,
+    /// The other nodes that use the destination, by node id.
     peers: BTreeMap<u64, Peer>,
     /// The connections that this node claimed in its last two announcements.
     claimed_connections: [u32; 2],
@@ -109,7 +112,7 @@ pub(super) struct RateLimiter {
     /// This and `delivered` are collected for the next [`Announcement`].
     rate_time_used: Duration,
     delivered: u32,
-    /// The other nodes lack something, even if this one has no demand.
+    /// The next announcement must be sent even if this node has no demand.
     needs_announcement: bool,
 }
 
@@ -134,7 +137,8 @@ impl RateLimiter {
         Self { recent_deliveries: self.recent_deliveries, ..Self::new(now) }
     }
 
-    /// Takes the limits of the policy. After a change, the pause that a lower rate has begun lasts no longer than the new rate demands.
+    /// Takes the limits of the policy. After a change, the pause that a lower rate has begun lasts
+    /// no longer than the new rate demands.
     pub(super) fn configure(&mut self, limits: Limits, now: Instant) {
         if self.configured == limits {
             return;
@@ -142,8 +146,8 @@ impl RateLimiter {
         self.configured = limits;
         let Some(rate) = self.limits(now).and_then(|limits| limits.rate) else { return };
         // Each node may just have started a message.
-        let nodes = self.peers(now).count() + 1;
-        let longest_pause = LEAD_MAX + seconds(nodes as f64 / rate);
+        let nodes = self.active_peers(now).count() + 1;
+        let longest_pause = LEAD_MAX + capped_duration(nodes as f64 / rate);
         self.rate_used_until = self.rate_used_until.min(now + longest_pause);
     }
 
@@ -169,12 +173,14 @@ impl RateLimiter {
     /// Takes back [`Self::charge`] for a transaction that has not started.
     pub(super) fn refund(&mut self, now: Instant) {
         let Some(rate) = self.limits(now).and_then(|limits| limits.rate) else { return };
-        let cost = seconds(1.0 / rate);
+        let cost = capped_duration(1.0 / rate);
         self.rate_used_until = self.rate_used_until.checked_sub(cost).unwrap_or(now);
         self.rate_time_used = self.rate_time_used.saturating_sub(cost);
         self.last_start = None;
     }
 
+    /// Records whether it is still unproven that the refusals behind the slowdown are about the
+    /// rate.
     pub(super) fn set_tentative(&mut self, is_tentative: bool) {
         if let Some(slowdown) = &mut self.slowdown {
             slowdown.is_tentative = is_tentative;
@@ -227,12 +233,12 @@ impl RateLimiter {
     /// Charges one message to the rate of the cluster and to this node's share of it.
     pub(super) fn start(&mut self, limits: Limits, demand: Demand, now: Instant) {
         let Some(rate) = limits.rate else { return };
-        let late = now.checked_sub(SLACK).unwrap_or(now);
+        let earliest_start = now.checked_sub(SLACK).unwrap_or(now);
         self.last_start = match self.next_start(rate, demand, now) {
-            Some(next) => Some(next.max(late)),
+            Some(next) => Some(next.max(earliest_start)),
             None => Some(now),
         };
-        let cost = seconds(1.0 / rate);
+        let cost = capped_duration(1.0 / rate);
         self.rate_used_until = self.rate_used_until.max(now) + cost;
         self.rate_time_used += cost;
     }
@@ -245,17 +251,17 @@ impl RateLimiter {
         }
     }
 
-    /// Slows down after a throttling reply. `open` counts the connections of this node. Returns
-    /// whether this begins a slowdown.
+    /// Slows down after a throttling reply. `own_connections` counts the connections of this node.
+    /// Returns whether this begins a slowdown.
     pub(super) fn slow_down(
         &mut self,
         (text, cause): (&str, SlowdownCause),
         is_connection_refusal: bool,
-        open: u32,
+        own_connections: u32,
         now: Instant,
     ) -> bool {
-        let connections =
-            open + self.peers(now).map(|(_, peer)| peer.open_connections).sum::<u32>();
+        let connections = own_connections
+            + self.active_peers(now).map(|(_, peer)| peer.open_connections).sum::<u32>();
         let reply = ThrottlingReply {
             text,
             cause,
@@ -308,12 +314,13 @@ impl RateLimiter {
         self.claimed_connections = [self.claimed_connections[1], claim];
 
         // One more announcement follows the last demand, and gives the share back.
-        let had_news = std::mem::replace(&mut self.needs_announcement, limits.is_some());
+        let was_announcement_due =
+            std::mem::replace(&mut self.needs_announcement, limits.is_some());
         let rate_time_used = std::mem::take(&mut self.rate_time_used);
         let delivered = std::mem::take(&mut self.delivered);
         let Demand { wanted_connections, open_connections } =
             if limits.is_some() { demand } else { Demand::default() };
-        if !had_news && !self.needs_announcement && rate_time_used.is_zero() {
+        if !was_announcement_due && !self.needs_announcement && rate_time_used.is_zero() {
             return None;
         }
         Some(Announcement {
@@ -337,7 +344,12 @@ impl RateLimiter {
         share_connections(limit, &wanted, node, turn)
     }
 
-    pub(super) fn apply_announcement(&mut self, node: u64, news: Announcement, now: Instant) {
+    pub(super) fn apply_announcement(
+        &mut self,
+        node: u64,
+        announcement: Announcement,
+        now: Instant,
+    ) {
         let Announcement {
             wanted_connections,
             claimed_connections,
@@ -345,7 +357,7 @@ impl RateLimiter {
             rate_time_used,
             delivered,
             slowdown,
-        } = news;
+        } = announcement;
         if wanted_connections > 0 || claimed_connections > 0 {
             self.peers.insert(
                 node,
@@ -378,7 +390,7 @@ impl RateLimiter {
     pub(super) fn has_state_to_remember(&self, now: Instant) -> bool {
         self.slowdown(now).is_some()
             || self.rate_used_until > now
-            || self.peers(now).next().is_some()
+            || self.active_peers(now).next().is_some()
     }
 
     fn count_deliveries(&mut self, deliveries: u32, now: Instant) {
@@ -390,52 +402,56 @@ impl RateLimiter {
     }
 
     /// Returns the other nodes that have been heard from recently.
-    fn peers(&self, now: Instant) -> impl Iterator<Item = (&u64, &Peer)> {
+    fn active_peers(&self, now: Instant) -> impl Iterator<Item = (&u64, &Peer)> {
         self.peers.iter().filter(move |(_, peer)| now < peer.last_announcement + SILENCE_MAX)
     }
 
     /// Returns the connections that the other nodes leave, or `u32::MAX` if there is no limit.
     fn unclaimed_connections(&self, limits: Limits, now: Instant) -> u32 {
-        let claimed = self.peers(now).map(|(_, peer)| peer.claimed_connections).sum();
+        let claimed = self.active_peers(now).map(|(_, peer)| peer.claimed_connections).sum();
         limits.connections.map_or(u32::MAX, |limit| limit.saturating_sub(claimed))
     }
 
     /// Returns when this node's share of the rate allows its next message, if it has started one.
     /// At 10 messages a second, a node with 2 of a total weight of 8 starts one every 0.4 s.
     fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
-        let mut others = 0_u32;
-        for (_, peer) in self.peers(now) {
+        let mut peer_weight = 0_u32;
+        for (_, peer) in self.active_peers(now) {
             if peer.claimed_connections > 0 {
-                others += peer.wanted_connections.min(WEIGHT_MAX);
+                peer_weight += peer.wanted_connections.min(WEIGHT_MAX);
             }
         }
-        let own = demand.wanted_connections.clamp(1, WEIGHT_MAX);
-        Some(self.last_start? + seconds(f64::from(own + others) / f64::from(own) / rate))
+        let own_weight = demand.wanted_connections.clamp(1, WEIGHT_MAX);
+        let interval = f64::from(own_weight + peer_weight) / f64::from(own_weight) / rate;
+        Some(self.last_start? + capped_duration(interval))
     }
 }
 
 /// Deals `limit` connections to the nodes one by one, first as far as they want them, and then
 /// evenly. Returns those of `node`. If two nodes want 1 and 5 of 4 connections, they get 1 and 3.
+///
+/// `wanted` maps node ids to the connections that they want. If there are too few for each to get
+/// one, `turn` decides which node is served first.
 fn share_connections(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u64) -> u32 {
     let mut order: Vec<(u64, u32)> = wanted.iter().map(|(node, wants)| (*node, *wants)).collect();
     let nodes = order.len() as u64;
     if order.iter().filter(|(_, wants)| *wants > 0).count() > limit as usize {
         order.rotate_left((turn % nodes) as usize);
     }
-    let mut left = limit;
+    let mut remaining = limit;
     let mut share = 0;
     for deals_spare in [false, true] {
         for round in 0..CONNECTIONS_MAX {
-            for (to, wants) in &order {
-                if left == 0 {
+            for (candidate, wants) in &order {
+                if remaining == 0 {
                     return share;
                 }
                 let is_spare = round >= *wants;
                 if is_spare != deals_spare {
                     continue;
                 }
-                left -= 1;
-                if *to == node {
+                remaining -= 1;
+                if *candidate == node {
                     share += 1;
                 }
             }
@@ -444,8 +460,9 @@ fn share_connections(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u
     share
 }
 
-/// The lowest rates that a policy can set are far above one message a year.
-fn seconds(seconds: f64) -> Duration {
+/// Converts seconds to a duration of at most a year, which is far longer than any rate in a policy
+/// needs between two messages.
+fn capped_duration(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds.clamp(0.0, 365.0 * 86_400.0))
 }
 

@@ -75,7 +75,7 @@ pub(crate) struct PermitRequest<'a> {
 /// The position of a transaction among those of its message to the same hosts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
-    /// The number of those that follow it.
+    /// The number of transactions that follow this one.
     pub(crate) following: usize,
     /// An earlier one has been left to wait for its turn.
     pub(crate) follows_waiting: bool,
@@ -84,9 +84,9 @@ pub(crate) struct Position {
 /// Messages that the deliverer must take up.
 #[derive(Debug)]
 pub(crate) struct Wakeups {
-    /// Their turn has come.
+    /// The messages for which a slot has been reserved.
     pub(crate) granted: Vec<MessageKey>,
-    /// They were deferred, but their destination takes mail again.
+    /// The deferred addresses whose destination takes mail again.
     pub(crate) early_retries: Waiters,
 }
 
@@ -185,7 +185,8 @@ impl DestinationQueues {
         }
     }
 
-    /// Ends an attempt. With `keeps_places`, its waiting transactions keep their places. Returns whether there are any.
+    /// Ends an attempt. With `keeps_places`, its waiting transactions stay in their queues. Returns
+    /// whether the message still has a queued transaction.
     pub(crate) fn end_attempt(&self, message: MessageId, keeps_places: bool) -> bool {
         self.with_allocator(|allocator, now| allocator.end_attempt(message, keeps_places, now))
     }
@@ -228,10 +229,10 @@ impl DestinationQueues {
     /// take, or if its sleep should end sooner.
     fn with_allocator<T>(&self, change: impl FnOnce(&mut SlotAllocator, Instant) -> T) -> T {
         let mut allocator = self.allocator.locked();
-        let round = allocator.next_round;
+        let previous_round = allocator.next_round;
         let was_idle = allocator.is_idle();
         let result = change(&mut allocator, self.clock.instant());
-        let is_sooner = allocator.next_round < round || (was_idle && !allocator.is_idle());
+        let is_sooner = allocator.next_round < previous_round || (was_idle && !allocator.is_idle());
         if is_sooner
             || !allocator.granted_messages.is_empty()
             || !allocator.early_retries.is_empty()

@@ -1,7 +1,8 @@
 //! Describes a set of mail by what it has in common.
 //!
-//! A pattern has up to four *parts*: the host, the recipient's domain, the recipient and the sender.
-//! The fewer it has, the more mail it matches. Throttles use patterns to say which mail they slow.
+//! A pattern has up to four *parts*: the host, the recipient's domain, the recipient and the
+//! sender. The fewer it has, the more mail it matches. Throttles use patterns to say which mail
+//! they slow.
 
 /// Indexes of the parts of a pattern.
 pub(super) const HOST: usize = 0;
@@ -17,10 +18,11 @@ pub(super) const fn mask_of_part(part: usize) -> PartMask {
     1 << part
 }
 
-/// A part that is `None` matches anything. The pattern of a transaction has the parts that all its recipients share.
+/// A part that is `None` matches anything. The pattern of a transaction has the parts that all its
+/// recipients share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MailPattern<S = Box<str>> {
-    /// The mail is for our own domains. No pattern matches both kinds.
+    /// The mail is for our own domains. No pattern matches both such mail and outside mail.
     pub(super) is_own: bool,
     pub(super) parts: [Option<S>; PARTS],
 }
@@ -83,7 +85,8 @@ impl<S: AsRef<str>> MailPattern<S> {
         mask
     }
 
-    /// Returns the parts that both have, and that are equal. `None` if they are different kinds of mail.
+    /// Returns the parts that both have, and that are equal. `None` if only one of the two is for
+    /// our own domains.
     pub(super) fn shared_parts(&self, other: &MailPattern<impl AsRef<str>>) -> Option<PartMask> {
         if self.is_own != other.is_own {
             return None;
@@ -119,7 +122,9 @@ impl<S: AsRef<str>> MailPattern<S> {
 }
 
 impl MailPattern {
-    /// Names this mail of a queue for other nodes. Nodes of release 0.3.0 have no such queue, and ignore it.
+    /// Joins a queue name and this pattern into the name by which other nodes know the throttle.
+    /// The fields are separated by tabs, and a part that is present begins with `=`. Nodes of
+    /// release 0.3.0 take it for the name of an unused queue.
     pub(super) fn encode(&self, queue: &str) -> String {
         let mut name = format!("{queue}\t{}", self.is_own);
         for part in &self.parts {
@@ -134,12 +139,12 @@ impl MailPattern {
 
     /// Returns the queue and the pattern in a name from [`Self::encode`].
     pub(super) fn decode(name: &str) -> Option<(&str, Self)> {
-        let mut words = name.splitn(2 + PARTS, '\t');
-        let queue = words.next()?;
-        let is_own = words.next()?.parse().ok()?;
+        let mut fields = name.splitn(2 + PARTS, '\t');
+        let queue = fields.next()?;
+        let is_own = fields.next()?.parse().ok()?;
         let mut parts: [Option<Box<str>>; PARTS] = Default::default();
-        for (part, word) in parts.iter_mut().zip(words) {
-            *part = word.strip_prefix('=').map(Box::from);
+        for (part, field) in parts.iter_mut().zip(fields) {
+            *part = field.strip_prefix('=').map(Box::from);
         }
         Some((queue, Self { is_own, parts }))
     }

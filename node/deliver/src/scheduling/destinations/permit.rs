@@ -23,8 +23,8 @@ use super::{
 };
 use crate::attempt::plan::Address;
 
-/// A message that has been tried this often is no longer woken when other mail succeeds.
-const WOKEN_ATTEMPTS_MAX: u32 = 5;
+/// A message that has been tried this often is no longer retried early when other mail succeeds.
+const EARLY_RETRY_ATTEMPTS_MAX: u32 = 5;
 
 /// The right to run one transaction. Dropping it frees its slot.
 pub(crate) struct Permit<'a> {
@@ -53,14 +53,16 @@ impl<'a> Permit<'a> {
         Self { queues, request, queue, slot, started_at: queues.clock.instant() }
     }
 
-    /// Returns a share in the count of the destination's connections, which a new connection must hold.
+    /// Returns a share in the count of the destination's connections, which a new connection must
+    /// hold.
     pub(crate) fn connection_counter(&self) -> Option<ConnectionCounter> {
         Some(self.queues.allocator.locked().queues.get(&self.queue)?.connections.clone())
     }
 
-    /// Treats the replies that have turned out to be about the rate like those that say so.
-    fn mark_known_rate_limits(&self, sent: &mut [DeliveryAnswer]) {
-        for sent in sent {
+    /// Marks a deferral as throttled if its reply has no known meaning, but the queue has learned
+    /// that these codes indicate a rate limit.
+    fn mark_known_rate_limits(&self, answers: &mut [DeliveryAnswer]) {
+        for sent in answers {
             let RecipientResult::Deferred { why, cause, .. } = &mut sent.answer else { continue };
             let Cause::Reply { to, code, full: false } = *cause else { continue };
             let Some(codes) = ReplyCodes::from_reason(why.reason()) else { continue };
@@ -78,25 +80,26 @@ impl<'a> Permit<'a> {
     }
 
     /// Tells the queue how the destination has answered for each address.
-    pub(crate) fn report_answers(&self, sent: &mut [DeliveryAnswer]) {
-        self.mark_known_rate_limits(sent);
+    pub(crate) fn report_answers(&self, answers: &mut [DeliveryAnswer]) {
+        self.mark_known_rate_limits(answers);
         let request = &self.request;
-        let sent = &*sent;
+        let answers = &*answers;
         // The first address with a final answer, and the first deferral, speak for the transaction.
-        let mut finished: Option<&Address> = None;
+        let mut first_finished: Option<&Address> = None;
         let mut deferred: Option<DeferredAnswer<'_>> = None;
-        for (address, sent) in request.delivery.addresses.iter().zip(sent) {
+        for (address, sent) in request.delivery.addresses.iter().zip(answers) {
             let is_final =
                 matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_));
-            if is_final && finished.is_none() {
-                finished = Some(address);
+            if is_final && first_finished.is_none() {
+                first_finished = Some(address);
             }
             if deferred.is_none() {
                 deferred = self.deferral_of(address, sent);
             }
         }
+        // Collect all addresses that got the same codes, so that they can be retried together.
         if let Some(DeferredAnswer { deferral, .. }) = &mut deferred {
-            for (address, sent) in request.delivery.addresses.iter().zip(sent) {
+            for (address, sent) in request.delivery.addresses.iter().zip(answers) {
                 let reason = sent.answer.diagnostic().map(|why| why.reason());
                 if reason.and_then(ReplyCodes::from_reason) == Some(deferral.codes) {
                     deferral.addresses.extend(address.in_queue());
@@ -104,8 +107,8 @@ impl<'a> Permit<'a> {
             }
         }
 
-        let is_silent = sent.iter().all(DeliveryAnswer::is_unanswered);
-        let is_throttled = sent.iter().any(DeliveryAnswer::is_throttled);
+        let is_silent = answers.iter().all(DeliveryAnswer::is_unanswered);
+        let is_throttled = answers.iter().any(DeliveryAnswer::is_throttled);
         if is_throttled {
             counter!("ppsw_delivery_throttled_total").increment(1);
         }
@@ -120,10 +123,10 @@ impl<'a> Permit<'a> {
                 && deferral.is_limit
             {
                 queue.halve_window();
-            } else if deferred.is_none() || finished.is_some() {
+            } else if deferred.is_none() || first_finished.is_some() {
                 queue.widen_window();
             }
-            if let Some(address) = finished {
+            if let Some(address) = first_finished {
                 let mail = request.pattern(std::slice::from_ref(address));
                 let message = (request.partition, request.message.id);
                 queue.limiter.note_delivery(now);
@@ -141,10 +144,13 @@ impl<'a> Permit<'a> {
 
     fn note_deferral(&self, queue: &mut DestinationQueue, deferred: DeferredAnswer<'_>) {
         let DeferredAnswer { deferral, is_repeated, reply } = deferred;
-        let open = u32::try_from(queue.connections.count()).unwrap_or(0);
-        if let Some(mail) =
-            queue.throttles.note_deferral(deferral, is_repeated, reply, (&queue.limiter, open))
-        {
+        let open_connections = u32::try_from(queue.connections.count()).unwrap_or(0);
+        if let Some(mail) = queue.throttles.note_deferral(
+            deferral,
+            is_repeated,
+            reply,
+            (&queue.limiter, open_connections),
+        ) {
             let destination = mail.describe(&self.queue);
             tracing::info!(
                 destination,
@@ -173,10 +179,10 @@ impl<'a> Permit<'a> {
         if !request.limits.speaks_for_queue(&request.delivery.destination, &host.name) {
             deferral.confine_to_domain(&mail);
         }
-        let Schedule { attempts, reason: last, .. } = address.schedule;
+        let Schedule { attempts, reason: previous_reason, .. } = address.schedule;
         deferral.awaits_retry =
-            attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
-        let is_repeated = ReplyCodes::from_reason(last) == Some(deferral.codes);
+            attempts < EARLY_RETRY_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
+        let is_repeated = ReplyCodes::from_reason(previous_reason) == Some(deferral.codes);
         Some(DeferredAnswer { deferral, is_repeated, reply: &why.text })
     }
 }

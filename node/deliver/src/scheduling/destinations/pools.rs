@@ -1,15 +1,17 @@
-//! Limits the transactions of a node, which bounds its sockets. Pure.
+//! Limits the transactions of a node, which bounds its sockets. This module does no I/O.
 //!
-//! Our own domains and other ones have separate pools. So have destinations that answer and those that have not answered
-//! yet, so that dead destinations cannot use up the connections of healthy ones.
+//! Our own domains and other ones have separate pools. So have destinations that answer and those
+//! that have not answered yet, so that dead destinations cannot use up the connections of healthy
+//! ones.
 
 use metrics::gauge;
 
 /// Transactions at once with destinations that answer.
 const ANSWERING_MAX: usize = 200;
 
-/// Transactions at once with other destinations: outside, and in our own domains. Most of them only wait for a connection.
-/// Mail that was tried before can take half of them.
+/// The sizes of the two pools for *unproven* destinations, which are not known to answer: first for
+/// outside mail, then for our own domains. Most of these transactions only wait for a connection.
+/// Retries can take half of each pool.
 pub(crate) const UNPROVEN_MAX: [usize; 2] = [800, 200];
 
 /// The properties of a transaction that select its pool and its window.
@@ -30,21 +32,26 @@ pub(super) struct Slot {
 
 #[derive(Debug, Default)]
 pub(super) struct Pools {
-    /// By [`SlotClass::is_own`].
+    /// The used slots for answering destinations, indexed by [`SlotClass::is_own`].
     answering: [usize; 2],
-    /// By [`SlotClass::is_own`] and [`SlotClass::is_retry`].
+    /// The used slots for unproven destinations, indexed by [`SlotClass::is_own`] and then by
+    /// [`SlotClass::is_retry`].
     unproven: [[usize; 2]; 2],
     /// Mail waits because a pool is full.
     pub(super) is_exhausted: bool,
 }
 
 impl Pools {
+    /// Takes a slot, if one is free. An answering destination whose pool is full falls back on the
+    /// pool for unproven ones.
     pub(super) fn take(&mut self, class: SlotClass, is_answering: bool) -> Option<Slot> {
-        let own = usize::from(class.is_own);
-        let is_answering = is_answering && self.answering[own] < ANSWERING_MAX;
-        let [fresh, retries] = self.unproven[own];
-        let most = UNPROVEN_MAX[own];
-        if !is_answering && (fresh + retries >= most || class.is_retry && retries >= most / 2) {
+        let pool_index = usize::from(class.is_own);
+        let is_answering = is_answering && self.answering[pool_index] < ANSWERING_MAX;
+        let [fresh, retries] = self.unproven[pool_index];
+        let unproven_max = UNPROVEN_MAX[pool_index];
+        if !is_answering
+            && (fresh + retries >= unproven_max || class.is_retry && retries >= unproven_max / 2)
+        {
             self.is_exhausted = true;
             return None;
         }
@@ -60,11 +67,11 @@ impl Pools {
     }
 
     fn used_slots(&mut self, Slot { class, is_answering }: Slot) -> &mut usize {
-        let own = usize::from(class.is_own);
+        let pool_index = usize::from(class.is_own);
         if is_answering {
-            &mut self.answering[own]
+            &mut self.answering[pool_index]
         } else {
-            &mut self.unproven[own][usize::from(class.is_retry)]
+            &mut self.unproven[pool_index][usize::from(class.is_retry)]
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The waiting mail and the limits of one destination on this node. This module does no I/O.
 //!
-//! The concurrency window follows the destination's answers. It starts small, grows by one with each
-//! transaction that is answered, and halves after one that nobody answered. So a dead host occupies
-//! only one slot. Large messages have a second window of the same size, because they may take minutes.
-//! The limits of the policy ([`RateLimiter`]) and the slowdowns come on top of that.
+//! The concurrency window follows the destination's answers. It starts small, grows by one with
+//! each transaction that is answered, and halves after one that nobody answered. So a dead host
+//! occupies only one slot. Large messages have a second window of the same size, because they may
+//! take minutes. The limits of the policy ([`RateLimiter`]) and the slowdowns come on top of that.
 
 use std::{collections::HashMap, time::Instant};
 
@@ -69,7 +69,8 @@ impl DestinationQueue {
         }
     }
 
-    /// Summarizes the queue for its limiters. `is_only_node` says that the cluster has no other node.
+    /// Summarizes the queue for its limiters. `is_only_node` says that the cluster has no other
+    /// node.
     pub(super) fn load(&self, is_only_node: bool, now: Instant) -> QueueLoad {
         let demand = Demand {
             wanted_connections: capped_connection_count(self.running + self.waiting),
@@ -78,7 +79,8 @@ impl DestinationQueue {
         QueueLoad { demand, running: capped_connection_count(self.running), is_only_node, now }
     }
 
-    /// Whether the window has room for a transaction of this size. Large messages never take the last quarter of the slots.
+    /// Whether the window has room for a transaction of this size. Large messages never take the
+    /// last quarter of the slots.
     pub(super) fn has_room(&self, is_large: bool) -> bool {
         let has_room = if is_large {
             self.running_large < self.window.min(self.window_max * 3 / 4)
@@ -126,7 +128,7 @@ impl DestinationQueue {
 
     /// Returns the fair queues of the throttle with this index, or those of the unthrottled mail.
     pub(super) fn fair_queues(&mut self, throttle: Option<usize>) -> &mut FairQueues {
-        match throttle.and_then(|number| self.throttles.throttles.get_mut(number)) {
+        match throttle.and_then(|index| self.throttles.throttles.get_mut(index)) {
             Some(throttle) => &mut throttle.waiting,
             None => &mut self.unthrottled,
         }
@@ -188,6 +190,7 @@ impl DestinationQueue {
             .chain(self.throttles.throttles.iter().map(|throttle| &throttle.limiter))
     }
 
+    /// Allows one more transaction at once, and marks the destination as answering.
     pub(super) fn widen_window(&mut self) {
         self.window = self.window_max.min(self.window + 1);
         self.is_answering = true;
@@ -207,7 +210,8 @@ impl DestinationQueue {
             || self.limiter.limits(now).is_some() && self.connections.count() > 0
     }
 
-    /// With a rate limit, the next transaction may have to wait for longer than others take.
+    /// Whether the queue or one of its throttles limits the rate, so that a wait may outlast the
+    /// running transactions.
     pub(super) fn has_rate_limit(&self, now: Instant) -> bool {
         self.limiters()
             .any(|limiter| limiter.limits(now).is_some_and(|limits| limits.rate.is_some()))

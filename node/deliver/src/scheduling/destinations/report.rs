@@ -1,4 +1,7 @@
 //! Tells operators which mail waits and why, and ends slowdowns at their command.
+//!
+//! A *slowdown* is a limit that was learned from the refusals of a destination. A *throttle*
+//! applies one to a part of its mail, such as that of one sender.
 
 use std::{
     collections::HashMap,
@@ -20,7 +23,8 @@ use super::{
 /// Slowed destinations that a node reports.
 const REPORTED_MAX: usize = 100;
 
-/// Limits of the policy are reported if this many transactions wait, or more than leave in a second.
+/// Limits of the policy are reported if this many transactions wait, or more than leave in a
+/// second.
 const LONG_QUEUE: usize = 8;
 
 /// Why a message waits for its turn.
@@ -96,21 +100,21 @@ impl DestinationQueues {
             for (queue_name, queue) in &mut allocator.queues {
                 // The name can select a whole queue, with all its throttles.
                 let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
-                let is_named = name.is_empty()
+                let is_queue_selected = name.is_empty()
                     || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
-                if is_named {
+                if is_queue_selected {
                     let subject = queue_name.to_string();
                     found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, action, now));
                 }
 
                 // It can also select single throttles by their host, domain or recipient.
-                let mut is_concerned = is_named;
+                let mut is_anything_selected = is_queue_selected;
                 for throttle in &mut queue.throttles.throttles {
                     let mut parts = [HOST, DOMAIN, RECIPIENT]
                         .into_iter()
                         .filter_map(|part| throttle.pattern.part(part));
-                    if is_named || parts.any(|part| part.eq_ignore_ascii_case(name)) {
-                        is_concerned = true;
+                    if is_queue_selected || parts.any(|part| part.eq_ignore_ascii_case(name)) {
+                        is_anything_selected = true;
                         let subject = throttle.pattern.describe(queue_name);
                         found.extend(list_or_clear_slowdown(
                             subject,
@@ -124,7 +128,7 @@ impl DestinationQueues {
                     }
                 }
 
-                if is_concerned && action == DestinationAction::Forget {
+                if is_anything_selected && action == DestinationAction::Forget {
                     queue.throttles.forget_deferrals();
                 }
             }
@@ -133,7 +137,8 @@ impl DestinationQueues {
     }
 }
 
-/// Describes the slowdown of a limiter, if it has one, and lifts it if the operator wants it forgotten.
+/// Describes the slowdown of a limiter, if it has one, and lifts it if the operator wants it
+/// forgotten.
 fn list_or_clear_slowdown(
     subject: String,
     limiter: &mut RateLimiter,
@@ -173,7 +178,7 @@ fn count_waiting_by_throttle(
     counts
 }
 
-/// Returns the strictest throttle that concerns an entry, with its number.
+/// Returns the strictest throttle that concerns an entry, with its index.
 fn strictest_throttle<'a>(
     allocator: &'a SlotAllocator,
     entry: &QueueEntry,

@@ -31,7 +31,7 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// The wire has limits in millionths.
 const MILLION: f64 = 1e6;
 
-/// No time that another node announces is longer.
+/// Durations that other nodes announce are capped at this value.
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// The broadcast topic that connects this node's limiters with those of the other nodes.
@@ -75,13 +75,13 @@ impl Topic for RateSharing {
             }
             queue.update_connection_limit(load);
         }
-        self.news(paces)
+        self.update_with(paces)
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
         let Some(node) = update.stamp.as_ref().map(|stamp| stamp.node) else { return };
         let paces = std::mem::take(&mut update.paces);
-        self.apply(paces, &update.public_addresses, |limiter, news, now| {
+        self.apply_paces(paces, &update.public_addresses, |limiter, news, now| {
             limiter.apply_announcement(node, news, now)
         });
     }
@@ -98,11 +98,11 @@ impl Topic for RateSharing {
                 paces.push(to_proto(&throttle.pattern.encode(name), news, now));
             }
         }
-        paces.chunks(PAGE_RECORDS).map(|paces| self.news(paces.to_vec())).collect()
+        paces.chunks(PAGE_RECORDS).map(|paces| self.update_with(paces.to_vec())).collect()
     }
 
     fn merge(&self, page: pb::ClientNews, _: UnixMs) {
-        self.apply(page.paces, &page.public_addresses, |limiter, news, _| {
+        self.apply_paces(page.paces, &page.public_addresses, |limiter, news, _| {
             if let Some(slowdown) = news.slowdown {
                 limiter.adopt(slowdown);
             }
@@ -111,30 +111,30 @@ impl Topic for RateSharing {
 }
 
 impl RateSharing {
-    fn news(&self, paces: Vec<pb::PaceNews>) -> pb::ClientNews {
+    fn update_with(&self, paces: Vec<pb::PaceNews>) -> pb::ClientNews {
         // Without paces, leave the addresses out too, so that the update is empty and is not sent.
         let public_addresses =
             if paces.is_empty() { Vec::new() } else { self.public_addresses.clone() };
         pb::ClientNews { paces, public_addresses, ..pb::ClientNews::default() }
     }
 
-    /// Calls `change` with each pace and the local limiter that it concerns. `addresses` are the
-    /// public addresses of the node that has sent the paces.
-    fn apply(
+    /// Calls `change` with each pace and the local limiter that it concerns. `peer_addresses` are
+    /// the public addresses of the node that has sent the paces.
+    fn apply_paces(
         &self,
         paces: Vec<pb::PaceNews>,
-        addresses: &[String],
+        peer_addresses: &[String],
         change: impl Fn(&mut RateLimiter, Announcement, Instant),
     ) {
-        let shares_address = addresses.iter().any(|it| self.public_addresses.contains(it));
+        let shares_address = peer_addresses.iter().any(|it| self.public_addresses.contains(it));
         let mut allocator = self.queues.allocator.locked();
         let now = self.queues.clock.instant();
-        for news in paces {
-            let Some((name, pattern)) = MailPattern::decode(&news.destination) else {
+        for pace in paces {
+            let Some((name, pattern)) = MailPattern::decode(&pace.destination) else {
                 // A name without a pattern refers to the limiter of the whole queue.
-                let name = allocator.get_or_create_queue(&news.destination, false, now);
+                let name = allocator.get_or_create_queue(&pace.destination, false, now);
                 if let Some(queue) = allocator.queues.get_mut(&name) {
-                    change(&mut queue.limiter, from_proto(news, now), now);
+                    change(&mut queue.limiter, from_proto(pace, now), now);
                 }
                 continue;
             };
@@ -142,15 +142,19 @@ impl RateSharing {
             // The pace is about a throttle. See the module's documentation for when it is adopted.
             let name = allocator.get_or_create_queue(name, false, now);
             let Some(queue) = allocator.queues.get_mut(&name) else { continue };
-            let number = if shares_address {
+            let throttle_index = if shares_address {
                 queue.throttles.find_or_add(&pattern, &queue.limiter, now)
-            } else if news.slowdown.as_ref().is_some_and(|slowdown| slowdown.of_source) {
+            } else if pace.slowdown.as_ref().is_some_and(|slowdown| slowdown.of_source) {
                 None
             } else {
                 queue.throttles.index_of_shared(&pattern, now)
             };
-            if let Some(number) = number {
-                change(&mut queue.throttles.throttles[number].limiter, from_proto(news, now), now);
+            if let Some(throttle_index) = throttle_index {
+                change(
+                    &mut queue.throttles.throttles[throttle_index].limiter,
+                    from_proto(pace, now),
+                    now,
+                );
             }
         }
     }

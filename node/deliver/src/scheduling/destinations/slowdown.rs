@@ -1,8 +1,9 @@
 //! The limits that a cluster learns from a destination that throttles it. This module does no I/O.
 //!
-//! A refusal cuts a limit, and each delivery raises it a little, so the cluster stays just below what
-//! the destination allows. A limit is stored as its value after the last cut and the deliveries
-//! since then. Nodes that count the same deliveries therefore agree without further talk.
+//! A refusal cuts a limit, and each delivery raises it a little, so the cluster stays just below
+//! what the destination allows. A limit is stored as its value after the last cut and the
+//! deliveries since then. Nodes that count the same deliveries therefore agree without further
+//! talk.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ const RATE_MIN: f64 = 1.0 / 60.0;
 const RATE_FIRST_MIN: f64 = 2.0;
 
 /// A cut leaves at most this part of the rate.
-const CUT: f64 = 0.85;
+const CUT_FACTOR: f64 = 0.85;
 
 /// Growth for each delivery: while the destination's limit is unknown, and close to it. The rate
 /// thus grows by 65 % or 2.5 % a second.
@@ -43,7 +44,7 @@ pub(super) struct LearnedLimit {
 
 impl LearnedLimit {
     /// Returns the limit after it has grown by one step for each delivery.
-    fn after(self, deliveries: u64, steps: &GrowthSteps) -> Self {
+    fn grown_by(self, deliveries: u64, steps: &GrowthSteps) -> Self {
         let step = if self.is_probing { steps.probing } else { steps.careful };
         // A delivery at most doubles the limit, because one step is a leap for a very low rate.
         let doubled = self.base * f64::from(1_u32 << deliveries.min(31));
@@ -90,26 +91,27 @@ pub(super) struct Slowdown {
 }
 
 impl Slowdown {
-    /// Returns the slowdown after a refusal, or `None` if `last` has already allowed for it.
+    /// Returns the slowdown after a refusal, or `None` if `previous` has already allowed for it.
     pub(super) fn after(
-        last: Option<&Self>,
+        previous: Option<&Self>,
         reply: &ThrottlingReply<'_>,
         now: Instant,
     ) -> Option<Self> {
-        let reduction_count = last.map_or(0, |last| last.reduction_count) + 1;
+        let reduction_count = previous.map_or(0, |previous| previous.reduction_count) + 1;
         let reason = reply.text.to_owned();
         let ends_at = now + LIFETIME;
         // If the host has refused one connection but accepted others, their number is its limit.
-        let accepted = if reply.is_connection_refusal && reply.connections > 0 {
+        let accepted_connections = if reply.is_connection_refusal && reply.connections > 0 {
             Some(f64::from(reply.connections))
         } else {
             None
         };
 
         // A new slowdown begins at the measured values, and probes upwards from there.
-        let Some(last) = last.filter(|last| last.is_active(now)) else {
+        let Some(previous) = previous.filter(|previous| previous.is_active(now)) else {
             let rate = LearnedLimit { base: reply.rate.max(RATE_FIRST_MIN), is_probing: true };
-            let connections = accepted.map(|base| LearnedLimit { base, is_probing: true });
+            let connections =
+                accepted_connections.map(|base| LearnedLimit { base, is_probing: true });
             let is_tentative = false;
             return Some(Self {
                 reduction_count,
@@ -124,18 +126,20 @@ impl Slowdown {
         };
 
         // Both ends lie `LIFETIME` after their refusals, so this compares the times of those.
-        if ends_at < last.ends_at + HOLD_OFF {
+        if ends_at < previous.ends_at + HOLD_OFF {
             return None;
         }
 
         // Bring both limits up to date, and then cut one of them.
-        let mut rate = last.rate.after(last.deliveries_since_reduction, &RATE_STEPS);
-        let mut connections =
-            last.connections.map(|it| it.after(last.deliveries_since_reduction, &CONNECTION_STEPS));
-        let fewer = connections.map_or(f64::MAX, |connections| connections.base.floor() - 1.0);
-        match accepted.map(|accepted| accepted.min(fewer)) {
+        let mut rate = previous.rate.grown_by(previous.deliveries_since_reduction, &RATE_STEPS);
+        let mut connections = previous
+            .connections
+            .map(|it| it.grown_by(previous.deliveries_since_reduction, &CONNECTION_STEPS));
+        let one_connection_fewer =
+            connections.map_or(f64::MAX, |connections| connections.base.floor() - 1.0);
+        match accepted_connections.map(|accepted| accepted.min(one_connection_fewer)) {
             // A host that refuses everything says nothing about the rate that it will allow.
-            _ if last.deliveries_since_reduction == 0 => {
+            _ if previous.deliveries_since_reduction == 0 => {
                 rate = LearnedLimit { base: rate.base / 2.0, is_probing: true }
             }
             // The host limits connections: allow those it has accepted, but fewer than before.
@@ -145,9 +149,9 @@ impl Slowdown {
             // The host limits the rate: fall back to the measured one, within bounds.
             _ => {
                 let half = rate.base / 2.0;
-                let least = if rate.is_probing { half.min(RATE_FIRST_MIN) } else { half };
+                let lowest_rate = if rate.is_probing { half.min(RATE_FIRST_MIN) } else { half };
                 rate = LearnedLimit {
-                    base: reply.rate.clamp(least, rate.base * CUT),
+                    base: reply.rate.clamp(lowest_rate, rate.base * CUT_FACTOR),
                     is_probing: false,
                 };
             }
@@ -162,7 +166,7 @@ impl Slowdown {
             reason,
             cause: reply.cause,
             ends_at,
-            ..*last
+            ..*previous
         })
     }
 
@@ -181,7 +185,8 @@ impl Slowdown {
         }
     }
 
-    /// Returns the rate and the connections after the last cut. The stricter slowdown has the smaller pair.
+    /// Returns the rate and the connections after the last cut. The stricter slowdown has the
+    /// smaller pair.
     fn base_limits(&self) -> (f64, f64) {
         (self.rate.base, self.connections.map_or(f64::MAX, |it| it.base))
     }
@@ -198,12 +203,13 @@ impl Slowdown {
 
     /// Messages a second.
     pub(super) fn rate(&self) -> f64 {
-        self.rate.after(self.deliveries_since_reduction, &RATE_STEPS).base
+        self.rate.grown_by(self.deliveries_since_reduction, &RATE_STEPS).base
     }
 
     pub(super) fn connections(&self) -> Option<u32> {
         Some(
-            self.connections?.after(self.deliveries_since_reduction, &CONNECTION_STEPS).base as u32,
+            self.connections?.grown_by(self.deliveries_since_reduction, &CONNECTION_STEPS).base
+                as u32,
         )
     }
 }

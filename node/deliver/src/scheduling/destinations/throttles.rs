@@ -1,13 +1,13 @@
 //! The slowdowns of one destination, each for the mail that it concerns. This module does no I/O.
 //!
-//! A [`Throttle`] applies a slowdown to the mail that matches a pattern, such as that of one sender.
-//! Deferrals create or tighten throttles. Each throttle remembers the messages that were deferred,
-//! so that they can be retried ahead of their schedule when similar mail succeeds.
+//! A [`Throttle`] applies a slowdown to the mail that matches a pattern, such as that of one
+//! sender. Deferrals create or tighten throttles. Each throttle remembers the messages that were
+//! deferred, so that they can be retried ahead of their schedule when similar mail succeeds.
 //!
-//! A slowdown is *tentative* unless its reply is known to be a limit. Fresh mail then still leaves slowly, and the
-//! first that succeeds ends the slowdown. But if a message succeeds that was refused a moment ago, the reply was about the
-//! rate, and is treated as such from then on.
-//! To find that out, the first success begins a short *trial*, in which refused mail is retried.
+//! A slowdown is *tentative* unless its reply is known to be a limit. Fresh mail then still leaves
+//! slowly, and the first that succeeds ends the slowdown. But if a message succeeds that was
+//! refused a moment ago, the reply was about the rate, and is treated as such from then on. To find
+//! that out, the first success begins a short *trial*, in which refused mail is retried.
 
 use std::{
     collections::BTreeSet,
@@ -31,11 +31,13 @@ const THROTTLES_MAX: usize = 200;
 /// One slowdown remembers this many deferred messages.
 const DEFERRED_MAX: usize = 1_000;
 
-/// Under a tentative slowdown, each sender may try a fresh message this often, but only so many senders do.
+/// Under a tentative slowdown, each sender may try a fresh message this often, but only so many
+/// senders do.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBING_SENDERS_MAX: usize = 20;
 
-/// How long a tentative slowdown outlives the first success, so that a refused message can be tried again first.
+/// How long a tentative slowdown outlives the first success, so that a refused message can be tried
+/// again first.
 const TRIAL_TIME: Duration = Duration::from_millis(1_500);
 
 /// A success so soon after a refusal cannot be the end of greylisting.
@@ -65,7 +67,8 @@ struct DeferredMessage {
     at: Instant,
     /// It may still get an early retry.
     awaits_retry: bool,
-    /// Its success would say nothing about the rate: it is outside the pattern, or may have outlasted greylisting.
+    /// Its success would say nothing about the rate: it is outside the pattern, or may have
+    /// outlasted greylisting.
     is_unrelated: bool,
 }
 
@@ -88,7 +91,8 @@ impl Throttle {
             return delay;
         }
 
-        // Fresh mail may leave sooner, as a probe. With four senders waiting, one goes every 250 ms.
+        // Fresh mail may leave sooner, as a probe. With four senders waiting, one goes every 250
+        // ms.
         let small = self.waiting[fair_queue_index(false, false)].sender_count();
         let large = self.waiting[fair_queue_index(false, true)].sender_count();
         let senders = (small + large).clamp(1, PROBING_SENDERS_MAX) as u32;
@@ -102,6 +106,21 @@ impl Throttle {
         if self.limiter.time_until_allowed(load).is_zero() {
             self.limiter.charge(load);
         }
+    }
+
+    /// Lifts the slowdown if its trial has passed without evidence of a rate limit.
+    fn end_trial_if_over(&mut self, now: Instant) {
+        if self.trial_ends.is_some_and(|ends| now >= ends) {
+            self.trial_ends = None;
+            self.limiter.lift_slowdown(now);
+        }
+    }
+
+    fn is_still_needed(&self, now: Instant) -> bool {
+        self.limiter.slowdown(now).is_some()
+            || self.deferred_messages.last().is_some_and(|last| now < last.at + QUICK_SUCCESS_TIME)
+            || self.limiter.needs_announcement()
+            || self.waiting.iter().any(|queue| !queue.is_empty())
     }
 
     fn is_tentative(&self, now: Instant) -> bool {
@@ -145,8 +164,8 @@ impl Throttle {
         self.deferred_messages = deferred_messages;
     }
 
-    /// Returns the deferred messages that wait for their retry schedule. While the slowdown is tentative, each gets only one
-    /// early attempt.
+    /// Returns the deferred messages that wait for their retry schedule. While the slowdown is
+    /// tentative, each gets only one early attempt.
     pub(super) fn take_early_retries(
         &mut self,
         now: Instant,
@@ -172,36 +191,40 @@ pub(super) struct Throttles {
 
 impl Throttles {
     /// Learns from a refusal. `is_repeated` says that the address got the same reply last time.
-    /// `queue_limiter` is the limiter of the whole queue, and `open` counts its connections. Returns the
-    /// mail for which a slowdown begins.
+    /// `queue_limiter` is the limiter of the whole queue, and `open_connections` counts its
+    /// connections. Returns the mail for which a slowdown begins.
     pub(super) fn note_deferral(
         &mut self,
         deferral: Deferral,
         is_repeated: bool,
         reply: &str,
-        (queue_limiter, open): (&RateLimiter, u32),
+        (queue_limiter, open_connections): (&RateLimiter, u32),
     ) -> Option<&MailPattern> {
         let now = deferral.at;
         self.rate_limit_replies.retain(|(_, until)| now < *until);
         let is_learned = self.is_rate_limit(deferral.codes, now);
-        let known = self.narrowest_explaining(&deferral);
+        let explaining_index = self.narrowest_explaining(&deferral);
         // The host may object to this message, which is no reason to slow down others again.
         if is_repeated && !deferral.is_limit && !deferral.is_connection_refusal {
-            self.throttles[known?].remember_deferral(&deferral, true);
+            self.throttles[explaining_index?].remember_deferral(&deferral, true);
             return None;
         }
 
+        // Choose the throttle: a new one if the recent refusals justify it, or else the existing
+        // one.
         let is_limit = deferral.is_limit || is_learned;
-        let known_mask = known.map(|index| self.throttles[index].pattern.mask());
-        let new = self
-            .recent_deferrals
-            .note_deferral(&deferral, |extent| deserves_throttle(extent, known_mask, &deferral));
-        let index = new.as_ref().and_then(|pattern| self.find_or_add(pattern, queue_limiter, now));
-        let Some(index) = index.or(known) else {
-            // If the reply turns out to be about the rate, this message must not be the only one that waits.
-            let alike =
+        let explaining_extent = explaining_index.map(|index| self.throttles[index].pattern.mask());
+        let new_pattern = self.recent_deferrals.note_deferral(&deferral, |extent| {
+            deserves_throttle(extent, explaining_extent, &deferral)
+        });
+        let index =
+            new_pattern.as_ref().and_then(|pattern| self.find_or_add(pattern, queue_limiter, now));
+        let Some(index) = index.or(explaining_index) else {
+            // If the reply turns out to be about the rate, this message must not be the only one
+            // that waits.
+            let with_same_codes =
                 self.throttles.iter_mut().find(|it| it.reply_codes(now) == Some(deferral.codes));
-            alike?.remember_deferral(&deferral, true);
+            with_same_codes?.remember_deferral(&deferral, true);
             return None;
         };
 
@@ -212,7 +235,12 @@ impl Throttles {
             codes: Some(deferral.codes),
             is_about_source_ip: deferral.is_about_source_ip,
         };
-        if !throttle.limiter.slow_down((reply, cause), deferral.is_connection_refusal, open, now) {
+        if !throttle.limiter.slow_down(
+            (reply, cause),
+            deferral.is_connection_refusal,
+            open_connections,
+            now,
+        ) {
             return None;
         }
 
@@ -222,7 +250,7 @@ impl Throttles {
         Some(&throttle.pattern)
     }
 
-    /// Returns the number of the narrowest throttle that explains a deferral.
+    /// Returns the index of the narrowest throttle that explains a deferral.
     fn narrowest_explaining(&self, deferral: &Deferral) -> Option<usize> {
         let mut narrowest = None;
         let mut best_rank = (0, 0);
@@ -243,20 +271,20 @@ impl Throttles {
         narrowest
     }
 
-    /// Learns from mail that the destination has taken, in a transaction that began at `begun`. Adds the messages
-    /// that deserve another attempt to `woken`.
+    /// Learns from mail that the destination has taken, in a transaction that began at
+    /// `started_at`. Adds the messages that deserve another attempt to `early_retries`.
     pub(super) fn note_success(
         &mut self,
         (mail, message): (&MailPattern<&str>, MessageKey),
-        (begun, now): (Instant, Instant),
-        woken: &mut Waiters,
+        (started_at, now): (Instant, Instant),
+        early_retries: &mut Waiters,
     ) {
         self.recent_deferrals.note_success(mail, now);
         for throttle in self.throttles.iter_mut().filter(|it| it.pattern.matches(mail)) {
             throttle.limiter.note_delivery(now);
             let deferrals = &throttle.deferred_messages;
             if let Some(deferred) =
-                deferrals.iter().find(|it| it.message == message && it.at <= begun)
+                deferrals.iter().find(|it| it.message == message && it.at <= started_at)
                 && now < deferred.at + QUICK_SUCCESS_TIME
                 && !deferred.is_unrelated
             {
@@ -269,20 +297,21 @@ impl Throttles {
                 throttle.limiter.set_tentative(false);
                 throttle.trial_ends = None;
             } else if let Some(first) = deferrals.iter().find(|it| !it.is_unrelated)
-                && begun < first.at
+                && started_at < first.at
             {
-                // It was taken before the throttle began.
+                // The transaction began before the first refusal, so its success proves nothing.
                 continue;
             } else if throttle.is_tentative(now) {
                 throttle.trial_ends.get_or_insert(now + TRIAL_TIME);
             }
             if throttle.limiter.slowdown(now).is_some() {
-                woken.extend(throttle.take_early_retries(now));
+                early_retries.extend(throttle.take_early_retries(now));
             }
         }
     }
 
-    /// Finds the throttle for a pattern, if this node has met it too, and it is not about this node's address alone.
+    /// Finds the throttle for a pattern, if this node has met it too, and it is not about this
+    /// node's address alone.
     pub(super) fn index_of_shared(&self, pattern: &MailPattern, now: Instant) -> Option<usize> {
         self.throttles.iter().position(|it| it.pattern == *pattern && !it.is_about_source_ip(now))
     }
@@ -297,9 +326,9 @@ impl Throttles {
         if let Some(index) = self.throttles.iter().position(|it| it.pattern == *pattern) {
             return Some(index);
         }
-        let most =
+        let throttles_max =
             if pattern.part(RECIPIENT).is_some() { THROTTLES_MAX / 2 } else { THROTTLES_MAX };
-        if self.throttles.len() >= most {
+        if self.throttles.len() >= throttles_max {
             return None;
         }
         self.throttles.push(Throttle {
@@ -324,18 +353,10 @@ impl Throttles {
 
     /// Ends the trials that are over, and forgets the throttles that have ended.
     pub(super) fn remove_ended(&mut self, now: Instant) {
-        self.throttles.retain_mut(|throttle| {
-            if throttle.trial_ends.take_if(|ends| now >= *ends).is_some() {
-                throttle.limiter.lift_slowdown(now);
-            }
-            throttle.limiter.slowdown(now).is_some()
-                || throttle
-                    .deferred_messages
-                    .last()
-                    .is_some_and(|last| now < last.at + QUICK_SUCCESS_TIME)
-                || throttle.limiter.needs_announcement()
-                || throttle.waiting.iter().any(|queue| !queue.is_empty())
-        });
+        for throttle in &mut self.throttles {
+            throttle.end_trial_if_over(now);
+        }
+        self.throttles.retain(|throttle| throttle.is_still_needed(now));
     }
 
     /// Forgets the refusals that have not led to a slowdown.
@@ -345,13 +366,18 @@ impl Throttles {
     }
 }
 
-/// Whether a deferral may begin a throttle of this extent. `known` is the extent of a throttle that explains it already.
-fn deserves_throttle(extent: PartMask, known: Option<PartMask>, deferral: &Deferral) -> bool {
-    let Some(known) = known else { return true };
-    if extent & known == extent {
+/// Whether a deferral may begin a throttle of this extent. `existing_extent` is the extent of a
+/// throttle that explains it already.
+fn deserves_throttle(
+    extent: PartMask,
+    existing_extent: Option<PartMask>,
+    deferral: &Deferral,
+) -> bool {
+    let Some(existing_extent) = existing_extent else { return true };
+    if extent & existing_extent == extent {
         // A slowdown may widen.
-        return extent != known;
+        return extent != existing_extent;
     }
     // A flooded mailbox gets its own slowdown, so that it does not keep a wider one low.
-    extent & !known & mask_of_part(RECIPIENT) != 0 && !deferral.is_limit
+    extent & !existing_extent & mask_of_part(RECIPIENT) != 0 && !deferral.is_limit
 }

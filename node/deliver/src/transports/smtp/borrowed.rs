@@ -1,5 +1,9 @@
-//! Abandons a slow try through a peer as soon as this node can reach the destination again. Otherwise, a peer that hangs
-//! would hold the message for the long timeouts of SMTP, although the node could deliver it.
+//! Abandons a slow try through a peer as soon as this node can reach the destination again.
+//! Otherwise, a peer that hangs would hold the message for the long timeouts of SMTP, although the
+//! node could deliver it.
+//!
+//! Such a try *borrows* the IP address of the peer. It is stopped through its [`Fence`], the guard
+//! that normally stops a transaction when this node may no longer deliver the message.
 
 use std::time::{Duration, Instant};
 
@@ -20,18 +24,23 @@ use super::{Transmission, Transmitter};
 /// A step that ends within this time is never abandoned.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A fence that also breaks when a host is back. Like any other, it cannot stop a transaction after the final dot.
+/// A fence that also breaks when a host is back. Like any other, it cannot stop a transaction after
+/// the final dot.
 struct UntilReached<'a> {
     fence: &'a dyn Fence,
     down: &'a DownHosts,
     hosts: &'a [HostAddress],
-    since: Instant,
+    first_peer_tried_at: Instant,
 }
 
 impl UntilReached<'_> {
     async fn wait_until_reached(&self) {
         sleep(PATIENCE).await;
-        while !self.hosts.iter().any(|host| self.down.is_back_since(host.address, self.since)) {
+        while !self
+            .hosts
+            .iter()
+            .any(|host| self.down.is_back_since(host.address, self.first_peer_tried_at))
+        {
             sleep(FENCE_POLL).await;
         }
     }
@@ -64,27 +73,33 @@ impl Fence for UntilReached<'_> {
 }
 
 impl Transmitter {
-    /// Like [`Self::try_hosts`], for the path through a peer. `since` is when the first peer was tried.
+    /// Like [`Self::try_hosts`], for the path through a peer.
     pub(super) async fn try_through_peer(
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         path: Path,
-        wanted: &[usize],
-        begin: Instant,
-        since: Instant,
+        recipient_indexes: &[usize],
+        started_at: Instant,
+        first_peer_tried_at: Instant,
     ) -> Vec<DeliveryAnswer> {
-        let fence =
-            UntilReached { fence: transmission.fence, down: &self.down_hosts, hosts, since };
-        let borrowed = Transmission { fence: &fence, ..*transmission };
-        let mut sent = self.try_hosts(&borrowed, hosts, path, wanted, begin).await;
+        let fence = UntilReached {
+            fence: transmission.fence,
+            down: &self.down_hosts,
+            hosts,
+            first_peer_tried_at,
+        };
+        let abandonable = Transmission { fence: &fence, ..*transmission };
+        let mut answers =
+            self.try_hosts(&abandonable, hosts, path, recipient_indexes, started_at).await;
+        // If the original fence is intact, only the return of a host can have stopped the try.
         if transmission.fence.holds() && transmission.fence.is_open() {
-            for sent in sent.iter_mut().filter(|sent| sent.answer == RecipientResult::Fenced) {
+            for sent in answers.iter_mut().filter(|sent| sent.answer == RecipientResult::Fenced) {
                 let why = "abandoned, because this node can connect again".into();
                 sent.answer =
                     RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
             }
         }
-        sent
+        answers
     }
 }

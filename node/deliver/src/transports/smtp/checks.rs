@@ -40,29 +40,29 @@ impl Transmitter {
     }
 
     /// Returns the detours that concern a name, or all if it is empty. Also forgets them, unless
-    /// `recall` is [`DestinationAction::Show`].
+    /// `action` is [`DestinationAction::Show`].
     pub(crate) fn list_or_clear_detours(
         &self,
         name: &str,
-        recall: DestinationAction,
+        action: DestinationAction,
     ) -> Vec<pb::Remembered> {
-        let keeps = recall == DestinationAction::Show;
+        let keeps_detours = action == DestinationAction::Show;
         let found = self.detours.locked().list_or_clear_hints(
-            |ends, last| name_matches_detour(name, ends, last),
-            keeps,
+            |ends, last_use| name_matches_detour(name, ends, last_use),
+            keeps_detours,
             self.clock.instant(),
         );
         let mut remembered = Vec::with_capacity(found.len());
-        for ((_, to), last, left) in found {
-            let problem = match last.obstacle {
+        for ((_, server), last_use, time_left) in found {
+            let problem = match last_use.obstacle {
                 Obstacle::Unreachable => "this node could not connect",
                 Obstacle::Blocked => "it has refused the address of this node",
             };
             remembered.push(pb::Remembered {
                 kind: "detour".to_owned(),
-                subject: format!("{} [{}]:{}", last.host, to.ip(), to.port()),
-                reason: format!("{problem}, so mail has left through node {}", last.through),
-                seconds_left: left.as_secs(),
+                subject: format!("{} [{}]:{}", last_use.host, server.ip(), server.port()),
+                reason: format!("{problem}, so mail has left through node {}", last_use.through),
+                seconds_left: time_left.as_secs(),
                 node: 0,
             });
         }
@@ -83,8 +83,9 @@ impl Transmitter {
         if self.is_reachable(&target.direct, &target.name).await {
             return self.note_reached(ends);
         }
-        let has_peer_passed = self.is_reachable(&target.borrowed, &target.name).await;
-        if self.detours.locked().missed(ends, has_peer_passed) {
+        let is_reachable_through_peer = self.is_reachable(&target.borrowed, &target.name).await;
+        let has_peer_recovered = self.detours.locked().missed(ends, is_reachable_through_peer);
+        if has_peer_recovered {
             // The peer has recovered from a failure of its own, so the detour works again.
             self.down_hosts.retry_waiting_mail(ends.1);
         }
@@ -93,7 +94,8 @@ impl Transmitter {
     /// Notes that a server has spoken to this node directly.
     pub(super) fn note_reached(&self, ends: Ends) {
         self.down_hosts.mark_up(ends.1);
-        if self.detours.locked().reached(ends) {
+        let has_detour_ended = self.detours.locked().reached(ends);
+        if has_detour_ended {
             tracing::info!(address = %ends.1, "delivering directly again");
         }
     }
@@ -111,7 +113,11 @@ impl Transmitter {
 }
 
 /// Whether a name is the host, the domain or the IP address of a detour. An empty name matches all.
-fn name_matches_detour(name: &str, (_, to): Ends, last: &Carried<Arc<DetourConnections>>) -> bool {
-    let names = [&last.host, &last.domain, &to.ip().to_string()];
+fn name_matches_detour(
+    name: &str,
+    (_, server): Ends,
+    last_use: &Carried<Arc<DetourConnections>>,
+) -> bool {
+    let names = [&last_use.host, &last_use.domain, &server.ip().to_string()];
     name.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
 }

@@ -107,7 +107,8 @@ impl HostReplies {
         Self { is_us: true, ..Self::same_for_all(answer, recipients) }
     }
 
-    /// Adds who has asked for the TLS that has failed, which our own policy does not show.
+    /// Adds to each deferral which of the domain's policies has required TLS, because our own
+    /// configuration does not show that.
     fn name_tls_policy(&mut self, source: &str) {
         for answer in &mut self.answers {
             if let RecipientResult::Deferred { why, .. } = answer {
@@ -209,7 +210,7 @@ impl Transmitter {
         Self { tracer, ..self }
     }
 
-    /// Counts its sessions there.
+    /// Counts its sessions in `sessions`, for the TLS reports.
     pub(crate) fn with_tls_counters(self, sessions: TlsSessions) -> Self {
         Self { tls_sessions: sessions, ..self }
     }
@@ -238,35 +239,32 @@ impl Transmitter {
         self.pool.drain()
     }
 
-    /// Tries the hosts by one path, for the recipients at the indexes `wanted`. Returns one answer for each recipient of the
-    /// transmission, in their order.
+    /// Tries the hosts by one path, for the recipients at the indexes `recipient_indexes`. Returns
+    /// one answer for each recipient of the transmission, in their order.
     async fn try_hosts(
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         path: Path,
-        wanted: &[usize],
-        begin: Instant,
+        recipient_indexes: &[usize],
+        started_at: Instant,
     ) -> Vec<DeliveryAnswer> {
         if path == Path::Direct {
-            self.stop_waiting(transmission, hosts, wanted);
+            self.stop_waiting(transmission, hosts, recipient_indexes);
         }
 
-        let why = "no host to deliver to".into();
-        let untried = DeliveryAnswer::new(RecipientResult::Deferred {
-            why,
-            elsewhere: true,
-            cause: Cause::Other,
-        });
-        let mut results = vec![untried; transmission.recipients.len()];
+        let mut results = vec![untried_answer(); transmission.recipients.len()];
         let mut picker = AddressPicker::new(hosts.to_vec());
         // The MX preference of this cluster, if it turns out to be one of the hosts. Only better
         // hosts may then get the mail.
         let mut own_preference = None;
 
         loop {
-            let mut batch: Vec<usize> =
-                wanted.iter().copied().filter(|index| results[*index].is_open()).collect();
+            let mut batch: Vec<usize> = recipient_indexes
+                .iter()
+                .copied()
+                .filter(|index| results[*index].is_open())
+                .collect();
             if batch.is_empty() {
                 break;
             }
@@ -287,11 +285,12 @@ impl Transmitter {
             // A host that accepts fewer recipients at once gets the message again for the others.
             let mut batch_size = batch.len();
             while !batch.is_empty() {
-                let later = batch.split_off(batch.len().min(batch_size));
+                let remaining = batch.split_off(batch.len().min(batch_size));
                 transmission.fence.settled(&results).await;
                 let replies =
                     self.transact(transmission, &candidate, connector, path, &batch).await;
 
+                // Let the replies influence which hosts are tried next.
                 let is_unreached =
                     replies.failure.as_deref().is_some_and(|(_, error)| error.is_unreached());
                 if path == Path::Direct
@@ -307,7 +306,8 @@ impl Transmitter {
                     picker.give_back(&candidate);
                 }
 
-                let duration = self.clock.instant().saturating_duration_since(begin);
+                // Merge the answers of this host with those of earlier hosts.
+                let duration = self.clock.instant().saturating_duration_since(started_at);
                 for (index, answer) in batch.iter().zip(replies.answers) {
                     let notify = &transmission.recipients[*index].notify;
                     results[*index].merge(DeliveryAnswer {
@@ -321,17 +321,18 @@ impl Transmitter {
                     });
                 }
 
-                let Some(further) = replies.next_transaction else { break };
-                batch_size = further.recipient_limit.unwrap_or(batch_size);
-                let surplus = further.recipients.iter().filter_map(|at| batch.get(*at).copied());
-                batch = surplus.chain(later).collect();
+                let Some(next_transaction) = replies.next_transaction else { break };
+                batch_size = next_transaction.recipient_limit.unwrap_or(batch_size);
+                let surplus =
+                    next_transaction.recipients.iter().filter_map(|at| batch.get(*at).copied());
+                batch = surplus.chain(remaining).collect();
             }
         }
 
         if path == Path::Direct {
             for host in hosts {
                 if own_preference.is_none_or(|own| host.preference < own) {
-                    self.wait_for_down_host(transmission, host, wanted, &mut results);
+                    self.wait_for_down_host(transmission, host, recipient_indexes, &mut results);
                 }
             }
         }
@@ -403,16 +404,17 @@ impl Transmitter {
         Some((source.map(|source| source.address), host.address))
     }
 
-    /// Keeps the connection of this very transaction from waking its addresses, which would then be tried twice.
+    /// Removes these recipients from the mail that waits for the hosts to come back. Otherwise, a
+    /// successful connection for this very transaction would have them tried a second time.
     fn stop_waiting(
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
-        wanted: &[usize],
+        recipient_indexes: &[usize],
     ) {
         let Some((message, addresses)) = transmission.message else { return };
         for host in hosts {
-            let tried = wanted.iter().flat_map(|index| addresses[*index].in_queue());
+            let tried = recipient_indexes.iter().flat_map(|index| addresses[*index].in_queue());
             self.down_hosts.remove_waiting(host.address, message, tried);
         }
     }
@@ -423,10 +425,10 @@ impl Transmitter {
         &self,
         transmission: &Transmission<'_>,
         host: &HostAddress,
-        wanted: &[usize],
+        recipient_indexes: &[usize],
         results: &mut [DeliveryAnswer],
     ) {
-        let deferred = wanted.iter().filter(|index| {
+        let deferred = recipient_indexes.iter().filter(|index| {
             matches!(results[**index].answer, RecipientResult::Deferred { elsewhere: true, .. })
         });
         let mut deferred = deferred.peekable();
@@ -445,7 +447,7 @@ impl Transmitter {
             host.address.ip()
         );
         let answer = RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
-        for index in wanted {
+        for index in recipient_indexes {
             if results[*index].is_open() {
                 let skipped = DeliveryAnswer::new(answer.clone());
                 results[*index].merge(DeliveryAnswer {
@@ -474,11 +476,14 @@ impl Transmitter {
         &self,
         connection: &ConnectionKey,
         name: &str,
-        limit: Duration,
+        connect_timeout: Duration,
     ) -> Result<(), SessionError> {
         let remote = RemoteServer { connection, name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        open(&*self.connector, tokens, remote, &self.own_hostname, limit).await?.quit().await;
+        open(&*self.connector, tokens, remote, &self.own_hostname, connect_timeout)
+            .await?
+            .quit()
+            .await;
         Ok(())
     }
 
@@ -573,17 +578,19 @@ impl Transmitter {
 
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
-        let mut limit = None;
+        let mut suspected_limit = None;
         if let Some(mut session) = self.pool.take(&connection).await {
-            let carried = session.transaction_count;
+            let transaction_count = session.transaction_count;
             let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
             match outcome.session_state {
                 _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
                     return self.pool_or_quit_session(transmission, session, outcome).await;
                 }
+                // The idle connection ended before any content was sent, so a new one may work.
                 SessionState::Stale => {}
+                // The host has deferred `MAIL`, perhaps because of a limit for each connection.
                 SessionState::Spent => {
-                    limit = Some(carried);
+                    suspected_limit = Some(transaction_count);
                     // The host may accept only one connection at a time.
                     session.quit().await;
                 }
@@ -613,10 +620,10 @@ impl Transmitter {
             Ok(mut session) => {
                 session.connection_counter = connection_counter;
                 let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
-                if let Some(limit) = limit
+                if let Some(suspected_limit) = suspected_limit
                     && matches!(outcome.session_state, SessionState::Reusable | SessionState::Over)
                 {
-                    self.pool.learn_limit(candidate.address, limit);
+                    self.pool.learn_limit(candidate.address, suspected_limit);
                 }
                 self.pool_or_quit_session(transmission, session, outcome).await
             }
@@ -650,9 +657,9 @@ impl Transmitter {
     ) -> HostReplies {
         let sends_dsn = session.extensions.dsn;
         let encryption = session.encryption.clone();
-        let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
+        let announced_max = session.extensions.limits.messages.unwrap_or(u32::MAX);
         let transactions_max =
-            transmission.destination.client.connection_max_messages.min(announced);
+            transmission.destination.client.connection_max_messages.min(announced_max);
         let session_to_quit = match outcome.session_state {
             SessionState::Reusable => self.pool.put(session, transactions_max),
             SessionState::Spent => Some(session),
@@ -705,7 +712,7 @@ impl Transmitter {
         let fault = match opened {
             Ok(session) => session.tls_fault.as_ref(),
             Err(SessionError::Tls(why)) => Some(why),
-            // Not about TLS.
+            // Other errors say nothing about TLS.
             Err(_) => return,
         };
         if is_public && connection.protocol == Protocol::Smtp && connection.tls != Tls::Never {
@@ -770,6 +777,12 @@ impl Transmitter {
             rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX),
         );
     }
+}
+
+/// Returns the answer that a recipient keeps if no host is tried for it.
+fn untried_answer() -> DeliveryAnswer {
+    let why = "no host to deliver to".into();
+    DeliveryAnswer::new(RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other })
 }
 
 fn is_without_route(answer: &RecipientResult) -> bool {
