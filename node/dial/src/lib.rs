@@ -58,7 +58,8 @@ pub trait Dialer: Send + Sync + 'static {
         Ok(vec![server.parse().map_err(io::Error::other)?])
     }
 
-    /// Whether it refuses other servers on purpose, so that a refusal is not their fault.
+    /// Whether this dialer is a sandbox that refuses outside servers on purpose. A failure to
+    /// connect then says nothing about the server.
     fn is_confined(&self) -> bool {
         false
     }

@@ -31,7 +31,7 @@ pub fn interleave(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
 /// handshake or more, and must limit its own time.
 ///
 /// # Errors
-/// Those of all attempts, in the order in which they failed.
+/// Returns the errors of all attempts, in the order in which they failed.
 pub async fn race<T, E>(
     attempts: impl IntoIterator<Item = impl Future<Output = Result<T, E>>>,
 ) -> Result<T, Vec<E>> {
@@ -44,6 +44,7 @@ pub async fn race<T, E>(
             Ok(Some(Ok(result))) => return Ok(result),
             Ok(Some(Err(error))) => errors.push(error),
             Ok(None) => return Err(errors),
+            // The head start is over. The running attempts continue while the next one begins.
             Err(_) => {}
         }
     }

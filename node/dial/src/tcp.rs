@@ -49,14 +49,15 @@ impl TcpConnector {
     /// Like [`Dialer::connect`], for a caller that needs the socket itself.
     ///
     /// # Errors
-    /// The same as those of [`Dialer::connect`].
+    /// Fails with `TimedOut` after `limit`, with `NetworkUnreachable` if this machine has no
+    /// route, or with the error of the socket.
     #[allow(clippy::disallowed_methods, reason = "this module owns the sockets of this crate")]
     pub async fn open(
         from: Option<IpAddr>,
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<TcpStream> {
-        find_route(from, to)?;
+        check_route(from, to)?;
         let connect = async {
             let Some(from) = from else {
                 return TcpStream::connect(to).await;
@@ -86,15 +87,16 @@ impl TcpConnector {
 
 /// Asks the kernel whether there is a route to `to`. Sends nothing: to connect a UDP socket only
 /// sets its destination.
-fn find_route(from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
-    let any = match to {
+fn check_route(from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
+    let unspecified = match to {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let source = UdpSocket::bind(SocketAddr::new(from.unwrap_or(any), 0)).and_then(|socket| {
-        socket.connect(to)?;
-        socket.local_addr()
-    });
+    let source =
+        UdpSocket::bind(SocketAddr::new(from.unwrap_or(unspecified), 0)).and_then(|socket| {
+            socket.connect(to)?;
+            socket.local_addr()
+        });
     if is_routable(&source, to.ip(), from.is_some()) {
         return Ok(());
     }
@@ -149,6 +151,6 @@ mod tests {
         ] {
             assert_eq!(is_routable(&found, to, is_explicit), expected, "{found:?} {to}");
         }
-        assert!(find_route(None, "127.0.0.1:9".parse().unwrap()).is_ok());
+        assert!(check_route(None, "127.0.0.1:9".parse().unwrap()).is_ok());
     }
 }

@@ -21,7 +21,7 @@ const CACHE_BYTES: u64 = 16 << 20;
 const OVERHEAD_BYTES: usize = 300;
 
 /// Cached answers of one type, by name.
-pub(super) struct Answers<T> {
+pub(super) struct AnswerCache<T> {
     /// Each answer with the time at which it expires.
     cache: Cache<String, (Instant, CachedAnswer<T>)>,
     /// Label of this type in the metrics.
@@ -32,21 +32,22 @@ pub(super) struct Answers<T> {
 /// Records, or the reason why there are none. Never a temporary error.
 type CachedAnswer<T> = Result<Arc<[T]>, DnsError>;
 
-pub(super) type Hosts = Answers<Mx>;
-pub(super) type Addresses = Answers<IpAddr>;
-pub(super) type Texts = Answers<String>;
-pub(super) type Certificates = Answers<Dane>;
+pub(super) type MxCache = AnswerCache<Mx>;
+pub(super) type AddressCache = AnswerCache<IpAddr>;
+pub(super) type TextCache = AnswerCache<String>;
+pub(super) type TlsaCache = AnswerCache<Dane>;
 
-impl<T: Clone + Send + Sync + 'static> Answers<T> {
-    /// Creates a cache. `heap` returns the memory that a record uses in addition to its own size.
-    pub(super) fn new(kind: &'static str, heap: fn(&T) -> usize) -> Self {
+impl<T: Clone + Send + Sync + 'static> AnswerCache<T> {
+    /// Creates a cache. `heap_bytes` returns the memory that a record uses in addition to its own
+    /// size.
+    pub(super) fn new(kind: &'static str, heap_bytes: fn(&T) -> usize) -> Self {
         // Most names are never asked for again. Without a time to live, their answers would stay
         // until the cache is full.
         let cache = Cache::builder()
             .time_to_live(DNS_TTL_MAX)
             .max_capacity(CACHE_BYTES)
             .weigher(move |name: &String, (_, answer): &(Instant, CachedAnswer<T>)| {
-                entry_bytes(name, answer, heap)
+                entry_bytes(name, answer, heap_bytes)
             })
             .build();
         Self { cache, kind, hits: OnceLock::new() }
@@ -54,8 +55,8 @@ impl<T: Clone + Send + Sync + 'static> Answers<T> {
 
     /// Returns an answer that is still valid.
     pub(super) fn get(&self, name: &str, now: Instant) -> Option<Result<Vec<T>, DnsError>> {
-        let (until, answer) = self.cache.get(&*key(name))?;
-        if until <= now {
+        let (expires_at, answer) = self.cache.get(&*cache_key(name))?;
+        if expires_at <= now {
             return None;
         }
         let hits = self
@@ -65,34 +66,35 @@ impl<T: Clone + Send + Sync + 'static> Answers<T> {
         Some(answer.map(|records| records.to_vec()))
     }
 
-    /// Stores an answer that is valid for `time`. Ignores temporary errors.
+    /// Stores an answer that is valid for `ttl`. Ignores temporary errors.
     pub(super) fn put(
         &self,
         name: &str,
         answer: &Result<Vec<T>, DnsError>,
         now: Instant,
-        time: Duration,
+        ttl: Duration,
     ) {
         let answer = match answer {
             Ok(found) => Ok(Arc::from(found.as_slice())),
             Err(DnsError::Temporary(_)) => return,
             Err(error) => Err(error.clone()),
         };
-        let until = now + time.min(DNS_TTL_MAX);
-        if !time.is_zero() {
-            self.cache.insert(key(name).into_owned(), (until, answer));
+        let expires_at = now + ttl.min(DNS_TTL_MAX);
+        if !ttl.is_zero() {
+            self.cache.insert(cache_key(name).into_owned(), (expires_at, answer));
         }
     }
 }
 
 /// Estimates the memory that an entry of the cache takes.
-fn entry_bytes<T>(name: &str, answer: &CachedAnswer<T>, heap: fn(&T) -> usize) -> u32 {
+fn entry_bytes<T>(name: &str, answer: &CachedAnswer<T>, heap_bytes: fn(&T) -> usize) -> u32 {
     let records = answer.as_deref().unwrap_or_default();
-    let record_bytes: usize = records.iter().map(|record| size_of::<T>() + heap(record)).sum();
+    let record_bytes: usize =
+        records.iter().map(|record| size_of::<T>() + heap_bytes(record)).sum();
     u32::try_from(OVERHEAD_BYTES + name.len() + record_bytes).unwrap_or(u32::MAX)
 }
 
-fn key(name: &str) -> Cow<'_, str> {
+fn cache_key(name: &str) -> Cow<'_, str> {
     let name = name.strip_suffix('.').unwrap_or(name);
     if ascii::is_lowercase(name) {
         Cow::Borrowed(name)
@@ -109,7 +111,7 @@ mod tests {
 
     #[test]
     fn answers_expire_with_their_records() {
-        let answers = Addresses::new("addresses", |_| 0);
+        let answers = AddressCache::new("addresses", |_| 0);
         let (now, address) = (SystemClock.instant(), IpAddr::from([192, 0, 2, 1]));
         let found = Ok(vec![address]);
         assert_eq!(answers.get("a.example", now), None);
@@ -133,7 +135,7 @@ mod tests {
 
     #[test]
     fn long_answers_take_the_place_of_many() {
-        let answers = Texts::new("TXT", String::len);
+        let answers = TextCache::new("TXT", String::len);
         let (now, long) = (SystemClock.instant(), Ok(vec!["x".repeat(1 << 16); 16]));
         for n in 0..100 {
             answers.put(&n.to_string(), &long, now, Duration::from_secs(60));

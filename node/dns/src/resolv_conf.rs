@@ -58,7 +58,7 @@ impl ResolvConf {
 
     fn read(&self) -> io::Result<Vec<SocketAddr>> {
         let bytes = files::read(&self.path, FILE_BYTES_MAX)?;
-        let servers = servers(&String::from_utf8_lossy(&bytes));
+        let servers = parse_servers(&String::from_utf8_lossy(&bytes));
         if servers.is_empty() {
             return Err(io::Error::other("expected a nameserver line with an address, found none"));
         }
@@ -66,11 +66,11 @@ impl ResolvConf {
     }
 }
 
-fn servers(text: &str) -> Vec<SocketAddr> {
-    text.lines().filter_map(server).take(SERVERS_MAX).collect()
+fn parse_servers(text: &str) -> Vec<SocketAddr> {
+    text.lines().filter_map(parse_nameserver_line).take(SERVERS_MAX).collect()
 }
 
-fn server(line: &str) -> Option<SocketAddr> {
+fn parse_nameserver_line(line: &str) -> Option<SocketAddr> {
     let mut words = line.split_ascii_whitespace();
     if words.next()? != "nameserver" {
         return None;
@@ -102,14 +102,14 @@ mod tests {
                     options odd\nnameserver\nnameserver none\nnameservers 192.0.2.2\n\
                     \tnameserver\t2001:db8::53 ; b";
         let expected = ["192.0.2.53:53", "[2001:db8::53]:53"].map(|text| text.parse().unwrap());
-        assert_eq!(servers(text), expected);
-        assert_eq!(servers(&"nameserver ::1\n".repeat(99)).len(), SERVERS_MAX);
+        assert_eq!(parse_servers(text), expected);
+        assert_eq!(parse_servers(&"nameserver ::1\n".repeat(99)).len(), SERVERS_MAX);
     }
 
     #[test]
     fn server_keeps_its_interface() {
         let expected = ["[fe80::53%1]:53", "[fe80::53%7]:53"].map(|text| text.parse().unwrap());
-        assert_eq!(servers("nameserver fe80::53%lo\nnameserver fe80::53%7"), expected);
+        assert_eq!(parse_servers("nameserver fe80::53%lo\nnameserver fe80::53%7"), expected);
     }
 
     #[test]

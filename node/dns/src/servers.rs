@@ -1,9 +1,10 @@
 //! Asks the configured servers, each by UDP, by TCP, and without EDNS. A server that is silent or
 //! answers with an error does not keep the others from answering.
 //!
-//! Each pair of a server and a protocol is a [`Way`]. A question starts with the first way, and
-//! adds the next whenever one fails or takes too long. The first records or denial win. The other
-//! ways that were asked count as *replaced*, and go to the end of the list for a while.
+//! Each pair of a server and a protocol is a [`Channel`]. A question starts with the first channel,
+//! and adds the next whenever one fails or takes too long. The first response wins that has records
+//! or says that there are none. The other channels that were asked count as *replaced*, and go to
+//! the end of the list for a while.
 //!
 //! hickory's own pool takes the first answer, even if it is an error, and never tries TCP after
 //! lost datagrams. So each server has its own pools here.
@@ -35,13 +36,13 @@ use crate::scoped::Sockets;
 pub(crate) const DNS_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for an answer, as a multiple of [`DNS_ATTEMPT_TIMEOUT`].
-const DNS_ATTEMPTS: usize = 2;
+const ANSWER_TIMEOUT_FACTOR: usize = 2;
 
 /// How long a server is asked last after another one had to answer in its place. Then one question
 /// tries it first again, so that a dead server delays only one question a minute.
-const REPLACED_FOR: Duration = Duration::from_secs(60);
+const DEMOTION_PERIOD: Duration = Duration::from_secs(60);
 
-/// How long an answer with EDNS proves that questions about DNSSEC need not do without it.
+/// For this long after an answer with EDNS, questions about DNSSEC are only asked with EDNS.
 const EDNS_PROVEN_FOR: Duration = Duration::from_secs(3_600);
 
 /// The servers of a resolver.
@@ -50,15 +51,15 @@ pub(super) struct Servers {
     /// The number of times that the resolver had changed its servers before it got these.
     pub(super) generation: u64,
     /// Each server by the first protocol, then each by the second, and so on.
-    ways: Vec<Way>,
+    channels: Vec<Channel>,
 }
 
 /// One way to ask a question: a server together with a protocol.
-struct Way {
+struct Channel {
     server: SocketAddr,
     protocol: Protocol,
     pool: NameServerPool<Connections>,
-    standing: Mutex<Standing>,
+    history: Mutex<History>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,24 +84,24 @@ impl Protocol {
     }
 }
 
-/// Recent results of a way.
+/// Recent results of a channel.
 #[derive(Debug, Default)]
-struct Standing {
-    /// Last time that this way answered.
+struct History {
+    /// Last time that this channel answered.
     answered: Option<Instant>,
-    /// Last time that another way answered in its place.
+    /// Last time that another channel answered in its place.
     replaced: Option<Instant>,
 }
 
 impl Servers {
     pub(super) fn new(addresses: &[SocketAddr], generation: u64) -> Result<Self, NetError> {
-        let mut ways = Vec::new();
+        let mut channels = Vec::new();
         for protocol in [Protocol::Udp, Protocol::Tcp, Protocol::WithoutEdns] {
             for server in addresses {
-                ways.push(Way::new(*server, protocol)?);
+                channels.push(Channel::new(*server, protocol)?);
             }
         }
-        Ok(Self { addresses: addresses.to_vec(), generation, ways })
+        Ok(Self { addresses: addresses.to_vec(), generation, channels })
     }
 
     /// Whether all servers are on this machine. Only then nobody can change what they say about
@@ -110,7 +111,8 @@ impl Servers {
     }
 
     /// Asks one server after the other, until one returns records or says that there are none. The
-    /// caller limits the time. If `wants_dnssec` is set, the answer tells whether DNSSEC protects it.
+    /// caller limits the time. If `wants_dnssec` is set, the answer tells whether DNSSEC protects
+    /// it.
     pub(super) async fn ask(
         &self,
         query: &Query,
@@ -121,26 +123,27 @@ impl Servers {
         // difficult, which a stranger can arrange, must not fall back to asking without EDNS.
         let knows_edns = self.has_answered_with_edns(begun);
         let needs_edns = wants_dnssec && knows_edns;
-        let mut ways = self.choose_order(begun);
-        ways.retain(|way| way.protocol.has_edns() || !needs_edns);
+        let mut channels = self.choose_order(begun);
+        channels.retain(|channel| channel.protocol.has_edns() || !needs_edns);
 
         let mut asked = Vec::new();
         let mut in_flight = FuturesUnordered::new();
         let mut error = NetError::NoConnections;
         loop {
-            if !ways.is_empty() {
-                let way = ways.remove(0);
-                asked.push(way);
-                in_flight.push(async move { (way, way.ask(query.clone(), wants_dnssec).await) });
+            if !channels.is_empty() {
+                let channel = channels.remove(0);
+                asked.push(channel);
+                in_flight
+                    .push(async move { (channel, channel.ask(query.clone(), wants_dnssec).await) });
             }
             match timeout(DNS_ATTEMPT_TIMEOUT, in_flight.next()).await {
-                Ok(Some((way, Err(e)))) if is_temporary(&e) => {
+                Ok(Some((channel, Err(e)))) if is_temporary(&e) => {
                     let is_answer = matches!(e, NetError::Dns(_));
                     if is_answer {
                         // The server would give the same answer again, unless EDNS is the cause.
                         let blames_edns = may_refuse_edns(&e, knows_edns);
-                        ways.retain(|other| {
-                            other.server != way.server
+                        channels.retain(|other| {
+                            other.server != channel.server
                                 || (blames_edns && !other.protocol.has_edns())
                         });
                     }
@@ -149,13 +152,13 @@ impl Servers {
                         error = e;
                     }
                 }
-                Ok(Some((way, answer))) => {
-                    update_standings(way, &asked, begun);
+                Ok(Some((channel, answer))) => {
+                    update_histories(channel, &asked, begun);
                     return answer;
                 }
-                // Every way has failed.
+                // Every channel has failed.
                 Ok(None) => return Err(error),
-                // The ways so far are slow. They go on while the next one is started.
+                // The channels so far are slow. They go on while the next one is started.
                 Err(_) => {}
             }
         }
@@ -163,28 +166,28 @@ impl Servers {
 
     /// Whether any server has recently answered a question with EDNS.
     fn has_answered_with_edns(&self, now: Instant) -> bool {
-        let ways = self.ways.iter().filter(|way| way.protocol.has_edns());
-        let mut times = ways.filter_map(|way| way.standing.locked().answered);
+        let channels = self.channels.iter().filter(|channel| channel.protocol.has_edns());
+        let mut times = channels.filter_map(|channel| channel.history.locked().answered);
         times.any(|answered| now < answered + EDNS_PROVEN_FOR)
     }
 
-    /// Returns the ways in the order of the configuration, but those that were recently replaced
-    /// last.
-    fn choose_order(&self, now: Instant) -> Vec<&Way> {
-        let (mut ways, replaced): (Vec<_>, Vec<_>) =
-            self.ways.iter().partition(|way| way.standing.locked().claim_priority(now));
-        ways.extend(replaced);
-        ways
+    /// Returns the channels in the configured order, but with the recently replaced ones last. If a
+    /// replaced channel is due for another try, this call claims that try for its question.
+    fn choose_order(&self, now: Instant) -> Vec<&Channel> {
+        let (mut channels, replaced): (Vec<_>, Vec<_>) =
+            self.channels.iter().partition(|channel| channel.history.locked().claim_priority(now));
+        channels.extend(replaced);
+        channels
     }
 }
 
-impl Way {
+impl Channel {
     fn new(server: SocketAddr, protocol: Protocol) -> Result<Self, NetError> {
         let mut options = ResolverOpts::default();
-        // The next way is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer. The
-        // last resort gets less time, so that a name without an answer does not fail later.
-        let attempts = if protocol.has_edns() { DNS_ATTEMPTS } else { 1 };
-        options.timeout = DNS_ATTEMPT_TIMEOUT * attempts as u32;
+        // The next channel is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer.
+        // The last resort gets less time, so that a name without an answer does not fail later.
+        let timeout_factor = if protocol.has_edns() { ANSWER_TIMEOUT_FACTOR } else { 1 };
+        options.timeout = DNS_ATTEMPT_TIMEOUT * timeout_factor as u32;
         // Sessions, deliveries and other nodes each have their own limit.
         options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
         let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
@@ -197,9 +200,10 @@ impl Way {
         for connection in &mut connections {
             connection.port = server.port();
         }
-        let config = NameServerConfig::new(server.ip(), true, connections);
+        let trust_negative_responses = true;
+        let config = NameServerConfig::new(server.ip(), trust_negative_responses, connections);
         let pool = NameServerPool::from_config([config], context, Connections(Sockets::to(server)));
-        Ok(Self { server, protocol, pool, standing: Mutex::default() })
+        Ok(Self { server, protocol, pool, history: Mutex::default() })
     }
 
     async fn ask(&self, query: Query, wants_dnssec: bool) -> Result<DnsResponse, NetError> {
@@ -208,7 +212,8 @@ impl Way {
         options.edns_set_dnssec_ok = wants_dnssec;
         let mut request = DnsRequest::from_query(query, options);
         // Without EDNS, only this bit asks for the DNSSEC state (RFC 6840 §5.7). It is set even if
-        // `wants_dnssec` is not, because the pool lets questions that differ only in it share an answer.
+        // `wants_dnssec` is not, because the pool lets questions that differ only in it share an
+        // answer.
         request.metadata.authentic_data = !self.protocol.has_edns();
         let answer = self.pool.send(request).first_answer().await?;
         match answer.response_code {
@@ -218,15 +223,15 @@ impl Way {
     }
 }
 
-impl Standing {
-    /// Returns whether the caller may ask this way before those that were replaced. A replaced way
-    /// grants that to one caller in each [`REPLACED_FOR`].
+impl History {
+    /// Returns whether the caller may ask this channel before those that were replaced. A replaced
+    /// channel grants that to one caller in each [`DEMOTION_PERIOD`].
     fn claim_priority(&mut self, now: Instant) -> bool {
         match self.replaced {
             None => true,
-            Some(since) if now.saturating_duration_since(since) < REPLACED_FOR => false,
+            Some(since) if now.saturating_duration_since(since) < DEMOTION_PERIOD => false,
             Some(_) => {
-                // Try this way again with this question. The others avoid it until there is a
+                // Try this channel again with this question. The others avoid it until there is a
                 // result.
                 self.replaced = Some(now);
                 true
@@ -238,9 +243,9 @@ impl Standing {
         *self = Self { answered: Some(now), replaced: None };
     }
 
-    /// Records that another way answered a question in place of this one. If this way has answered
-    /// other questions since `begun`, it works, and only that question was difficult. Returns
-    /// whether the way was good until now.
+    /// Records that another channel answered in place of this one. Nothing changes if this channel
+    /// has answered other questions since `begun`, because then only that question was difficult.
+    /// Returns whether the channel has newly become replaced.
     fn note_replaced(&mut self, begun: Instant, now: Instant) -> bool {
         if self.answered.is_some_and(|answered| answered >= begun) {
             return false;
@@ -249,15 +254,15 @@ impl Standing {
     }
 }
 
-/// Records which way answered a question, and which ways did not.
-fn update_standings(answered: &Way, asked: &[&Way], begun: Instant) {
+/// Records which channel answered a question, and which channels did not.
+fn update_histories(answered: &Channel, asked: &[&Channel], begun: Instant) {
     let now = SystemClock.instant();
-    for way in asked {
-        if std::ptr::eq(*way, answered) {
-            way.standing.locked().note_answer(now);
-        } else if way.standing.locked().note_replaced(begun, now) {
-            let server = way.server;
-            let protocol = way.protocol.name();
+    for channel in asked {
+        if std::ptr::eq(*channel, answered) {
+            channel.history.locked().note_answer(now);
+        } else if channel.history.locked().note_replaced(begun, now) {
+            let server = channel.server;
+            let protocol = channel.protocol.name();
             let by = answered.server;
             tracing::info!(%server, protocol, %by, "DNS server did not answer, but the next one did");
         }
@@ -291,17 +296,17 @@ mod tests {
     fn replaced_server_is_retried_by_one_question_a_minute() {
         let start = SystemClock.instant();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut standing = Standing::default();
-        assert!(standing.claim_priority(start));
-        assert!(standing.note_replaced(start, at(3)));
-        assert!(!standing.note_replaced(start, at(3)), "no news");
-        assert!(!standing.claim_priority(at(62)));
-        assert!(standing.claim_priority(at(63)));
-        assert!(!standing.claim_priority(at(63)), "the second question does not wait for it");
-        standing.note_answer(at(64));
-        assert!(standing.claim_priority(at(64)));
+        let mut history = History::default();
+        assert!(history.claim_priority(start));
+        assert!(history.note_replaced(start, at(3)));
+        assert!(!history.note_replaced(start, at(3)), "no news");
+        assert!(!history.claim_priority(at(62)));
+        assert!(history.claim_priority(at(63)));
+        assert!(!history.claim_priority(at(63)), "the second question does not wait for it");
+        history.note_answer(at(64));
+        assert!(history.claim_priority(at(64)));
         // The server works, but did not answer a question that began earlier.
-        assert!(!standing.note_replaced(at(61), at(65)));
-        assert!(standing.claim_priority(at(65)));
+        assert!(!history.note_replaced(at(61), at(65)));
+        assert!(history.claim_priority(at(65)));
     }
 }

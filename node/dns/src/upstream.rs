@@ -15,10 +15,12 @@ use super::{
     servers::Servers,
 };
 
+/// The current DNS servers of a resolver.
 pub(super) struct Upstream(Mutex<State>);
 
 struct State {
     servers: Arc<Servers>,
+    /// The file whose changes are followed, or `None` if the servers are fixed.
     file: Option<ResolvConf>,
 }
 

@@ -26,16 +26,16 @@ pub(crate) type Sender = mpsc::Sender<Option<Bytes>>;
 pub(crate) struct Chunks {
     /// The fields, without the empty line after them.
     header: Bytes,
-    arriving: mpsc::Receiver<Option<Bytes>>,
+    receiver: mpsc::Receiver<Option<Bytes>>,
     /// Chunks after the header that were not read yet, or that are kept.
-    waiting: VecDeque<Bytes>,
-    waiting_bytes: usize,
-    /// The index in `waiting` of the next chunk to read. It stays 0 once chunks are no longer kept.
-    read: usize,
+    queue: VecDeque<Bytes>,
+    queued_bytes: usize,
+    /// The index in `queue` of the next chunk to read. It stays 0 once chunks are no longer kept.
+    read_index: usize,
     /// The message is still short enough for chunks to be kept after they are read.
     keeps_chunks: bool,
     /// Chunks were read that are not kept.
-    is_partly_gone: bool,
+    has_dropped_chunks: bool,
     has_ended: bool,
     /// Bytes that have arrived.
     size: u64,
@@ -44,16 +44,16 @@ pub(crate) struct Chunks {
 
 impl Chunks {
     pub(crate) fn new(header: Bytes, size_max: u64) -> (Sender, Self) {
-        let (sender, arriving) = mpsc::channel(CHUNKS_WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
         let size = header.len() as u64;
         let chunks = Self {
             header,
-            arriving,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            read: 0,
+            receiver,
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            read_index: 0,
             keeps_chunks: true,
-            is_partly_gone: false,
+            has_dropped_chunks: false,
             has_ended: false,
             size,
             size_max,
@@ -66,8 +66,8 @@ impl Chunks {
         &self.header
     }
 
-    /// Waits for the end of the message, and returns its size. Returns `None` as soon as the message
-    /// is too long to be kept.
+    /// Waits for the end of the message, and returns its size. Returns `None` as soon as the
+    /// message is too long to be kept.
     pub(crate) async fn whole(&mut self) -> Result<Option<u64>, FilterError> {
         while self.keeps_chunks && !self.has_ended {
             self.receive().await?;
@@ -78,31 +78,31 @@ impl Chunks {
     /// Returns the next chunk after the header, or `None` at the end. The empty line comes first,
     /// and then the body.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FilterError> {
-        while self.read == self.waiting.len() {
+        while self.read_index == self.queue.len() {
             if self.has_ended {
                 return Ok(None);
             }
             self.receive().await?;
         }
         if self.keeps_chunks {
-            self.read += 1;
-            return Ok(self.waiting.get(self.read - 1).cloned());
+            self.read_index += 1;
+            return Ok(self.queue.get(self.read_index - 1).cloned());
         }
-        self.is_partly_gone = true;
-        let chunk = self.waiting.pop_front();
-        self.waiting_bytes -= chunk.as_ref().map_or(0, Bytes::len);
+        self.has_dropped_chunks = true;
+        let chunk = self.queue.pop_front();
+        self.queued_bytes -= chunk.as_ref().map_or(0, Bytes::len);
         Ok(chunk)
     }
 
-    /// Starts again from the beginning. Returns false if that is gone.
+    /// Restarts reading at the first chunk. Returns false if that chunk has already been dropped.
     pub(crate) fn rewind(&mut self) -> bool {
-        self.read = 0;
-        !self.is_partly_gone
+        self.read_index = 0;
+        !self.has_dropped_chunks
     }
 
     /// Waits for one more chunk, or for the end of the message.
     async fn receive(&mut self) -> Result<(), FilterError> {
-        let Some(chunk) = self.arriving.recv().await.ok_or(FilterError::Aborted)? else {
+        let Some(chunk) = self.receiver.recv().await.ok_or(FilterError::Aborted)? else {
             self.has_ended = true;
             return Ok(());
         };
@@ -111,14 +111,14 @@ impl Chunks {
             return Err(FilterError::larger_than(self.size_max));
         }
 
-        self.waiting_bytes += chunk.len();
-        self.waiting.push_back(chunk);
-        if self.keeps_chunks && self.waiting_bytes > KEPT_BYTES_MAX {
+        self.queued_bytes += chunk.len();
+        self.queue.push_back(chunk);
+        if self.keeps_chunks && self.queued_bytes > KEPT_BYTES_MAX {
             // The message has become too long to replay, so drop the chunks that were read.
             self.keeps_chunks = false;
-            self.is_partly_gone = self.read > 0;
-            let read = self.waiting.drain(..std::mem::take(&mut self.read));
-            self.waiting_bytes -= read.map(|chunk| chunk.len()).sum::<usize>();
+            self.has_dropped_chunks = self.read_index > 0;
+            let read_chunks = self.queue.drain(..std::mem::take(&mut self.read_index));
+            self.queued_bytes -= read_chunks.map(|chunk| chunk.len()).sum::<usize>();
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ mod tests {
         assert!(!writer.is_finished(), "the writer waits for the reader");
         assert_eq!(rest(&mut chunks).await, 5_000_000);
         assert!(!chunks.rewind());
-        assert_eq!(chunks.waiting_bytes, 0);
+        assert_eq!(chunks.queued_bytes, 0);
     }
 
     #[tokio::test]

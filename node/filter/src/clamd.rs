@@ -13,11 +13,12 @@ const ANSWER_BYTES_MAX: u64 = 4_096;
 const REFUSED: Enhanced = Enhanced::new("5.7.1");
 
 /// Signature names for content that could not be scanned, and so may contain anything.
-const UNCHECKED: [&str; 2] = ["Heuristics.Limits.Exceeded", "Heuristics.Encrypted"];
+const UNSCANNED_PREFIXES: [&str; 2] = ["Heuristics.Limits.Exceeded", "Heuristics.Encrypted"];
 
 /// Signature names for content that is suspicious, but not a virus.
-const SUSPICIOUS: [&str; 1] = ["Heuristics.OLE2.ContainsMacros"];
+const SUSPICIOUS_PREFIXES: [&str; 1] = ["Heuristics.OLE2.ContainsMacros"];
 
+/// Sends a message to clamd and returns its verdict.
 pub(crate) async fn check(
     mut connection: Connection,
     filter: &Filter,
@@ -34,8 +35,9 @@ pub(crate) async fn check(
     if let Ok(answer) = &received
         && !answer.is_empty()
     {
-        return read(answer, filter);
+        return parse_answer(answer, filter);
     }
+    // There is no answer. Report the error of sending, or else that of receiving.
     sent?;
     Err(FilterError::answer(&received?))
 }
@@ -58,7 +60,7 @@ async fn send(connection: &mut Connection, chunks: &mut Chunks) -> Result<(), Fi
 }
 
 /// Interprets an answer such as `stream: OK` or `stream: NAME FOUND`.
-fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, FilterError> {
+fn parse_answer(answer: &[u8], filter: &Filter) -> Result<FilterResult, FilterError> {
     let text = String::from_utf8_lossy(answer);
     let text = text.trim();
     let name = &filter.name;
@@ -73,11 +75,11 @@ fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, FilterError> {
     }
 
     let virus = result.strip_suffix(" FOUND").ok_or_else(|| FilterError::answer(answer))?;
-    if UNCHECKED.iter().any(|unchecked| virus.starts_with(unchecked)) {
+    if UNSCANNED_PREFIXES.iter().any(|unchecked| virus.starts_with(unchecked)) {
         return Err(FilterError::TooLarge(format!("the scanner cannot scan all of it ({virus})")));
     }
     let why = format!("{name}: {virus}");
-    if SUSPICIOUS.iter().any(|suspicious| virus.starts_with(suspicious)) {
+    if SUSPICIOUS_PREFIXES.iter().any(|suspicious| virus.starts_with(suspicious)) {
         let hold = Edit::Hold { reason: why.clone(), score: None, recheck: None, is_spam: false };
         return Ok(FilterResult { why, edits: vec![hold], ..FilterResult::default() });
     }
@@ -99,9 +101,9 @@ mod tests {
     #[test]
     fn answers_are_understood() {
         let filter = Filter::new("virus", Protocol::Clamd, Vec::new());
-        let read = |answer: &str| read(answer.as_bytes(), &filter);
-        assert_eq!(read("stream: OK").unwrap().verdict, Verdict::Accept);
-        let found = read("stream: Win.Test.EICAR_HDB-1 FOUND\n").unwrap();
+        let parse_answer = |answer: &str| parse_answer(answer.as_bytes(), &filter);
+        assert_eq!(parse_answer("stream: OK").unwrap().verdict, Verdict::Accept);
+        let found = parse_answer("stream: Win.Test.EICAR_HDB-1 FOUND\n").unwrap();
         assert!(
             found.found_malware
                 && matches!(&found.verdict, Verdict::Deny(text) if text.contains("EICAR"))
@@ -111,12 +113,15 @@ mod tests {
             "stream: Heuristics.Limits.Exceeded.MaxFileSize FOUND",
             "stream: Heuristics.Encrypted.Zip FOUND",
         ] {
-            assert!(matches!(read(unchecked), Err(FilterError::TooLarge(_))), "{unchecked}");
+            assert!(
+                matches!(parse_answer(unchecked), Err(FilterError::TooLarge(_))),
+                "{unchecked}"
+            );
         }
-        let macros = read("stream: Heuristics.OLE2.ContainsMacros.VBA FOUND").unwrap();
+        let macros = parse_answer("stream: Heuristics.OLE2.ContainsMacros.VBA FOUND").unwrap();
         assert!(!macros.found_malware && matches!(macros.edits[..], [Edit::Hold { .. }]));
         for garbage in ["", "OK", "stream: ", "stream: Can't allocate memory ERROR", "\u{fffd}"] {
-            assert!(matches!(read(garbage), Err(FilterError::Answer(_))), "{garbage}");
+            assert!(matches!(parse_answer(garbage), Err(FilterError::Answer(_))), "{garbage}");
         }
     }
 }

@@ -51,6 +51,7 @@ impl Connection {
         Ok(Self::over(connect(dialer, address, max_wait).await?, max_wait))
     }
 
+    /// Wraps a connected socket. `max_wait` is the time limit for each step.
     pub(crate) fn over(socket: Box<dyn Stream>, max_wait: Duration) -> Self {
         Self { socket: BufReader::new(socket), max_wait, deadline: Instant::now() + max_wait }
     }
@@ -78,14 +79,17 @@ impl Connection {
     }
 
     /// Reads a line, and returns it without its LF. Returns `None` if the connection ends first.
-    pub(crate) async fn read_line(&mut self, max: u64) -> Result<Option<Vec<u8>>, FilterError> {
+    pub(crate) async fn read_line(
+        &mut self,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>, FilterError> {
         let mut bytes = Vec::new();
-        let mut limited = (&mut self.socket).take(max);
+        let mut limited = (&mut self.socket).take(bytes_max);
         timeout_at(self.deadline, limited.read_until(b'\n', &mut bytes)).await??;
         if bytes.pop_if(|last| *last == b'\n').is_some() {
             return Ok(Some(bytes));
         }
-        if bytes.len() as u64 == max { Err(FilterError::answer(&bytes)) } else { Ok(None) }
+        if bytes.len() as u64 == bytes_max { Err(FilterError::answer(&bytes)) } else { Ok(None) }
     }
 
     /// Whether more has arrived than was read.
@@ -93,14 +97,18 @@ impl Connection {
         !self.socket.buffer().is_empty()
     }
 
-    /// Reads up to `end`, which is not returned, or up to the end of the connection.
-    pub(crate) async fn read_until(&mut self, end: u8, max: u64) -> Result<Vec<u8>, FilterError> {
+    /// Reads up to `delimiter`, which is not returned, or up to the end of the connection.
+    pub(crate) async fn read_until(
+        &mut self,
+        delimiter: u8,
+        bytes_max: u64,
+    ) -> Result<Vec<u8>, FilterError> {
         let mut bytes = Vec::new();
-        let mut limited = (&mut self.socket).take(max);
-        timeout_at(self.deadline, limited.read_until(end, &mut bytes)).await??;
-        if bytes.last() == Some(&end) {
+        let mut limited = (&mut self.socket).take(bytes_max);
+        timeout_at(self.deadline, limited.read_until(delimiter, &mut bytes)).await??;
+        if bytes.last() == Some(&delimiter) {
             bytes.pop();
-        } else if bytes.len() as u64 == max {
+        } else if bytes.len() as u64 == bytes_max {
             return Err(FilterError::answer(&bytes));
         }
         Ok(bytes)

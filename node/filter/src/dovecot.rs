@@ -36,7 +36,9 @@ const USER_BYTES_MAX: usize = 255;
 pub struct Request<'a> {
     /// Dovecot can have a password database for each service, such as `smtp` or `imap`.
     pub service: &'static str,
+    /// The address of the client, which Dovecot calls `rip` (remote IP).
     pub client: IpAddr,
+    /// The address to which the client has connected, which Dovecot calls `lip` (local IP).
     pub server: Option<IpAddr>,
     pub user: &'a str,
     pub password: &'a [u8],
@@ -48,7 +50,7 @@ pub enum Answer {
     /// The password is that of this user. Dovecot may give another name than the client did.
     Right(String),
     Wrong,
-    /// Nobody can tell now.
+    /// No server can check passwords now.
     Unavailable,
     /// A server works, but cannot tell for this user.
     UnavailableForUser,
@@ -121,7 +123,7 @@ async fn ask(dialer: &dyn Dialer, server: &str, request: &Request<'_>) -> Result
         format!("AUTH\t1\tPLAIN\tservice={service}\tnologin\tsecured\trip={client}{local}\tresp=");
     let line = Zeroizing::new([start.as_str(), response.as_str(), "\n"].concat());
     connection.write(line.as_bytes()).await?;
-    verdict(&connection.read_until(b'\n', LINE_BYTES_MAX).await?, user)
+    parse_verdict(&connection.read_until(b'\n', LINE_BYTES_MAX).await?, user)
 }
 
 /// Makes sure that the peer is Dovecot, before it gets a password.
@@ -146,7 +148,7 @@ async fn read_greeting(connection: &mut Connection) -> Result<(), Error> {
 }
 
 /// Reads the answer to the request of `user`.
-fn verdict(line: &[u8], user: &str) -> Result<Answer, Error> {
+fn parse_verdict(line: &[u8], user: &str) -> Result<Answer, Error> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b'\t').collect();
     let [result, b"1", parameters @ ..] = fields.as_slice() else { return Err(Error::Protocol) };
     let parameters = Parameters(parameters);
@@ -155,8 +157,8 @@ fn verdict(line: &[u8], user: &str) -> Result<Answer, Error> {
             Err(Error::Temporary)
         }
         b"FAIL" => Ok(Answer::Wrong),
-        // With these fields, Dovecot may say OK to any password, and the answer does not show whether
-        // it has. A proxy leaves the check to the server behind it.
+        // With these fields, Dovecot may say OK to any password, and the answer does not show
+        // whether it has. A proxy leaves the check to the server behind it.
         b"OK" if parameters.has("proxy") || parameters.has("proxy_maybe") => Err(Error::Proxy),
         b"OK" if parameters.has("nologin") => Ok(Answer::Wrong),
         b"OK" => {
@@ -217,7 +219,7 @@ mod tests {
             ("OK", None),
             ("", None),
         ] {
-            assert_eq!(verdict(line.as_bytes(), "Anna").ok(), expected, "{line:?}");
+            assert_eq!(parse_verdict(line.as_bytes(), "Anna").ok(), expected, "{line:?}");
         }
     }
 }

@@ -8,7 +8,7 @@ use ppsw_policy::{Edit, Fallback, Filter, FilterResult, Protocol, Verdict};
 use crate::Facts;
 
 /// A failure of this system (RFC 3463 §3.4).
-const SYSTEM_LATER: Enhanced = Enhanced::new("4.3.0");
+const TEMPORARY_SYSTEM_FAILURE: Enhanced = Enhanced::new("4.3.0");
 
 /// How much of an unexpected answer an error quotes.
 const QUOTED_BYTES_MAX: usize = 80;
@@ -29,10 +29,12 @@ pub(crate) enum FilterError {
     Busy,
     #[error("it has failed repeatedly and is skipped for a few seconds")]
     CircuitOpen,
+    /// The message exceeds a limit, or the scanner cannot look into all of it.
     #[error("{0}")]
     TooLarge(String),
     #[error("the message ended too early")]
     Aborted,
+    /// The check was given up for this reason, and no other server is tried.
     #[error("{0}")]
     Skipped(String),
     #[error("a node of `ppswd dev --policy` asks no other servers")]
@@ -83,7 +85,7 @@ impl FilterError {
             Fallback::Defer => FilterResult {
                 // The client need not know how our filters work.
                 verdict: Verdict::Defer("Message cannot be checked now, try again later".into()),
-                codes: Codes::of(SYSTEM_LATER),
+                codes: Codes::of(TEMPORARY_SYSTEM_FAILURE),
                 ..unchecked
             },
             Fallback::Hold => {

@@ -13,10 +13,10 @@ use crate::{
 };
 
 #[derive(Debug)]
-struct Ignored;
+struct DiscardedBodies;
 
 #[async_trait]
-impl NewBodies for Ignored {
+impl NewBodies for DiscardedBodies {
     async fn add(&self, _: &str, _: Bytes) -> Result<(), String> {
         Ok(())
     }
@@ -34,13 +34,14 @@ pub fn filter_answer(data: &[u8]) {
         0 => Protocol::Clamd,
         1 => Protocol::Spamd,
         2 => Protocol::Milter,
-        _ => return drop(rspamd::read(answer, "filter", b"Subject: x\r\n")),
+        _ => return drop(rspamd::parse_answer(answer, "filter", b"Subject: x\r\n")),
     };
     let filter = Filter {
         timeout: Duration::from_millis(10),
         ..Filter::new("filter", protocol, Vec::new())
     };
     let socket = tokio::io::join(Cursor::new(answer.to_vec()), tokio::io::sink());
+    // Any verdict or error is acceptable. The fuzzer looks only for panics.
     let _: Result<_, FilterError> = runtime.block_on(async {
         let connection = Connection::over(Box::new(socket), filter.timeout);
         let (sender, mut chunks) = Chunks::new(Bytes::from_static(b"Subject: x\r\n"), 1_000);
@@ -53,10 +54,10 @@ pub fn filter_answer(data: &[u8]) {
             _ => {
                 let header = chunks.header();
                 let body = &Bytes::from_static(b"\r\nx\r\n");
-                let message = Message { header, body, new_bodies: &Ignored };
+                let message = Message { header, body, new_bodies: &DiscardedBodies };
                 milter::Link::negotiate(connection, &filter)
                     .await?
-                    .content(&filter, &facts(), message)
+                    .check_content(&filter, &facts(), message)
                     .await
             }
         }

@@ -1,9 +1,10 @@
 //! Asks content filters about messages: clamd, rspamd, spamd and milters. [`PolicyServices`] asks
 //! policy services about commands.
 //!
-//! [`Filters`] knows the servers. [`Filters::scan`] starts a [`Scan`] of a complete message, which ends
-//! with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP session. A slow
-//! filter slows down only the client whose message it checks, and a slow client slows down nobody.
+//! [`Filters`] knows the servers. [`Filters::scan`] starts a [`Scan`] of a complete message, which
+//! ends with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP
+//! session. A slow filter slows down only the client whose message it checks, and a slow client
+//! slows down nobody.
 //!
 //! [`dovecot`] and [`saslauthd`] use the same kinds of sockets to check passwords.
 
@@ -44,7 +45,7 @@ pub struct Facts {
     pub host_name: String,
     /// Name of the service that the client uses.
     pub service_name: String,
-    /// Empty before `DATA`.
+    /// The ID of the message, which is empty before `DATA`.
     pub id: String,
     pub client: SocketAddr,
     pub client_name: Option<String>,
@@ -92,7 +93,7 @@ pub trait NewBodies: Debug + Send + Sync {
 }
 
 /// Removes the brackets of an address, and a name before them.
-pub(crate) fn bare(address: &str) -> String {
+pub(crate) fn bare_address(address: &str) -> String {
     let address = address.trim();
     let inner = address.strip_suffix('>').and_then(|rest| rest.split_once('<'));
     inner.map_or(address, |(_, inner)| inner).to_owned()

@@ -37,17 +37,18 @@ impl PolicyServices {
     /// Sends a complete request. Returns within the timeout of the service.
     pub async fn ask(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
         let server = self.server(&service.server);
-        let asked = async {
+        let attempt = async {
             if !server.may_ask() {
                 return Err(FilterError::CircuitOpen);
             }
             timeout(service.timeout, ask(&server, service, request)).await?
         };
-        let (result, answer) = match asked.await {
+        let (result_label, answer) = match attempt.await {
             Ok(action) => {
                 server.succeeded();
                 ("answered", ServiceAnswer::Action(action))
             }
+            // A demo node asks no services. `DUNNO` is the action that makes no decision.
             Err(FilterError::SwitchedOff) => return ServiceAnswer::Action("DUNNO".to_owned()),
             Err(failure) => {
                 if !matches!(failure, FilterError::CircuitOpen) {
@@ -59,7 +60,7 @@ impl PolicyServices {
         };
 
         let server = service.server.clone();
-        counter!("ppsw_policy_service_requests_total", "server" => server, "result" => result)
+        counter!("ppsw_policy_service_requests_total", "server" => server, "result" => result_label)
             .increment(1);
         answer
     }

@@ -20,11 +20,11 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-pub(crate) use answer::read;
+pub(crate) use answer::parse_answer;
 
 use crate::{Facts, chunks::Chunks, connection::connect, failure::FilterError, server::Server};
 
-/// Longest answer. One of 500 rules has 50 KiB.
+/// The size limit of an answer. An answer that lists 500 rules takes 50 KiB.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
 type Body = UnsyncBoxBody<Bytes, std::io::Error>;
@@ -65,32 +65,35 @@ async fn ask(
     facts: &Facts,
     chunks: &mut Chunks,
 ) -> Result<FilterResult, FilterError> {
+    // The length is known only if the message is short enough to be buffered completely.
     let length = chunks.whole().await?;
     let (sender, receiver) = mpsc::channel::<Result<Frame<Bytes>, std::io::Error>>(1);
     let body = StreamBody::new(ReceiverStream::new(receiver).into_stream());
-    let request = request(&server.address, facts, length, body.boxed_unsync())?;
+    let request = build_request(&server.address, facts, length, body.boxed_unsync())?;
 
     let mut deadline = Instant::now() + filter.timeout;
     let mut response = std::pin::pin!(link.send_request(request));
     let mut next = Some(chunks.header().clone());
-    // Feed the message into the body of the request. `early` is the response if the server answers
-    // before it has read everything.
-    let early = loop {
+    // Feed the message into the body of the request. `early_response` is the response if the server
+    // answers before it has read everything.
+    let early_response = loop {
         let Some(chunk) = next else { break None };
         let send = timeout(filter.timeout, sender.send(Ok(Frame::data(chunk))));
         tokio::select! {
             response = &mut response => break Some(response),
             sent = send => match sent? {
                 Ok(()) => {}
+                // The connection takes no more of the body. The response will tell why.
                 Err(_) => break None,
             }
         }
         next = chunks.next().await?;
         deadline = Instant::now() + filter.timeout;
     };
+    // Closing the channel ends the body of the request.
     drop(sender);
 
-    let response = match early {
+    let response = match early_response {
         Some(response) => response,
         None => timeout_at(deadline, response).await?,
     };
@@ -103,13 +106,13 @@ async fn ask(
         return Err(FilterError::Answer(format!("{status}")));
     }
 
-    let filter_result = read(&body, &filter.name, chunks.header())?;
+    let filter_result = parse_answer(&body, &filter.name, chunks.header())?;
     server.keep(link);
     Ok(filter_result)
 }
 
 /// Builds the request. Without a `length`, the body is sent in chunked encoding.
-fn request(
+fn build_request(
     address: &str,
     facts: &Facts,
     length: Option<u64>,

@@ -68,6 +68,7 @@ fn encode(fields: [&[u8]; 4]) -> Option<Zeroizing<Vec<u8>>> {
     Some(bytes)
 }
 
+/// Sends an encoded request, and returns whether saslauthd accepts the password.
 async fn ask(dialer: &dyn Dialer, socket: &str, question: &[u8]) -> Result<bool, FilterError> {
     let mut connection = Connection::open(dialer, socket, TIMEOUT).await?;
     connection.write(question).await?;

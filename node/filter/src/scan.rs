@@ -46,7 +46,7 @@ const TEST_MESSAGE: &[u8] =
 pub struct Filters {
     dialer: Arc<dyn Dialer>,
     servers: Cache<(Protocol, String), AnyServer>,
-    /// See [`Self::with_tasks`].
+    /// Wraps the future of each check before it is spawned.
     wrap: Option<fn(CheckFuture) -> CheckFuture>,
 }
 
@@ -65,7 +65,8 @@ enum AnyServer {
 #[derive(Debug)]
 pub struct Scan {
     filter: Arc<Filter>,
-    /// `None` after the end of the message.
+    /// The channel for the body. It is `None` if the task reads a stored body itself, after the end
+    /// of the message, and once the filter needs no more.
     sender: Option<Sender>,
     task: Mutex<Option<JoinHandle<FilterResult>>>,
     filter_result: OnceCell<FilterResult>,
@@ -90,8 +91,8 @@ impl Filters {
         Self { wrap: Some(wrap), ..self }
     }
 
-    /// Starts to check a message that has arrived. `header` begins with our `Received` field, from which
-    /// scanners learn the client. The empty line after the header belongs to `body`.
+    /// Starts to check a message that has arrived. `header` begins with our `Received` field, from
+    /// which scanners learn the client. The empty line after the header belongs to `body`.
     #[must_use]
     pub fn scan(
         &self,
@@ -104,7 +105,7 @@ impl Filters {
         let task_filter = Arc::clone(filter);
         let check = async move {
             // The filter may decide before it has read the whole body.
-            match select(check, pin!(feed(&*body, &sender))).await {
+            match select(check, pin!(feed_body(&*body, &sender))).await {
                 Either::Left((filter_result, _)) => filter_result,
                 Either::Right((Ok(()), check)) => check.await,
                 Either::Right((Err(failure), _)) => failure.filter_result(&task_filter),
@@ -113,8 +114,8 @@ impl Filters {
         self.spawn(filter, None, Box::pin(check))
     }
 
-    /// Like [`Self::scan`], for a body that the caller passes on. It occupies a connection meanwhile, so
-    /// it must not wait for a client.
+    /// Like [`Self::scan`], for a body that the caller passes on. It occupies a connection
+    /// meanwhile, so it must not wait for a client.
     #[must_use]
     pub fn begin(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &[u8]) -> Scan {
         let (sender, check) = self.prepare(filter, facts, header);
@@ -170,7 +171,9 @@ impl Filters {
         }
 
         let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
+        // A fresh `Filters` gives the server its own connection limit and circuit breaker.
         let server = Self::new(Arc::clone(&self.dialer)).server(filter, address);
+        // The whole test message was passed as the header, so the body ends at once.
         sender.send(None).await.is_ok()
             && chunks.whole().await.is_ok()
             && server.ask(filter, facts, &mut chunks).await.is_ok()
@@ -213,8 +216,8 @@ impl Scan {
         &self.filter
     }
 
-    /// Passes on the next bytes. Waits while the filter is busy with earlier ones. Returns false if it
-    /// needs nothing more.
+    /// Passes on the next bytes. Waits while the filter is busy with earlier ones. Returns false if
+    /// it needs nothing more.
     pub async fn add(&mut self, bytes: &Bytes) -> bool {
         if let Some(sender) = &self.sender
             && sender.send(Some(bytes.clone())).await.is_err()
@@ -228,6 +231,7 @@ impl Scan {
     /// Says that the message is complete.
     pub async fn end(&mut self) {
         if let Some(sender) = self.sender.take() {
+            // Sending fails only if the check has already ended.
             let _ = sender.send(None).await;
         }
     }
@@ -261,6 +265,7 @@ async fn check(
     facts: Arc<Facts>,
     mut chunks: Chunks,
 ) -> FilterResult {
+    // Buffer a short message completely before it occupies a connection.
     let size = chunks.whole().await;
     let begun = Instant::now();
     let result = match size {
@@ -274,12 +279,12 @@ async fn check(
             failure.filter_result(&filter)
         }
     };
-    record(&filter, &filter_result, begun);
+    record_metrics(&filter, &filter_result, begun);
     filter_result
 }
 
 /// Passes a body on, as far as the filter reads it.
-async fn feed(body: &dyn StoredBody, sender: &Sender) -> Result<(), FilterError> {
+async fn feed_body(body: &dyn StoredBody, sender: &Sender) -> Result<(), FilterError> {
     for number in 0.. {
         let part = body.part(number).await.map_err(FilterError::unreadable)?;
         let is_last = part.is_none();
@@ -291,7 +296,7 @@ async fn feed(body: &dyn StoredBody, sender: &Sender) -> Result<(), FilterError>
 }
 
 /// Adds a result to the metrics.
-pub(crate) fn record(filter: &Filter, filter_result: &FilterResult, begun: Instant) {
+pub(crate) fn record_metrics(filter: &Filter, filter_result: &FilterResult, begun: Instant) {
     let name = filter.name.clone();
     let result = result_label(filter_result);
     counter!("ppsw_filter_messages_total", "filter" => name.clone(), "result" => result)

@@ -28,13 +28,13 @@ pub(super) type Response = Result<DnsResponse, NetError>;
 pub(super) struct Findings {
     /// The servers say that the root zone does not exist. If they say so of our own domain, they
     /// may be right, so the majority of the nodes judges that.
-    pub(super) denies: bool,
+    pub(super) denies_root: bool,
     /// A name that must exist got no answer.
-    pub(super) fails: bool,
-    /// None of these names got an answer.
-    pub(super) is_dead: bool,
+    pub(super) has_unanswered_name: bool,
+    /// Neither the root zone nor our own domain got an answer.
+    pub(super) answers_nothing: bool,
     /// The addresses that were given for a name that cannot exist.
-    pub(super) invented: Vec<IpAddr>,
+    pub(super) invented_addresses: Vec<IpAddr>,
 }
 
 /// The evidence on whether the servers work at all.
@@ -48,7 +48,7 @@ pub(super) struct Outage {
     is_confirmed: bool,
 }
 
-pub(super) fn answer_of(response: &Response) -> DnsAnswer {
+pub(super) fn classify_response(response: &Response) -> DnsAnswer {
     let (code, has_records) = match response {
         Ok(response) => (response.response_code, !response.answers.is_empty()),
         Err(NetError::Dns(DnsError::NoRecordsFound(none))) => (none.response_code, false),
@@ -73,30 +73,31 @@ impl Resolver {
     /// Runs all checks, remembers their findings, and returns the results for the other nodes.
     /// `domain` is one of our own.
     pub async fn check(&self, domain: &str) -> Vec<SelfCheck> {
-        let ((root, own_domain), missing) =
-            tokio::join!(self.ask_for_known_names(domain), self.ask_for_missing_name());
+        let ((root, own_domain), missing_name_response) =
+            tokio::join!(self.probe_for_outage(domain), self.ask_for_missing_name());
         // DNS firewalls refuse questions about the root zone, which no mail needs.
         let is_root_refused =
             matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
-        let root = answer_of(&root);
-        let own_domain = answer_of(&own_domain);
-        let is_dead = root == DnsAnswer::Failure && own_domain == DnsAnswer::Failure;
+        let root = classify_response(&root);
+        let own_domain = classify_response(&own_domain);
+        let answers_nothing = root == DnsAnswer::Failure && own_domain == DnsAnswer::Failure;
 
         let mut results = vec![
-            self_check(".", root != DnsAnswer::NoName && !is_dead),
-            self_check(domain, own_domain != DnsAnswer::NoName && !is_dead),
+            self_check(".", root != DnsAnswer::NoName && !answers_nothing),
+            self_check(domain, own_domain != DnsAnswer::NoName && !answers_nothing),
         ];
-        let invented: Vec<IpAddr> = addresses_in(&missing).collect();
+        let invented_addresses: Vec<IpAddr> = addresses_in(&missing_name_response).collect();
         // A timeout must not count as a pass, which other nodes would take as proof that their own
         // resolvers are worse.
-        if matches!(missing, Ok(_) | Err(NetError::Dns(_))) {
-            results.push(self_check(MISSING_NAME, invented.is_empty()));
+        if matches!(missing_name_response, Ok(_) | Err(NetError::Dns(_))) {
+            results.push(self_check(MISSING_NAME, invented_addresses.is_empty()));
         }
 
-        let denies = root == DnsAnswer::NoName;
-        let fails =
+        let denies_root = root == DnsAnswer::NoName;
+        let has_unanswered_name =
             own_domain == DnsAnswer::Failure || root == DnsAnswer::Failure && !is_root_refused;
-        *self.findings.locked() = Findings { denies, fails, is_dead, invented };
+        *self.findings.locked() =
+            Findings { denies_root, has_unanswered_name, answers_nothing, invented_addresses };
         results
     }
 
@@ -105,7 +106,8 @@ impl Resolver {
     pub async fn check_alone(&self, domain: &str) {
         let is_suspected = std::mem::take(&mut self.outage.locked().is_suspected);
         if is_suspected || self.is_broken() {
-            drop(self.ask_for_known_names(domain).await);
+            // Only the update of `self.outage` is needed, not the responses.
+            drop(self.probe_for_outage(domain).await);
         }
     }
 
@@ -116,17 +118,19 @@ impl Resolver {
 
     /// Returns the responses for the root zone and for one of our domains, and notes whether they
     /// show an outage.
-    async fn ask_for_known_names(&self, domain: &str) -> (Response, Response) {
+    async fn probe_for_outage(&self, domain: &str) -> (Response, Response) {
         let root = Query::query(Name::root(), RecordType::NS);
         let own_domain = match name::parse(domain) {
             Some(name) => Query::query(name, RecordType::MX),
             None => root.clone(),
         };
-        let (root, own_domain) = tokio::join!(self.ask_in_time(root), self.ask_in_time(own_domain));
+        let (root, own_domain) =
+            tokio::join!(self.ask_with_timeout(root), self.ask_with_timeout(own_domain));
 
         let mut outage = self.outage.locked();
-        outage.has_had_root |= matches!(answer_of(&root), DnsAnswer::Records | DnsAnswer::NoRecord);
-        outage.is_confirmed = match (answer_of(&root), answer_of(&own_domain)) {
+        outage.has_had_root |=
+            matches!(classify_response(&root), DnsAnswer::Records | DnsAnswer::NoRecord);
+        outage.is_confirmed = match (classify_response(&root), classify_response(&own_domain)) {
             (DnsAnswer::Failure, DnsAnswer::Failure) => true,
             (DnsAnswer::NoName, DnsAnswer::NoName) => outage.has_had_root,
             _ => false,
@@ -135,18 +139,19 @@ impl Resolver {
     }
 
     /// Returns the addresses that our servers give now for a name that cannot exist.
-    pub(super) async fn invented(&self) -> Vec<IpAddr> {
+    pub(super) async fn probe_invented_addresses(&self) -> Vec<IpAddr> {
         addresses_in(&self.ask_for_missing_name().await).collect()
     }
 
     async fn ask_for_missing_name(&self) -> Response {
         let name = name::parse(MISSING_NAME).ok_or(NetError::NoConnections)?;
-        self.ask_in_time(Query::query(name, RecordType::A)).await
+        self.ask_with_timeout(Query::query(name, RecordType::A)).await
     }
 
-    async fn ask_in_time(&self, query: Query) -> Response {
+    async fn ask_with_timeout(&self, query: Query) -> Response {
         let servers = self.upstream.servers();
-        let response = timeout(SELF_CHECK_TIMEOUT, servers.ask(&query, false)).await;
+        let wants_dnssec = false;
+        let response = timeout(SELF_CHECK_TIMEOUT, servers.ask(&query, wants_dnssec)).await;
         response.unwrap_or(Err(NetError::Timeout))
     }
 }

@@ -1,5 +1,5 @@
-//! The questions of DANE (RFC 7672 §2). A question that fails is always an error: otherwise, whoever
-//! can suppress an answer could switch DANE off (§2.1.2).
+//! The questions of DANE (RFC 7672 §2). A question that fails is always an error: otherwise,
+//! whoever can suppress an answer could switch DANE off (§2.1.2).
 //!
 //! DANE applies to a host if DNSSEC protects both its name and the TLSA records at `_PORT._tcp`
 //! below it. This resolver validates nothing itself. It believes its servers, but only if they run
@@ -11,10 +11,10 @@ use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_policy::dns::{Dane, DnsError, Tlsa};
 
-use super::{Care, NoRecords, RecordSet, Resolver};
+use super::{NoRecords, RecordSet, Resolver, Verification};
 use crate::name;
 
-/// TLSA records of a server that count. During a change of keys, some publish four.
+/// At most this many of a server's TLSA records are used. Some publish four while changing keys.
 const TLSA_RECORDS_MAX: usize = 32;
 
 /// A series of questions that lead to one result, which may be cached for their shortest TTL.
@@ -29,13 +29,13 @@ impl Resolver {
     pub(super) async fn dane(&self, host: &str, port: u16) -> Result<Dane, DnsError> {
         let Some(generation) = self.trusted_generation() else { return Ok(Dane::default()) };
         let key = format!("{generation} _{port}._tcp.{host}");
-        let answer = match self.certificates.get(&key, SystemClock.instant()) {
+        let answer = match self.tlsa_cache.get(&key, SystemClock.instant()) {
             Some(cached) => cached,
             None => {
                 let mut inquiry = Inquiry { resolver: self, ttl: Duration::MAX };
                 let answer = Box::pin(inquiry.dane(host, port)).await.map(Vec::from_iter);
-                self.confirm(generation)?;
-                self.certificates.put(&key, &answer, SystemClock.instant(), inquiry.ttl);
+                self.ensure_servers_unchanged(generation)?;
+                self.tlsa_cache.put(&key, &answer, SystemClock.instant(), inquiry.ttl);
                 answer
             }
         };
@@ -51,7 +51,7 @@ impl Resolver {
             Some(owner) => inquiry.ask(owner, RecordType::TLSA).await?,
             None => None,
         };
-        let records = found.iter().flat_map(|found| found.records.iter()).filter_map(tlsa);
+        let records = found.iter().flat_map(|found| found.records.iter()).filter_map(to_tlsa);
         Ok((records.take(TLSA_RECORDS_MAX).collect(), inquiry.ttl))
     }
 
@@ -62,30 +62,31 @@ impl Resolver {
     ) -> Result<Option<String>, DnsError> {
         let Some(generation) = self.trusted_generation() else { return Ok(None) };
         let key = format!("{generation} {domain}");
-        if let Some(cached) = self.signed_mx.get(&key, SystemClock.instant()) {
+        if let Some(cached) = self.signed_mx_cache.get(&key, SystemClock.instant()) {
             return Ok(cached?.pop());
         }
 
         let name = name::parse(domain).ok_or(DnsError::NoName)?;
         let mut inquiry = Inquiry { resolver: self, ttl: Duration::MAX };
         let found = inquiry.ask(name, RecordType::MX).await?;
-        self.confirm(generation)?;
+        self.ensure_servers_unchanged(generation)?;
 
         let owner = found.filter(|found| found.signed).map(|found| name::text(&found.name));
         let answer = Ok(Vec::from_iter(owner.clone()));
-        self.signed_mx.put(&key, &answer, SystemClock.instant(), inquiry.ttl);
+        self.signed_mx_cache.put(&key, &answer, SystemClock.instant(), inquiry.ttl);
         Ok(owner)
     }
 
-    /// Identifies the current servers, if they can be trusted about DNSSEC. Results are cached for
-    /// these servers only, because their predecessors may not have validated anything.
+    /// Returns the generation of the current DNS servers, a number that rises whenever they change,
+    /// if they can be trusted about DNSSEC. It is part of the cache keys, because earlier servers
+    /// may not have validated anything.
     fn trusted_generation(&self) -> Option<u64> {
         let servers = self.upstream.servers();
         if servers.is_local() { Some(servers.generation) } else { None }
     }
 
     /// Fails if the servers have changed, because some answers may then come from untrusted ones.
-    fn confirm(&self, generation: u64) -> Result<(), DnsError> {
+    fn ensure_servers_unchanged(&self, generation: u64) -> Result<(), DnsError> {
         if self.trusted_generation() == Some(generation) {
             return Ok(());
         }
@@ -94,6 +95,7 @@ impl Resolver {
 }
 
 impl Inquiry<'_> {
+    /// Returns the first signed TLSA records among the host's base domains, if there are any.
     async fn dane(&mut self, host: &str, port: u16) -> Result<Option<Dane>, DnsError> {
         if host.parse::<IpAddr>().is_ok() {
             return Ok(None);
@@ -107,7 +109,7 @@ impl Inquiry<'_> {
                 && found.signed
             {
                 let records =
-                    found.records.iter().filter_map(tlsa).take(TLSA_RECORDS_MAX).collect();
+                    found.records.iter().filter_map(to_tlsa).take(TLSA_RECORDS_MAX).collect();
                 return Ok(Some(Dane { base, records, domains: Vec::new() }));
             }
         }
@@ -125,6 +127,7 @@ impl Inquiry<'_> {
                 None => ipv4?,
             },
         };
+        // `name` owns the address records. It differs from `host` if `host` is an alias.
         Ok(match addresses {
             Some(RecordSet { signed: true, name, .. }) if name == host => vec![host],
             Some(RecordSet { signed: true, name, .. }) => vec![name, host],
@@ -139,20 +142,21 @@ impl Inquiry<'_> {
 
     /// Asks for records and their DNSSEC state. Returns `None` if they do not exist.
     async fn ask(&mut self, name: Name, kind: RecordType) -> Result<Option<RecordSet>, DnsError> {
-        let (answer, ttl) = match self.resolver.question(name, kind, Care::Checked).await {
-            Ok(found) => {
-                let ttl = found.ttl;
-                (Some(found), ttl)
-            }
-            Err(NoRecords { error: DnsError::NoName | DnsError::NoRecord, ttl }) => (None, ttl),
-            Err(NoRecords { error, .. }) => return Err(error),
-        };
+        let (answer, ttl) =
+            match self.resolver.ask_within_limits(name, kind, Verification::WithDnssec).await {
+                Ok(found) => {
+                    let ttl = found.ttl;
+                    (Some(found), ttl)
+                }
+                Err(NoRecords { error: DnsError::NoName | DnsError::NoRecord, ttl }) => (None, ttl),
+                Err(NoRecords { error, .. }) => return Err(error),
+            };
         self.ttl = self.ttl.min(ttl);
         Ok(answer)
     }
 }
 
-fn tlsa(data: &RData) -> Option<Tlsa> {
+fn to_tlsa(data: &RData) -> Option<Tlsa> {
     let RData::TLSA(tlsa) = data else { return None };
     Some(Tlsa {
         usage: tlsa.cert_usage.into(),

@@ -3,11 +3,13 @@
 //! A lookup passes through these layers:
 //!
 //! 1. The method of [`Dns`] answers from the cache for its record type if it can.
-//! 2. [`Resolver::question`] limits time and concurrency, and records the metrics.
+//! 2. [`Resolver::ask_within_limits`] limits time and concurrency, and records the metrics.
 //! 3. [`Resolver::follow_aliases`] asks again for the target of each CNAME that is left open.
-//! 4. [`peers`] asks our servers and, depending on the [`Care`], has other nodes confirm a denial.
+//! 4. [`peers`] asks our servers and, depending on the [`Verification`], has other nodes confirm a
+//!    denial.
 //!
-//! Records and denials are cached for their TTL. Temporary errors are not cached.
+//! A *denial* is an answer that a name or record does not exist. Records and denials are cached for
+//! their TTL. Temporary errors are not cached.
 
 mod checks;
 mod dane;
@@ -47,7 +49,7 @@ use tokio::{
 };
 
 use super::{
-    answers::{Addresses, Answers, Certificates, Hosts, Texts},
+    answers::{AddressCache, AnswerCache, MxCache, TextCache, TlsaCache},
     hosts_file::HostsFile,
     name,
     upstream::Upstream,
@@ -64,40 +66,41 @@ pub struct Resolver {
     upstream: Upstream,
     /// Limits the number of questions at the same time, so that a storm of mail cannot exhaust
     /// ports and memory.
-    questions: Semaphore,
-    /// The same for SMTP sessions. Strangers choose these names and can make their servers slow,
-    /// which must not delay deliveries.
-    questions_of_sessions: Semaphore,
+    question_permits: Semaphore,
+    /// Limits the concurrent questions of SMTP sessions separately. Strangers choose these names
+    /// and can make their servers slow, which must not delay deliveries.
+    session_question_permits: Semaphore,
     /// MX records, by domain.
-    hosts: Hosts,
+    mx_cache: MxCache,
     hosts_file: HostsFile,
-    addresses: Addresses,
-    /// A records and AAAA records alone.
-    families: [Addresses; 2],
+    /// The addresses of both IP families together, by host.
+    address_cache: AddressCache,
+    /// The answers to lookups of one IP family: A records at index 0, and AAAA records at index 1.
+    family_caches: [AddressCache; 2],
     /// Answers of DNS lists, kept apart so that a flood of clients cannot evict mail hosts.
-    listings: Addresses,
+    dns_list_cache: AddressCache,
     /// PTR records, by address.
-    names: Texts,
-    texts: Texts,
+    ptr_cache: TextCache,
+    txt_cache: TextCache,
     /// TLSA records, for DANE.
-    certificates: Certificates,
+    tlsa_cache: TlsaCache,
     /// Owners of signed MX records, by domain.
-    signed_mx: Texts,
+    signed_mx_cache: TextCache,
     /// The results of the last self-check of our servers.
     findings: Mutex<checks::Findings>,
     outage: Mutex<checks::Outage>,
     comparisons: peers::Comparisons,
 }
 
-/// The care with which a question is asked.
+/// How thoroughly the answer to a question is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Care {
-    /// Only this node's servers are asked.
-    Alone,
+enum Verification {
+    /// The answer of this node's servers is final, unless their self-checks cast doubt on it.
+    OwnServersOnly,
     /// Other nodes are asked if there are no records.
-    Confirmed,
-    /// In addition, the servers must say whether DNSSEC protects the answer.
-    Checked,
+    ConfirmDenials,
+    /// Other nodes confirm denials, and the servers must say whether DNSSEC protects the answer.
+    WithDnssec,
 }
 
 /// Records, and how long they are valid.
@@ -145,17 +148,17 @@ impl Resolver {
     fn with_upstream(upstream: Upstream) -> Self {
         Self {
             upstream,
-            questions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
-            questions_of_sessions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
-            hosts: Answers::new("MX", |mx| mx.host.len()),
+            question_permits: Semaphore::new(limits::DNS_QUESTIONS_MAX),
+            session_question_permits: Semaphore::new(limits::DNS_QUESTIONS_MAX),
+            mx_cache: AnswerCache::new("MX", |mx| mx.host.len()),
             hosts_file: HostsFile::new("/etc/hosts".as_ref()),
-            addresses: Answers::new("addresses", |_| 0),
-            families: ["A", "AAAA"].map(|kind| Answers::new(kind, |_| 0)),
-            listings: Answers::new("A", |_| 0),
-            names: Answers::new("PTR", String::len),
-            texts: Answers::new("TXT", String::len),
-            certificates: Answers::new("TLSA", dane::heap_bytes),
-            signed_mx: Answers::new("MX", String::len),
+            address_cache: AnswerCache::new("addresses", |_| 0),
+            family_caches: ["A", "AAAA"].map(|kind| AnswerCache::new(kind, |_| 0)),
+            dns_list_cache: AnswerCache::new("A", |_| 0),
+            ptr_cache: AnswerCache::new("PTR", String::len),
+            txt_cache: AnswerCache::new("TXT", String::len),
+            tlsa_cache: AnswerCache::new("TLSA", dane::heap_bytes),
+            signed_mx_cache: AnswerCache::new("MX", String::len),
             findings: Mutex::default(),
             outage: Mutex::default(),
             comparisons: peers::Comparisons::default(),
@@ -165,7 +168,7 @@ impl Resolver {
     /// Whether a name has a CNAME record.
     pub async fn is_alias(&self, host: &str) -> Result<bool, DnsError> {
         let Some(name) = name::parse(host) else { return Ok(false) };
-        match self.records(name, RecordType::CNAME).await {
+        match self.look_up_records(name, RecordType::CNAME).await {
             Ok(_) => Ok(true),
             Err(NoRecords { error: DnsError::NoName | DnsError::NoRecord, .. }) => Ok(false),
             Err(missing) => Err(missing.error),
@@ -175,16 +178,16 @@ impl Resolver {
     /// Returns the A or the AAAA records of a host, from `cache` if possible.
     async fn addresses_of_family(
         &self,
-        cache: &Addresses,
+        cache: &AddressCache,
         host: &str,
         kind: RecordType,
-        care: Care,
+        verification: Verification,
     ) -> Result<Vec<IpAddr>, DnsError> {
         if let Some(cached) = cache.get(host, SystemClock.instant()) {
             return cached;
         }
         let name = name::parse(host).ok_or(DnsError::NoName)?;
-        let (answer, ttl) = match self.question(name, kind, care).await {
+        let (answer, ttl) = match self.ask_within_limits(name, kind, verification).await {
             Ok(RecordSet { records, ttl, .. }) => {
                 (Ok(records.iter().filter_map(RData::ip_addr).collect()), ttl)
             }
@@ -194,38 +197,44 @@ impl Resolver {
         answer
     }
 
-    /// Returns the PTR names of an address. `care` is called only if they are not cached.
-    async fn names_of(
+    /// Returns the PTR names of an address. `verification` is called only if they are not cached.
+    async fn look_up_ptr(
         &self,
         address: IpAddr,
-        care: impl FnOnce() -> Care,
+        verification: impl FnOnce() -> Verification,
     ) -> Result<Vec<String>, DnsError> {
         let key = address.to_string();
-        if let Some(cached) = self.names.get(&key, SystemClock.instant()) {
+        if let Some(cached) = self.ptr_cache.get(&key, SystemClock.instant()) {
             return cached;
         }
-        let care = care();
-        let (answer, ttl) = match self.question(Name::from(address), RecordType::PTR, care).await {
+        let verification = verification();
+        let (answer, ttl) = match self
+            .ask_within_limits(Name::from(address), RecordType::PTR, verification)
+            .await
+        {
             Ok(RecordSet { records, ttl, .. }) => (Ok(ptr_names(&records)), ttl),
-            // A rule that refuses clients without a name asks again, and must not get this answer.
-            Err(NoRecords { error, .. }) if care == Care::Alone => return Err(error),
+            // An unconfirmed denial is not cached, because a rule that refuses clients without a
+            // name asks again and needs a confirmed one.
+            Err(NoRecords { error, .. }) if verification == Verification::OwnServersOnly => {
+                return Err(error);
+            }
             Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        self.names.put(&key, &answer, SystemClock.instant(), ttl);
+        self.ptr_cache.put(&key, &answer, SystemClock.instant(), ttl);
         answer
     }
 
     /// Returns the records of one type, in the order of the answer.
-    async fn records(&self, name: Name, kind: RecordType) -> Result<RecordSet, NoRecords> {
-        self.question(name, kind, Care::Confirmed).await
+    async fn look_up_records(&self, name: Name, kind: RecordType) -> Result<RecordSet, NoRecords> {
+        self.ask_within_limits(name, kind, Verification::ConfirmDenials).await
     }
 
     /// Asks a question within the limits for time and concurrency, and records it in the metrics.
-    async fn question(
+    async fn ask_within_limits(
         &self,
         name: Name,
         kind: RecordType,
-        care: Care,
+        verification: Verification,
     ) -> Result<RecordSet, NoRecords> {
         // Do not ask any server for these (RFC 6761 §6.4, RFC 7686 §2).
         if [&*INVALID, &*ONION].iter().any(|zone| zone.zone_of(&name)) {
@@ -234,12 +243,12 @@ impl Resolver {
 
         let start = SystemClock.instant();
         let permits = match Scope::current_task() {
-            Some(Task::Session) => &self.questions_of_sessions,
-            _ => &self.questions,
+            Some(Task::Session) => &self.session_question_permits,
+            _ => &self.question_permits,
         };
         let question = async {
             let _permit = permits.acquire().await;
-            self.follow_aliases(&name, kind, care).await
+            self.follow_aliases(&name, kind, verification).await
         };
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let answer = Box::pin(timeout(DNS_QUESTION_TIMEOUT, question)).await;
@@ -261,12 +270,12 @@ impl Resolver {
         &self,
         name: &Name,
         kind: RecordType,
-        care: Care,
+        verification: Verification,
     ) -> Result<RecordSet, NoRecords> {
         let mut query = Query::query(name.clone(), kind);
-        let mut signed = care == Care::Checked;
+        let mut signed = verification == Verification::WithDnssec;
         for _ in 0..ALIASES_MAX {
-            let answer = self.ask(&query, care).await.map_err(|e| to_no_records(&e))?;
+            let answer = self.ask(&query, verification).await.map_err(|e| to_no_records(&e))?;
             signed &= answer.authentic_data;
             let found = read_records(&answer, &query);
             if !found.records.is_empty() {
@@ -274,10 +283,13 @@ impl Resolver {
             }
             let negative_ttl = answer.negative_ttl();
             if answer.response_code == ResponseCode::NXDomain {
-                return Err(NoRecords { error: DnsError::NoName, ttl: seconds(negative_ttl) });
+                return Err(NoRecords { error: DnsError::NoName, ttl: ttl_or_zero(negative_ttl) });
             }
             if negative_ttl.is_some() || found.name == *query.name() {
-                return Err(NoRecords { error: DnsError::NoRecord, ttl: seconds(negative_ttl) });
+                return Err(NoRecords {
+                    error: DnsError::NoRecord,
+                    ttl: ttl_or_zero(negative_ttl),
+                });
             }
             query = Query::query(found.name, kind);
         }
@@ -290,8 +302,8 @@ impl Resolver {
 fn read_records(answer: &DnsResponse, query: &Query) -> RecordSet {
     let mut name = query.name();
     let mut ttl = u32::MAX;
-    let aliases = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
-    for _ in 0..aliases {
+    let aliases_max = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
+    for _ in 0..aliases_max {
         let alias = answer.answers.iter().find_map(|record| match &record.data {
             RData::CNAME(target) if record.name == *name => Some((&target.0, record.ttl)),
             _ => None,
@@ -308,10 +320,10 @@ fn read_records(answer: &DnsResponse, query: &Query) -> RecordSet {
             records.push(record.data.clone());
         }
     }
-    RecordSet { name: name.clone(), records, ttl: seconds(Some(ttl)), signed: false }
+    RecordSet { name: name.clone(), records, ttl: ttl_or_zero(Some(ttl)), signed: false }
 }
 
-fn seconds(ttl: Option<u32>) -> Duration {
+fn ttl_or_zero(ttl: Option<u32>) -> Duration {
     Duration::from_secs(ttl.unwrap_or(0).into())
 }
 
@@ -388,7 +400,7 @@ fn to_no_records(error: &NetError) -> NoRecords {
         NetError::Dns(ProtocolError::ResponseCode(code)) => DnsError::Temporary(mnemonic(*code)),
         other => DnsError::Temporary(other.to_string()),
     };
-    NoRecords { error, ttl: seconds(ttl) }
+    NoRecords { error, ttl: ttl_or_zero(ttl) }
 }
 
 impl From<NoRecords> for DnsError {
@@ -415,38 +427,44 @@ fn setup_error(error: &NetError) -> DnsError {
 #[async_trait]
 impl Dns for Resolver {
     async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError> {
-        if let Some(cached) = self.hosts.get(domain, SystemClock.instant()) {
+        if let Some(cached) = self.mx_cache.get(domain, SystemClock.instant()) {
             return cached;
         }
         let name = name::parse(domain).ok_or(DnsError::NoName)?;
-        let (answer, ttl) = match self.records(name, RecordType::MX).await {
+        let (answer, ttl) = match self.look_up_records(name, RecordType::MX).await {
             Ok(RecordSet { records, ttl, .. }) => (mx_hosts(&records), ttl),
             Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        self.hosts.put(domain, &answer, SystemClock.instant(), ttl);
+        self.mx_cache.put(domain, &answer, SystemClock.instant(), ttl);
         answer
     }
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
-        if let Some(cached) = self.addresses.get(host, SystemClock.instant()) {
+        if let Some(cached) = self.address_cache.get(host, SystemClock.instant()) {
             return cached;
         }
         let name = name::parse(host).ok_or(DnsError::NoName)?;
         let (ipv6, ipv4) = tokio::join!(
-            Box::pin(self.records(name.clone(), RecordType::AAAA)),
-            Box::pin(self.records(name, RecordType::A))
+            Box::pin(self.look_up_records(name.clone(), RecordType::AAAA)),
+            Box::pin(self.look_up_records(name, RecordType::A))
         );
         // A family that failed temporarily is valid for no time at all, so the answer is not
         // cached.
         let ttl = ttl_of(&ipv6).min(ttl_of(&ipv4));
         let answer = merge_families(ipv6, ipv4);
-        self.addresses.put(host, &answer, SystemClock.instant(), ttl);
+        self.address_cache.put(host, &answer, SystemClock.instant(), ttl);
         answer
     }
 
     async fn listing(&self, name: &str) -> Result<Vec<IpAddr>, DnsError> {
         // Lists of IPv6 addresses also answer with A records (RFC 5782 §2.4).
-        self.addresses_of_family(&self.listings, name, RecordType::A, Care::Alone).await
+        self.addresses_of_family(
+            &self.dns_list_cache,
+            name,
+            RecordType::A,
+            Verification::OwnServersOnly,
+        )
+        .await
     }
 
     fn in_hosts_file(&self, host: &str) -> Vec<IpAddr> {
@@ -455,27 +473,33 @@ impl Dns for Resolver {
 
     async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {
         let kind = if v6 { RecordType::AAAA } else { RecordType::A };
-        self.addresses_of_family(&self.families[usize::from(v6)], host, kind, Care::Confirmed).await
+        self.addresses_of_family(
+            &self.family_caches[usize::from(v6)],
+            host,
+            kind,
+            Verification::ConfirmDenials,
+        )
+        .await
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
-        self.names_of(address, || Care::Confirmed).await
+        self.look_up_ptr(address, || Verification::ConfirmDenials).await
     }
 
     async fn client_names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
-        self.names_of(address, || self.care_for_client()).await
+        self.look_up_ptr(address, || self.count_client_and_choose_verification()).await
     }
 
     async fn texts(&self, owner: &str) -> Result<Vec<String>, DnsError> {
-        if let Some(cached) = self.texts.get(owner, SystemClock.instant()) {
+        if let Some(cached) = self.txt_cache.get(owner, SystemClock.instant()) {
             return cached;
         }
         let name = name::parse(owner).ok_or(DnsError::NoName)?;
-        let (answer, ttl) = match self.records(name, RecordType::TXT).await {
+        let (answer, ttl) = match self.look_up_records(name, RecordType::TXT).await {
             Ok(RecordSet { records, ttl, .. }) => (Ok(txt_strings(&records)), ttl),
             Err(NoRecords { error, ttl }) => (Err(error), ttl),
         };
-        self.texts.put(owner, &answer, SystemClock.instant(), ttl);
+        self.txt_cache.put(owner, &answer, SystemClock.instant(), ttl);
         answer
     }
 
@@ -577,7 +601,7 @@ mod tests {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let dns = Resolver::new(&[server.local_addr().unwrap()]).unwrap();
         let all = u32::try_from(limits::DNS_QUESTIONS_MAX).unwrap();
-        let _taken = dns.questions_of_sessions.acquire_many(all).await.unwrap();
+        let _taken = dns.session_question_permits.acquire_many(all).await.unwrap();
         let mut session = dns.mx("session.example");
         let mut delivery = dns.mx("delivery.example");
         let mut datagram = [0; 512];

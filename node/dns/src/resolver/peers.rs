@@ -4,6 +4,9 @@
 //! A *denial* is an answer that a name or record does not exist. An answer is *borrowed* if that of
 //! a peer is used instead of ours. Servers *invent* addresses if they give some for any name.
 //!
+//! Our own answer is *believed* unless the self-checks of our servers cast doubt on it. A believed
+//! answer is replaced only if both peers agree against it, and is *settled* once one confirms it.
+//!
 //! [`Resolver::ask`] takes one of two paths. Normally it waits for our own servers, and uses their
 //! records at once. Only a denial or a failure is compared with the answers of the peers. But if
 //! our servers fail their self-checks and are silent too, the peers are asked at the same time, and
@@ -41,19 +44,19 @@ use ppsw_sys::limits::DNS_QUESTIONS_MAX;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
-    Care, Resolver,
-    checks::{Response, addresses_in, answer_of},
+    Resolver, Verification,
+    checks::{Response, addresses_in, classify_response},
 };
 use crate::name;
 
 /// Time for the answers of the peers, if this node has none that it can believe.
 const PEER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// The same if they only confirm this node's answer.
+/// How long the peers have to answer if they only confirm this node's answer.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For this long, nobody waits for the confirmation of a peer that has missed that time.
-const LATE_FOR: Duration = Duration::from_secs(30);
+/// After a peer has timed out, confirmations do not wait for it during this period.
+const LATE_PEER_PERIOD: Duration = Duration::from_secs(30);
 
 /// The second peer is asked as well if the first has not answered in this time.
 const HEAD_START: Duration = Duration::from_millis(50);
@@ -62,25 +65,26 @@ const HEAD_START: Duration = Duration::from_millis(50);
 const OWN_SERVERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long other nodes are not asked again about a name that they lack too.
-const AGREED_FOR: Duration = Duration::from_secs(30);
-const AGREED_MAX: u64 = 10_000;
+const AGREEMENT_TTL: Duration = Duration::from_secs(30);
+const AGREEMENTS_MAX: u64 = 10_000;
 
 /// The number of new clients in a second whose lack of a name is confirmed. Most junk comes from
 /// such clients, and each would otherwise keep two nodes and their resolvers busy.
 pub(crate) const CLIENTS_CONFIRMED_MAX: u32 = 30;
 
 /// How long a name that was wrongly denied is reported.
-const REPORTED_FOR: Duration = Duration::from_secs(120);
+const FAULT_REPORT_PERIOD: Duration = Duration::from_secs(120);
 
 /// The other nodes, as a resolver sees them.
 #[async_trait]
 pub trait Peers: Send + Sync {
     fn nodes(&self) -> Vec<NodeId>;
+    /// Asks a peer. Returns its response in DNS wire format, or `None` if it gives none.
     async fn resolve(&self, node: NodeId, request: ResolveRequest) -> Option<Bytes>;
     /// Whether their resolvers have just passed a check that ours has failed.
-    fn know_better(&self) -> bool;
+    fn outperform_our_resolver(&self) -> bool;
     /// Whether their records may be used. If not, they only turn a denial into a temporary error.
-    fn may_stand_in(&self) -> bool;
+    fn may_borrow_answers(&self) -> bool;
 }
 
 #[async_trait]
@@ -93,11 +97,11 @@ impl Peers for Plane {
         self.resolve_at(node, request).await
     }
 
-    fn know_better(&self) -> bool {
+    fn outperform_our_resolver(&self) -> bool {
         self.doubts_resolver()
     }
 
-    fn may_stand_in(&self) -> bool {
+    fn may_borrow_answers(&self) -> bool {
         self.is_self_healing()
     }
 }
@@ -106,32 +110,36 @@ impl Peers for Plane {
 pub(super) struct Comparisons {
     peers: OnceLock<Arc<dyn Peers>>,
     /// Questions to which no other node has had a better answer than this one.
-    agreed: Cache<(Query, Care, DnsAnswer), ()>,
-    /// The last name that only the peers have found, as a sentence without its subject.
-    missed: Mutex<Option<(Instant, String)>>,
+    agreements: Cache<(Query, Verification, DnsAnswer), ()>,
+    /// When our servers last missed a name that the peers found, and the text of the fault report.
+    last_miss: Mutex<Option<(Instant, String)>>,
     /// The peer that answered first last time.
-    quickest: AtomicU64,
+    quickest_peer: AtomicU64,
     /// The peers that have been too slow for a confirmation, and when.
-    late: Mutex<BTreeMap<NodeId, Instant>>,
+    late_peers: Mutex<BTreeMap<NodeId, Instant>>,
     /// Our servers fail their checks, and have not answered the last question in time either.
     is_silent: AtomicBool,
     /// The start of the current second, and the number of new clients since then.
-    clients: Mutex<(Instant, u32)>,
-    /// Questions of other nodes have their own limit, so that two busy nodes do not wait for each other.
-    serving: Semaphore,
+    client_count: Mutex<(Instant, u32)>,
+    /// Questions of other nodes have their own limit, so that two busy nodes do not wait for each
+    /// other.
+    peer_question_permits: Semaphore,
 }
 
 impl Default for Comparisons {
     fn default() -> Self {
         Self {
             peers: OnceLock::new(),
-            agreed: Cache::builder().time_to_live(AGREED_FOR).max_capacity(AGREED_MAX).build(),
-            missed: Mutex::default(),
-            quickest: AtomicU64::default(),
-            late: Mutex::default(),
+            agreements: Cache::builder()
+                .time_to_live(AGREEMENT_TTL)
+                .max_capacity(AGREEMENTS_MAX)
+                .build(),
+            last_miss: Mutex::default(),
+            quickest_peer: AtomicU64::default(),
+            late_peers: Mutex::default(),
             is_silent: AtomicBool::default(),
-            clients: Mutex::new((SystemClock.instant(), 0)),
-            serving: Semaphore::new(DNS_QUESTIONS_MAX),
+            client_count: Mutex::new((SystemClock.instant(), 0)),
+            peer_question_permits: Semaphore::new(DNS_QUESTIONS_MAX),
         }
     }
 }
@@ -139,7 +147,7 @@ impl Default for Comparisons {
 impl Comparisons {
     /// Whether a peer has recently been too slow to confirm an answer.
     fn is_late(&self, node: NodeId, now: Instant) -> bool {
-        self.late.locked().get(&node).is_some_and(|at| now < *at + LATE_FOR)
+        self.late_peers.locked().get(&node).is_some_and(|at| now < *at + LATE_PEER_PERIOD)
     }
 }
 
@@ -159,7 +167,7 @@ impl PeerAnswers {
         let mut earlier = self.responses.values().map(mail_hosts);
         let differs = !hosts.is_empty()
             && earlier.any(|other| !other.is_empty() && other.is_disjoint(&hosts));
-        let answer = if differs { DnsAnswer::OtherRecords } else { answer_of(&response) };
+        let answer = if differs { DnsAnswer::OtherRecords } else { classify_response(&response) };
         self.answers.push((node, answer));
         self.responses.insert(node, response);
     }
@@ -175,24 +183,28 @@ impl Resolver {
         self.comparisons.peers.get_or_init(|| peers);
     }
 
-    /// Counts a new client, and returns the care with which its name is looked up. During a flood,
+    /// Counts a new client, and returns how the lookup of its name is verified. During a flood,
     /// only a sample is confirmed, unless our servers have wrongly denied a name of late.
-    pub(super) fn care_for_client(&self) -> Care {
+    pub(super) fn count_client_and_choose_verification(&self) -> Verification {
         let now = SystemClock.instant();
-        let (since, count) = &mut *self.comparisons.clients.locked();
+        let (since, count) = &mut *self.comparisons.client_count.locked();
         if now >= *since + Duration::from_secs(1) {
             *since = now;
             *count = 0;
         }
         *count += 1;
         let is_flood = *count > CLIENTS_CONFIRMED_MAX;
-        if is_flood && self.fault().is_none() { Care::Alone } else { Care::Confirmed }
+        if is_flood && self.fault().is_none() {
+            Verification::OwnServersOnly
+        } else {
+            Verification::ConfirmDenials
+        }
     }
 
     /// Asks our servers, and the peers if they have no records.
-    pub(super) async fn ask(&self, query: &Query, care: Care) -> Response {
+    pub(super) async fn ask(&self, query: &Query, verification: Verification) -> Response {
         let servers = self.upstream.servers();
-        let mut own = pin!(servers.ask(query, care == Care::Checked));
+        let mut own = pin!(servers.ask(query, verification == Verification::WithDnssec));
         let Some(peers) = self.comparisons.peers.get().map(|peers| &**peers) else {
             return own.await;
         };
@@ -201,16 +213,16 @@ impl Resolver {
         let is_silent = &self.comparisons.is_silent;
         while !is_silent.load(Ordering::Relaxed) || self.health(peers) == Health::Sound {
             match timeout(OWN_SERVERS_TIMEOUT, &mut own).await {
-                Ok(own) => return self.compare_with_peers(peers, query, care, own).await,
+                Ok(own) => return self.compare_with_peers(peers, query, verification, own).await,
                 Err(_) => is_silent.store(self.health(peers) != Health::Sound, Ordering::Relaxed),
             }
         }
 
         // Boxed, so that the future of every question does not grow.
-        let borrowed = Box::pin(self.borrow_answer(peers, query, care));
+        let borrowed = Box::pin(self.borrow_answer(peers, query, verification));
         tokio::select! {
             biased;
-            own = own => self.compare_with_peers(peers, query, care, own).await,
+            own = own => self.compare_with_peers(peers, query, verification, own).await,
             Some(response) = borrowed => response,
         }
     }
@@ -219,32 +231,36 @@ impl Resolver {
     /// them only if the resolvers of the peers do better.
     fn health(&self, peers: &dyn Peers) -> Health {
         let findings = self.findings.locked();
-        if findings.denies && peers.know_better() {
+        if findings.denies_root && peers.outperform_our_resolver() {
             Health::Lying
-        } else if findings.fails || !findings.invented.is_empty() && peers.know_better() {
+        } else if findings.has_unanswered_name
+            || !findings.invented_addresses.is_empty() && peers.outperform_our_resolver()
+        {
             Health::Failing
         } else {
             Health::Sound
         }
     }
 
-    /// Returns the answer of the peers in place of ours, if it may be used.
+    /// Returns a peer's answer in place of ours, or SERVFAIL if waiting for ours is pointless.
+    /// `None` means that the caller must keep waiting for our servers.
     async fn borrow_answer(
         &self,
         peers: &dyn Peers,
         query: &Query,
-        care: Care,
+        verification: Verification,
     ) -> Option<Response> {
-        if !peers.may_stand_in() {
+        if !peers.may_borrow_answers() {
             return None;
         }
-        let question = describe_question(query, care, DnsAnswer::Failure, self.health(peers));
-        let mut from_peers = self.ask_peers(peers, query, care, question).await;
+        let question =
+            describe_question(query, verification, DnsAnswer::Failure, self.health(peers));
+        let mut from_peers = self.ask_peers(peers, query, verification, question).await;
         let ResolverChoice::Borrowed(node) = question.judge(&from_peers.answers) else {
             // Waiting for servers that answer nothing would end with the same error.
             let has_answer =
                 from_peers.answers.iter().any(|(_, answer)| *answer != DnsAnswer::Failure);
-            let is_hopeless = has_answer && self.findings.locked().is_dead;
+            let is_hopeless = has_answer && self.findings.locked().answers_nothing;
             return if is_hopeless { Some(servfail()) } else { None };
         };
         self.note_missed("gives no answer for", query, &from_peers);
@@ -256,41 +272,41 @@ impl Resolver {
         &self,
         peers: &dyn Peers,
         query: &Query,
-        care: Care,
+        verification: Verification,
         own: Response,
     ) -> Response {
         let health = self.health(peers);
         let own = if health != Health::Sound && self.is_invented(&own) { servfail() } else { own };
-        let question = describe_question(query, care, answer_of(&own), health);
+        let question = describe_question(query, verification, classify_response(&own), health);
         if question.own != DnsAnswer::Failure {
             self.comparisons.is_silent.store(false, Ordering::Relaxed);
         }
 
-        if !needs_second_opinion(query, care, question) {
+        if !needs_second_opinion(query, verification, question) {
             return own;
         }
-        let key = (query.clone(), care, question.own);
-        if question.is_believed() && self.comparisons.agreed.contains_key(&key) {
+        let key = (query.clone(), verification, question.own);
+        if question.is_believed() && self.comparisons.agreements.contains_key(&key) {
             return own;
         }
 
-        let mut from_peers = Box::pin(self.ask_peers(peers, query, care, question)).await;
+        let mut from_peers = Box::pin(self.ask_peers(peers, query, verification, question)).await;
         match question.judge(&from_peers.answers) {
             ResolverChoice::Own => {
                 // A denial that nobody has confirmed is compared again the next time.
                 if question.is_settled(&from_peers.answers) || question.own == DnsAnswer::Failure {
-                    self.comparisons.agreed.insert(key, ());
+                    self.comparisons.agreements.insert(key, ());
                 }
                 own
             }
             ResolverChoice::Unknown => servfail(),
             ResolverChoice::Borrowed(node) => {
-                if let Some(again) =
-                    Box::pin(self.ask_again(query, care, question, &from_peers)).await
+                if let Some(second_response) =
+                    Box::pin(self.ask_again(query, verification, question, &from_peers)).await
                 {
-                    return again;
+                    return second_response;
                 }
-                if peers.may_stand_in() { from_peers.take(node) } else { servfail() }
+                if peers.may_borrow_answers() { from_peers.take(node) } else { servfail() }
             }
         }
     }
@@ -300,7 +316,7 @@ impl Resolver {
     async fn ask_again(
         &self,
         query: &Query,
-        care: Care,
+        verification: Verification,
         question: Question,
         from_peers: &PeerAnswers,
     ) -> Option<Response> {
@@ -313,10 +329,16 @@ impl Resolver {
         }
         let servers = self.upstream.servers();
         // Without a second answer in time, the verdict of the peers stands, but nobody is blamed.
-        let again =
-            timeout(OWN_SERVERS_TIMEOUT, servers.ask(query, care == Care::Checked)).await.ok()?;
-        match answer_of(&again) {
-            DnsAnswer::Records if !self.is_invented(&again) => return Some(again),
+        let second_response = timeout(
+            OWN_SERVERS_TIMEOUT,
+            servers.ask(query, verification == Verification::WithDnssec),
+        )
+        .await
+        .ok()?;
+        match classify_response(&second_response) {
+            DnsAnswer::Records if !self.is_invented(&second_response) => {
+                return Some(second_response);
+            }
             DnsAnswer::NoName | DnsAnswer::NoRecord => {
                 self.note_missed("denies", query, from_peers)
             }
@@ -328,7 +350,7 @@ impl Resolver {
     /// Whether a response has an address that our servers also give for a made-up name.
     fn is_invented(&self, response: &Response) -> bool {
         let findings = self.findings.locked();
-        addresses_in(response).any(|address| findings.invented.contains(&address))
+        addresses_in(response).any(|address| findings.invented_addresses.contains(&address))
     }
 
     /// Remembers a name that only the peers have found, for [`Self::fault`].
@@ -342,7 +364,7 @@ impl Resolver {
         let finders = fitness::nodes(&finders);
         let text =
             format!("has a resolver that {verb} {}; {finders} can find it", name.escape_debug());
-        *self.comparisons.missed.locked() = Some((SystemClock.instant(), text));
+        *self.comparisons.last_miss.locked() = Some((SystemClock.instant(), text));
     }
 
     /// Asks the peers until their answers settle the question, or the time is over.
@@ -350,17 +372,17 @@ impl Resolver {
         &self,
         peers: &dyn Peers,
         query: &Query,
-        care: Care,
+        verification: Verification,
         question: Question,
     ) -> PeerAnswers {
         let begun = SystemClock.instant();
         let is_confirmation = question.is_believed();
-        let quickest = self.comparisons.quickest.load(Ordering::Relaxed);
+        let quickest_peer = self.comparisons.quickest_peer.load(Ordering::Relaxed);
         let mut unanswered = peers.nodes();
         // The quickest peer is asked first, and those that have been late last.
         unanswered.sort_by_key(|node| {
             let is_late = is_confirmation && self.comparisons.is_late(*node, begun);
-            (is_late, *node != quickest)
+            (is_late, *node != quickest_peer)
         });
 
         let mut unasked = unanswered.clone().into_iter();
@@ -377,24 +399,30 @@ impl Resolver {
                     return;
                 }
 
-                in_flight.extend(unasked.next().map(|node| ask_peer(peers, node, query, care)));
+                // Ask one more peer, and wait for any response until the next peer is due.
+                in_flight
+                    .extend(unasked.next().map(|node| ask_peer(peers, node, query, verification)));
                 let pause = if unasked.len() > 0 { HEAD_START } else { PEER_TIMEOUT };
                 let Ok(Some((node, response))) = timeout(pause, in_flight.next()).await else {
                     continue;
                 };
                 unanswered.retain(|other| *other != node);
                 if from_peers.answers.is_empty() && response.is_ok() {
-                    self.comparisons.quickest.store(node, Ordering::Relaxed);
+                    self.comparisons.quickest_peer.store(node, Ordering::Relaxed);
                 }
                 from_peers.add(node, response);
             }
         };
 
         let limit = if is_confirmation { CONFIRMATION_TIMEOUT } else { PEER_TIMEOUT };
+        let has_timed_out = timeout(limit, ask_all).await.is_err();
         // A name that has failed here is slow everywhere, which says nothing about a peer.
-        if timeout(limit, ask_all).await.is_err() && question.own != DnsAnswer::Failure {
+        if has_timed_out && question.own != DnsAnswer::Failure {
             let now = SystemClock.instant();
-            self.comparisons.late.locked().extend(unanswered.into_iter().map(|node| (node, now)));
+            self.comparisons
+                .late_peers
+                .locked()
+                .extend(unanswered.into_iter().map(|node| (node, now)));
         }
         from_peers
     }
@@ -403,21 +431,22 @@ impl Resolver {
     pub async fn answer_peer(&self, request: &ResolveRequest) -> Option<Bytes> {
         let peers = self.comparisons.peers.get();
         let is_lying = peers.is_some_and(|peers| self.health(&**peers) == Health::Lying);
-        let invents = !self.findings.locked().invented.is_empty();
+        let invents = !self.findings.locked().invented_addresses.is_empty();
         let servers = self.upstream.servers();
+        // A `checked` request needs the DNSSEC state, for which only local servers are trusted.
         if is_lying || invents || request.checked && !servers.is_local() {
             return None;
         }
 
         let kind = u16::try_from(request.record_type).ok()?;
         let query = Query::query(name::parse(&request.name)?, kind.into());
-        let _permit = self.comparisons.serving.try_acquire().ok()?;
+        let _permit = self.comparisons.peer_question_permits.try_acquire().ok()?;
         let response = timeout(PEER_TIMEOUT, servers.ask(&query, request.checked)).await.ok()?;
         // Our servers may have begun to invent addresses since the last check.
         if addresses_in(&response).next().is_some()
-            && timeout(OWN_SERVERS_TIMEOUT, self.invented())
+            && timeout(OWN_SERVERS_TIMEOUT, self.probe_invented_addresses())
                 .await
-                .is_ok_and(|invented| !invented.is_empty())
+                .is_ok_and(|invented_addresses| !invented_addresses.is_empty())
         {
             return None;
         }
@@ -434,8 +463,8 @@ impl Resolver {
 
     /// Describes a name that only the peers have found lately.
     pub fn fault(&self) -> Option<NodeFault> {
-        let (at, text) = self.comparisons.missed.locked().clone()?;
-        if SystemClock.instant() >= at + REPORTED_FOR {
+        let (at, text) = self.comparisons.last_miss.locked().clone()?;
+        if SystemClock.instant() >= at + FAULT_REPORT_PERIOD {
             return None;
         }
         Some(NodeFault { kind: FaultKind::Names.into(), text })
@@ -443,24 +472,32 @@ impl Resolver {
 }
 
 /// Describes a query and our own answer in the terms of [`ppsw_healing::names`].
-fn describe_question(query: &Query, care: Care, own: DnsAnswer, health: Health) -> Question {
-    // DNS lists use address records too, but their absence is good news.
-    let is_needed = care != Care::Alone;
-    let needs_records = is_needed && matches!(query.query_type(), RecordType::A | RecordType::PTR);
-    let needs_name = needs_records || is_needed && query.query_type() == RecordType::MX;
+fn describe_question(
+    query: &Query,
+    verification: Verification,
+    own: DnsAnswer,
+    health: Health,
+) -> Question {
+    // Lookups in DNS blocklists use address records too, but with `OwnServersOnly`. A missing
+    // record there makes no mail fail.
+    let absence_matters = verification != Verification::OwnServersOnly;
+    let needs_records =
+        absence_matters && matches!(query.query_type(), RecordType::A | RecordType::PTR);
+    let needs_name = needs_records || absence_matters && query.query_type() == RecordType::MX;
     Question { own, health, needs_name, needs_records }
 }
 
 /// Whether our own answer should be compared with those of the peers.
-fn needs_second_opinion(query: &Query, care: Care, question: Question) -> bool {
+fn needs_second_opinion(query: &Query, verification: Verification, question: Question) -> bool {
     if question.own == DnsAnswer::Records {
         return false;
     }
     let lacks_only_ipv6 =
         question.own == DnsAnswer::NoRecord && query.query_type() == RecordType::AAAA;
     // A failure may mean that DNSSEC has exposed a forgery, which a peer might not notice.
-    let may_be_forged = question.own == DnsAnswer::Failure && care == Care::Checked;
-    let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
+    let may_be_forged =
+        question.own == DnsAnswer::Failure && verification == Verification::WithDnssec;
+    let is_final = verification == Verification::OwnServersOnly || lacks_only_ipv6 || may_be_forged;
     !is_final || !question.is_believed()
 }
 
@@ -483,12 +520,12 @@ async fn ask_peer(
     peers: &dyn Peers,
     node: NodeId,
     query: &Query,
-    care: Care,
+    verification: Verification,
 ) -> (NodeId, Response) {
     let request = ResolveRequest {
         name: name::text(query.name()),
         record_type: u16::from(query.query_type()).into(),
-        checked: care == Care::Checked,
+        checked: verification == Verification::WithDnssec,
     };
     let bytes = peers.resolve(node, request).await;
     let response = bytes.and_then(|bytes| DnsResponse::from_buffer(bytes.into()).ok());

@@ -20,12 +20,12 @@ use crate::resolver::{
 struct Peer {
     dns: Vec<Resolver>,
     knows_better: bool,
-    may_stand_in: bool,
+    may_borrow_answers: bool,
 }
 
 impl Peer {
     fn new(dns: impl IntoIterator<Item = Resolver>) -> Self {
-        Self { dns: dns.into_iter().collect(), knows_better: false, may_stand_in: true }
+        Self { dns: dns.into_iter().collect(), knows_better: false, may_borrow_answers: true }
     }
 }
 
@@ -49,11 +49,11 @@ impl Peers for Peer {
     async fn resolve(&self, node: NodeId, request: ResolveRequest) -> Option<Bytes> {
         self.dns[usize::try_from(node).unwrap()].answer_peer(&request).await
     }
-    fn know_better(&self) -> bool {
+    fn outperform_our_resolver(&self) -> bool {
         self.knows_better
     }
-    fn may_stand_in(&self) -> bool {
-        self.may_stand_in
+    fn may_borrow_answers(&self) -> bool {
+        self.may_borrow_answers
     }
 }
 
@@ -142,7 +142,11 @@ async fn denial_is_temporary_if_it_is_contradicted_or_doubted() {
     {
         let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
         let (_other, peer) = with(behaviour).await;
-        dns.compare_with(Arc::new(Peer { dns: vec![peer], knows_better, may_stand_in: false }));
+        dns.compare_with(Arc::new(Peer {
+            dns: vec![peer],
+            knows_better,
+            may_borrow_answers: false,
+        }));
         dns.check("example.org").await;
         let error = dns.mx("example.org").await.unwrap_err();
         assert_eq!(matches!(error, DnsError::Temporary(_)), is_temporary, "{behaviour:?}");

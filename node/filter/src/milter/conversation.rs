@@ -1,8 +1,8 @@
 //! The conversation of one SMTP session with one milter.
 //!
 //! The commands of a session have positions: the connection, `HELO`, `MAIL`, each recipient, and
-//! `DATA`. Before a milter is asked about one, it is told all earlier ones that it has missed. So it
-//! can join late, and another server can take over when a connection breaks.
+//! `DATA`. Before a milter is asked about one, it is told all earlier ones that it has missed. So
+//! it can join late, and another server can take over when a connection breaks.
 //!
 //! Once the milter has decided about the session or the message, that decision is stored, and
 //! answers the later events. The refusal of a recipient concerns only that recipient.
@@ -15,7 +15,7 @@ use ppsw_policy::{Filter, FilterResult, Verdict};
 use super::{
     link::{Link, Message},
     macros::Macros,
-    packet::{client, path, texts},
+    packet::{encode_client, encode_path, encode_texts},
     step::Step,
 };
 use crate::{Facts, connection::Connection, failure::FilterError, server::Server};
@@ -32,9 +32,9 @@ pub enum Event<'a> {
     Connect,
     Helo,
     Mail,
-    /// The last recipient of the facts.
+    /// The client has named a recipient, which is the last one in [`Facts::recipients`].
     Rcpt,
-    /// The last recipient of the facts, which the rules have refused with this reply.
+    /// The rules have refused the last recipient in [`Facts::recipients`] with this reply.
     RefusedRcpt(&'a Reply),
     Data,
     Message(Message<'a>),
@@ -79,31 +79,32 @@ pub(super) struct Conversation {
     pub(super) filter: Arc<Filter>,
     servers: Vec<Arc<Server<Connection>>>,
     /// Taken out during each exchange, so that one that is cancelled closes the connection.
-    open: Option<OpenLink>,
+    open_link: Option<OpenLink>,
     /// The decision about the connection or `HELO`, which holds for all messages.
     session_decision: Option<FilterResult>,
-    /// The decision about the current message, or the fallback.
+    /// The decision about the current message, or the filter's fallback if the milter has failed.
     pub(super) message_decision: Option<FilterResult>,
-    /// Recipients, by number, that the milter has refused after the client was told otherwise.
-    pub(super) refused: Vec<(usize, FilterResult)>,
+    /// The index and the refusal of each recipient that the milter refused after we had accepted
+    /// it.
+    pub(super) late_refusals: Vec<(usize, FilterResult)>,
 }
 
 impl Conversation {
     pub(super) fn new(filter: Arc<Filter>, servers: Vec<Arc<Server<Connection>>>) -> Self {
-        let refused = Vec::new();
+        let late_refusals = Vec::new();
         Self {
             filter,
             servers,
-            open: None,
+            open_link: None,
             session_decision: None,
             message_decision: None,
-            refused,
+            late_refusals,
         }
     }
 
     /// Returns the milter's decision, if it has made one by now. For a message, it always has.
     pub(super) async fn ask(&mut self, event: Event<'_>, facts: &Facts) -> Option<FilterResult> {
-        let greets_again = matches!(event, Event::Helo) && self.open.is_some();
+        let greets_again = matches!(event, Event::Helo) && self.open_link.is_some();
         if self.stored_decision().is_none() || greets_again {
             match self.ask_servers(event, facts).await {
                 Ok(Some(recipient_refusal)) => return Some(recipient_refusal),
@@ -123,28 +124,28 @@ impl Conversation {
 
     /// Lets the milter know that the client starts afresh.
     pub(super) async fn abort(&mut self) {
-        if let Some(mut open) = self.open.take()
-            && open.link.abort().await.is_ok()
+        if let Some(mut open_link) = self.open_link.take()
+            && open_link.link.abort().await.is_ok()
         {
-            open.next_position = open.next_position.min(MAIL);
-            self.open = Some(open);
+            open_link.next_position = open_link.next_position.min(MAIL);
+            self.open_link = Some(open_link);
         }
     }
 
     pub(super) async fn end_message(&mut self) {
         self.message_decision = None;
-        self.refused = Vec::new();
+        self.late_refusals = Vec::new();
         self.abort().await;
     }
 
     pub(super) async fn quit(&mut self) {
-        if let Some(open) = self.open.take() {
-            open.link.quit().await;
+        if let Some(open_link) = self.open_link.take() {
+            open_link.link.quit().await;
         }
     }
 
-    /// Asks one server after the other. Returns the refusal of the current recipient, and stores all
-    /// other decisions.
+    /// Asks one server after the other. Returns the refusal of the current recipient, and stores
+    /// all other decisions.
     async fn ask_servers(
         &mut self,
         event: Event<'_>,
@@ -153,18 +154,19 @@ impl Conversation {
         let mut untried = self.servers.clone();
         let mut last_failure = FilterError::CircuitOpen;
         loop {
-            let open = self.open.take();
-            let was_open = open.is_some();
-            let server = match &open {
-                Some(open) => Arc::clone(&open.server),
+            let open_link = self.open_link.take();
+            let was_open = open_link.is_some();
+            let server = match &open_link {
+                Some(open_link) => Arc::clone(&open_link.server),
                 None if untried.is_empty() => return Err(last_failure),
                 None => untried.remove(0),
             };
+            // Do not connect to a server whose circuit breaker is open.
             if !was_open && !server.may_ask() {
                 continue;
             }
 
-            last_failure = match self.ask_server(&server, open, event, facts).await {
+            last_failure = match self.ask_server(&server, open_link, event, facts).await {
                 // Milters close connections when they restart, or when the client is idle for long.
                 Err(failure @ FilterError::Broken(_)) if was_open => failure,
                 Err(failure) if failure.is_server_fault() => {
@@ -182,11 +184,11 @@ impl Conversation {
         }
     }
 
-    /// Asks one server, on the `open` connection or else on a new one.
+    /// Asks one server, on the `open_link` connection or else on a new one.
     async fn ask_server(
         &mut self,
         server: &Arc<Server<Connection>>,
-        open: Option<OpenLink>,
+        open_link: Option<OpenLink>,
         event: Event<'_>,
         facts: &Facts,
     ) -> Result<Option<FilterResult>, FilterError> {
@@ -195,10 +197,10 @@ impl Conversation {
             Event::Message(_) => Some(server.permit(self.filter.timeout).await?),
             _ => None,
         };
-        let mut open = match open {
-            Some(open) => open,
+        let mut open_link = match open_link {
+            Some(open_link) => open_link,
             None => {
-                self.refused.clear();
+                self.late_refusals.clear();
                 let connection =
                     Connection::open(&*server.dialer, &server.address, self.filter.timeout).await?;
                 let link = Link::negotiate(connection, &self.filter).await?;
@@ -206,36 +208,37 @@ impl Conversation {
             }
         };
 
-        let recipient_refusal = self.send_up_to(&mut open, event, facts).await?;
+        let recipient_refusal = self.send_up_to(&mut open_link, event, facts).await?;
         // libmilter closes the connection after a decision about the session.
-        self.open = if self.session_decision.is_none() { Some(open) } else { None };
+        self.open_link = if self.session_decision.is_none() { Some(open_link) } else { None };
         Ok(recipient_refusal)
     }
 
     /// Sends the commands up to `event` that the milter has not seen, until it makes a decision.
-    /// The result is that of [`Self::ask_servers`].
+    /// Returns the refusal of the current recipient, and stores all other decisions.
     async fn send_up_to(
         &mut self,
-        open: &mut OpenLink,
+        open_link: &mut OpenLink,
         event: Event<'_>,
         facts: &Facts,
     ) -> Result<Option<FilterResult>, FilterError> {
-        let last = event.position(facts);
+        let last_position = event.position(facts);
         if !matches!(event, Event::Message(_)) {
             // A refused recipient or an earlier greeting may have had this position.
-            open.next_position = open.next_position.min(last);
+            open_link.next_position = open_link.next_position.min(last_position);
         }
 
-        for position in open.next_position..=last {
+        for position in open_link.next_position..=last_position {
             let (mut macros, data) = command_at(position, facts);
-            if position == last
+            if position == last_position
                 && let Event::RefusedRcpt(reply) = event
             {
-                if !open.link.negotiated.wants_refused_recipients() {
+                if !open_link.link.negotiated.wants_refused_recipients() {
                     break;
                 }
                 macros.refusal = Some(reply);
             }
+            // If the milter has refused every recipient, that decides the message without `DATA`.
             if macros.step == Step::Data && !facts.recipients.is_empty() {
                 self.message_decision = self.refusal_of_all(facts).cloned();
                 if self.message_decision.is_some() {
@@ -243,9 +246,9 @@ impl Conversation {
                 }
             }
 
-            open.next_position = position + 1;
-            let Some(decision) = open.link.ask(macros, &data).await? else { continue };
-            match self.record_decision(decision, macros.step, position, last) {
+            open_link.next_position = position + 1;
+            let Some(decision) = open_link.link.ask(macros, &data).await? else { continue };
+            match self.record_decision(decision, macros.step, position, last_position) {
                 AfterDecision::Continue => {}
                 AfterDecision::Stop => return Ok(None),
                 AfterDecision::RefuseRecipient(refusal) => return Ok(Some(refusal)),
@@ -253,7 +256,7 @@ impl Conversation {
         }
 
         if let Event::Message(message) = event {
-            let decision = open.link.content(&self.filter, facts, message).await?;
+            let decision = open_link.link.check_content(&self.filter, facts, message).await?;
             self.message_decision = Some(self.with_explanation(decision));
         }
         Ok(None)
@@ -283,7 +286,7 @@ impl Conversation {
                 if position == current_position {
                     return AfterDecision::RefuseRecipient(decision);
                 }
-                self.refused.push((position - FIRST_RECIPIENT, decision));
+                self.late_refusals.push((position - FIRST_RECIPIENT, decision));
                 AfterDecision::Continue
             }
             _ => {
@@ -295,10 +298,10 @@ impl Conversation {
 
     /// Returns the first refusal, if the milter has refused every recipient.
     fn refusal_of_all(&self, facts: &Facts) -> Option<&FilterResult> {
-        if self.refused.len() < facts.recipients.len() {
+        if self.late_refusals.len() < facts.recipients.len() {
             return None;
         }
-        self.refused.first().map(|(_, refusal)| refusal)
+        self.late_refusals.first().map(|(_, refusal)| refusal)
     }
 
     /// Gives a decision an explanation that names the filter.
@@ -315,13 +318,13 @@ impl Conversation {
 fn command_at(position: usize, facts: &Facts) -> (Macros<'_>, Vec<u8>) {
     let mut recipient = None;
     let (step, data) = match position {
-        CONNECT => (Step::Connect, client(facts.client_name.as_deref(), facts.client)),
-        HELO => (Step::Helo, texts([&*facts.helo])),
-        MAIL => (Step::Mail, path(&facts.sender)),
+        CONNECT => (Step::Connect, encode_client(facts.client_name.as_deref(), facts.client)),
+        HELO => (Step::Helo, encode_texts([&*facts.helo])),
+        MAIL => (Step::Mail, encode_path(&facts.sender)),
         _ => match facts.recipients.get(position - FIRST_RECIPIENT) {
             Some(current) => {
                 recipient = Some(current);
-                (Step::Rcpt, path(current))
+                (Step::Rcpt, encode_path(current))
             }
             None => {
                 recipient = facts.recipients.last();

@@ -13,7 +13,9 @@ use tokio::time::Instant;
 
 use super::{
     macros::Macros,
-    packet::{BODY_CHUNK_BYTES_MAX, decision, edit, header, packet, texts},
+    packet::{
+        BODY_CHUNK_BYTES_MAX, encode_header, encode_texts, packet, parse_decision, parse_edit,
+    },
     response,
     step::{Negotiated, Step},
 };
@@ -41,6 +43,7 @@ pub struct Message<'a> {
     pub header: &'a [u8],
     /// The empty line and the body.
     pub body: &'a dyn StoredBody,
+    /// Stores the replacement body, if the milter sends one.
     pub new_bodies: &'a dyn NewBodies,
 }
 
@@ -50,8 +53,8 @@ pub(crate) struct Link {
     connection: Connection,
     pub(super) negotiated: Negotiated,
     /// The milter wants no more commands of this kind, until one of another kind has been sent.
-    skipped: Option<Step>,
-    /// See [`Filter::macros`].
+    skipped_step: Option<Step>,
+    /// The macros that the policy adds: the name of each, and its value if that is fixed.
     configured_macros: Vec<(String, Option<String>)>,
 }
 
@@ -64,7 +67,7 @@ impl Link {
         let mut link = Self {
             connection,
             negotiated: Negotiated::default(),
-            skipped: None,
+            skipped_step: None,
             configured_macros: filter.macros.clone(),
         };
         link.send(NEGOTIATE, &Negotiated::offer()).await?;
@@ -74,15 +77,15 @@ impl Link {
         Ok(link)
     }
 
-    /// Sends a command with its macros, as far as the milter wants them. Returns its decision, if it
-    /// has made one.
+    /// Sends a command with its macros, as far as the milter wants them. Returns its decision, if
+    /// it has made one.
     pub(super) async fn ask(
         &mut self,
         macros: Macros<'_>,
         data: &[u8],
     ) -> Result<Option<FilterResult>, FilterError> {
         let step = macros.step;
-        if self.skipped == Some(step) {
+        if self.skipped_step == Some(step) {
             return Ok(None);
         }
         self.send_step(macros, data).await?;
@@ -92,15 +95,15 @@ impl Link {
         match self.receive().await? {
             (response::CONTINUE, _) => Ok(None),
             (response::SKIP, _) => {
-                self.skipped = Some(step);
+                self.skipped_step = Some(step);
                 Ok(None)
             }
-            (kind, data) => decision(step, kind, &data).map(Some),
+            (kind, data) => parse_decision(step, kind, &data).map(Some),
         }
     }
 
     /// Sends the header and the body, and returns the decision with the changes.
-    pub(crate) async fn content(
+    pub(crate) async fn check_content(
         &mut self,
         filter: &Filter,
         facts: &Facts,
@@ -108,18 +111,18 @@ impl Link {
     ) -> Result<FilterResult, FilterError> {
         let recipient = facts.recipients.last().map(|last| last.address.as_str());
         let macros = Macros { step: Step::Field, facts, recipient, refusal: None };
-        for field in header(message.header, self.negotiated.has_leading_space()) {
-            if let Some(decided) = self.ask(macros, &field).await? {
-                return Ok(decided);
+        for field in encode_header(message.header, self.negotiated.has_leading_space()) {
+            if let Some(decision) = self.ask(macros, &field).await? {
+                return Ok(decision);
             }
         }
-        if let Some(decided) = self.ask(macros.at(Step::EndOfHeader), &[]).await? {
-            return Ok(decided);
+        if let Some(decision) = self.ask(macros.at(Step::EndOfHeader), &[]).await? {
+            return Ok(decision);
         }
-        if let Some(decided) =
+        if let Some(decision) =
             self.send_body(macros.at(Step::Body), filter.size_max, message).await?
         {
-            return Ok(decided);
+            return Ok(decision);
         }
         self.send_step(macros.at(Step::EndOfMessage), &[]).await?;
         self.receive_changes(filter, message.new_bodies).await
@@ -144,13 +147,13 @@ impl Link {
                 return Err(FilterError::larger_than(size_max));
             }
 
-            let skipped = part.len().min(separator_left);
-            separator_left -= skipped;
-            unsent.extend_from_slice(&part[skipped..]);
+            let separator_bytes = part.len().min(separator_left);
+            separator_left -= separator_bytes;
+            unsent.extend_from_slice(&part[separator_bytes..]);
             let whole_chunks_end = unsent.len() - unsent.len() % BODY_CHUNK_BYTES_MAX;
             for chunk in unsent[..whole_chunks_end].chunks(BODY_CHUNK_BYTES_MAX) {
-                if let Some(decided) = self.ask(macros, chunk).await? {
-                    return Ok(Some(decided));
+                if let Some(decision) = self.ask(macros, chunk).await? {
+                    return Ok(Some(decision));
                 }
             }
             unsent.drain(..whole_chunks_end);
@@ -167,7 +170,7 @@ impl Link {
         let mut edits = Vec::new();
         let mut has_new_body = false;
         let deadline = Instant::now() + ANSWER_TIME_MAX;
-        let decided = loop {
+        let decision = loop {
             let (kind, data) = match self.receive().await {
                 Ok(_) if Instant::now() > deadline => break Err(FilterError::TimedOut),
                 Ok(packet) => packet,
@@ -179,7 +182,8 @@ impl Link {
                 if let Err(error) = stored {
                     break Err(FilterError::Skipped(error));
                 }
-            } else if let Some(edit) = edit(kind, &data, self.negotiated.has_leading_space()) {
+            } else if let Some(edit) = parse_edit(kind, &data, self.negotiated.has_leading_space())
+            {
                 if edits.len() >= EDITS_MAX {
                     let what = format!("more than {EDITS_MAX} changes of one message");
                     break Err(FilterError::Answer(what));
@@ -191,22 +195,22 @@ impl Link {
                 }
                 break Ok(FilterResult { edits, ..FilterResult::default() });
             } else {
-                break decision(Step::EndOfMessage, kind, &data);
+                break parse_decision(Step::EndOfMessage, kind, &data);
             }
         };
 
-        match decided {
+        match decision {
             // No other server is asked, because its body would be appended to this one.
             Err(failure) if has_new_body => {
                 Err(FilterError::Skipped(format!("in its new body: {failure}")))
             }
-            decided => decided,
+            decision => decision,
         }
     }
 
     /// Tells the milter to forget the current message.
     pub(super) async fn abort(&mut self) -> Result<(), FilterError> {
-        self.skipped = None;
+        self.skipped_step = None;
         self.send(ABORT, &[]).await
     }
 
@@ -218,13 +222,13 @@ impl Link {
     /// Sends the macros and the command of a step in one write, without waiting for an answer.
     async fn send_step(&mut self, macros: Macros<'_>, data: &[u8]) -> Result<(), FilterError> {
         let step = macros.step;
-        self.skipped = None;
+        self.skipped_step = None;
         let mut packets = Vec::new();
         if self.negotiated.gets_macros(step) {
             let mut list = vec![step.letter()];
             for (name, value) in macros.list(self.negotiated.macros(step), &self.configured_macros)
             {
-                list.extend(texts([name, &value]));
+                list.extend(encode_texts([name, &value]));
             }
             packets = packet(DEFINE_MACROS, &list);
         }

@@ -20,10 +20,10 @@ pub(super) struct Macros<'a> {
 }
 
 /// A macro in the policy: its name, and its value if that is fixed.
-type Setting = (String, Option<String>);
+type ConfiguredMacro = (String, Option<String>);
 
 /// The values of the macros `rcpt_addr`, `rcpt_host` and `rcpt_mailer`.
-struct Route {
+struct RecipientMacros {
     address: String,
     host: String,
     mailer: &'static str,
@@ -36,16 +36,18 @@ impl Macros<'_> {
     }
 
     /// Returns the names and values of the macros to send at this step, omitting those without a
-    /// value. `usual` are the names that were negotiated for the step. The `configured` macros of
-    /// the policy are added at the first step, and their fixed values apply at every step.
+    /// value. `negotiated_names` are the names that were negotiated for the step. The `configured`
+    /// macros of the policy are added at the first step, and their fixed values apply at every
+    /// step.
     pub(super) fn list<'n>(
         self,
-        usual: impl Iterator<Item = &'n str>,
-        configured: &'n [Setting],
+        negotiated_names: impl Iterator<Item = &'n str>,
+        configured: &'n [ConfiguredMacro],
     ) -> impl Iterator<Item = (&'n str, String)> {
         let added = if self.step == Step::Connect { configured } else { &[] };
-        let usual = usual.filter(move |name| find_setting(added, name).is_none());
-        let names = usual.chain(added.iter().map(|(name, _)| name.as_str()));
+        let negotiated_names =
+            negotiated_names.filter(move |name| find_setting(added, name).is_none());
+        let names = negotiated_names.chain(added.iter().map(|(name, _)| name.as_str()));
         names.filter_map(move |name| match find_setting(configured, name) {
             Some((_, Some(fixed))) => Some((name, fixed.clone())),
             _ => Some((name, self.value(name)?)),
@@ -95,30 +97,30 @@ impl Macros<'_> {
                 domain.to_owned()
             }
             "mail_mailer" if in_message => "smtp".to_owned(),
-            "rcpt_addr" => self.route()?.address,
-            "rcpt_host" => self.route()?.host,
-            "rcpt_mailer" => self.route()?.mailer.to_owned(),
+            "rcpt_addr" => self.recipient_macros()?.address,
+            "rcpt_host" => self.recipient_macros()?.host,
+            "rcpt_mailer" => self.recipient_macros()?.mailer.to_owned(),
             _ => return None,
         })
     }
 
-    /// Returns the address, host and mailer of the recipient. Those of a refused one are the text of
-    /// the reply, its enhanced status code, and `error`.
-    fn route(&self) -> Option<Route> {
+    /// Returns the address, host and mailer of the recipient. Those of a refused one are the text
+    /// of the reply, its enhanced status code, and `error`.
+    fn recipient_macros(&self) -> Option<RecipientMacros> {
         let address = self.recipient?;
         let Some(summary) = self.refusal.map(Reply::summary) else {
             let host = AddrSpec::new(address).domain().to_owned();
-            return Some(Route { address: address.to_owned(), host, mailer: "smtp" });
+            return Some(RecipientMacros { address: address.to_owned(), host, mailer: "smtp" });
         };
         // The summary has the form `550 5.1.1 text`.
         let mut words = summary.splitn(3, ' ').skip(1);
         let status = words.next()?;
         let text = words.next().unwrap_or_default();
-        Some(Route { address: text.to_owned(), host: status.to_owned(), mailer: "error" })
+        Some(RecipientMacros { address: text.to_owned(), host: status.to_owned(), mailer: "error" })
     }
 }
 
-fn find_setting<'a>(settings: &'a [Setting], name: &str) -> Option<&'a Setting> {
+fn find_setting<'a>(settings: &'a [ConfiguredMacro], name: &str) -> Option<&'a ConfiguredMacro> {
     settings.iter().find(|(setting_name, _)| setting_name == name)
 }
 

@@ -23,7 +23,7 @@ pub(crate) use self::link::Link;
 pub use self::{conversation::Event, link::Message};
 use crate::{
     Facts,
-    scan::{Filters, record},
+    scan::{Filters, record_metrics},
 };
 
 /// The milters of one SMTP session.
@@ -54,15 +54,15 @@ impl Milters {
     /// Chooses the milters that are asked about commands. Call it only between messages.
     /// Those that stay in the chain keep their conversations, and the others are told to quit.
     pub async fn choose(&mut self, chain: &[Arc<Filter>]) {
-        let mut former = std::mem::take(&mut self.chain);
+        let mut former_chain = std::mem::take(&mut self.chain);
         for filter in chain {
-            let milter = match former.iter().position(|milter| milter.filter == *filter) {
-                Some(index) => former.remove(index),
-                None => self.begin(filter),
+            let milter = match former_chain.iter().position(|milter| milter.filter == *filter) {
+                Some(index) => former_chain.remove(index),
+                None => self.new_conversation(filter),
             };
             self.chain.push(milter);
         }
-        for milter in &mut former {
+        for milter in &mut former_chain {
             milter.quit().await;
         }
     }
@@ -72,8 +72,8 @@ impl Milters {
         self.in_message |= matches!(event, Event::Mail);
         for milter in &mut self.chain {
             let begun = Instant::now();
-            let Some(decided) = milter.ask(event, facts).await else { continue };
-            match decided.verdict {
+            let Some(decision) = milter.ask(event, facts).await else { continue };
+            match decision.verdict {
                 Verdict::Accept => {}
                 // The client must not notice a discard, so it is not a refusal.
                 Verdict::Discard => break,
@@ -81,9 +81,9 @@ impl Milters {
                 _ if matches!(event, Event::RefusedRcpt(_)) => break,
                 _ => {
                     if matches!(event, Event::Mail | Event::Data) {
-                        record(&milter.filter, &decided, begun);
+                        record_metrics(&milter.filter, &decision, begun);
                     }
-                    return Some(decided);
+                    return Some(decision);
                 }
             }
         }
@@ -102,13 +102,13 @@ impl Milters {
         }
 
         // This temporary conversation is used only if the milter is not in the chain.
-        let mut outside_chain = self.begin(filter);
+        let mut outside_chain = self.new_conversation(filter);
         let in_chain = self.chain.iter_mut().find(|milter| milter.filter == *filter);
         let milter = in_chain.unwrap_or(&mut outside_chain);
         let begun = Instant::now();
         let result = milter.ask(Event::Message(message), facts).await.unwrap_or_default();
-        record(filter, &result, begun);
-        let refused = milter.refused.clone();
+        record_metrics(filter, &result, begun);
+        let refused = milter.late_refusals.clone();
         outside_chain.quit().await;
         MilterResult { result, refused }
     }
@@ -138,11 +138,11 @@ impl Milters {
     /// Returns the decision of an earlier milter to discard the message, which ends the chain.
     fn discard_before(&self, filter: &Arc<Filter>) -> Option<&FilterResult> {
         let earlier = self.chain.iter().take_while(|milter| milter.filter != *filter);
-        let mut decided = earlier.filter_map(|milter| milter.message_decision.as_ref());
-        decided.find(|decided| decided.verdict == Verdict::Discard)
+        let mut decisions = earlier.filter_map(|milter| milter.message_decision.as_ref());
+        decisions.find(|decision| decision.verdict == Verdict::Discard)
     }
 
-    fn begin(&self, filter: &Arc<Filter>) -> Conversation {
+    fn new_conversation(&self, filter: &Arc<Filter>) -> Conversation {
         Conversation::new(Arc::clone(filter), self.filters.milter_servers(filter))
     }
 }

@@ -14,9 +14,9 @@ use ppsw_policy::{Edit, EnvelopeAddress, FilterResult, Verdict};
 
 use super::{
     response,
-    step::{Step, number},
+    step::{Step, split_u32},
 };
-use crate::{bare, failure::FilterError, is_field_name};
+use crate::{bare_address, failure::FilterError, is_field_name};
 
 /// Longest chunk of a body.
 pub(super) const BODY_CHUNK_BYTES_MAX: usize = 65_535;
@@ -33,7 +33,7 @@ pub(super) fn packet(command: u8, data: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes texts, each ended by a NUL. Any NUL within them is dropped.
-pub(super) fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
+pub(super) fn encode_texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
     let mut data = Vec::new();
     for text in texts {
         data.extend(text.bytes().filter(|byte| *byte != 0));
@@ -43,25 +43,25 @@ pub(super) fn texts<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
 }
 
 /// Encodes the client: its name, address family, port and address.
-pub(super) fn client(name: Option<&str>, address: SocketAddr) -> Vec<u8> {
+pub(super) fn encode_client(name: Option<&str>, address: SocketAddr) -> Vec<u8> {
     let ip = address.ip().to_canonical();
-    let mut data = texts([name.unwrap_or(&format!("[{ip}]"))]);
+    let mut data = encode_texts([name.unwrap_or(&format!("[{ip}]"))]);
     data.push(if matches!(ip, IpAddr::V4(_)) { b'4' } else { b'6' });
     data.extend_from_slice(&address.port().to_be_bytes());
-    data.extend(texts([&*ip.to_string()]));
+    data.extend(encode_texts([&*ip.to_string()]));
     data
 }
 
 /// Encodes the arguments of `MAIL` or `RCPT`.
-pub(super) fn path(path: &EnvelopeAddress) -> Vec<u8> {
-    let mut data = texts([&*format!("<{}>", path.address)]);
-    data.extend(texts(path.parameters.iter().map(String::as_str)));
+pub(super) fn encode_path(path: &EnvelopeAddress) -> Vec<u8> {
+    let mut data = encode_texts([&*format!("<{}>", path.address)]);
+    data.extend(encode_texts(path.parameters.iter().map(String::as_str)));
     data
 }
 
 /// Encodes each field of a header as the data of a command. Lines of a field are separated by LF.
 /// All other bytes stay as they are, because a signature may cover them.
-pub(super) fn header(header: &[u8], has_leading_space: bool) -> Vec<Vec<u8>> {
+pub(super) fn encode_header(header: &[u8], has_leading_space: bool) -> Vec<Vec<u8>> {
     fields(header).filter_map(|field| encode_field(field.bytes, has_leading_space)).collect()
 }
 
@@ -84,32 +84,32 @@ fn encode_field(field: &[u8], has_leading_space: bool) -> Option<Vec<u8>> {
 }
 
 /// Reads a change that a milter sends after the end of a message. Returns `None` for other packets.
-pub(super) fn edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edit> {
+pub(super) fn parse_edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edit> {
     let space: &[u8] = if has_leading_space { b"" } else { b" " };
     Some(match kind {
         response::ADD_RECIPIENT | response::ADD_RECIPIENT_WITH_PARAMETERS => {
-            Edit::AddRecipient(read_address(data))
+            Edit::AddRecipient(parse_address(data))
         }
-        response::DELETE_RECIPIENT => Edit::RemoveRecipient(read_address(data).address),
-        response::CHANGE_SENDER => Edit::Sender(read_address(data)),
+        response::DELETE_RECIPIENT => Edit::RemoveRecipient(parse_address(data).address),
+        response::CHANGE_SENDER => Edit::Sender(parse_address(data)),
         response::QUARANTINE => {
-            let reason = String::from_utf8_lossy(pair(data).0).into_owned();
+            let reason = String::from_utf8_lossy(split_two_texts(data).0).into_owned();
             Edit::Hold { reason, score: None, recheck: None, is_spam: false }
         }
         response::ADD_HEADER => {
-            let (name, value) = read_field(data)?;
+            let (name, value) = parse_field(data)?;
             Edit::InsertField { at: usize::MAX, name, value: [space, value].concat() }
         }
         response::INSERT_HEADER => {
-            let (at, rest) = number(data)?;
-            let (name, value) = read_field(rest)?;
+            let (at, rest) = split_u32(data)?;
+            let (name, value) = parse_field(rest)?;
             // Our new `Received`, which the milter has not seen, counts as the first one.
             let at = (at as usize).saturating_sub(1);
             Edit::InsertField { at, name, value: [space, value].concat() }
         }
         response::CHANGE_HEADER => {
-            let (number, rest) = number(data)?;
-            let (name, value) = read_field(rest)?;
+            let (number, rest) = split_u32(data)?;
+            let (name, value) = parse_field(rest)?;
             // An empty value removes the field.
             let value = if value.is_empty() { None } else { Some([space, value].concat()) };
             Edit::ChangeField { name, number: (number as usize).max(1), value }
@@ -119,29 +119,33 @@ pub(super) fn edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edi
 }
 
 /// Reads the name and the value of a field, unless the name is invalid.
-fn read_field(data: &[u8]) -> Option<(String, &[u8])> {
-    let (name, value) = pair(data);
+fn parse_field(data: &[u8]) -> Option<(String, &[u8])> {
+    let (name, value) = split_two_texts(data);
     let name = String::from_utf8_lossy(name).into_owned();
     if is_field_name(&name) { Some((name, value)) } else { None }
 }
 
-fn read_address(data: &[u8]) -> EnvelopeAddress {
-    let (address, parameters) = pair(data);
+fn parse_address(data: &[u8]) -> EnvelopeAddress {
+    let (address, parameters) = split_two_texts(data);
     let parameters = String::from_utf8_lossy(parameters);
     EnvelopeAddress {
-        address: bare(&String::from_utf8_lossy(address)),
+        address: bare_address(&String::from_utf8_lossy(address)),
         parameters: parameters.split_whitespace().map(str::to_owned).collect(),
     }
 }
 
 /// Reads two texts that end with NUL. One that is missing is empty.
-fn pair(data: &[u8]) -> (&[u8], &[u8]) {
+fn split_two_texts(data: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = data.split(|byte| *byte == 0);
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
 /// Reads the decision with which a milter answers a step.
-pub(super) fn decision(step: Step, kind: u8, data: &[u8]) -> Result<FilterResult, FilterError> {
+pub(super) fn parse_decision(
+    step: Step,
+    kind: u8,
+    data: &[u8],
+) -> Result<FilterResult, FilterError> {
     let subject = match step {
         Step::Connect | Step::Helo => "Client",
         Step::Mail => "Sender",
@@ -160,7 +164,7 @@ pub(super) fn decision(step: Step, kind: u8, data: &[u8]) -> Result<FilterResult
             let codes = Codes { reply: Some(421), enhanced: None };
             (Verdict::Defer("Service not available, closing connection".to_owned()), codes)
         }
-        response::REPLY_CODE => reply(data).ok_or_else(|| unexpected(kind, data))?,
+        response::REPLY_CODE => parse_reply(data).ok_or_else(|| unexpected(kind, data))?,
         _ => return Err(unexpected(kind, data)),
     };
     Ok(FilterResult { verdict, codes, ..FilterResult::default() })
@@ -171,7 +175,7 @@ fn unexpected(kind: u8, data: &[u8]) -> FilterError {
 }
 
 /// Reads a reply such as `550 5.7.1 text`, which may have several lines. `%%` stands for `%`.
-fn reply(data: &[u8]) -> Option<(Verdict, Codes)> {
+fn parse_reply(data: &[u8]) -> Option<(Verdict, Codes)> {
     let text = data.split(|byte| *byte == 0).next().unwrap_or_default();
     let text = String::from_utf8_lossy(text).replace("%%", "%");
     let mut codes = Codes::default();
@@ -203,8 +207,8 @@ mod tests {
         let text = b"A: 1 \r\nDKIM-Signature:  v=1;\r\n\tb=x\r\nno field\r\nB:\xfc\r\nC: \r\n";
         let expected =
             [&b"A\x001 \0"[..], b"DKIM-Signature\0 v=1;\n\tb=x\0", b"B\0\xfc\0", b"C\0\0"];
-        assert_eq!(header(text, false), expected);
-        let exact = header(text, true);
+        assert_eq!(encode_header(text, false), expected);
+        let exact = encode_header(text, true);
         assert_eq!((&exact[0][..], &exact[3][..]), (&b"A\0 1 \0"[..], &b"C\0 \0"[..]));
     }
 
@@ -212,35 +216,37 @@ mod tests {
     fn changes_are_read() {
         let field = |index: u8| [&[0, 0, 0, index][..], b"X\0\xfc \0"].concat();
         assert_eq!(
-            edit(b'i', &field(3), true),
+            parse_edit(b'i', &field(3), true),
             Some(Edit::InsertField { at: 2, name: "X".to_owned(), value: b"\xfc ".to_vec() })
         );
         let value = Some(b" \xfc ".to_vec());
         assert_eq!(
-            edit(b'm', &field(2), false),
+            parse_edit(b'm', &field(2), false),
             Some(Edit::ChangeField { name: "X".to_owned(), number: 2, value })
         );
         let parameters = vec!["NOTIFY=NEVER".to_owned()];
         assert_eq!(
-            edit(b'2', b"Anna <a@x>\0NOTIFY=NEVER\0", false),
+            parse_edit(b'2', b"Anna <a@x>\0NOTIFY=NEVER\0", false),
             Some(Edit::AddRecipient(EnvelopeAddress { address: "a@x".to_owned(), parameters }))
         );
         for (kind, data) in
             [(b'i', &b"\0\0"[..]), (b'h', b"\0\0"), (b'h', b"a b\0c\0"), (b'z', b"")]
         {
-            assert_eq!(edit(kind, data, false), None);
+            assert_eq!(parse_edit(kind, data, false), None);
         }
     }
 
     #[test]
     fn own_replies_are_read() {
-        let (verdict, codes) = reply(b"550 5.7.1 100%% spam\0").unwrap();
+        let (verdict, codes) = parse_reply(b"550 5.7.1 100%% spam\0").unwrap();
         assert_eq!(verdict, Verdict::Deny("100% spam".to_owned()));
         assert_eq!(codes.reply, Some(550));
-        let (verdict, _) = reply(b"451-4.7.1 one\r\n451 4.7.1 two\0").unwrap();
+        let (verdict, _) = parse_reply(b"451-4.7.1 one\r\n451 4.7.1 two\0").unwrap();
         assert_eq!(verdict, Verdict::Defer("one\ntwo".to_owned()));
         assert!(
-            reply(b"250 fine\0").is_none() && reply(b"\0").is_none() && reply(b"no\0").is_none()
+            parse_reply(b"250 fine\0").is_none()
+                && parse_reply(b"\0").is_none()
+                && parse_reply(b"no\0").is_none()
         );
     }
 }

@@ -9,10 +9,10 @@ const VERSION: u32 = 6;
 /// The oldest version that a milter may choose.
 const VERSION_MIN: u32 = 2;
 
-/// Changes that a milter may ask for: all.
+/// The bit mask of the changes that a milter may ask for. We allow all of them.
 const ACTIONS: u32 = 0x1ff;
 
-/// Options that a milter may choose: all of version 6.
+/// The bit mask of the options that a milter may choose. We offer all those of version 6.
 const OPTIONS: u32 = 0x001f_ffff;
 
 /// The milter also wants to hear of recipients that the rules have refused.
@@ -68,7 +68,7 @@ impl Step {
 
     /// The number under which a milter asks for the macros of this step, and the default list. The
     /// lists are those of Postfix, with two more names for the connection.
-    const fn macros(self) -> (usize, &'static str) {
+    const fn macro_index_and_defaults(self) -> (usize, &'static str) {
         match self {
             Self::Connect => (0, "j {daemon_name} {daemon_addr} v _ {daemon_port} {client_addr}"),
             Self::Helo => (1, "{tls_version} {cipher} {cipher_bits} {cert_subject}"),
@@ -90,7 +90,7 @@ pub(super) struct Negotiated {
     version: u32,
     options: u32,
     /// The lists of macros that the milter has asked for, indexed by the number from
-    /// [`Step::macros`]. An empty one means the default.
+    /// [`Step::macro_index_and_defaults`]. An empty one means the default.
     macros: [String; 7],
 }
 
@@ -102,17 +102,17 @@ impl Negotiated {
 
     /// Reads the answer: three numbers, and then lists of macros.
     pub(super) fn read(data: &[u8]) -> Option<Self> {
-        let (version, rest) = number(data)?;
-        let (_actions, rest) = number(rest)?;
-        let (options, mut rest) = number(rest)?;
+        let (version, rest) = split_u32(data)?;
+        let (_actions, rest) = split_u32(rest)?;
+        let (options, mut rest) = split_u32(rest)?;
         if !(VERSION_MIN..=VERSION).contains(&version) {
             return None;
         }
 
         let mut negotiated = Self { version, options, ..Self::default() };
         // Each list is the number of a step, followed by a NUL-terminated string of names.
-        while let Some((step, behind)) = number(rest) {
-            let mut parts = behind.splitn(2, |byte| *byte == 0);
+        while let Some((step, after_step)) = split_u32(rest) {
+            let mut parts = after_step.splitn(2, |byte| *byte == 0);
             let names = parts.next().filter(|names| names.len() <= MACRO_LIST_BYTES_MAX)?;
             if let Some(list) = negotiated.macros.get_mut(step as usize) {
                 *list = String::from_utf8_lossy(names).into_owned();
@@ -123,18 +123,18 @@ impl Negotiated {
     }
 
     /// Whether the milter's version has this step. Version 4 brought `DATA`.
-    fn knows(&self, step: Step) -> bool {
+    fn version_supports(&self, step: Step) -> bool {
         step != Step::Data || self.version >= 4
     }
 
     pub(super) fn wants(&self, step: Step) -> bool {
-        self.knows(step) && self.options & step.codes().omit == 0
+        self.version_supports(step) && self.options & step.codes().omit == 0
     }
 
-    /// Whether the macros of a step are sent. A milter that leaves out a step of the envelope may still
-    /// read them later.
+    /// Whether the macros of a step are sent. A milter that leaves out a step of the envelope may
+    /// still read them later.
     pub(super) fn gets_macros(&self, step: Step) -> bool {
-        if step <= Step::Data { self.knows(step) } else { self.wants(step) }
+        if step <= Step::Data { self.version_supports(step) } else { self.wants(step) }
     }
 
     pub(super) fn is_answered(&self, step: Step) -> bool {
@@ -151,7 +151,7 @@ impl Negotiated {
 
     /// Returns the names of the macros for a step.
     pub(super) fn macros(&self, step: Step) -> impl Iterator<Item = &str> {
-        let (number, default) = step.macros();
+        let (number, default) = step.macro_index_and_defaults();
         let list = match self.macros.get(number) {
             Some(requested) if !requested.is_empty() => requested,
             _ => default,
@@ -161,7 +161,7 @@ impl Negotiated {
 }
 
 /// Splits off a 32-bit number in network byte order.
-pub(super) fn number(data: &[u8]) -> Option<(u32, &[u8])> {
+pub(super) fn split_u32(data: &[u8]) -> Option<(u32, &[u8])> {
     data.split_first_chunk().map(|(number, rest)| (u32::from_be_bytes(*number), rest))
 }
 

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{
-    bare,
+    bare_address,
     failure::FilterError,
     is_field_name,
     spamd::{hundredths, mark, names_virus},
@@ -24,10 +24,10 @@ use crate::{
 const REFUSED: Enhanced = Enhanced::new("5.7.1");
 const REFUSED_LATER: Enhanced = Enhanced::new("4.7.1");
 
-/// Names of rules that explanations quote: those with most points.
+/// An explanation names at most this many rules, those with the highest scores.
 const RULES_SHOWN_MAX: usize = 12;
 
-/// Fields that one answer may remove by their number. Each takes a search of the header.
+/// Limits the fields that one answer may remove by number, because each takes a header search.
 const REMOVALS_MAX: usize = 1_000;
 
 /// The members that are read even if others are beyond the limits of the parser.
@@ -48,7 +48,11 @@ struct RspamdAnswer<'a> {
 }
 
 /// Interprets the HTTP `body` with which the filter `name` has judged a message with this `header`.
-pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResult, FilterError> {
+pub(crate) fn parse_answer(
+    body: &[u8],
+    name: &str,
+    header: &[u8],
+) -> Result<FilterResult, FilterError> {
     // The answer quotes the message, which may be in any character set.
     let text = String::from_utf8_lossy(body);
     let minimal = match serde_json::from_str::<MinimalReply>(&text) {
@@ -65,9 +69,10 @@ pub(crate) fn read(body: &[u8], name: &str, header: &[u8]) -> Result<FilterResul
 impl RspamdAnswer<'_> {
     /// Returns the score and the findings, without a verdict or edits.
     fn findings(&self, MinimalReply { action, score }: &MinimalReply) -> FilterResult {
-        let points = number(score);
+        let points = parse_number(score);
         let score = points.and_then(hundredths);
         let points = points.map_or_else(String::new, |points| format!(", {points} points"));
+        // The empty parentheses are removed if no rule has scored.
         let why =
             format!("{}: {action}{points} ({})", self.name, self.top_rules()).replace(" ()", "");
         let found_spam =
@@ -101,8 +106,8 @@ impl RspamdAnswer<'_> {
 
     /// Returns the changes to a message that `action` accepts.
     fn edits(&self, action: &str, findings: &FilterResult) -> Vec<Edit> {
-        let mut edits = self.removals();
-        edits.extend(self.changes());
+        let mut edits = self.header_removals();
+        edits.extend(self.additions_and_envelope_edits());
         let subject = self.json["subject"].as_str().unwrap_or_default();
         match action {
             "quarantine" => {
@@ -110,10 +115,11 @@ impl RspamdAnswer<'_> {
                 let reason = findings.why.clone();
                 edits.push(Edit::Hold { reason, score: findings.score, recheck: None, is_spam });
             }
+            // `mark` replaces any `X-Spam` field with `X-Spam: Yes`.
             "add header" => edits.extend(mark()),
             "rewrite subject" if !subject.is_empty() => {
                 edits.push(Edit::RemoveFields { name: "Subject".to_owned() });
-                edits.push(insertion("Subject", subject));
+                edits.push(prepend_field("Subject", subject));
             }
             // `no action`, `greylist` (which asks for nothing yet), and the site's own.
             _ => {}
@@ -132,8 +138,9 @@ impl RspamdAnswer<'_> {
     /// Lists the names of the rules with the highest scores.
     fn top_rules(&self) -> String {
         let symbols = self.json["symbols"].as_object().into_iter().flatten();
-        let mut rules: Vec<(&String, f64)> =
-            symbols.filter_map(|(name, symbol)| Some((name, number(&symbol["score"])?))).collect();
+        let mut rules: Vec<(&String, f64)> = symbols
+            .filter_map(|(name, symbol)| Some((name, parse_number(&symbol["score"])?)))
+            .collect();
         rules.retain(|(_, score)| *score != 0.0);
         rules.sort_by(|a, b| b.1.total_cmp(&a.1));
         let names = rules.iter().take(RULES_SHOWN_MAX).map(|(name, _)| name.as_str());
@@ -142,10 +149,10 @@ impl RspamdAnswer<'_> {
 
     /// Returns the fields to remove. Numbers count from 1, negative ones from the end, and 0 means
     /// all.
-    fn removals(&self) -> Vec<Edit> {
+    fn header_removals(&self) -> Vec<Edit> {
         let mut edits = Vec::new();
-        for (name, numbers) in self.fields("remove_headers") {
-            let numbers: Option<Vec<i64>> = items(numbers).iter().map(Value::as_i64).collect();
+        for (name, numbers) in self.entries_by_field_name("remove_headers") {
+            let numbers: Option<Vec<i64>> = as_list(numbers).iter().map(Value::as_i64).collect();
             let numbers = match numbers {
                 Some(numbers)
                     if !numbers.contains(&0) && edits.len() + numbers.len() <= REMOVALS_MAX =>
@@ -171,30 +178,30 @@ impl RspamdAnswer<'_> {
     }
 
     /// Returns the new fields and the changes of the envelope.
-    fn changes(&self) -> Vec<Edit> {
+    fn additions_and_envelope_edits(&self) -> Vec<Edit> {
         let mut edits = Vec::new();
-        for (name, values) in self.fields("add_headers") {
-            edits.extend(self.texts(values).iter().map(|value| insertion(name, value)));
+        for (name, values) in self.entries_by_field_name("add_headers") {
+            edits.extend(self.texts(values).iter().map(|value| prepend_field(name, value)));
         }
         edits.extend(self.addresses("change_from").map(EnvelopeAddress::new).map(Edit::Sender));
         edits.extend(self.addresses("add_rcpt").map(EnvelopeAddress::new).map(Edit::AddRecipient));
         edits.extend(self.addresses("del_rcpt").map(Edit::RemoveRecipient));
         let signatures = self.texts(&self.json["dkim-signature"]);
-        edits.extend(signatures.iter().map(|value| insertion("DKIM-Signature", value)));
+        edits.extend(signatures.iter().map(|value| prepend_field("DKIM-Signature", value)));
         edits
     }
 
     /// Returns the addresses in a member of `milter`.
     fn addresses(&self, member: &str) -> impl Iterator<Item = String> {
         let texts = self.texts(&self.json["milter"][member]).into_iter();
-        texts.filter(|text| !text.is_empty()).map(|text| bare(&text))
+        texts.filter(|text| !text.is_empty()).map(|text| bare_address(&text))
     }
 
-    /// Returns the members of an object that are named after fields.
-    fn fields(&self, member: &str) -> Vec<(&String, &Value)> {
+    /// Returns the entries of the object `milter.<member>` whose keys are valid header field names.
+    fn entries_by_field_name(&self, member: &str) -> Vec<(&String, &Value)> {
         let value = &self.json["milter"][member];
         // Lua cannot tell an empty object from an empty list.
-        if !value.is_object() && !items(value).is_empty() {
+        if !value.is_object() && !as_list(value).is_empty() {
             self.warn_ignored(value);
         }
 
@@ -212,7 +219,7 @@ impl RspamdAnswer<'_> {
     /// Returns the texts of a value: one, a list, or objects with a `value`.
     fn texts(&self, value: &Value) -> Vec<String> {
         let mut texts = Vec::new();
-        for item in items(value) {
+        for item in as_list(value) {
             match item.get("value").unwrap_or(item) {
                 Value::String(text) => texts.push(text.clone()),
                 Value::Number(number) => texts.push(number.to_string()),
@@ -236,12 +243,12 @@ fn field_index(number: i64, field_count: usize) -> Option<usize> {
 }
 
 /// Returns an edit that puts a field at the top of the header.
-fn insertion(name: &str, value: &str) -> Edit {
+fn prepend_field(name: &str, value: &str) -> Edit {
     Edit::InsertField { at: 0, name: name.to_owned(), value: format!(" {value}").into_bytes() }
 }
 
 /// Returns the items of a list. A single value counts as a list of one.
-fn items(value: &Value) -> &[Value] {
+fn as_list(value: &Value) -> &[Value] {
     match value {
         Value::Null => &[],
         Value::Array(items) => items,
@@ -250,7 +257,7 @@ fn items(value: &Value) -> &[Value] {
 }
 
 /// Reads a number, which may also be given as a string.
-fn number(value: &Value) -> Option<f64> {
+fn parse_number(value: &Value) -> Option<f64> {
     value.as_f64().or_else(|| value.as_str()?.parse().ok())
 }
 
@@ -259,7 +266,7 @@ mod tests {
     use super::*;
 
     fn filter_result(json: &str) -> FilterResult {
-        read(json.as_bytes(), "rspamd", b"X-E: 1\r\nX-E: 2\r\nX-E: 3\r\n").unwrap()
+        parse_answer(json.as_bytes(), "rspamd", b"X-E: 1\r\nX-E: 2\r\nX-E: 3\r\n").unwrap()
     }
 
     #[test]
@@ -341,14 +348,14 @@ mod tests {
             assert!(with("add header").edits.ends_with(&mark()), "{member}");
         }
         let latin = b"{\"action\":\"reject\",\"subject\":\"\xfc\"}";
-        assert!(read(latin, "rspamd", b"").unwrap().found_spam);
+        assert!(parse_answer(latin, "rspamd", b"").unwrap().found_spam);
     }
 
     #[test]
     fn garbage_is_no_result() {
         for garbage in ["", "{}", "[]", "{\"action\":1}", "<html>", "{\"action\":\"reject\""] {
             assert!(
-                matches!(read(garbage.as_bytes(), "x", b""), Err(FilterError::Answer(_))),
+                matches!(parse_answer(garbage.as_bytes(), "x", b""), Err(FilterError::Answer(_))),
                 "{garbage}"
             );
         }

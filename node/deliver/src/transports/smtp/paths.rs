@@ -2,8 +2,11 @@
 //! by it. A path is either direct or through one peer, and a detour is a path through a peer that
 //! is remembered because it has worked. [`ppsw_healing::paths`] makes the decisions.
 //!
-//! The peer only carries the bytes. This node speaks SMTP and TLS, so its lease and attempt mark
-//! apply as always.
+//! The peer only carries the bytes. This node still speaks SMTP and TLS, so its safeguards against
+//! duplicate deliveries apply on every path.
+//!
+//! An *obstacle* is a failure that another source address might avoid: the host is unreachable, or
+//! it blocks our address. A *lender* is a peer that lets this node connect from its address.
 //!
 //! The direct path comes first, unless a detour shows that it is unreachable. If a recipient meets
 //! an obstacle there, a [`Search`] names the further paths to try and is told each outcome. In the
@@ -61,7 +64,7 @@ impl Transmission<'_> {
 impl Transmitter {
     /// Tries the hosts. Returns one answer for each recipient, in their order.
     pub(crate) async fn transmit(&self, transmission: &Transmission<'_>) -> Vec<DeliveryAnswer> {
-        let begin = self.clock.instant();
+        let started_at = self.clock.instant();
         let hosts = host_addresses(
             &transmission.destination.hosts,
             transmission.destination.client.ip_family,
@@ -69,16 +72,17 @@ impl Transmitter {
         let mut direct = None;
         if !self.is_unreachable(transmission, &hosts) {
             let all: Vec<usize> = (0..transmission.recipients.len()).collect();
-            let results = self.try_directly(transmission, &hosts, &all, begin).await;
-            self.note_accepted(transmission, &results);
+            let results = self.try_directly(transmission, &hosts, &all, started_at).await;
+            self.end_needless_detours(transmission, &results);
             let has_obstacle = results.iter().any(|result| obstacle(result).is_some());
+            // A host has no `egress` if only this node may connect to it.
             if !has_obstacle || hosts.iter().all(|host| transmission.egress(host).is_none()) {
                 return results;
             }
             direct = Some(results);
         }
         // Boxed, so that the future of every transmission does not grow.
-        Box::pin(self.try_all_paths(transmission, &hosts, direct, begin)).await
+        Box::pin(self.try_all_paths(transmission, &hosts, direct, started_at)).await
     }
 
     /// Tries the hosts from the addresses of this node.
@@ -86,26 +90,29 @@ impl Transmitter {
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
-        wanted: &[usize],
-        begin: Instant,
+        recipient_indexes: &[usize],
+        started_at: Instant,
     ) -> Vec<DeliveryAnswer> {
-        let mut results = self.try_hosts(transmission, hosts, Path::Direct, wanted, begin).await;
+        let mut results =
+            self.try_hosts(transmission, hosts, Path::Direct, recipient_indexes, started_at).await;
         if let Some(family) = results.iter().find_map(blocked_family) {
             // Boxed, so that the future of every transmission does not grow.
-            Box::pin(self.try_other_family(transmission, hosts, family, &mut results, begin)).await;
+            Box::pin(self.try_other_family(transmission, hosts, family, &mut results, started_at))
+                .await;
         }
         results
     }
 
-    /// Tries the recipients again whose mail has failed because of our address in one IP family, as when an IPv6 address lacks a
-    /// PTR record. That can only help: the first refusal stays, unless the other family takes the mail.
+    /// Retries, over the other IP family, the recipients that were refused because of our address
+    /// in `refused_family`, as when an IPv6 address lacks a PTR record. The first refusal stands
+    /// unless the retry has, or may have, delivered the mail.
     async fn try_other_family(
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         refused_family: AddressFamily,
         results: &mut [DeliveryAnswer],
-        begin: Instant,
+        started_at: Instant,
     ) {
         let mut others = hosts.to_vec();
         others.retain(|host| family_of(host) != refused_family);
@@ -114,10 +121,12 @@ impl Transmitter {
         }
         let mut blocked = Vec::from_iter(0..results.len());
         blocked.retain(|index| blocked_family(&results[*index]) == Some(refused_family));
+        // Record the deliveries so far before another transaction begins.
         transmission.fence.settled(results).await;
-        let again = self.try_hosts(transmission, &others, Path::Direct, &blocked, begin).await;
-        for index in blocked.into_iter().filter(|index| is_final(&again[*index])) {
-            let refused = std::mem::replace(&mut results[index], again[index].clone());
+        let retry_results =
+            self.try_hosts(transmission, &others, Path::Direct, &blocked, started_at).await;
+        for index in blocked.into_iter().filter(|index| may_be_delivered(&retry_results[*index])) {
+            let refused = std::mem::replace(&mut results[index], retry_results[index].clone());
             let Some((host, why)) = refused.host.zip(refused.answer.diagnostic()) else { continue };
             let reply = &why.text;
             tracing::warn!(address = %host.address, reply, "our address is refused, so the other IP family is used");
@@ -125,7 +134,8 @@ impl Transmitter {
         }
     }
 
-    /// Whether the destination is known to need a peer, so that the message need not wait for timeouts first.
+    /// Whether the destination is known to need a peer, so that the message need not wait for
+    /// timeouts first.
     fn is_unreachable(&self, transmission: &Transmission<'_>, hosts: &[HostAddress]) -> bool {
         let detours = self.detours.locked();
         if detours.is_empty() {
@@ -147,43 +157,59 @@ impl Transmitter {
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         mut direct: Option<Vec<DeliveryAnswer>>,
-        begin: Instant,
+        started_at: Instant,
     ) -> Vec<DeliveryAnswer> {
         let Lenders { mut present, is_one_away } = self.connector.lenders();
-        let proven = self.recently_accepted_peers(transmission, hosts);
-        present.sort_by_key(|node| !proven.contains(node));
+        let accepted_peers = self.recently_accepted_peers(transmission, hosts);
+        // Peers whose addresses the destination has recently accepted are tried first.
+        present.sort_by_key(|node| !accepted_peers.contains(node));
 
         let is_unreachable = direct.is_none();
         let mut search = Search::new(transmission.recipients.len(), &present, is_unreachable);
-        let since = self.clock.instant();
+        let search_started_at = self.clock.instant();
         let mut tried: Vec<PathAnswers> = Vec::new();
-        while let Some((path, wanted)) = search.next_path() {
+        while let Some((path, recipient_indexes)) = search.next_path() {
             if let Some(last) = tried.last() {
+                // Record the deliveries of the previous path before the next one begins.
                 transmission.fence.settled(&last.results).await;
             }
-            let wanted =
-                self.without_backed_off_recipients(transmission, hosts, path, wanted, &mut search);
+            let recipient_indexes = self.without_backed_off_recipients(
+                transmission,
+                hosts,
+                path,
+                recipient_indexes,
+                &mut search,
+            );
             let results = match direct.take() {
                 Some(results) => results,
                 None if path == Path::Direct => {
-                    self.try_directly(transmission, hosts, &wanted, begin).await
+                    self.try_directly(transmission, hosts, &recipient_indexes, started_at).await
                 }
                 None => {
-                    self.try_through_peer(transmission, hosts, path, &wanted, begin, since).await
+                    self.try_through_peer(
+                        transmission,
+                        hosts,
+                        path,
+                        &recipient_indexes,
+                        started_at,
+                        search_started_at,
+                    )
+                    .await
                 }
             };
 
-            for index in wanted {
+            for index in recipient_indexes {
                 let outcome = outcome(&results[index], path);
                 search.hear(index, path, outcome);
                 self.note_peer_backoff(transmission.domain(index), path, &results[index], outcome);
             }
             if path == Path::Direct && is_unreachable {
-                self.note_accepted(transmission, &results);
+                self.end_needless_detours(transmission, &results);
             }
             tried.push(PathAnswers { path, results });
         }
 
+        // A peer that is drained or silent now may have an address that is accepted later.
         if is_one_away {
             search.await_peer();
         }
@@ -211,19 +237,20 @@ impl Transmitter {
         peers
     }
 
-    /// Takes out the recipients for which the peer has just failed, and gives them that result again.
+    /// Removes the recipients for which the peer on `path` is backing off after a recent failure.
+    /// For each of them, `search` is told the outcome of that failure instead of a new one.
     fn without_backed_off_recipients(
         &self,
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         path: Path,
-        mut wanted: Vec<usize>,
+        mut recipient_indexes: Vec<usize>,
         search: &mut Search,
     ) -> Vec<usize> {
-        let Path::Through(peer) = path else { return wanted };
+        let Path::Through(peer) = path else { return recipient_indexes };
         let detours = self.detours.locked();
         let now = self.clock.instant();
-        wanted.retain(|index| {
+        recipient_indexes.retain(|index| {
             for host in hosts {
                 if let Some(outcome) =
                     detours.resting(peer, host.address, transmission.domain(*index), now)
@@ -234,10 +261,11 @@ impl Transmitter {
             }
             true
         });
-        wanted
+        recipient_indexes
     }
 
-    /// Lets a peer rest from a host and domain if it was unable to connect, blocked or throttled.
+    /// Makes a peer back off from a host and domain if it could not connect, or was blocked or
+    /// throttled.
     fn note_peer_backoff(
         &self,
         domain: &str,
@@ -255,7 +283,7 @@ impl Transmitter {
     }
 
     /// Ends the detours that the answers of the direct path have shown to be needless.
-    fn note_accepted(&self, transmission: &Transmission<'_>, results: &[DeliveryAnswer]) {
+    fn end_needless_detours(&self, transmission: &Transmission<'_>, results: &[DeliveryAnswer]) {
         let mut detours = self.detours.locked();
         if detours.is_empty() {
             return;
@@ -271,7 +299,8 @@ impl Transmitter {
         }
     }
 
-    /// Remembers the peer that has delivered the message.
+    /// Records a detour if a peer has delivered the message. If the detour is new, the mail that
+    /// waits for these hosts is retried.
     fn note_delivering_peer(
         &self,
         transmission: &Transmission<'_>,
@@ -298,7 +327,8 @@ impl Transmitter {
             untried: peers.iter().copied().skip_while(|node| *node != peer).skip(1).collect(),
             way: DetourConnections { name: host.name.clone(), direct, borrowed }.into(),
         };
-        if self.detours.locked().carried(endpoints, carried, now) {
+        let is_new_detour = self.detours.locked().carried(endpoints, carried, now);
+        if is_new_detour {
             tracing::warn!(host = host.name, address = %host.address, ?obstacle, node = peer, "delivering through another node");
             for host in hosts {
                 self.down_hosts.retry_waiting_mail(host.address);
@@ -348,7 +378,7 @@ fn blocked_family(result: &DeliveryAnswer) -> Option<AddressFamily> {
 }
 
 /// Whether no other path may be tried, because a server has the message or may have it.
-fn is_final(result: &DeliveryAnswer) -> bool {
+fn may_be_delivered(result: &DeliveryAnswer) -> bool {
     matches!(outcome(result, Path::Direct), PathOutcome::Accepted | PathOutcome::Uncertain)
 }
 
@@ -373,7 +403,8 @@ fn outcome(result: &DeliveryAnswer, path: Path) -> PathOutcome {
     }
 }
 
-/// Returns the result that counts for a recipient. The answers on the other paths go to the mail log.
+/// Returns the result that counts for a recipient. The answers on the other paths go to the mail
+/// log.
 fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> DeliveryAnswer {
     let choice = search.choice(index);
     let path = if let Choice::Of(path) = choice { path } else { Path::Direct };
@@ -388,6 +419,16 @@ fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> Delivery
         result.answer = RecipientResult::deferred(std::mem::take(why));
     }
 
+    add_replies_of_other_paths(&mut result, index, others);
+    result
+}
+
+/// Adds to `result` the diagnostics that the recipient at `index` got on the paths not chosen.
+fn add_replies_of_other_paths(
+    result: &mut DeliveryAnswer,
+    index: usize,
+    others: Vec<&PathAnswers>,
+) {
     for other in others {
         let DeliveryAnswer { host: Some(host), answer, .. } = &other.results[index] else {
             continue;
@@ -416,9 +457,9 @@ fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> Delivery
         }
         result.other_host_replies.push((host.clone(), text));
     }
-    result
 }
 
+/// Whether a reply permanently refuses the mail address rather than our IP address.
 fn is_about_recipient(reply: &ServerReply) -> bool {
     reply.code >= 500 && reply.meaning().scope.is_about_address() && !reply.blocks_our_address()
 }
