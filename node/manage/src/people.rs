@@ -42,7 +42,7 @@ const WARNINGS_MAX: usize = 10;
 /// The most comparisons of a new member with a ban that a preview makes.
 const COMPARISONS_MAX: usize = 2_000_000;
 
-/// Whether a domain or list has a table with people of this name.
+/// Whether `table` is one of the tables of people that this kind of object has.
 pub(crate) fn is_table(kind: Kind, table: &str) -> bool {
     table == "managers" || kind == Kind::List && matches!(table, MEMBERS | BANS | "moderators")
 }
@@ -69,11 +69,11 @@ async fn show(
 ) -> Result<Response, PageError> {
     let saved = saved(site, object, query.get("saved")).await;
     let mut draft = Draft::open(site, object, &[table]).await?;
-    let wanted = bare(query.get("q")).to_lowercase();
-    let mut suspended = suspended(&mut draft);
-    suspended.retain(|member| member.address.contains(&wanted));
+    let search_text = bare(query.get("q")).to_lowercase();
+    let mut suspended = suspended_members(&mut draft);
+    suspended.retain(|member| member.address.contains(&search_text));
     let mut found = person::active(draft.table(table).ok_or(PageError::NotFound)?);
-    found.retain(|person| matches_search(person, &wanted));
+    found.retain(|person| matches_search(person, &search_text));
 
     let paging = Paging::for_table(query.get("page"), found.len());
     let people = People {
@@ -90,13 +90,13 @@ async fn show(
     Ok(pages::people::people(&Visitor::new(site, user), &people))
 }
 
-fn matches_search(person: &Person<'_>, wanted: &str) -> bool {
+fn matches_search(person: &Person<'_>, search_text: &str) -> bool {
     let texts = [person.key, person.address, person.name];
-    texts.iter().any(|text| text.to_lowercase().contains(wanted))
+    texts.iter().any(|text| text.to_lowercase().contains(search_text))
 }
 
 /// Returns the suspended members, if the draft has the table of members.
-fn suspended(draft: &mut Draft) -> Vec<Suspended> {
+fn suspended_members(draft: &mut Draft) -> Vec<Suspended> {
     let text = draft.table(MEMBERS).map(|members| members.to_text()).unwrap_or_default();
     membership::suspended(&*draft, &text)
 }
@@ -104,10 +104,10 @@ fn suspended(draft: &mut Draft) -> Vec<Suspended> {
 /// Previews or saves a change to a table of people.
 pub(crate) async fn change(
     State(site): State<Site>,
-    Path((path, name, table)): Path<(String, String, String)>,
+    Path((kind_segment, name, table)): Path<(String, String, String)>,
     mut posted: Posted,
 ) -> Result<Response, PageError> {
-    let kind = kind(&path)?;
+    let kind = kind(&kind_segment)?;
     let object = managed(&site, &posted.user, kind, &name)?;
     if !is_table(kind, &table) {
         return Err(PageError::NotFound);
@@ -148,7 +148,7 @@ fn member_warnings(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) ->
     let additions = changes.iter().filter(|it| it.table == MEMBERS && it.before.is_none());
     let added: Vec<&str> = additions.map(|it| it.key.as_str()).collect();
     // Each new member is compared with every ban, so 1,000 bans allow for 2,000 members.
-    let checked = COMPARISONS_MAX / tables.len(&list.table(BANS)).max(1);
+    let checked_max = COMPARISONS_MAX / tables.len(&list.table(BANS)).max(1);
 
     let mut texts = Vec::new();
     for (index, address) in added.iter().enumerate() {
@@ -156,25 +156,26 @@ fn member_warnings(tables: &Tables, list: &List<'_>, changes: &[EntryChange]) ->
             texts.push(format!(
                 "{address} is an address of this list, so the list would send mail to itself."
             ));
-        } else if index < checked && is_banned(tables, list, address) {
+        } else if index < checked_max && is_banned(tables, list, address) {
             texts.push(format!(
                 "{address} is banned from this list, but would get its mail as a member."
             ));
         }
     }
 
-    let more = texts.len().saturating_sub(WARNINGS_MAX);
+    let omitted = texts.len().saturating_sub(WARNINGS_MAX);
     texts.truncate(WARNINGS_MAX);
-    if more > 0 {
-        texts.push(format!("Similar warnings apply to {more} more."));
+    if omitted > 0 {
+        texts.push(format!("Similar warnings apply to {omitted} more."));
     }
-    if added.len() > checked {
-        texts.push(format!("Only the first {checked} new members were compared with the bans."));
+    if added.len() > checked_max {
+        texts
+            .push(format!("Only the first {checked_max} new members were compared with the bans."));
     }
     texts
 }
 
-/// Whether an address in lower case belongs to a list.
+/// Whether an address in lower case is one of the list's own, such as `NAME` or `NAME-request`.
 fn is_list_address(list: &List<'_>, address: &str) -> bool {
     let address = AddrSpec::new(address);
     address.domain().eq_ignore_ascii_case(list.domain)
@@ -234,7 +235,7 @@ async fn resume(
 ) -> Result<Response, PageError> {
     let address = posted.form.get("resume");
     let mut draft = Draft::open(site, object, &[MEMBERS, BOUNCES]).await?;
-    if !suspended(&mut draft).iter().any(|member| member.address == address) {
+    if !suspended_members(&mut draft).iter().any(|member| member.address == address) {
         return Err(PageError::Form(format!(
             "{address} is no longer suspended. Somebody has resumed or removed it in the meantime."
         )));

@@ -1,8 +1,8 @@
 //! Finds the spam that is held for one person.
 //!
 //! The spam stays in the queue. It is looked up there under every address that may be the person's.
-//! Addresses change hands, so each result is then checked against who owned it on arrival. The queue
-//! lists only envelopes, and subjects are read from the messages within a time limit.
+//! Addresses change hands, so each result is then checked against who owned it on arrival. The
+//! queue lists only envelopes, and subjects are read from the messages within a time limit.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,10 +17,10 @@ use tokio::time::{Instant, timeout};
 use crate::{error::PageError, site::Site, unrecorded};
 
 /// Time to read the subjects of held messages. A list is useful without them.
-const SUBJECT_TIME: Duration = Duration::from_secs(2);
+const SUBJECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time after which a search reads no further subjects.
-const SEARCH_TIME: Duration = Duration::from_secs(5);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many subjects a search reads at the same time.
 const SUBJECTS_AT_ONCE: usize = 25;
@@ -109,6 +109,7 @@ impl Quarantine<'_> {
     /// Lists only the person's spam that is held under these addresses.
     pub(crate) async fn list_at(&self, addresses: BTreeSet<String>) -> Listing {
         let mut listing = Listing::at(self.site, addresses, |message| self.owns(message)).await;
+        // A message that is held for several of the person's addresses is listed only once.
         listing.messages.dedup_by(|one, other| one.id == other.id);
         listing
     }
@@ -140,31 +141,39 @@ impl Quarantine<'_> {
 
     /// Returns the subject of each message, or a remark in its place.
     pub(crate) async fn subjects(&self, messages: &[HeldSpam]) -> Vec<String> {
-        join_all(messages.iter().map(|message| self.subject(&message.id))).await
+        join_all(messages.iter().map(|message| self.subject_for_list(&message.id))).await
     }
 
-    /// Keeps the messages whose sender or subject contains a text in lower case. Returns how many subjects could not be read.
+    /// Keeps the messages whose sender or subject contains a text in lower case. Returns how many
+    /// subjects could not be read.
     pub(crate) async fn search(&self, messages: &mut Vec<HeldSpam>, text: &str) -> usize {
-        let deadline = Instant::now() + SEARCH_TIME;
-        // If the wait for a permit times out, the deadline has passed and only senders are searched.
-        let _turn = timeout(SEARCH_TIME, self.site.user_searches().acquire()).await;
-        let mut unread = 0;
+        let deadline = Instant::now() + SEARCH_TIMEOUT;
+        // If the wait for a permit times out, the deadline has passed and only senders are
+        // searched.
+        let _permit = timeout(SEARCH_TIMEOUT, self.site.user_searches().acquire()).await;
+        let mut unread_subjects = 0;
         for batch in std::mem::take(messages).chunks(SUBJECTS_AT_ONCE) {
             let results =
-                join_all(batch.iter().map(|message| self.contains(message, text, deadline))).await;
+                join_all(batch.iter().map(|message| self.matches_search(message, text, deadline)))
+                    .await;
             for (message, result) in batch.iter().zip(results) {
                 match result {
                     Some(true) => messages.push(message.clone()),
                     Some(false) => {}
-                    None => unread += 1,
+                    None => unread_subjects += 1,
                 }
             }
         }
-        unread
+        unread_subjects
     }
 
     /// Whether the sender or the subject contains a text, or `None` if the subject cannot be read.
-    async fn contains(&self, message: &HeldSpam, text: &str, deadline: Instant) -> Option<bool> {
+    async fn matches_search(
+        &self,
+        message: &HeldSpam,
+        text: &str,
+        deadline: Instant,
+    ) -> Option<bool> {
         if [&message.author, &message.sender].iter().any(|it| it.to_lowercase().contains(text)) {
             return Some(true);
         }
@@ -175,11 +184,11 @@ impl Quarantine<'_> {
     }
 
     async fn read_subject(&self, id: &str) -> Option<String> {
-        let head = timeout(SUBJECT_TIME, self.site.cluster.held_content(id, HEAD_BYTES)).await;
+        let head = timeout(SUBJECT_TIMEOUT, self.site.cluster.held_content(id, HEAD_BYTES)).await;
         Some(Received::read(&head.ok()??).subject)
     }
 
-    async fn subject(&self, id: &str) -> String {
+    async fn subject_for_list(&self, id: &str) -> String {
         let Some(subject) = self.read_subject(id).await else {
             return "(subject not available)".to_owned();
         };

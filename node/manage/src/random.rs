@@ -8,10 +8,11 @@ pub(crate) fn random() -> String {
     BASE64.encode(bytes::<24>())
 }
 
-/// Returns a password of 100 bits that is easy to type on a printer: it has no letters that look like digits.
+/// Returns a password of 100 bits that is easy to type on a printer: it has no letters that look
+/// like digits.
 pub(crate) fn password() -> String {
-    const DIGITS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-    bytes::<20>().iter().map(|byte| char::from(DIGITS[usize::from(byte % 32)])).collect()
+    const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+    bytes::<20>().iter().map(|byte| char::from(ALPHABET[usize::from(byte % 32)])).collect()
 }
 
 pub(crate) fn number() -> u64 {

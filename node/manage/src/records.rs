@@ -9,7 +9,7 @@ use ppsw_policy::{
 use crate::{cluster::WriteError, document::Document, error::PageError, site::Site};
 
 /// How often a change is tried if the same record changes meanwhile.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// The largest record has room for some hundred senders. Every node keeps all records in memory.
 const RECORD_BYTES_MAX: usize = 16 << 10;
@@ -19,7 +19,8 @@ pub(crate) fn read(site: &Site, account: &Account) -> Record {
     account.record(site.cluster.configuration().tables()).unwrap_or_default()
 }
 
-/// Applies a change to the newest record, and returns when all nodes use it. `by` is for the cluster's audit trail.
+/// Applies a change to the newest record, and returns when all nodes use it. `by` is for the
+/// cluster's audit trail.
 pub(crate) async fn change(
     site: &Site,
     account: &Account,
@@ -28,12 +29,14 @@ pub(crate) async fn change(
 ) -> Result<(), PageError> {
     let path = account.table();
     let key = account.key();
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
+        // With this stamp, the write fails with `Changed` if the record changes after it was read.
         let seen = site.cluster.stamp();
         let text = site.cluster.read(&path).await.map_err(PageError::Unavailable)?;
-        let old = Document::parse(Kind::Map, &String::from_utf8_lossy(&text.unwrap_or_default()));
+        let old_table =
+            Document::parse(Kind::Map, &String::from_utf8_lossy(&text.unwrap_or_default()));
 
-        let mut record = Record::read(old.get(&key).map_or("", |line| line::split(line).1));
+        let mut record = Record::read(old_table.get(&key).map_or("", |line| line::split(line).1));
         change(&mut record)?;
         let value = record.to_value();
         if value.len() > RECORD_BYTES_MAX {
@@ -41,10 +44,10 @@ pub(crate) async fn change(
             return Err(PageError::Form(text.to_owned()));
         }
 
-        let mut new = old.clone();
+        let mut new_table = old_table.clone();
         let line = if value.is_empty() { None } else { Some(format!("{key}: {value}")) };
-        new.set(&key, line.as_deref());
-        let edit = old.edit(&new, path.clone());
+        new_table.set(&key, line.as_deref());
+        let edit = old_table.edit(&new_table, path.clone());
         if edit.lines.is_empty() {
             return Ok(());
         }

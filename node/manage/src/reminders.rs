@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The author of these changes in the cluster's audit trail.
-const BY: &str = "expiry";
+const AUDIT_AUTHOR: &str = "expiry";
 
 /// A round stops after about this many password updates. A new maximum lifetime can affect every
 /// password, and each update is work for every node.
@@ -44,23 +44,25 @@ async fn check_passwords(site: &Site) {
     if !configuration.offers(UserPage::Passwords) {
         return;
     }
-    let longest = configuration.options().application_password_expiry;
-    let mut changes = 0;
+    let max_lifetime = configuration.options().application_password_expiry;
+    let mut updated_count = 0;
+    // The stored record of an account contains this text if it has an application password.
     for account in configuration.accounts_with("password=") {
         let mut record = records::read(site, &account);
         configuration.remove_ended_passwords(&account, &mut record);
         for password in record.application_passwords {
-            let Some(update) = password.validity.due_update(longest, site.cluster.now_ms()) else {
+            let Some(update) = password.validity.due_update(max_lifetime, site.cluster.now_ms())
+            else {
                 continue;
             };
             match update_password(site, &account, &password, &update).await {
-                Ok(()) => changes += 1,
+                Ok(()) => updated_count += 1,
                 Err(error) => {
                     tracing::warn!(user = account.name(), %error, "cannot update a password's expiry")
                 }
             }
         }
-        if changes >= CHANGES_PER_ROUND {
+        if updated_count >= CHANGES_PER_ROUND {
             return;
         }
     }
@@ -82,7 +84,7 @@ async fn update_password(
     };
     reminder.send_if_due(site, update).await?;
 
-    records::change(site, account, BY, |record| {
+    records::change(site, account, AUDIT_AUTHOR, |record| {
         // The owner may have renewed it meanwhile.
         if let Some(unchanged) =
             record.application_passwords.iter_mut().find(|it| **it == *password)
@@ -96,10 +98,12 @@ async fn update_password(
 
 async fn check_tokens(site: &Site) {
     let configuration = site.cluster.configuration();
-    let longest = configuration.options().api_token_expiry;
+    let max_lifetime = configuration.options().api_token_expiry;
     for (object, token) in tokens::all(&configuration) {
-        let update =
-            token.validity.as_ref().and_then(|it| it.due_update(longest, site.cluster.now_ms()));
+        let update = token
+            .validity
+            .as_ref()
+            .and_then(|it| it.due_update(max_lifetime, site.cluster.now_ms()));
         if let Some(update) = update
             && let Err(error) = update_token(site, &object, &token, &update).await
         {
@@ -134,14 +138,18 @@ async fn update_token(
 
     let mut draft = Draft::open(site, object, &[tokens::TABLE]).await?;
     let document = draft.table(tokens::TABLE).ok_or(PageError::NotFound)?;
+    // The token is left alone if somebody has renewed or revoked it meanwhile.
     if document.get(&token.id).is_some_and(|line| Token::from_line(line) == *token) {
-        document.set(&token.id, Some(&token.line_with(&update.validity)));
+        document.set(&token.id, Some(&token.line_with_validity(&update.validity)));
     }
-    Ok(draft.write(site, &[], BY, "updated the expiry of an API token".to_owned()).await?)
+    Ok(draft
+        .write(site, &[], AUDIT_AUTHOR, "updated the expiry of an API token".to_owned())
+        .await?)
 }
 
 /// A mail that tells the owner of a password or token when it expires.
 struct Reminder<'a> {
+    /// The id of the password or token, by which repeated reminders are limited.
     id: &'a str,
     to: &'a str,
     kind: &'a str,
@@ -153,14 +161,14 @@ struct Reminder<'a> {
 impl Reminder<'_> {
     async fn send_if_due(&self, site: &Site, update: &ValidityUpdate) -> Result<(), PageError> {
         let Self { id, to, kind, name, page } = *self;
-        let Some(at_ms) = update.expiry_to_announce else { return Ok(()) };
+        let Some(expires_ms) = update.expiry_to_announce else { return Ok(()) };
         if let Some(rate) = Rate::new(1, REPEAT_AFTER)
-            && !site.cluster.allows(rate, &format!("reminder {id} {at_ms}")).await
+            && !site.cluster.allows(rate, &format!("reminder {id} {expires_ms}")).await
         {
             return Err(PageError::TooOften("the last attempt has failed only a few hours ago"));
         }
 
-        let time = site.cluster.configuration().options().organisation.time(at_ms);
+        let time = site.cluster.configuration().options().organisation.time(expires_ms);
         let url = &site.settings.url;
         let notice = Notice {
             to: to.to_owned(),

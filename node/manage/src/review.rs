@@ -31,7 +31,7 @@ pub(crate) struct Findings {
 }
 
 /// Saves `draft` if the user has seen and confirmed exactly its changes, and otherwise shows a
-/// preview. The preview posts the form to the path `action`, and `page` opens after saving.
+/// preview. The preview posts the form to the path `action`, and `next_page` opens after saving.
 pub(crate) async fn review(
     site: &Site,
     posted: &Posted,
@@ -39,17 +39,17 @@ pub(crate) async fn review(
     mut draft: Draft,
     findings: Findings,
     action: &str,
-    page: &str,
+    next_page: &str,
 ) -> Result<Response, PageError> {
     let Posted { user, form } = posted;
     let changes = draft.changes();
     let removes_much = draft.removes_much();
-    let seen = draft::fingerprint(&changes);
+    let fingerprint = draft::fingerprint(&changes);
     let Findings { mut notices, report } = findings;
 
-    let mut unchecked = 0;
+    let mut unchecked_addresses = 0;
     let is_saving = form.get("action") == "save";
-    if !is_saving || form.get("seen") != seen {
+    if !is_saving || form.get("seen") != fingerprint {
         if is_saving {
             notices.insert(
                 0,
@@ -58,16 +58,17 @@ pub(crate) async fn review(
             );
         }
         let aliases = draft.table("aliases").map(|aliases| &*aliases);
-        let proposal = Proposal { object, changes: &changes, aliases, opened: form.get("was") };
+        let proposal =
+            Proposal { object, changes: &changes, aliases, edited_alias: form.get("was") };
         let warnings = Warnings::collect(site, user, &proposal).await;
         notices.extend(warnings.texts);
-        unchecked = warnings.unchecked;
+        unchecked_addresses = warnings.unchecked_addresses;
     } else if removes_much && !form.has("confirm") {
         notices.push("Confirm that you want to remove this many entries.".to_owned());
     } else {
         match draft.save(site, user, None).await {
             Ok(number) => {
-                return Ok(Redirect::to(&format!("{page}?saved={number}")).into_response());
+                return Ok(Redirect::to(&format!("{next_page}?saved={number}")).into_response());
             }
             Err(WriteError::Refused(lines)) => notices.extend(lines),
             Err(error @ WriteError::Changed) => {
@@ -80,12 +81,12 @@ pub(crate) async fn review(
     let preview = Preview {
         object,
         changes: &changes,
-        seen: &seen,
+        fingerprint: &fingerprint,
         action,
         form,
         notices: &notices,
         report: &report,
-        unchecked,
+        unchecked_addresses,
         removes_much,
     };
     Ok(pages::preview::preview(&Visitor::new(site, user), &preview))

@@ -55,11 +55,11 @@ impl ManagedObject {
     /// Returns all domains and lists.
     pub(crate) fn all(configuration: &Configuration) -> BTreeSet<Self> {
         let names = configuration.tables().names();
-        names.filter_map(|path| Self::owning(path, path.rsplit_once('/')?.1)).collect()
+        names.filter_map(|path| Self::from_table_path(path, path.rsplit_once('/')?.1)).collect()
     }
 
-    /// Returns the domain or list to which a path belongs, if it is the path of this table.
-    fn owning(path: &str, table: &str) -> Option<Self> {
+    /// Parses `domains/NAME/TABLE` or `lists/NAME/TABLE`, provided that `TABLE` equals `table`.
+    fn from_table_path(path: &str, table: &str) -> Option<Self> {
         let mut parts = path.split('/');
         let kind = match parts.next()? {
             "domains" => Kind::Domain,
@@ -84,14 +84,19 @@ pub(crate) fn addresses(user: &str, domains: &[String]) -> Vec<String> {
 pub(crate) struct Holder {
     login: String,
     /// The addresses that follow from the login name alone. See [`addresses`].
-    assumed: Vec<String>,
-    /// Their addresses with all aliases, which most pages do not need.
-    known: OnceLock<Vec<String>>,
+    assumed_addresses: Vec<String>,
+    /// The person's addresses and aliases. They are looked up on first use, because most pages do
+    /// not need them.
+    all_addresses: OnceLock<Vec<String>>,
 }
 
 impl Holder {
     pub(crate) fn new(login: &str, domains: &[String]) -> Self {
-        Self { login: login.to_owned(), assumed: addresses(login, domains), known: OnceLock::new() }
+        Self {
+            login: login.to_owned(),
+            assumed_addresses: addresses(login, domains),
+            all_addresses: OnceLock::new(),
+        }
     }
 }
 
@@ -121,31 +126,35 @@ pub(crate) fn managed(configuration: &Configuration, holder: &Holder) -> Vec<Man
 
 /// Returns the lists that somebody moderates, but does not manage.
 pub(crate) fn only_moderated(configuration: &Configuration, holder: &Holder) -> Vec<ManagedObject> {
-    let mut all = objects_naming(configuration, holder, "moderators");
-    all.retain(|list| list.kind == Kind::List && !manages(configuration, holder, list));
-    all
+    let mut found = objects_naming(configuration, holder, "moderators");
+    found.retain(|list| list.kind == Kind::List && !manages(configuration, holder, list));
+    found
 }
 
-/// Returns the domains and lists whose table `people` names somebody.
+/// Returns the domains and lists that have the holder in their `table`, such as `managers`.
 fn objects_naming(
     configuration: &Configuration,
     holder: &Holder,
-    people: &str,
+    table: &str,
 ) -> Vec<ManagedObject> {
-    let objects =
-        configuration.tables().names().filter_map(|path| ManagedObject::owning(path, people));
-    let mut all: Vec<_> =
-        objects.filter(|object| is_listed(configuration, holder, &object.path(people))).collect();
-    all.sort();
-    all
+    let objects = configuration
+        .tables()
+        .names()
+        .filter_map(|path| ManagedObject::from_table_path(path, table));
+    let mut found: Vec<_> =
+        objects.filter(|object| is_listed(configuration, holder, &object.path(table))).collect();
+    found.sort();
+    found
 }
 
 /// Whether a table names somebody, and the entry was not meant for an earlier owner of the name.
 fn is_listed(configuration: &Configuration, holder: &Holder, table: &str) -> bool {
     let domain = &configuration.options().qualify_domain;
-    let known = holder.known.get_or_init(|| configuration.known_as(&holder.login, &holder.assumed));
+    let all_addresses = holder
+        .all_addresses
+        .get_or_init(|| configuration.known_as(&holder.login, &holder.assumed_addresses));
     let Some(lines) = configuration.tables().lines(table) else { return false };
-    lines.iter().any(|line| names_any(line, known, domain))
+    lines.iter().any(|line| names_any(line, all_addresses, domain))
         && configuration.may_use(&holder.login, table)
 }
 
@@ -181,8 +190,8 @@ mod tests {
         let configuration = Configuration::from_files(&files.into()).unwrap();
         let managed = |user: &str| {
             let holder = Holder::new(user, &["users.example".to_owned()]);
-            let all = managed(&configuration, &holder);
-            all.iter().map(ManagedObject::page).collect::<Vec<_>>()
+            let found = managed(&configuration, &holder);
+            found.iter().map(ManagedObject::page).collect::<Vec<_>>()
         };
         assert_eq!(managed("ANNA"), ["/manage/domains/a.example", "/manage/lists/punting"]);
         assert_eq!(managed("ben@own.example"), ["/manage/lists/punting"]);

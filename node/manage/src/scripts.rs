@@ -31,12 +31,12 @@ use crate::{
     rights::{self, Holder, Kind, ManagedObject},
     session::{self, SignedIn, User},
     site::Site,
-    tokens::{self, AS_AUTHOR, TABLE, Token},
+    tokens::{self, AUTHOR_PREFIX, TABLE, Token},
     validity,
 };
 
 /// Lets secret scanners recognize leaked tokens.
-const PREFIX: &str = "ppsw_";
+const SECRET_PREFIX: &str = "ppsw_";
 
 /// The most tokens that one domain or list can have.
 const TOKENS_MAX: usize = 50;
@@ -47,19 +47,19 @@ const NAME_CHARS_MAX: usize = 80;
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    Path((path, name)): Path<(String, String)>,
+    Path((kind_segment, name)): Path<(String, String)>,
 ) -> Result<Response, PageError> {
-    let object = managed(&site, &user, kind(&path)?, &name)?;
+    let object = managed(&site, &user, kind(&kind_segment)?, &name)?;
     show(&site, &user, &object, &TokensPage::default()).await
 }
 
 /// Revokes, renews or creates a token, depending on the button that was pressed.
 pub(crate) async fn change(
     State(site): State<Site>,
-    Path((path, name)): Path<(String, String)>,
+    Path((kind_segment, name)): Path<(String, String)>,
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
-    let object = managed(&site, &user, kind(&path)?, &name)?;
+    let object = managed(&site, &user, kind(&kind_segment)?, &name)?;
     let mut draft = Draft::open(&site, &object, &[TABLE]).await?;
     let document = draft.table(TABLE).ok_or(PageError::NotFound)?;
     let mut page = TokensPage::default();
@@ -69,11 +69,11 @@ pub(crate) async fn change(
         renew(&site, &user, document, form.get("renew"))?;
     } else {
         match create(&site, &user, document, &form) {
-            Ok(secret) => page.new = Some(secret),
+            Ok(secret) => page.new_secret = Some(secret),
             Err(problem) => {
-                let page = TokensPage { new: None, typed: form, problems: vec![problem] };
-                let shown = show(&site, &user, &object, &page).await?;
-                return Ok((StatusCode::BAD_REQUEST, shown).into_response());
+                let page = TokensPage { new_secret: None, typed: form, problems: vec![problem] };
+                let response = show(&site, &user, &object, &page).await?;
+                return Ok((StatusCode::BAD_REQUEST, response).into_response());
             }
         }
     }
@@ -96,6 +96,8 @@ fn create(
             format!("enter 1 to {NAME_CHARS_MAX} characters without #"),
         ));
     }
+    // The name becomes part of the token's line, where `(` precedes the creator and `#` begins a
+    // comment.
     if user.name.contains(['(', '#']) {
         return Err(Problem::new("name", "a user whose name contains ( or # cannot create tokens"));
     }
@@ -106,13 +108,14 @@ fn create(
     let configuration = site.cluster.configuration();
     let validity = validity::read(site, form, configuration.options().api_token_expiry)?;
     let date = configuration.options().organisation.date(site.cluster.now_ms());
-    let secret = format!("{PREFIX}{}", random());
+    let secret = format!("{SECRET_PREFIX}{}", random());
     let token = Token::read(&token_id(&secret), &format!("{purpose} ({}, {date})", user.name));
-    document.set(&token.id, Some(&token.line_with(&validity)));
+    document.set(&token.id, Some(&token.line_with_validity(&validity)));
     Ok(secret)
 }
 
-/// A renewal shows that the creator can still sign in, so nobody else may make it.
+/// Whether the token expires and this user has created it. A renewal proves that the creator can
+/// still sign in, so nobody else may make it.
 fn can_renew(site: &Site, user: &User, token: &Token) -> bool {
     let names = site.cluster.configuration().synonyms(&user.name);
     token.validity.as_ref().is_some_and(|validity| validity.expiry.is_some())
@@ -128,7 +131,7 @@ fn renew(site: &Site, user: &User, document: &mut Document, id: &str) -> Result<
     let token = token.filter(|token| can_renew(site, user, token)).ok_or_else(not_renewable)?;
     let mut validity = token.validity.clone().ok_or_else(not_renewable)?;
     validity.renew(site.cluster.configuration().options().api_token_expiry, site.cluster.now_ms());
-    document.set(id, Some(&token.line_with(&validity)));
+    document.set(id, Some(&token.line_with_validity(&validity)));
     Ok(())
 }
 
@@ -153,8 +156,8 @@ async fn show(
 }
 
 /// Returns the hash under which the table stores a token.
-fn token_id(token: &str) -> String {
-    HEXLOWER.encode(&Sha256::digest(token)[..16])
+fn token_id(secret: &str) -> String {
+    HEXLOWER.encode(&Sha256::digest(secret)[..16])
 }
 
 /// Whether the creator of a token may still change the domain or list. A token without a creator
@@ -183,13 +186,13 @@ pub(crate) fn owner(
     let token = Token::read(&id, configuration.tables().get(&object.path(TABLE), &id)?);
 
     let (table, _extension) = file.rsplit_once('.')?;
-    let is_reachable = match object.kind {
+    let is_allowed_table = match object.kind {
         Kind::Domain => table == "aliases",
         Kind::List => table == "members",
     };
     let is_valid = token.validity.as_ref()?.allows_client(client, site.cluster.now_ms());
-    if !is_reachable || !is_valid || !has_rights(site, object, &token) {
+    if !is_allowed_table || !is_valid || !has_rights(site, object, &token) {
         return None;
     }
-    Some(format!("{AS_AUTHOR}{}", token.title))
+    Some(format!("{AUTHOR_PREFIX}{}", token.title))
 }

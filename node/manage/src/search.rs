@@ -24,6 +24,7 @@ pub(crate) struct SearchResults {
     pub(crate) mail: Vec<Mail>,
     /// The end of the period for the next page, if there is one.
     pub(crate) older_ms: Option<u64>,
+    /// All logs were searched to their end.
     pub(crate) is_complete: bool,
 }
 
@@ -32,6 +33,7 @@ impl Mail {
     pub(crate) fn time_ms(&self) -> u64 {
         let event = match self {
             Self::Accepted(events) => {
+                // The arrival sorts first. If it is missing, the earliest event stands in for it.
                 events.iter().min_by_key(|it| (it.kind != Kind::Arrival, &it.time))
             }
             Self::Refused(event) => Some(&**event),
@@ -40,7 +42,7 @@ impl Mail {
     }
 }
 
-/// Reads the time of an event.
+/// Parses the timestamp of an event as milliseconds since 1970. An invalid one becomes 0.
 pub(crate) fn time_ms(text: &str) -> u64 {
     text.parse::<Timestamp>().map_or(0, |time| u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
@@ -55,34 +57,34 @@ pub(crate) async fn find_any(
     queries: Vec<MailLogQuery>,
 ) -> Result<SearchResults, PageError> {
     let until_ms = queries.first().map_or(0, |query| query.until_ms);
-    let mut searched = Searched { is_complete: true, ..Searched::default() };
+    let mut merged = Searched { is_complete: true, ..Searched::default() };
     for query in queries {
         let query =
             MailLogQuery { limit: PAGE_SIZE as u32, rejected: query.ids.is_empty(), ..query };
         let part = site.cluster.search(query).await?;
-        searched.events.messages.extend(part.events.messages);
-        searched.events.rejections.extend(part.events.rejections);
-        searched.more |= part.more;
-        searched.is_complete &= part.is_complete;
+        merged.events.messages.extend(part.events.messages);
+        merged.events.rejections.extend(part.events.rejections);
+        merged.more |= part.more;
+        merged.is_complete &= part.is_complete;
     }
 
-    let mut refusals = searched.events.rejections;
-    // While a log is being compressed, it is there twice.
+    let mut refusals = merged.events.rejections;
+    // While a log is being compressed, it exists as two files, so refusals can be found twice.
     refusals.sort();
     refusals.dedup();
-    let accepted = searched.events.messages.into_values().map(Mail::Accepted);
+    let accepted = merged.events.messages.into_values().map(Mail::Accepted);
     let mut mail: Vec<Mail> =
         accepted.chain(refusals.into_iter().map(Box::new).map(Mail::Refused)).collect();
     mail.sort_by_cached_key(Mail::time_ms);
     mail.reverse();
 
-    let has_more = searched.more || mail.len() > PAGE_SIZE;
+    let has_more = merged.more || mail.len() > PAGE_SIZE;
     mail.truncate(PAGE_SIZE);
     let older_ms = match mail.last() {
         Some(oldest) if has_more => Some(end_of_next_page(oldest.time_ms(), until_ms)),
         _ => None,
     };
-    Ok(SearchResults { mail, older_ms, is_complete: searched.is_complete })
+    Ok(SearchResults { mail, older_ms, is_complete: merged.is_complete })
 }
 
 /// Returns the time up to which the next page reaches. Message ids have only whole seconds, so it

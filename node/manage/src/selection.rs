@@ -1,4 +1,5 @@
-//! The messages that a form of the console selects: as a filter, as a link, and as a command of `ppswctl`. Pure.
+//! Converts the console's form for selecting queued messages to a queue filter, a link, a
+//! description in words, or the arguments of `ppswctl queue`. It does no I/O.
 
 use ppsw_base::{MessageId, units::parse_duration};
 use ppsw_control::{Cause, Pattern};
@@ -8,11 +9,11 @@ use url::form_urlencoded::Serializer;
 use crate::{entry::Problem, form::Form};
 
 /// The fields that have the names and the meanings of the options of `ppswctl queue`.
-const OPTIONS: [&str; 9] =
+const FILTER_FIELDS: [&str; 9] =
     ["sender", "recipient", "domain", "user", "client", "state", "cause", "age", "node"];
 
 /// The other fields that determine which list, and which page of it, is shown.
-const PLACE: [&str; 3] = ["ids", "by", "after"];
+const VIEW_FIELDS: [&str; 3] = ["ids", "by", "after"];
 
 /// A form or a URL query, read as a selection of queued messages.
 #[derive(Clone, Copy)]
@@ -24,7 +25,7 @@ impl<'a> Selection<'a> {
     }
 
     /// Returns the names and values of those `fields` that are not empty.
-    fn filled(
+    fn filled_fields(
         self,
         fields: &'static [&'static str],
     ) -> impl Iterator<Item = (&'static str, &'a str)> {
@@ -36,7 +37,7 @@ impl<'a> Selection<'a> {
 
     /// Returns the fields that lead back to the same list.
     pub(crate) fn place(self) -> impl Iterator<Item = (&'static str, &'a str)> {
-        self.filled(&OPTIONS).chain(self.filled(&PLACE))
+        self.filled_fields(&FILTER_FIELDS).chain(self.filled_fields(&VIEW_FIELDS))
     }
 
     /// Returns the query for the same list, with some fields changed.
@@ -58,7 +59,8 @@ impl<'a> Selection<'a> {
     /// Returns the arguments of `ppswctl queue` that select the same messages.
     pub(crate) fn arguments(self) -> Vec<String> {
         let mut words: Vec<String> = self.ids().into_iter().map(shell_word).collect();
-        for (option, value) in self.filled(&OPTIONS) {
+        for (option, value) in self.filled_fields(&FILTER_FIELDS) {
+            // Without `=`, a value that begins with a minus would be taken for another option.
             let separator = if value.starts_with('-') { '=' } else { ' ' };
             words.push(format!("--{option}{separator}{}", shell_word(value)));
         }
@@ -69,12 +71,12 @@ impl<'a> Selection<'a> {
     /// The value is empty if the phrase is complete without one.
     pub(crate) fn conditions(self) -> Vec<(&'static str, String)> {
         let ids = self.ids();
-        let mut all = Vec::new();
+        let mut conditions = Vec::new();
         if !ids.is_empty() {
-            all.push(("that is one of", ids.join(", ")));
+            conditions.push(("that is one of", ids.join(", ")));
         }
-        for (option, value) in self.filled(&OPTIONS) {
-            let (words, value) = match (option, value) {
+        for (option, value) in self.filled_fields(&FILTER_FIELDS) {
+            let (phrase, value) = match (option, value) {
                 ("sender", Pattern::NOBODY) => ("that is a bounce", ""),
                 ("sender", _) => ("that is from", value),
                 ("recipient", _) => ("that is for", value),
@@ -90,9 +92,9 @@ impl<'a> Selection<'a> {
                 _ if value.starts_with('-') => ("that is younger than", &value[1..]),
                 _ => ("that is older than", value.trim_start_matches('+')),
             };
-            all.push((words, value.to_owned()));
+            conditions.push((phrase, value.to_owned()));
         }
-        all
+        conditions
     }
 
     /// Returns the user who can be locked together with an action. There is none if mail is
@@ -108,8 +110,8 @@ impl<'a> Selection<'a> {
     pub(crate) fn filter(self) -> Result<QueueFilter, Vec<Problem>> {
         let mut filter = QueueFilter::default();
         let mut problems = Vec::new();
-        for (field, value) in self.filled(&OPTIONS) {
-            if let Err(why) = read(field, value, &mut filter) {
+        for (field, value) in self.filled_fields(&FILTER_FIELDS) {
+            if let Err(why) = set_condition(field, value, &mut filter) {
                 problems.push(Problem::new(field, why));
             }
         }
@@ -125,8 +127,8 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Sets the condition of one of the [`OPTIONS`], or passes on the complaint of its parser.
-fn read(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String> {
+/// Sets the condition of one of the [`FILTER_FIELDS`], or passes on the complaint of its parser.
+fn set_condition(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String> {
     match field {
         "sender" => filter.sender = Some(Pattern::sender(value)?.text().to_owned()),
         "recipient" => filter.recipient = Some(Pattern::recipient(value)?.text().to_owned()),
@@ -151,7 +153,8 @@ fn read(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String
     Ok(())
 }
 
-/// Quotes a text for a shell, if it needs that. Strangers choose the senders that end up in commands.
+/// Quotes a text for a shell, if it needs that. Strangers choose the senders that end up in
+/// commands.
 pub(crate) fn shell_word(text: &str) -> String {
     if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "@.-_+/:".contains(c))
     {

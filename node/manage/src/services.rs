@@ -13,30 +13,34 @@ pub trait Services: Send + Sync {
     async fn search(&self, query: MailLogQuery) -> Result<Searched, Unavailable>;
     /// Finds held spam. Also returns whether the whole queue was searched.
     async fn quarantine(&self, request: QuarantineRequest) -> (QuarantineReply, bool);
-    /// Applies a verb to a queued message, or to one of its recipients. Returns false if that is not in the queue.
+    /// Applies an action to a queued message, or to one of its recipients. Returns false if that is
+    /// not in the queue.
     async fn operate(
         &self,
         id: &str,
         recipient: Option<&str>,
         wanted: &QueueAction,
     ) -> Result<bool, Unavailable>;
-    /// Returns the commands of the role `operator`, under this name. `None` if the pages run without a control plane.
+    /// Returns the commands of the role `operator`, under this name. `None` if the pages run
+    /// without a control plane.
     fn operator(&self, _name: String) -> Option<Operator> {
         None
     }
-    /// Whether all members have a feature level.
+    /// Whether all nodes of the cluster support a feature level.
     fn supports(&self, level: u32) -> bool;
     /// Returns the locks that have not ended.
     fn locks(&self) -> Vec<UserLock>;
     async fn lock(&self, user: &str, by: &str, reason: &str) -> Result<(), Unavailable>;
     async fn unlock(&self, user: &str, by: &str) -> Result<(), Unavailable>;
-    /// Returns when the notice is in the queue.
+    /// Sends a notice, and waits until it is in the queue.
     async fn notify(&self, notice: &Notice) -> Result<(), Unavailable>;
     /// Counts an event on all nodes. Returns false if it exceeds the rate.
     async fn allows(&self, rate: Rate, key: &str) -> bool;
-    /// Returns when the application password with this id was last used, in milliseconds since 1970.
+    /// Returns when the application password with this id was last used, in milliseconds since
+    /// 1970.
     fn last_use(&self, password: &str) -> Option<u64>;
-    /// Writes to the mail log what somebody has done. The text continues a sentence that begins with their name.
+    /// Writes to the mail log what somebody has done. The text continues a sentence that begins
+    /// with their name.
     fn audit(&self, actor: Actor<'_>, text: &str);
 }
 
@@ -62,7 +66,7 @@ pub struct Notice {
     pub subject: String,
     /// Lines end with `\n`.
     pub text: String,
-    /// It does not follow the user's forwarding.
+    /// The notice goes to the user's own mailbox, even if they forward their mail.
     pub is_for_mailbox: bool,
 }
 

@@ -20,12 +20,12 @@ use crate::{
     site::Site,
 };
 
-/// Purposes of signatures.
-const SESSION: &str = "session";
-const FORM: &str = "form";
+/// Cookies and CSRF tokens are signed for different purposes, so neither can pass as the other.
+const SESSION_PURPOSE: &str = "session";
+const CSRF_PURPOSE: &str = "form";
 
 /// Header that authenticates the reverse proxy.
-const PROXY_KEY: &str = "x-ppsw-key";
+const PROXY_KEY_HEADER: &str = "x-ppsw-key";
 
 /// A user who is signed in.
 #[derive(Clone, Debug)]
@@ -59,9 +59,10 @@ impl User {
     pub(crate) fn authenticate(site: &Site, headers: &HeaderMap) -> Option<Self> {
         if let Some(name) = named_by_proxy(site, headers) {
             let login = site.cluster.configuration().signed_on_as(name);
+            // The proxy in front keeps the real session, so the name has to identify it here.
             return Self::new(site, &login, format!("front {name}"));
         }
-        let session = site.keys.verify(SESSION, cookie(headers, cookie_name(site))?)?;
+        let session = site.keys.verify(SESSION_PURPOSE, cookie(headers, cookie_name(site))?)?;
         let login = Login::read(&session).filter(|login| login.is_valid(site))?;
         Self::new(site, login.user, session.clone())
     }
@@ -77,12 +78,12 @@ impl User {
 
     /// Returns the CSRF token that every form of this session contains.
     pub(crate) fn csrf_token(&self, site: &Site) -> String {
-        site.keys.sign(FORM, &self.session).unwrap_or_default()
+        site.keys.sign(CSRF_PURPOSE, &self.session).unwrap_or_default()
     }
 
     /// Whether `key` is the CSRF token of this session.
     pub(crate) fn owns_form(&self, site: &Site, key: &str) -> bool {
-        site.keys.verify(FORM, key).is_some_and(|session| session == self.session)
+        site.keys.verify(CSRF_PURPOSE, key).is_some_and(|session| session == self.session)
     }
 }
 
@@ -91,8 +92,8 @@ pub(crate) fn is_locked(site: &Site, name: &str) -> bool {
     site.cluster.configuration().synonyms(name).iter().any(|name| site.cluster.is_locked(name))
 }
 
-/// The content of a cookie: `UNTIL ID.REVISION.PASSWORD USER`. Version 0.2.0 writes only the id in the middle, and
-/// ignores that part.
+/// The content of a cookie: `UNTIL ID.REVISION.PASSWORD USER`. Version 0.2.0 writes only the id in
+/// the middle, and ignores that part.
 struct Login<'a> {
     until_ms: u64,
     id: &'a str,
@@ -113,6 +114,8 @@ impl<'a> Login<'a> {
         Some(Self { until_ms: until.parse().ok()?, id, revision, password: parts.next(), user })
     }
 
+    /// Whether the login has not expired, has not been ended early, and still has the same
+    /// password.
     fn is_valid(&self, site: &Site) -> bool {
         let names = site.cluster.configuration().synonyms(self.user);
         site.cluster.now_ms() <= self.until_ms
@@ -128,6 +131,7 @@ impl<'a> Login<'a> {
 fn password_digest(site: &Site, id: &str, user: &str) -> String {
     let configuration = site.cluster.configuration();
     let entry = configuration.password_hash(user).unwrap_or_default();
+    // The holder mark changes when the login name passes to another person.
     let digest = Sha256::new()
         .chain_update(id)
         .chain_update(entry)
@@ -139,8 +143,8 @@ fn password_digest(site: &Site, id: &str, user: &str) -> String {
 /// Returns the user that the trusted reverse proxy has authenticated.
 fn named_by_proxy<'h>(site: &Site, headers: &'h HeaderMap) -> Option<&'h str> {
     let reverse_proxy = site.settings.reverse_proxy.as_ref()?;
-    let key = headers.get(PROXY_KEY)?;
-    // Compares in constant time.
+    let key = headers.get(PROXY_KEY_HEADER)?;
+    // Hashes are compared, so that the timing reveals nothing about the key.
     if Sha256::digest(key) != Sha256::digest(&reverse_proxy.key) {
         return None;
     }
@@ -151,26 +155,28 @@ fn named_by_proxy<'h>(site: &Site, headers: &'h HeaderMap) -> Option<&'h str> {
 /// Checks if a request comes through the trusted reverse proxy.
 pub(crate) fn is_from_proxy(site: &Site, headers: &HeaderMap) -> bool {
     let Some(reverse_proxy) = &site.settings.reverse_proxy else { return false };
-    let Some(key) = headers.get(PROXY_KEY) else { return false };
+    let Some(key) = headers.get(PROXY_KEY_HEADER) else { return false };
     Sha256::digest(key) == Sha256::digest(&reverse_proxy.key)
 }
 
 /// Returns the cookie that signs a user in, or `None` if this node does not know the keys yet.
-pub(crate) fn signed_in(site: &Site, name: &str) -> Option<String> {
+pub(crate) fn sign_in_cookie(site: &Site, name: &str) -> Option<String> {
     let until = site.cluster.now_ms() + LOGIN_MS;
     let id = random();
     let revision = site.cluster.stamp().revision();
     let password = password_digest(site, &id, name);
-    let session = site.keys.sign(SESSION, &format!("{until} {id}.{revision}.{password} {name}"))?;
+    let session =
+        site.keys.sign(SESSION_PURPOSE, &format!("{until} {id}.{revision}.{password} {name}"))?;
     Some(set_cookie(site, cookie_name(site), &session, LOGIN_MS / 1_000))
 }
 
 /// Returns the cookie that signs a user out.
-pub(crate) fn signed_out(site: &Site) -> String {
+pub(crate) fn sign_out_cookie(site: &Site) -> String {
     set_cookie(site, cookie_name(site), "", 0)
 }
 
-/// Browsers accept a name that begins with `__Host-` only over TLS, and only from this server itself.
+/// Browsers accept a name that begins with `__Host-` only over TLS, and only from this server
+/// itself.
 fn cookie_name(site: &Site) -> &'static str {
     if site.is_secure() { "__Host-ppswitch" } else { "ppswitch" }
 }
@@ -202,11 +208,11 @@ impl FromRequestParts<Site> for SignedIn {
         if let Some(user) = User::authenticate(site, &parts.headers) {
             return Ok(Self(user));
         }
-        let back = match parts.uri.path_and_query() {
+        let return_path = match parts.uri.path_and_query() {
             Some(path) if parts.method == Method::GET => path.as_str(),
             _ => "/manage",
         };
-        let back: String = byte_serialize(back.as_bytes()).collect();
-        Err(Redirect::to(&format!("/manage/sign-in?to={back}")).into_response())
+        let return_path: String = byte_serialize(return_path.as_bytes()).collect();
+        Err(Redirect::to(&format!("/manage/sign-in?to={return_path}")).into_response())
     }
 }

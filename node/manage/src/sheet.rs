@@ -5,10 +5,10 @@ use csv::{Terminator, WriterBuilder};
 use crate::{document::Document, entry::Entry, person};
 
 /// A cell that begins with one of these is a formula for a spreadsheet.
-const FORMULA: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
+const FORMULA_STARTS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];
 
 /// Prefix that prevents CSV injection: spreadsheets show the rest of the cell as text.
-const TEXT: char = '\'';
+const TEXT_PREFIX: char = '\'';
 
 /// The program that opens an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +24,9 @@ pub(crate) fn export(table: &str, document: &Document, reader: Reader) -> String
     let text = if table == "aliases" {
         let heading = ["alias", "targets", "note", "until"].map(str::to_owned).to_vec();
         let rows = document.entries().into_iter().map(|(_, line)| alias_row(line));
-        write(std::iter::once(heading).chain(rows))
+        to_csv(std::iter::once(heading).chain(rows))
     } else {
-        write(person::active(document).into_iter().map(|person| match reader {
+        to_csv(person::active(document).into_iter().map(|person| match reader {
             Reader::Spreadsheet if !person.name.is_empty() => {
                 vec![person.key.to_owned(), person.name.to_owned()]
             }
@@ -42,11 +42,11 @@ fn alias_row(line: &str) -> Vec<String> {
 }
 
 fn escape_formula(cell: String) -> String {
-    if cell.starts_with(FORMULA) { format!("{TEXT}{cell}") } else { cell }
+    if cell.starts_with(FORMULA_STARTS) { format!("{TEXT_PREFIX}{cell}") } else { cell }
 }
 
 /// Formats rows as CSV, such that no cell is taken for a formula.
-fn write(rows: impl Iterator<Item = Vec<String>>) -> String {
+fn to_csv(rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut writer =
         WriterBuilder::new().flexible(true).terminator(Terminator::CRLF).from_writer(Vec::new());
     for row in rows {

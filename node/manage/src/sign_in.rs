@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The purpose under which the cookie of an authorization request is signed.
-const AUTH_REQUEST: &str = "ppswitch-visit";
+const AUTH_REQUEST_PURPOSE: &str = "ppswitch-visit";
 
 /// Time to sign in at the provider.
 const AUTH_REQUEST_SECONDS: u64 = 900;
@@ -39,7 +39,7 @@ const AUTH_REQUEST_SECONDS: u64 = 900;
 /// Longest path to which a user is led back from the provider. A cookie has to hold it.
 const RETURN_PATH_BYTES_MAX: usize = 1_024;
 
-const STARTING: &str = "This server is starting. Try again in a few seconds.";
+const STARTING_MESSAGE: &str = "This server is starting. Try again in a few seconds.";
 
 /// Shows the sign-in form, or redirects a user who is signed in already.
 pub(crate) async fn page(
@@ -83,7 +83,7 @@ fn login_name(site: &Site, typed: &str) -> String {
     // User names are case-insensitive in the tables, so they are in sessions too.
     let typed = AddrSpec::new(typed).key();
     let local = AddrSpec::new(&typed).local();
-    let is_address = rights::addresses(local, &site.cluster.user_domains()).contains(&typed);
+    let is_in_user_domain = rights::addresses(local, &site.cluster.user_domains()).contains(&typed);
     let configuration = site.cluster.configuration();
     if let Some(login) = configuration.login_for(&typed) {
         return login;
@@ -96,7 +96,7 @@ fn login_name(site: &Site, typed: &str) -> String {
     let may_be_account = configuration.password_hash(&typed).is_some()
         || configuration.options().has_login_server()
             && configuration.password_hash(local).is_none();
-    if is_address && !is_namesake && !may_be_account {
+    if is_in_user_domain && !is_namesake && !may_be_account {
         return local.to_owned();
     }
     typed
@@ -104,7 +104,7 @@ fn login_name(site: &Site, typed: &str) -> String {
 
 /// Ends the session on all nodes. The cookie is removed even if that fails.
 pub(crate) async fn sign_out(State(site): State<Site>, posted: Posted) -> Response {
-    let cookies = AppendHeaders([(header::SET_COOKIE, session::signed_out(&site))]);
+    let cookies = AppendHeaders([(header::SET_COOKIE, session::sign_out_cookie(&site))]);
     match posted.user.sign_out(&site).await {
         Ok(()) => (cookies, Redirect::to("/manage/sign-in")).into_response(),
         Err(error) => {
@@ -129,13 +129,16 @@ pub(crate) async fn to_provider(
 
     let to = Some(query.get("to")).filter(|to| to.len() <= RETURN_PATH_BYTES_MAX);
     let payload = format!("{} {}", auth_request.to_text(), local_path(to.unwrap_or_default()));
-    let payload = site.keys.sign(AUTH_REQUEST, &payload);
-    let payload = payload.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
+    let payload = site.keys.sign(AUTH_REQUEST_PURPOSE, &payload);
+    let payload = payload.ok_or_else(|| PageError::Unavailable(STARTING_MESSAGE.to_owned()))?;
 
+    // Each sign-in has its own cookie, so that several can be under way. Nodes before version 0.5.0
+    // read only the copy in `NEWEST`.
     let mut cookies = Vec::new();
     for name in [oidc_cookies::NEWEST, &oidc_cookies::name(&auth_request.state)] {
         cookies.push(session::set_cookie(&site, name, &payload, AUTH_REQUEST_SECONDS));
     }
+    // The cookies of the oldest sign-ins are removed to keep the header short.
     for name in oidc_cookies::surplus(&headers) {
         cookies.push(session::set_cookie(&site, name, "", 0));
     }
@@ -161,8 +164,8 @@ pub(crate) async fn from_provider(
         return Err(PageError::Form(format!("The sign-in service answered: {why}")));
     }
 
-    let now = site.cluster.now_ms();
-    let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
+    let now_ms = site.cluster.now_ms();
+    let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now_ms).await;
     let user = AddrSpec::new(&user.map_err(report_failure)?).key();
     let user = site.cluster.configuration().signed_on_as(&user);
     start_session(&site, &user, &to)
@@ -178,7 +181,7 @@ impl PendingSignIn {
     /// Reads the first cookie that has a valid signature and this `state`.
     fn find(site: &Site, headers: &HeaderMap, state: &str) -> Option<Self> {
         oidc_cookies::values(headers, state).into_iter().find_map(|cookie| {
-            let payload = site.keys.verify(AUTH_REQUEST, cookie)?;
+            let payload = site.keys.verify(AUTH_REQUEST_PURPOSE, cookie)?;
             let auth_request = AuthRequest::from_text(&payload).filter(|it| it.state == state)?;
             // The path follows the three words of the authorization request.
             let to = payload.splitn(4, ' ').last().unwrap_or_default().to_owned();
@@ -223,8 +226,8 @@ fn start_session(site: &Site, user: &str, to: &str) -> Result<Response, PageErro
     if site.cluster.configuration().is_shut_out(user) {
         return Err(PageError::Form("This account no longer exists.".to_owned()));
     }
-    let cookie = session::signed_in(site, user);
-    let cookie = cookie.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
+    let cookie = session::sign_in_cookie(site, user);
+    let cookie = cookie.ok_or_else(|| PageError::Unavailable(STARTING_MESSAGE.to_owned()))?;
     let cookies = AppendHeaders([(header::SET_COOKIE, cookie)]);
     Ok((cookies, Redirect::to(local_path(to))).into_response())
 }

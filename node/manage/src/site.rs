@@ -66,14 +66,17 @@ impl Site {
         }))
     }
 
+    /// Returns the generator of the numbers that identify changes in a history.
     pub(crate) fn numbers(&self) -> &ChangeNumbers {
         &self.0.numbers
     }
 
+    /// Returns the queues in which concurrent subscriptions to a list wait to be saved together.
     pub(crate) fn batches(&self) -> &Batches {
         &self.0.batches
     }
 
+    /// Returns the semaphore that limits how many searches by users run at the same time.
     pub(crate) fn user_searches(&self) -> &Semaphore {
         &self.0.user_searches
     }

@@ -28,7 +28,8 @@ fn exists(site: &Site, list: &List<'_>) -> bool {
     [MEMBERS, "managers"].iter().any(|table| configuration.tables().has(&list.table(table)))
 }
 
-/// Returns the settings of a list that anybody may ask to join. Other lists do not reveal that they exist.
+/// Returns the settings of a list that anybody may ask to join. Other lists do not reveal that they
+/// exist.
 fn public_settings(site: &Site, list: &List<'_>) -> Result<Settings, PageError> {
     let settings = Settings::of(site.cluster.configuration().tables(), list);
     let is_public = settings.subscription != Subscription::Closed && exists(site, list);
@@ -44,7 +45,8 @@ pub(crate) async fn page(
     Ok(pages::subscribe::form(&list, &public_settings(&site, &list)?, "", &[]))
 }
 
-/// Asks the owner of an address by mail whether they want to join. The page never says who is a member or is banned.
+/// Asks the owner of an address by mail whether they want to join. The page never says who is a
+/// member or is banned.
 pub(crate) async fn request(
     State(site): State<Site>,
     Path(name): Path<String>,
@@ -57,7 +59,7 @@ pub(crate) async fn request(
     match one_address(typed) {
         Ok(address) => {
             site.cluster.ask_to_subscribe(&list, &address).await.map_err(PageError::Unavailable)?;
-            Ok(pages::subscribe::asked(&list, &address))
+            Ok(pages::subscribe::check_your_mail(&list, &address))
         }
         Err(why) => {
             Ok(pages::subscribe::form(&list, &settings, typed, &[Problem::new("address", why)]))
@@ -78,27 +80,28 @@ fn read_link(
         "leave" => false,
         _ => return Err(PageError::NoPage),
     };
-    let join = MembershipRequest {
+    let request = MembershipRequest {
         joins,
         list: name.to_lowercase(),
         address: query.get("address").to_lowercase(),
     };
-    if !join.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()) {
+    if !request.is_signed(&site.keys, query.get("key"), site.cluster.now_ms()) {
         return Err(PageError::Form(
             "This link is incomplete or has expired. Ask the list for a new one.".to_owned(),
         ));
     }
 
-    let list = List { name: &join.list, domain: &list_domain(site) };
-    let address = list.address();
-    let refusal = match admission(site.cluster.configuration().tables(), &list, &join.address) {
-        _ if !joins => return Ok((join, address)),
-        Admission::Open if exists(site, &list) => return Ok((join, address)),
+    let list = List { name: &request.list, domain: &list_domain(site) };
+    let list_address = list.address();
+    let refusal = match admission(site.cluster.configuration().tables(), &list, &request.address) {
+        // Leaving is always allowed.
+        _ if !joins => return Ok((request, list_address)),
+        Admission::Open if exists(site, &list) => return Ok((request, list_address)),
         Admission::NeedsApproval => format!(
-            "A moderator has to approve new members of {address}. To ask for that, reply to the mail that asked you to confirm."
+            "A moderator has to approve new members of {list_address}. To ask for that, reply to the mail that asked you to confirm."
         ),
         _ => format!(
-            "This link no longer subscribes you to {address}. Ask its managers at {}.",
+            "This link no longer subscribes you to {list_address}. Ask its managers at {}.",
             list.other("owner")
         ),
     };
@@ -111,8 +114,8 @@ pub(crate) async fn ask(
     Path((name, action)): Path<(String, String)>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let (join, address) = read_link(&site, &name, &action, &query)?;
-    Ok(pages::subscribe::confirm(&join, &address))
+    let (request, list_address) = read_link(&site, &name, &action, &query)?;
+    Ok(pages::subscribe::confirm(&request, &list_address))
 }
 
 /// Does what a signed link says. Mail clients use it for one-click unsubscription (RFC 8058).
@@ -122,9 +125,9 @@ pub(crate) async fn confirm(
     UrlQuery(query): UrlQuery,
     _body: Bytes,
 ) -> Result<Response, PageError> {
-    let (join, address) = read_link(&site, &name, &action, &query)?;
-    set_member(&site, &join.list, &join.address, join.joins)
+    let (request, list_address) = read_link(&site, &name, &action, &query)?;
+    set_member(&site, &request.list, &request.address, request.joins)
         .await
         .map_err(PageError::Unavailable)?;
-    Ok(pages::subscribe::confirmed(&join, &address))
+    Ok(pages::subscribe::confirmed(&request, &list_address))
 }

@@ -7,9 +7,9 @@ use crate::rights::ManagedObject;
 pub(crate) const TABLE: &str = "tokens";
 
 /// In a history, this precedes the title of the token that has made a change.
-pub(crate) const AS_AUTHOR: &str = "token: ";
+pub(crate) const AUTHOR_PREFIX: &str = "token: ";
 
-const LIMITS: &str = "; limits: ";
+const LIMITS_MARKER: &str = "; limits: ";
 
 /// An API token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,8 +23,9 @@ pub(crate) struct Token {
 }
 
 impl Token {
+    /// Parses a table entry. `value` is the text after `ID:`.
     pub(crate) fn read(id: &str, value: &str) -> Self {
-        let parts = value.strip_suffix(')').and_then(|value| value.rsplit_once(LIMITS));
+        let parts = value.strip_suffix(')').and_then(|value| value.rsplit_once(LIMITS_MARKER));
         // The purpose and the user name are free text, and may contain the marker. In that case,
         // the ", " before the date follows it.
         let (title, limits) = match parts.filter(|(_, limits)| !limits.contains(", ")) {
@@ -39,22 +40,23 @@ impl Token {
         Self::read(&line::folded(id), value)
     }
 
-    /// Returns the name by which the history of accounts knows this token.
+    /// Returns the name of the right that this token gives. The history of accounts uses it to mark
+    /// the token as void when its creator's name passes to somebody else.
     pub(crate) fn grant(&self, object: &ManagedObject) -> String {
         format!("{}#{}", object.path(TABLE), self.id)
     }
 
     /// Returns the line of this token with another creator, unless it is damaged.
     pub(crate) fn line_with_creator(&self, creator: &str) -> Option<String> {
-        let (purpose, credit) = self.title.rsplit_once(" (")?;
-        let title = format!("{purpose} ({creator}, {}", credit.rsplit_once(", ")?.1);
-        Some(Self { title, ..self.clone() }.line_with(self.validity.as_ref()?))
+        let (purpose, creator_and_date) = self.title.rsplit_once(" (")?;
+        let title = format!("{purpose} ({creator}, {}", creator_and_date.rsplit_once(", ")?.1);
+        Some(Self { title, ..self.clone() }.line_with_validity(self.validity.as_ref()?))
     }
 
     /// Returns the line of this token with other limits.
-    pub(crate) fn line_with(&self, validity: &CredentialValidity) -> String {
+    pub(crate) fn line_with_validity(&self, validity: &CredentialValidity) -> String {
         match self.title.strip_suffix(')').filter(|_| validity.is_limited()) {
-            Some(title) => format!("{}: {title}{LIMITS}{validity})", self.id),
+            Some(title) => format!("{}: {title}{LIMITS_MARKER}{validity})", self.id),
             None => format!("{}: {}", self.id, self.title),
         }
     }
@@ -73,8 +75,8 @@ pub(crate) fn all(configuration: &Configuration) -> Vec<(ManagedObject, Token)> 
 
 /// Returns the user who has created the token with this title.
 pub(crate) fn creator(title: &str) -> Option<&str> {
-    let (_, credit) = title.strip_suffix(')')?.rsplit_once(" (")?;
-    Some(credit.rsplit_once(", ")?.0)
+    let (_, creator_and_date) = title.strip_suffix(')')?.rsplit_once(" (")?;
+    Some(creator_and_date.rsplit_once(", ")?.0)
 }
 
 #[cfg(test)]
@@ -86,9 +88,9 @@ mod tests {
         let line = "ab: x (ben, 1; limits: from=::/0) (anna, 2027-01-15)";
         let token = Token::from_line(line);
         assert_eq!(token.validity, Some(CredentialValidity::default()));
-        assert_eq!(token.line_with(&CredentialValidity::default()), line);
+        assert_eq!(token.line_with_validity(&CredentialValidity::default()), line);
         let validity = CredentialValidity::read("from=192.0.2.0/24").unwrap();
-        let limited = Token::from_line(&token.line_with(&validity));
+        let limited = Token::from_line(&token.line_with_validity(&validity));
         assert_eq!(creator(&limited.title), Some("anna"));
         assert_eq!(limited, Token { validity: Some(validity), ..token });
     }

@@ -28,10 +28,11 @@ fn is_padding(c: char) -> bool {
 pub(crate) fn bare(text: &str) -> String {
     let text = visible(text);
     let text = text.trim_matches(is_padding);
-    let inner = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
+    let name_and_address = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
     // `<>` is the null sender, and the last of several addresses must not stand for them all.
-    let inner = inner.filter(|(name, address)| !address.is_empty() && !name.contains('>'));
-    let text = inner.map_or(text, |(_, address)| address.trim());
+    let name_and_address =
+        name_and_address.filter(|(name, address)| !address.is_empty() && !name.contains('>'));
+    let text = name_and_address.map_or(text, |(_, address)| address.trim());
 
     match text.split_once(':') {
         Some((scheme, link)) if scheme.eq_ignore_ascii_case("mailto") => {
@@ -45,13 +46,17 @@ pub(crate) fn bare(text: &str) -> String {
 /// Splits a list of addresses and domains into its entries, without the display names.
 pub(crate) fn entries(text: &str) -> Result<Vec<String>, AmbiguousList> {
     let mut found = Vec::new();
+    // Each part is a list of plain entries, which may end in one `Name <address>`.
     for part in visible(text).lines().flat_map(|line| line.split_inclusive('>')) {
         let (list, address) = match part.rsplit_once('<') {
-            Some((before, address)) => (without_name(before)?, address.trim_end_matches('>')),
+            Some((before, address)) => {
+                (without_display_name(before)?, address.trim_end_matches('>'))
+            }
             None => (part, ""),
         };
         for item in list.split([',', ';']).chain([address]) {
             let words: Vec<&str> = item.split_whitespace().collect();
+            // `anna @x.example` could be one mistyped address, or two entries.
             if words.windows(2).any(|pair| !pair[0].contains('@') && pair[1].starts_with('@')) {
                 return Err(AmbiguousList::SpaceBeforeAt);
             }
@@ -62,7 +67,7 @@ pub(crate) fn entries(text: &str) -> Result<Vec<String>, AmbiguousList> {
 }
 
 /// Removes the display name at the end of a text, such as `Smith, Anna` or `"Shop.example"`.
-fn without_name(text: &str) -> Result<&str, AmbiguousList> {
+fn without_display_name(text: &str) -> Result<&str, AmbiguousList> {
     if let Some((before, _)) = text.trim_end().strip_suffix('"').and_then(|it| it.rsplit_once('"'))
     {
         return Ok(before);
@@ -75,16 +80,19 @@ fn without_name(text: &str) -> Result<&str, AmbiguousList> {
         if word.contains('@') || piece.ends_with(';') {
             break;
         }
+        let piece_start = rest.len() - piece.len();
         let looks_like_domain = word.rsplit_once('.').is_some_and(|(_, ending)| ending.len() > 1);
         if looks_like_domain {
-            if text[rest.len() - piece.len()..].contains(',') {
+            // A later comma makes this word an entry of its own. Without one, it counts as part of
+            // the name only if it is capitalised, like `J.Smith`.
+            if text[piece_start..].contains(',') {
                 break;
             }
             if !word.starts_with(char::is_uppercase) {
                 return Err(AmbiguousList::DomainOrName);
             }
         }
-        rest = &rest[..rest.len() - piece.len()];
+        rest = &rest[..piece_start];
     }
     Ok(rest)
 }

@@ -22,31 +22,32 @@ use crate::{
 pub(crate) async fn page(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
-    Path((path, name)): Path<(String, String)>,
+    Path((kind_segment, name)): Path<(String, String)>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let object = managed(&site, &user, kind(&path)?, &name)?;
+    let object = managed(&site, &user, kind(&kind_segment)?, &name)?;
     let text = site.cluster.read(&object.path(history::TABLE)).await;
     let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
     let page = query.get("page").parse().unwrap_or(1_usize).max(1);
     let (records, has_older) = history::page(&String::from_utf8_lossy(&text), page - 1);
-    let older = if has_older { Some(page.saturating_add(1)) } else { None };
-    Ok(pages::history::history(&Visitor::new(&site, &user), &object, &records, older))
+    let older_page = if has_older { Some(page.saturating_add(1)) } else { None };
+    Ok(pages::history::history(&Visitor::new(&site, &user), &object, &records, older_page))
 }
 
 /// Undoes the change that the form names, and opens the page that shows the result.
 pub(crate) async fn undo(
     State(site): State<Site>,
-    Path((path, name)): Path<(String, String)>,
+    Path((kind_segment, name)): Path<(String, String)>,
     posted: Posted,
 ) -> Result<Response, PageError> {
-    let object = managed(&site, &posted.user, kind(&path)?, &name)?;
+    let object = managed(&site, &posted.user, kind(&kind_segment)?, &name)?;
     let record = review::saved(&site, &object, posted.form.get("number")).await;
+    // A shortened record has lost some of its entries, so it cannot be reverted.
     let Some(record) = record.filter(|record| !record.shortened) else {
         return Err(PageError::Form("This change is too old to be undone.".to_owned()));
     };
     let number = revert(&site, &object, &record, &posted.user).await?;
-    Ok(Redirect::to(&format!("{}?saved={number}", shown_at(&object, &record))).into_response())
+    Ok(Redirect::to(&format!("{}?saved={number}", page_showing(&object, &record))).into_response())
 }
 
 /// Undoes a change. That is itself a change, whose number in the history is returned.
@@ -72,7 +73,7 @@ pub(crate) async fn revert(
 }
 
 /// Returns the page that shows the tables of a change.
-fn shown_at(object: &ManagedObject, record: &Record) -> String {
+fn page_showing(object: &ManagedObject, record: &Record) -> String {
     match record.entries.first().map(|entry| entry.table.as_str()) {
         Some(table @ ("members" | "moderators" | "managers" | "bans")) => {
             format!("{}/{table}", object.page())

@@ -12,7 +12,9 @@ use crate::site::Site;
 /// The addresses under which a person may have held mail without a recorded owner.
 pub(crate) struct HeldAddresses {
     pub(crate) addresses: Vec<String>,
+    /// The whole queue was searched.
     pub(crate) is_complete: bool,
+    /// More addresses match than fit into a reply.
     pub(crate) has_more: bool,
 }
 
@@ -24,42 +26,44 @@ pub(crate) async fn addresses(configuration: &Configuration, account: &Account) 
     addresses
 }
 
-/// Asks which spellings of the person's addresses have held mail. So the messages of namesakes in
-/// other domains are never read.
+/// Returns the spellings of the person's addresses under which mail is held. The queue is asked
+/// only for addresses, so the messages of namesakes in other domains are never read.
 pub(crate) async fn held_addresses(
     site: &Site,
     configuration: &Configuration,
     account: &Account,
 ) -> HeldAddresses {
-    let all = prefixes(configuration, &addresses(configuration, account).await);
-    let request = QuarantineRequest { prefixes: all, ..<_>::default() };
+    let own_prefixes = prefixes(configuration, &addresses(configuration, account).await);
+    let request = QuarantineRequest { prefixes: own_prefixes, ..<_>::default() };
     let (found, is_complete) = site.cluster.quarantine(request).await;
 
     let mut former = configuration.former_addresses(account);
     if configuration.has_left(account.address()) {
         former.push(account.address().to_owned());
     }
-    let former = prefixes(configuration, &former);
+    let former_prefixes = prefixes(configuration, &former);
 
     let mut addresses = Vec::new();
     for address in BTreeSet::from_iter(found.addresses) {
         let is_own = configuration.owner_of(&address).is_some_and(|it| it.id() == account.id());
-        if is_own || former.iter().any(|prefix| address.starts_with(prefix)) {
+        if is_own || former_prefixes.iter().any(|prefix| address.starts_with(prefix)) {
             addresses.push(address);
         }
     }
     HeldAddresses { addresses, is_complete, has_more: found.more }
 }
 
-/// Returns the beginnings of these addresses in any domain, with any suffix, and in quotes.
+/// Returns prefixes that match the local parts of these addresses in any domain, with any suffix,
+/// and in quotes. For `jo@x.example`, they include `jo@` and `"jo"`, and `jo+` if `+` is a
+/// delimiter.
 fn prefixes(configuration: &Configuration, addresses: &[String]) -> Vec<String> {
-    let locals = addresses.iter().map(|it| AddrSpec::new(it).parts_or("").0.to_lowercase());
-    let locals: BTreeSet<String> = locals.collect();
+    let local_parts = addresses.iter().map(|it| AddrSpec::new(it).parts_or("").0.to_lowercase());
+    let local_parts: BTreeSet<String> = local_parts.collect();
     let mut prefixes = Vec::new();
     // Suffixes come last, because anybody can invent more of them than a reply holds.
-    for end in ['@', '"'].into_iter().chain(configuration.delimiters().chars()) {
-        for local in &locals {
-            prefixes.extend([format!("{local}{end}"), format!("\"{local}{end}")]);
+    for terminator in ['@', '"'].into_iter().chain(configuration.delimiters().chars()) {
+        for local in &local_parts {
+            prefixes.extend([format!("{local}{terminator}"), format!("\"{local}{terminator}")]);
         }
     }
     prefixes

@@ -65,8 +65,8 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Explains why a manager may not add a line. `old` is the present line of its entry: whatever an operator has put there may
-    /// stay, so that exports can be imported.
+    /// Explains why a manager may not add a line. `old` is the present line of its entry: whatever
+    /// an operator has put there may stay, so that exports can be imported.
     fn fault(self, line: &str, old: Option<&str>) -> Option<String> {
         if let Some(character) = files::control(line) {
             return Some(files::control_character(character));
@@ -97,7 +97,7 @@ fn alias_fault(new: &Entry, old: Option<&Entry>) -> Option<String> {
         return None;
     }
 
-    // The syntax for managers has no names before addresses.
+    // The parser for managers accepts no display names, so the targets are reduced to addresses.
     let addresses: Option<Vec<&str>> = items(&new.targets).into_iter().map(item_address).collect();
     let targets = addresses.map_or_else(|| new.targets.clone(), |addresses| addresses.join(", "));
     let errors = Aliases::parse(format!("{}:{targets}", new.alias).as_bytes()).err()?;
@@ -109,8 +109,9 @@ fn alias_fault(new: &Entry, old: Option<&Entry>) -> Option<String> {
 pub(crate) struct Upload {
     pub(crate) entries: Document,
     pub(crate) report: Report,
-    /// Whether any row can be used. `entries` also has the present lines of the aliases whose rows cannot.
-    has_entries: bool,
+    /// Whether any row can be used. `entries` also has the present lines of the aliases whose rows
+    /// cannot.
+    has_usable_rows: bool,
 }
 
 impl Upload {
@@ -121,25 +122,18 @@ impl Upload {
         present: &Document,
     ) -> Result<Self, ImportError> {
         let mut table = content.convert(file)?;
-        let Table { lines, report, refused } = &mut table;
-        lines.retain(|Line { row, text }| {
-            let fault =
-                key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
-            let Some(why) = fault else { return true };
-            report.add(*row, RowStatus::Invalid, why);
-            refused.extend(key(content.kind(), text));
-            false
-        });
+        refuse_forbidden_lines(&mut table, content, present);
 
         let mut entries = Document::parse(content.kind(), &table.text());
-        let has_entries = !entries.entries().is_empty();
+        let has_usable_rows = !entries.entries().is_empty();
         if matches!(content, Content::Aliases(_)) {
             keep_refused_aliases(&mut table, present, &mut entries);
         }
-        Ok(Self { entries, report: table.report, has_entries })
+        Ok(Self { entries, report: table.report, has_usable_rows })
     }
 
-    /// Reads the box `text` and the files of a form. The files move into the field [`CONVERTED`], which a preview can send again.
+    /// Reads the box `text` and the files of a form. The files move into the field [`CONVERTED`],
+    /// which a preview can send again.
     ///
     /// # Errors
     /// A file cannot be read, or there is no entry at all.
@@ -148,7 +142,7 @@ impl Upload {
         content: Content<'_>,
         present: &Document,
     ) -> Result<Self, Vec<Problem>> {
-        let mut all =
+        let mut combined =
             Self::read(form.get("text").as_bytes(), content, present).map_err(unreadable)?;
         let mut files = form.take_files();
         files.push(form.get(CONVERTED).to_owned().into());
@@ -156,23 +150,24 @@ impl Upload {
         for file in files {
             let upload = Self::read(&file, content, present).map_err(unreadable)?;
             converted += &upload.entries.to_text();
-            all.has_entries |= upload.has_entries;
-            all.report.append(upload.report);
+            combined.has_usable_rows |= upload.has_usable_rows;
+            combined.report.append(upload.report);
         }
 
         if !converted.is_empty() {
-            // An entry can be both in the box and in a file.
-            let text = all.entries.to_text() + &converted;
+            // An entry can be both in the text box and in a file, so they are converted again
+            // together.
+            let text = combined.entries.to_text() + &converted;
             let both = content.convert(text.as_bytes()).map_err(unreadable)?;
             for remark in both.report.remarks() {
                 if remark.outcome == RowStatus::Invalid {
-                    all.report.add(None, remark.outcome, remark.text.as_str());
+                    combined.report.add(None, remark.outcome, remark.text.as_str());
                 }
             }
-            all.entries = Document::parse(content.kind(), &both.text());
+            combined.entries = Document::parse(content.kind(), &both.text());
             form.set(CONVERTED, converted);
         }
-        if all.has_entries { Ok(all) } else { Err(all.explain_emptiness()) }
+        if combined.has_usable_rows { Ok(combined) } else { Err(combined.explain_emptiness()) }
     }
 
     /// Returns the reasons why no entry can be used.
@@ -188,12 +183,13 @@ impl Upload {
         problems
     }
 
-    /// Replaces a table by the entries, and returns the report. Suspended members whom the upload names stay suspended, because a
-    /// roster does not know whose mail bounces.
+    /// Replaces a table by the entries, and returns the report. Suspended members whom the upload
+    /// names stay suspended, because a roster does not know whose mail bounces.
     pub(crate) fn replace(self, document: &mut Document) -> Report {
         let Self { mut entries, mut report, .. } = self;
         let text = document.to_text();
-        // Earlier versions kept the line of a suspension when the address was added again.
+        // Earlier versions kept the line of a suspension when the address was added again. A member
+        // who has both lines counts as active.
         let lines = text.lines().filter(|line| Suspended::read(line).is_none());
         let active: HashSet<String> = lines.filter_map(|line| key(Kind::List, line)).collect();
         for (address, old) in document.entries() {
@@ -214,7 +210,8 @@ impl Upload {
         report
     }
 
-    /// Adds the entries to a table, or replaces those with the same key. A person keeps a name that the upload does not have.
+    /// Adds the entries to a table, or replaces those with the same key. A person keeps a name that
+    /// the upload does not have.
     pub(crate) fn add_to(&self, document: &mut Document) {
         for (key, line) in self.entries.entries() {
             let old = document.get(key).map(|old| Person::read(key, old));
@@ -225,6 +222,19 @@ impl Upload {
             }
         }
     }
+}
+
+/// Removes the lines that a manager may not add. Each is reported, and its key is noted as refused.
+fn refuse_forbidden_lines(table: &mut Table, content: Content<'_>, present: &Document) {
+    let Table { lines, report, refused } = table;
+    lines.retain(|Line { row, text }| {
+        let fault =
+            key(content.kind(), text).and_then(|key| content.fault(text, present.get(&key)));
+        let Some(why) = fault else { return true };
+        report.add(*row, RowStatus::Invalid, why);
+        refused.extend(key(content.kind(), text));
+        false
+    });
 }
 
 /// Copies the present line of each alias with a refused row into `entries`, because a mistake in
@@ -284,8 +294,8 @@ mod tests {
     fn suspension_outlasts_an_export_and_a_replacement() {
         let present =
             "al@x.example\n# no mail since 2027-01-02, because it bounces: jo@x.example\n";
-        let all = person::with_suspended(&Document::parse(Kind::List, present));
-        let file = sheet::export("members", &all, sheet::Reader::Script);
+        let combined = person::with_suspended(&Document::parse(Kind::List, present));
+        let file = sheet::export("members", &combined, sheet::Reader::Script);
         assert_eq!(file, "al@x.example\r\njo@x.example\r\n");
         let (text, report) = replaced(present, &file, Content::People);
         assert_eq!(text, present);

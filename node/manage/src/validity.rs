@@ -19,14 +19,15 @@ pub(crate) const fn days(lifetime: Duration) -> u64 {
     lifetime.as_secs().div_ceil(DAY_SECONDS)
 }
 
-/// Reads the fields `days` and `networks`. `longest` is the site's maximum lifetime.
+/// Reads the fields `days` and `networks`. `max_lifetime` is the site's maximum lifetime.
 pub(crate) fn read(
     site: &Site,
     form: &Form,
-    longest: Option<Duration>,
+    max_lifetime: Option<Duration>,
 ) -> Result<CredentialValidity, Problem> {
-    let chosen = chosen_lifetime(form.get("days").trim(), longest)?;
-    let lifetime = chosen.into_iter().chain(longest).min();
+    let chosen = chosen_lifetime(form.get("days").trim(), max_lifetime)?;
+    // The shorter of the two applies. If there is neither, the secret never expires.
+    let lifetime = chosen.into_iter().chain(max_lifetime).min();
     let expiry = lifetime.map(|lifetime| Expiry::after(lifetime, site.cluster.now_ms()));
 
     let mut networks = Vec::new();
@@ -53,15 +54,18 @@ pub(crate) fn read(
     Ok(validity)
 }
 
-fn chosen_lifetime(typed: &str, longest: Option<Duration>) -> Result<Option<Duration>, Problem> {
+fn chosen_lifetime(
+    typed: &str,
+    max_lifetime: Option<Duration>,
+) -> Result<Option<Duration>, Problem> {
     if typed.is_empty() {
         return Ok(None);
     }
-    let most = longest.map_or(DAYS_MAX, days);
+    let max_days = max_lifetime.map_or(DAYS_MAX, days);
     match typed.parse::<u64>() {
-        Ok(count) if (1..=most).contains(&count) => {
+        Ok(count) if (1..=max_days).contains(&count) => {
             Ok(Some(Duration::from_secs(count.saturating_mul(DAY_SECONDS))))
         }
-        _ => Err(Problem::new("days", format!("enter a number from 1 to {most}"))),
+        _ => Err(Problem::new("days", format!("enter a number from 1 to {max_days}"))),
     }
 }

@@ -34,14 +34,14 @@ pub(crate) struct Proposal<'a> {
     /// The aliases as they will be, if the change is about them.
     pub(crate) aliases: Option<&'a Document>,
     /// The alias that the user has opened in order to change it.
-    pub(crate) opened: &'a str,
+    pub(crate) edited_alias: &'a str,
 }
 
 #[derive(Default)]
 pub(crate) struct Warnings {
     pub(crate) texts: Vec<String>,
-    /// New addresses for which there was no time to ask whether mail would reach them.
-    pub(crate) unchecked: usize,
+    /// The number of new addresses beyond [`CHECKED_MAX`], about which the routers were not asked.
+    pub(crate) unchecked_addresses: usize,
 }
 
 impl Warnings {
@@ -53,17 +53,17 @@ impl Warnings {
         };
         addresses.sort_unstable();
         addresses.dedup();
-        warnings.unchecked = addresses.len().saturating_sub(CHECKED_MAX);
+        warnings.unchecked_addresses = addresses.len().saturating_sub(CHECKED_MAX);
         warnings.texts.extend(faults(site, &addresses).await);
         warnings
     }
 
     /// Adds the first warnings of one kind, and says how many more there are.
     fn add_limited(&mut self, mut texts: Vec<String>) {
-        let more = texts.len().saturating_sub(LISTED_MAX);
+        let omitted = texts.len().saturating_sub(LISTED_MAX);
         texts.truncate(LISTED_MAX);
-        if let Some(last) = texts.last_mut().filter(|_| more > 0) {
-            *last += &format!(" The same applies to {more} more.");
+        if let Some(last) = texts.last_mut().filter(|_| omitted > 0) {
+            *last += &format!(" The same applies to {omitted} more.");
         }
         self.texts.extend(texts);
     }
@@ -78,9 +78,9 @@ impl Warnings {
         let domain = proposal.object.name.as_str();
 
         // Each kind of warning has its own list, because each is shortened separately.
-        let mut required = Vec::new();
-        let mut replaced = Vec::new();
-        let mut past = Vec::new();
+        let mut required_warnings = Vec::new();
+        let mut replacement_warnings = Vec::new();
+        let mut expiry_warnings = Vec::new();
 
         // The aliases that are removed or changed, and the targets of the latter.
         let mut removed = HashSet::new();
@@ -89,32 +89,34 @@ impl Warnings {
         for EntryChange { key, before, after, .. } in proposal.changes {
             let Some(new) = after.as_deref().map(Entry::read) else {
                 if REQUIRED.contains(&key.as_str()) {
-                    required.push(format!("Every domain should have the address {key}."));
+                    required_warnings.push(format!("Every domain should have the address {key}."));
                 }
                 removed.insert(key.as_str());
                 continue;
             };
             if let Some(old) = before.as_deref().map(Entry::read)
-                && !key.eq_ignore_ascii_case(proposal.opened)
+                && !key.eq_ignore_ascii_case(proposal.edited_alias)
             {
-                replaced.extend(replacement_warning(key, &old, &new));
+                replacement_warnings.extend(replacement_warning(key, &old, &new));
             }
             if let Some(until) = new.until.filter(|until| *until < today) {
-                past.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
+                expiry_warnings.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
             }
             changed.push(key.as_str());
             targets.extend(addresses_of(&new.targets).map(str::to_owned));
         }
 
         let graph = AliasGraph::new(aliases, domain);
-        let broken = graph.dangling(&removed, domain);
+        let dangling_warnings = graph.dangling(&removed, domain);
         let loops = graph.loops(&changed);
-        for texts in [required, replaced, broken, loops, past] {
+        for texts in
+            [required_warnings, replacement_warnings, dangling_warnings, loops, expiry_warnings]
+        {
             self.add_limited(texts);
         }
 
         // The routers still use the old table, so they are not asked about its aliases.
-        targets.retain(|target| match own_alias(target, domain) {
+        targets.retain(|target| match local_part_in_domain(target, domain) {
             Some(alias) => aliases.get(&alias).is_none() && !removed.contains(alias.as_str()),
             None => true,
         });
@@ -129,13 +131,13 @@ impl Warnings {
         user_domains: &[String],
     ) -> Vec<String> {
         let mut added = Vec::new();
-        let mut strangers = Vec::new();
-        let mut resumed = Vec::new();
+        let mut sign_in_warnings = Vec::new();
+        let mut resume_warnings = Vec::new();
         for EntryChange { table, key, before, after } in changes {
             if table == BANS || table == "settings" {
                 continue;
             }
-            let signs_in = matches!(table.as_str(), "managers" | "moderators");
+            let needs_sign_in = matches!(table.as_str(), "managers" | "moderators");
             match (before, after) {
                 (_, None) if table == "managers" && user.addresses.contains(key) => {
                     self.texts.push("You are removing yourself. After that, you cannot open these pages or undo the change.".to_owned());
@@ -144,8 +146,8 @@ impl Warnings {
                     added.push(key.clone());
                     let is_user =
                         rights::addresses(AddrSpec::new(key).local(), user_domains).contains(key);
-                    if signs_in && !is_user {
-                        strangers.push(format!(
+                    if needs_sign_in && !is_user {
+                        sign_in_warnings.push(format!(
                             "{key} can open these pages only with an account that has this whole address as its user name. \
                              Other users are recognized by their address at {}.",
                             user_domains.join(" or ")
@@ -155,15 +157,15 @@ impl Warnings {
                 (Some(old), Some(new))
                     if Suspended::read(old).is_some() && Suspended::read(new).is_none() =>
                 {
-                    resumed.push(format!(
+                    resume_warnings.push(format!(
                         "{key} is suspended because its mail bounced. Saving resumes it."
                     ));
                 }
                 _ => {}
             }
         }
-        self.add_limited(strangers);
-        self.add_limited(resumed);
+        self.add_limited(sign_in_warnings);
+        self.add_limited(resume_warnings);
         added
     }
 }
@@ -181,7 +183,7 @@ struct AliasGraph<'a> {
     /// The aliases that forward to each local part of the domain.
     sources: HashMap<String, Vec<&'a str>>,
     /// The aliases from which mail gets to something that is not an alias of the domain.
-    delivered: HashSet<&'a str>,
+    deliverable: HashSet<&'a str>,
 }
 
 impl<'a> AliasGraph<'a> {
@@ -190,34 +192,35 @@ impl<'a> AliasGraph<'a> {
         let mut to_visit = Vec::new();
         for (alias, line) in aliases.entries() {
             let entry = Entry::read(line);
-            let own: Vec<_> =
-                addresses_of(&entry.targets).map(|target| own_alias(target, domain)).collect();
+            let local_targets: Vec<_> = addresses_of(&entry.targets)
+                .map(|target| local_part_in_domain(target, domain))
+                .collect();
             // An alias that names itself goes on to the next router, which may have a mailbox.
-            let stays_inside = own.iter().all(|target| {
+            let stays_inside = local_targets.iter().all(|target| {
                 target.as_ref().is_some_and(|name| name != alias && aliases.get(name).is_some())
             });
-            if own.is_empty() || !stays_inside {
+            if local_targets.is_empty() || !stays_inside {
                 to_visit.push(alias);
             }
-            for target in own.into_iter().flatten() {
+            for target in local_targets.into_iter().flatten() {
                 sources.entry(target).or_default().push(alias);
             }
         }
         sources.values_mut().for_each(Vec::dedup);
 
         // The search runs backwards from the aliases that lead out of the table.
-        let mut delivered = HashSet::new();
+        let mut deliverable = HashSet::new();
         while let Some(alias) = to_visit.pop() {
-            if delivered.insert(alias) {
+            if deliverable.insert(alias) {
                 to_visit.extend(sources.get(alias).into_iter().flatten());
             }
         }
-        Self { sources, delivered }
+        Self { sources, deliverable }
     }
 
     /// Returns a warning for each of these aliases whose mail never leaves the table.
     fn loops(&self, aliases: &[&str]) -> Vec<String> {
-        let looping = aliases.iter().filter(|alias| !self.delivered.contains(**alias));
+        let looping = aliases.iter().filter(|alias| !self.deliverable.contains(**alias));
         looping
             .map(|alias| format!("Mail to {alias} would go round in a loop and reach nobody."))
             .collect()
@@ -242,7 +245,7 @@ impl<'a> AliasGraph<'a> {
 }
 
 /// Returns the local part of an address in lower case, if it is in this domain.
-fn own_alias(address: &str, domain: &str) -> Option<String> {
+fn local_part_in_domain(address: &str, domain: &str) -> Option<String> {
     let address = AddrSpec::new(address);
     if address.canonical_domain() == domain { Some(address.local().to_lowercase()) } else { None }
 }
@@ -253,9 +256,9 @@ fn today(site: &Site) -> Date {
 
 /// Explains why mail to any of the first [`CHECKED_MAX`] addresses would fail.
 pub(crate) async fn faults(site: &Site, addresses: &[String]) -> Vec<String> {
-    let asked = addresses.iter().take(CHECKED_MAX).map(|address| async move {
+    let checks = addresses.iter().take(CHECKED_MAX).map(|address| async move {
         let fault = site.cluster.fault(address).await?;
         Some(format!("Mail to {address} would fail: {fault}"))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    join_all(checks).await.into_iter().flatten().collect()
 }

@@ -24,7 +24,7 @@ use crate::http::Readiness;
 const AGENT_CHECKS_MAX: usize = 32;
 
 /// Timeout for sending the answer.
-const AGENT_ANSWER_MAX: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lowest weight of a ready node, in percent. A weight of 0 would act as a drain.
 const AGENT_WEIGHT_MIN: u8 = 10;
@@ -48,17 +48,18 @@ pub async fn serve(address: SocketAddr, ready: Readiness) -> Result<(), BindErro
         // Too many checks: close the connection without an answer, which changes nothing at the
         // balancer.
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let line = line(&ready(), load_per_core());
+        let line = answer_line(&ready(), load_per_core());
         tokio::spawn(async move {
-            let _ = timeout(AGENT_ANSWER_MAX, send_line(stream, &line)).await;
+            // A failure is ignored, because the balancer soon asks again.
+            let _ = timeout(ANSWER_TIMEOUT, send_line(stream, &line)).await;
             drop(permit);
         });
     }
 }
 
 /// Returns the answer: ready with a weight, or `drain` if there are reasons not to be ready.
-fn line(reasons: &[String], load_per_core: f64) -> String {
-    if reasons.is_empty() {
+fn answer_line(unready_reasons: &[String], load_per_core: f64) -> String {
+    if unready_reasons.is_empty() {
         format!("up ready {}%\n", weight(load_per_core))
     } else {
         "drain\n".to_owned()
@@ -67,9 +68,9 @@ fn line(reasons: &[String], load_per_core: f64) -> String {
 
 /// Returns the weight in percent, which falls linearly between [`BUSY_LOAD`] and [`OVERLOAD`].
 fn weight(load_per_core: f64) -> u8 {
-    let share = f64::clamp((OVERLOAD - load_per_core) / (OVERLOAD - BUSY_LOAD), 0.0, 1.0);
-    let least = f64::from(AGENT_WEIGHT_MIN);
-    let percent = least + share * (100.0 - least);
+    let headroom = f64::clamp((OVERLOAD - load_per_core) / (OVERLOAD - BUSY_LOAD), 0.0, 1.0);
+    let min_weight = f64::from(AGENT_WEIGHT_MIN);
+    let percent = min_weight + headroom * (100.0 - min_weight);
     // The clamp keeps this between 0 and 100.
     percent.round() as u8
 }
@@ -86,7 +87,7 @@ async fn send_line(mut stream: TcpStream, line: &str) -> std::io::Result<()> {
 }
 
 const _: () = assert!(AGENT_WEIGHT_MIN <= 100);
-const _: () = assert!(AGENT_ANSWER_MAX.as_secs() < Duration::from_secs(60).as_secs());
+const _: () = assert!(ANSWER_TIMEOUT.as_secs() < Duration::from_secs(60).as_secs());
 
 #[cfg(test)]
 mod tests {
@@ -94,10 +95,10 @@ mod tests {
 
     #[test]
     fn weight_falls_with_the_load() {
-        assert_eq!(line(&[], 0.0), "up ready 100%\n");
-        assert_eq!(line(&[], 1.0), "up ready 100%\n");
-        assert_eq!(line(&[], 2.0), "up ready 55%\n");
-        assert_eq!(line(&[], 40.0), "up ready 10%\n");
-        assert_eq!(line(&["draining".to_owned()], 0.0), "drain\n");
+        assert_eq!(answer_line(&[], 0.0), "up ready 100%\n");
+        assert_eq!(answer_line(&[], 1.0), "up ready 100%\n");
+        assert_eq!(answer_line(&[], 2.0), "up ready 55%\n");
+        assert_eq!(answer_line(&[], 40.0), "up ready 10%\n");
+        assert_eq!(answer_line(&["draining".to_owned()], 0.0), "drain\n");
     }
 }

@@ -1,8 +1,10 @@
-//! Writes the message history: what this node's replicas learn about messages. `ppswctl log` uses it
-//! when the node with the mail log is gone.
+//! Writes the message history: what this node's replicas learn about messages. `ppswctl log` uses
+//! it when the node with the mail log is gone.
 //!
 //! The queue first asks the [`Observer`] to describe a change, which yields one line for each
 //! event. Once the change has been applied, the queue hands those lines back to be recorded.
+//!
+//! In a line, the field `numbers` identifies recipients by their numbers within the message.
 
 use std::sync::{Arc, Mutex};
 
@@ -17,12 +19,13 @@ use ppsw_spool::queue::{
 const LINE_BYTES: usize = 512;
 
 /// The partition and the index of the Raft log entry that contains a change.
-type Entry = (PartitionId, u64);
+type LogPosition = (PartitionId, u64);
 
 /// Describes changes of messages as events.
 pub struct HistoryWriter {
     history: Arc<History>,
     clock: Arc<dyn Clock>,
+    /// The formatter for timestamps.
     stamps: Mutex<Stamps>,
 }
 
@@ -31,37 +34,37 @@ impl HistoryWriter {
         Self { history, clock, stamps: Mutex::default() }
     }
 
-    fn time(&self, time: UnixMs) -> String {
-        self.stamps.locked().rfc3339(time)
+    fn timestamp(&self, timestamp: UnixMs) -> String {
+        self.stamps.locked().rfc3339(timestamp)
     }
 
     /// Returns the time of a change. Replicas apply it within milliseconds after it was made.
     fn now(&self) -> String {
-        self.time(self.clock.now())
+        self.timestamp(self.clock.now())
     }
 
     /// Begins the line of a change that happens now. The line ends when it is dropped.
-    fn begin<'a>(
+    fn begin_line<'a>(
         &self,
         lines: &'a mut Vec<u8>,
-        entry: Entry,
+        position: LogPosition,
         kind: Kind,
         id: MessageId,
     ) -> Line<'a> {
-        Line::begin(lines, &self.now(), kind, &id.to_string(), entry)
+        Line::begin(lines, &self.now(), kind, &id.to_string(), position)
     }
 
     /// Describes a new message. `about` is the message from which it was made, if any.
-    fn arrival(
+    fn describe_arrival(
         &self,
         lines: &mut Vec<u8>,
-        entry: Entry,
+        position: LogPosition,
         id: MessageId,
         envelope: &Envelope,
         about: Option<MessageId>,
     ) {
-        let time = self.time(envelope.received);
-        let mut line = Line::begin(lines, &time, Kind::Arrival, &id.to_string(), entry);
+        let timestamp = self.timestamp(envelope.received);
+        let mut line = Line::begin(lines, &timestamp, Kind::Arrival, &id.to_string(), position);
         line.even_empty("sender", &envelope.sender)
             .texts("recipients", envelope.recipients.iter().map(|to| &*to.address))
             .texts("given", envelope.given_addresses().into_iter())
@@ -83,7 +86,13 @@ impl HistoryWriter {
     }
 
     /// Describes the results of a delivery attempt, and the messages that it has created.
-    fn outcome(&self, lines: &mut Vec<u8>, entry: Entry, now: &str, outcome: &AttemptOutcome) {
+    fn describe_attempt(
+        &self,
+        lines: &mut Vec<u8>,
+        position: LogPosition,
+        now: &str,
+        outcome: &AttemptOutcome,
+    ) {
         let id = outcome.message.to_string();
         // Next hops mostly give all recipients the same answer, which fits on one line.
         for results in outcome.results.chunk_by(has_same_answer) {
@@ -91,9 +100,9 @@ impl HistoryWriter {
             let (kind, next_due) = match first.verdict {
                 AddressStatus::Delivered => (Kind::Delivery, String::new()),
                 AddressStatus::Failed => (Kind::Failure, String::new()),
-                AddressStatus::Deferred { next_due } => (Kind::Deferral, self.time(next_due)),
+                AddressStatus::Deferred { next_due } => (Kind::Deferral, self.timestamp(next_due)),
             };
-            let mut line = Line::begin(lines, now, kind, &id, entry);
+            let mut line = Line::begin(lines, now, kind, &id, position);
             if others.is_empty() {
                 line.text("address", AddrSpec::leading(&first.address));
             } else {
@@ -115,12 +124,18 @@ impl HistoryWriter {
             .iter()
             .filter(|result| !matches!(result.verdict, AddressStatus::Deferred { .. }));
         if !ended.map(|result| result.recipient).eq(outcome.finished.iter().copied()) {
-            Line::begin(lines, now, Kind::Finish, &id, entry)
+            Line::begin(lines, now, Kind::Finish, &id, position)
                 .numbers("numbers", outcome.finished.iter().copied());
         }
 
         for created in &outcome.creates {
-            self.arrival(lines, entry, created.id, &created.envelope, Some(outcome.message));
+            self.describe_arrival(
+                lines,
+                position,
+                created.id,
+                &created.envelope,
+                Some(outcome.message),
+            );
         }
     }
 }
@@ -131,30 +146,32 @@ fn has_same_answer(a: &AddressOutcome, b: &AddressOutcome) -> bool {
 
 impl Observer for HistoryWriter {
     fn describe(&self, partition: PartitionId, index: u64, change: MessageChange<'_>) -> Vec<u8> {
-        let entry = (partition, index);
+        let position = (partition, index);
         let mut lines = Vec::with_capacity(LINE_BYTES);
         match change {
             MessageChange::Accepted { id, envelope } => {
-                self.arrival(&mut lines, entry, id, envelope, None);
+                self.describe_arrival(&mut lines, position, id, envelope, None);
             }
-            MessageChange::Tried(outcome) => self.outcome(&mut lines, entry, &self.now(), outcome),
+            MessageChange::Tried(outcome) => {
+                self.describe_attempt(&mut lines, position, &self.now(), outcome);
+            }
             MessageChange::Aborted { id } => {
-                self.begin(&mut lines, entry, Kind::Abort, id);
+                self.begin_line(&mut lines, position, Kind::Abort, id);
             }
             MessageChange::Expanded(Expand { message, from, into, first, .. }) => {
-                self.begin(&mut lines, entry, Kind::Expansion, *message)
+                self.begin_line(&mut lines, position, Kind::Expansion, *message)
                     .numbers("numbers", [from.recipient])
                     .number("first", u64::from(*first))
                     .number("count", into.len() as u64);
             }
             MessageChange::Held { id } => {
-                self.begin(&mut lines, entry, Kind::Operator, id).text("verb", "held");
+                self.begin_line(&mut lines, position, Kind::Operator, id).text("verb", "held");
             }
             MessageChange::Released { id } => {
-                self.begin(&mut lines, entry, Kind::Operator, id).text("verb", "released");
+                self.begin_line(&mut lines, position, Kind::Operator, id).text("verb", "released");
             }
             MessageChange::Redirected { id, recipient, address } => {
-                self.begin(&mut lines, entry, Kind::Operator, id)
+                self.begin_line(&mut lines, position, Kind::Operator, id)
                     .text("verb", "redirected")
                     .text("to", address)
                     .numbers("numbers", [recipient]);

@@ -1,4 +1,5 @@
-//! The pages as HTML. maud escapes every text.
+//! Renders the web pages as HTML with maud, which escapes every text. This module has the layout
+//! and the helpers that all pages share.
 
 pub(crate) mod console;
 pub(crate) mod create;
@@ -52,7 +53,7 @@ const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = include_str!("check.js");
 
 /// The `Content-Security-Policy`, which allows only our own style sheet and script.
-static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
+static SECURITY_POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
     let policy = format!(
         "default-src 'none'; style-src 'sha256-{}'; script-src 'sha256-{}'; connect-src 'self'; form-action 'self'; \
          base-uri 'none'; frame-ancestors 'none'",
@@ -65,7 +66,9 @@ static POLICY: LazyLock<HeaderValue> = LazyLock::new(|| {
 /// A signed-in user and the session's CSRF token.
 pub(crate) struct Visitor {
     name: String,
+    /// The CSRF token, which each form sends back in its field `key`.
     pub(crate) key: String,
+    /// The user has a mail account, and the site offers at least one page under "My account".
     has_own_pages: bool,
     is_help_desk: bool,
     is_operator: bool,
@@ -124,7 +127,7 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
         }
     };
     let headers: [(HeaderName, HeaderValue); 5] = [
-        (header::CONTENT_SECURITY_POLICY, POLICY.clone()),
+        (header::CONTENT_SECURITY_POLICY, SECURITY_POLICY.clone()),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
         (header::REFERRER_POLICY, HeaderValue::from_static("same-origin")),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
@@ -133,8 +136,8 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
     (headers, Html(page.into_string())).into_response()
 }
 
-/// The heading of a domain or list, with links to its pages. `here` is the name of this one.
-pub(crate) fn heading(object: &ManagedObject, title: &str, here: &str) -> Markup {
+/// Renders the heading of a domain or list, with a tab for each of its pages.
+pub(crate) fn heading(object: &ManagedObject, title: &str, current_tab: &str) -> Markup {
     let links: &[(&str, &str)] = match object.kind {
         Kind::Domain => &[
             ("Addresses", ""),
@@ -155,17 +158,18 @@ pub(crate) fn heading(object: &ManagedObject, title: &str, here: &str) -> Markup
             ("API tokens", "/scripts"),
         ],
     };
-    tabs(title, &object.page(), links, here)
+    tabs(title, &object.page(), links, current_tab)
 }
 
-/// A heading, with links to the pages below `base`. `links` has their names and the rest of their paths.
-fn tabs(title: &str, base: &str, links: &[(&str, &str)], here: &str) -> Markup {
+/// Renders a heading and a row of tabs. Each link is a label and a path below `base`, and
+/// `current_tab` is the label of the page that is shown.
+fn tabs(title: &str, base: &str, links: &[(&str, &str)], current_tab: &str) -> Markup {
     html! {
         h1 { (address(title)) }
         nav aria-label="Pages" {
             ul {
                 @for (name, path) in links {
-                    @let current = if *name == here { Some("page") } else { None };
+                    @let current = if *name == current_tab { Some("page") } else { None };
                     li { a href={ (base) (path) } aria-current=[current] { (name) } }
                 }
             }

@@ -15,7 +15,7 @@ const OUTCOMES_MAX: usize = 10;
 #[derive(Debug, Default)]
 pub(crate) struct Row {
     pub(crate) time_ms: u64,
-    /// Empty for a refusal.
+    /// The id of the message, which is empty for a refusal.
     pub(crate) id: String,
     /// The envelope sender.
     pub(crate) sender: String,
@@ -56,7 +56,8 @@ pub(crate) enum DeliveryStatus {
 }
 
 impl DeliveryStatus {
-    /// Describes how far a message has come on its way to one address.
+    /// Returns the status for one address of a message. `end` is the latest state of the delivery
+    /// to that address.
     pub(crate) fn at_end(history: &MessageHistory, end: &End) -> Self {
         let events = &history.events;
         // The log events behind `end` tell a real delivery from a discard or a handover to a list.
@@ -82,6 +83,8 @@ impl DeliveryStatus {
         history: &MessageHistory,
         recipient: &Recipient,
     ) -> Self {
+        // Mail is diverted if the address led to other addresses, none of which is the owner's
+        // mailbox.
         let is_diverted = recipient.owner.account().is_some_and(|id| {
             let mut targets = recipient.led_to.keys();
             !recipient.led_to.is_empty()
@@ -142,13 +145,15 @@ impl Row {
         time(self.time_ms)
     }
 
-    /// Lists the recipients. `shown` returns the part of a detail that the reader may see.
-    pub(super) fn outcomes(&self, shown: fn(&str) -> &str) -> Markup {
-        let more = self.outcomes.len().saturating_sub(OUTCOMES_MAX);
+    /// Lists the recipients. `visible_part` returns the part of a detail that the reader may see.
+    pub(super) fn outcomes(&self, visible_part: fn(&str) -> &str) -> Markup {
+        let omitted = self.outcomes.len().saturating_sub(OUTCOMES_MAX);
         // If the list is cut short, move successful deliveries to its end, so that failures stay
         // visible. The first recipient keeps its place.
         let mut outcomes: Vec<&RecipientOutcome> = self.outcomes.iter().collect();
-        if let Some(others) = outcomes.get_mut(1..).filter(|_| more > 0) {
+        if omitted > 0
+            && let Some(others) = outcomes.get_mut(1..)
+        {
             others.sort_by_key(|outcome| outcome.status == DeliveryStatus::Delivered);
         }
         html! {
@@ -161,11 +166,11 @@ impl Row {
                             DeliveryStatus::Delivered | DeliveryStatus::Redirected | DeliveryStatus::AtList
                         );
                         @if !has_arrived && !detail.is_empty() {
-                            span.soft { bdi { (shown(detail)) } }
+                            span.soft { bdi { (visible_part(detail)) } }
                         }
                     }
                 }
-                @if more > 0 { li.soft { "and " (counted(more, "more recipient")) } }
+                @if omitted > 0 { li.soft { "and " (counted(omitted, "more recipient")) } }
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Searches and pages for long tables.
+//! Splits long tables into pages, and renders their page links and search form.
 
 use maud::{Markup, html};
 use ppsw_base::units::counted;
@@ -13,54 +13,54 @@ const TABLE_ROWS: usize = 200;
 pub(crate) struct Paging {
     /// The number of the page, counted from 1.
     pub(crate) number: usize,
-    /// Entries on all pages.
+    /// The number of entries on all pages together.
     pub(crate) found: usize,
-    size: usize,
+    page_size: usize,
 }
 
 impl Paging {
-    /// `asked` is the number of a page in a query. The nearest page that exists is shown.
-    pub(crate) fn new(asked: &str, found: usize, size: usize) -> Self {
-        let first = Self { number: 1, found, size };
-        Self { number: asked.parse().unwrap_or(1).clamp(1, first.last()), ..first }
+    /// Selects the existing page that is nearest to `requested_page`, a number from the URL.
+    pub(crate) fn new(requested_page: &str, found: usize, page_size: usize) -> Self {
+        let first = Self { number: 1, found, page_size };
+        Self { number: requested_page.parse().unwrap_or(1).clamp(1, first.last_page()), ..first }
     }
 
-    pub(crate) fn for_table(asked: &str, found: usize) -> Self {
-        Self::new(asked, found, TABLE_ROWS)
+    pub(crate) fn for_table(requested_page: &str, found: usize) -> Self {
+        Self::new(requested_page, found, TABLE_ROWS)
     }
 
-    fn last(self) -> usize {
-        self.found.div_ceil(self.size).max(1)
+    fn last_page(self) -> usize {
+        self.found.div_ceil(self.page_size).max(1)
     }
 
     /// Returns the entries of this page.
     pub(crate) fn slice<T>(self, all: &[T]) -> &[T] {
-        all.chunks(self.size).nth(self.number - 1).unwrap_or_default()
+        all.chunks(self.page_size).nth(self.number - 1).unwrap_or_default()
     }
 
     /// Says how many entries there are, and which of them are shown.
     pub(crate) fn caption(self, noun: &str) -> String {
         let all = counted(self.found, noun);
-        let end = self.number * self.size;
-        match self.last() {
+        let end = self.number * self.page_size;
+        match self.last_page() {
             1 => all,
-            _ => format!("{} to {} of {all}", end - self.size + 1, end.min(self.found)),
+            _ => format!("{} to {} of {all}", end - self.page_size + 1, end.min(self.found)),
         }
     }
 
     /// Links to the other pages of the table at `path`.
     pub(crate) fn links(self, path: &str, search: &str) -> Markup {
         html! {
-            @if self.last() > 1 {
+            @if self.last_page() > 1 {
                 p.row.pages {
                     @if self.number > 1 {
                         (link(path, search, 1, "First"))
                         (link(path, search, self.number - 1, "Previous"))
                     }
-                    span.soft { "Page " (self.number) " of " (self.last()) }
-                    @if self.number < self.last() {
+                    span.soft { "Page " (self.number) " of " (self.last_page()) }
+                    @if self.number < self.last_page() {
                         (link(path, search, self.number + 1, "Next"))
-                        (link(path, search, self.last(), "Last"))
+                        (link(path, search, self.last_page(), "Last"))
                     }
                 }
             }

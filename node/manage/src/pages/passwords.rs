@@ -23,12 +23,12 @@ pub(super) fn last_use(time_ms: Option<u64>) -> String {
     time_ms.map_or_else(|| "Never".to_owned(), time)
 }
 
-/// Renders the page. In `all`, each password comes with the time of its last use.
+/// Renders the page. In `passwords`, each password comes with the time of its last use.
 pub(crate) fn passwords(
     site: &Site,
     frame: &Frame<'_>,
     user: &str,
-    all: &[(Option<u64>, ApplicationPassword)],
+    passwords: &[(Option<u64>, ApplicationPassword)],
     form: &Form,
     PasswordsPage { secret, has_revoked, has_renewed, problems, .. }: &PasswordsPage<'_>,
 ) -> Response {
@@ -53,13 +53,13 @@ pub(crate) fn passwords(
         section {
             h2 { "Your application passwords" }
             p { "Give each printer, script or mail program its own password. It can send mail as you, but cannot read your mail or open these pages." }
-            @if all.is_empty() {
+            @if passwords.is_empty() {
                 p { "You have none yet." }
             } @else {
                 table {
                     thead { tr { @for name in ["Name", "May send as", "Last used", "Action"] { th scope="col" { (name) } } } }
                     tbody {
-                        @for (used_ms, password) in all {
+                        @for (last_used_ms, password) in passwords {
                             tr {
                                 td {
                                     strong { bdi { (password.name) } }
@@ -70,7 +70,7 @@ pub(crate) fn passwords(
                                     bdi { (password.senders.join(", ")) }
                                     span.soft { "To " (password.recipients_per_hour) " recipients an hour" }
                                 }
-                                td data-label="Last used" { (last_use(*used_ms)) }
+                                td data-label="Last used" { (last_use(*last_used_ms)) }
                                 td {
                                     form method="post" action="/manage/me/passwords" {
                                         (frame.visitor.key_field())

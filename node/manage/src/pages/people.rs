@@ -30,6 +30,7 @@ pub(crate) struct People<'a> {
     pub(crate) suspended: &'a [Suspended],
     pub(crate) paging: Paging,
     pub(crate) search: &'a str,
+    /// The change that was just saved, which the page confirms.
     pub(crate) saved: Option<&'a Record>,
     /// The domains in which users have the addresses by which they are recognized.
     pub(crate) user_domains: &'a [String],
@@ -37,10 +38,11 @@ pub(crate) struct People<'a> {
     pub(crate) pasted: Option<Pasted<'a>>,
 }
 
+/// Renders one page of a table of people, with the forms to search, add and remove them.
 pub(crate) fn people(visitor: &Visitor, view: &People<'_>) -> Response {
     let table = view.table;
     let path = format!("{}/{table}", view.object.page());
-    let (title, about) = match table {
+    let (title, description) = match table {
         MEMBERS => ("Members", "Mail to the list goes to these addresses."),
         BANS => ("Bans", "These addresses and domains can neither post nor subscribe."),
         "moderators" => (
@@ -52,12 +54,12 @@ pub(crate) fn people(visitor: &Visitor, view: &People<'_>) -> Response {
     let body = html! {
         (heading(view.object, &view.object.name, title))
         @if let Some(record) = view.saved { (saved(visitor, view.object, record)) }
-        @if let Some(pasted) = &view.pasted { (form(visitor, view, &path, pasted)) }
+        @if let Some(pasted) = &view.pasted { (add_form(visitor, view, &path, pasted)) }
         section {
             h2 { (title) }
-            p.soft { (about) " " a href="#add" { "Add " (table) } }
+            p.soft { (description) " " a href="#add" { "Add " (table) } }
             (search(&path, view.search, "Address or name"))
-            @if !view.suspended.is_empty() { (suspended(visitor, view.suspended, &path)) }
+            @if !view.suspended.is_empty() { (suspended_table(visitor, view.suspended, &path)) }
             form method="post" action=(path) {
                 (visitor.key_field())
                 table {
@@ -86,13 +88,13 @@ pub(crate) fn people(visitor: &Visitor, view: &People<'_>) -> Response {
                 }
             }
         }
-        @if view.pasted.is_none() { (form(visitor, view, &path, &Pasted::default())) }
+        @if view.pasted.is_none() { (add_form(visitor, view, &path, &Pasted::default())) }
     };
     page(title, Some(visitor), body)
 }
 
 /// Lists the suspended members, each with buttons to resume or remove them.
-fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
+fn suspended_table(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
     html! {
         form.suspended method="post" action=(path) {
             (visitor.key_field())
@@ -125,7 +127,7 @@ fn suspended(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
 }
 
 /// Renders the form that adds people. For members, it also takes a file, and can remove them.
-fn form(visitor: &Visitor, view: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
+fn add_form(visitor: &Visitor, view: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
     let (label, hint) = match view.table {
         MEMBERS => (
             "Mail addresses",

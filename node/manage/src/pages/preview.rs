@@ -14,15 +14,16 @@ const CHANGES_SHOWN: usize = 500;
 /// The most remarks about input rows that the page lists.
 const REMARKS_SHOWN: usize = 200;
 
-/// Fields of a form that a preview does not repeat.
-const OWN_FIELDS: [&str; 4] = ["key", "action", "seen", "confirm"];
+/// The preview sets these fields itself, so it does not copy them from the submitted form.
+const CONTROL_FIELDS: [&str; 4] = ["key", "action", "seen", "confirm"];
 
 /// A change to preview.
 pub(crate) struct Preview<'a> {
     pub(crate) object: &'a ManagedObject,
     pub(crate) changes: &'a [EntryChange],
-    /// Identifies the changes.
-    pub(crate) seen: &'a str,
+    /// A hash of `changes`. It is sent back in the field `seen`, so that only the changes that the
+    /// user has seen are saved.
+    pub(crate) fingerprint: &'a str,
     /// Path to which the form is sent again.
     pub(crate) action: &'a str,
     pub(crate) form: &'a Form,
@@ -30,17 +31,17 @@ pub(crate) struct Preview<'a> {
     pub(crate) notices: &'a [String],
     /// The outcome of each row that was pasted or uploaded.
     pub(crate) report: &'a Report,
-    /// New addresses of which it is not known whether mail would reach them.
-    pub(crate) unchecked: usize,
-    /// Whether the user has to confirm that much is removed.
+    /// The number of new addresses for which it was not checked whether mail would reach them.
+    pub(crate) unchecked_addresses: usize,
+    /// The change removes so many entries that the user has to tick a box to confirm it.
     pub(crate) removes_much: bool,
 }
 
 /// Renders the changes and their warnings. The submitted form is repeated in hidden fields, so that
 /// the server keeps no state between the preview and the save.
 pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
-    let removed = view.changes.iter().filter(|changed| changed.after.is_none()).count();
-    let added = view.changes.iter().filter(|changed| changed.before.is_none()).count();
+    let removed = view.changes.iter().filter(|change| change.after.is_none()).count();
+    let added = view.changes.iter().filter(|change| change.before.is_none()).count();
     let skipped = view.report.count(RowStatus::Invalid) + view.report.count(RowStatus::Skipped);
     let body = html! {
         (heading(view.object, &view.object.name, ""))
@@ -54,13 +55,14 @@ pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
             div.notice.warn role="status" { ul { @for notice in view.notices { li { (notice) } } } }
         }
         (remarks(view.report))
-        @if view.unchecked > 0 {
-            p.soft { "For " (counted(view.unchecked, "address")) ", it was not checked whether mail would arrive." }
+        @if view.unchecked_addresses > 0 {
+            p.soft { "For " (counted(view.unchecked_addresses, "address")) ", it was not checked whether mail would arrive." }
         }
-        // Multipart, because percent-encoding could make a large import exceed the limit that its upload has met.
+        // Multipart, because percent-encoding could make a large import exceed the limit that its
+        // upload has met.
         form method="post" action=(view.action) enctype="multipart/form-data" {
             (visitor.key_field())
-            @for (name, value) in view.form.fields().filter(|(name, _)| !OWN_FIELDS.contains(name)) {
+            @for (name, value) in view.form.fields().filter(|(name, _)| !CONTROL_FIELDS.contains(name)) {
                 @if value.contains(['\n', '\r']) {
                     // A hidden input would lose the line ends.
                     textarea name=(name) hidden { "\n" (value) }
@@ -78,7 +80,7 @@ pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
             }
             div.row {
                 @if !view.changes.is_empty() {
-                    input type="hidden" name="seen" value=(view.seen);
+                    input type="hidden" name="seen" value=(view.fingerprint);
                     button name="action" value="save" { "Save" }
                 }
                 button.quiet name="action" value="edit" formnovalidate { "Back without saving" }
@@ -92,7 +94,7 @@ pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
 /// Lists the rows that are left out, and those that the user should check.
 fn remarks(report: &Report) -> Markup {
     let remarks = report.remarks();
-    let more = report.total().saturating_sub(REMARKS_SHOWN);
+    let omitted = report.total().saturating_sub(REMARKS_SHOWN);
     html! {
         @if !remarks.is_empty() {
             div.notice.warn role="status" {
@@ -101,7 +103,7 @@ fn remarks(report: &Report) -> Markup {
                         @let label = if remark.outcome == RowStatus::Used { "Check" } else { "Skipped" };
                         li { strong { (label) } " – " (remark.to_string()) }
                     }
-                    @if more > 0 { li { "and " (more) " more" } }
+                    @if omitted > 0 { li { "and " (omitted) " more" } }
                 }
             }
         }
@@ -115,19 +117,19 @@ pub(crate) fn differences(changes: &[EntryChange]) -> Markup {
             caption { (counted(changes.len(), "change")) }
             thead { tr { th scope="col" { "Entry" } th scope="col" { "Before" } th scope="col" { "After" } } }
             tbody {
-                @for changed in changes.iter().take(CHANGES_SHOWN) {
+                @for change in changes.iter().take(CHANGES_SHOWN) {
                     tr {
-                        th scope="row" { bdi { (changed.key) } }
+                        th scope="row" { bdi { (change.key) } }
                         td data-label="Before" {
-                            @if let Some(text) = &changed.before {
-                                del { bdi { (content(changed, text)) } }
+                            @if let Some(text) = &change.before {
+                                del { bdi { (without_key(change, text)) } }
                             } @else {
                                 span.soft { "none" }
                             }
                         }
                         td data-label="After" {
-                            @if let Some(text) = &changed.after {
-                                ins { bdi { (content(changed, text)) } }
+                            @if let Some(text) = &change.after {
+                                ins { bdi { (without_key(change, text)) } }
                             } @else {
                                 span.soft { "removed" }
                             }
@@ -141,9 +143,9 @@ pub(crate) fn differences(changes: &[EntryChange]) -> Markup {
 }
 
 /// The line of an entry without its key, if that comes first.
-fn content<'a>(changed: &EntryChange, line: &'a str) -> &'a str {
-    let begin =
-        line.get(..changed.key.len()).filter(|begin| begin.eq_ignore_ascii_case(&changed.key));
-    let rest = begin.and_then(|begin| line.get(begin.len()..)?.trim_start().strip_prefix(':'));
+fn without_key<'a>(change: &EntryChange, line: &'a str) -> &'a str {
+    let prefix =
+        line.get(..change.key.len()).filter(|prefix| prefix.eq_ignore_ascii_case(&change.key));
+    let rest = prefix.and_then(|prefix| line.get(prefix.len()..)?.trim_start().strip_prefix(':'));
     rest.map_or(line, str::trim)
 }

@@ -72,14 +72,17 @@ pub(crate) fn confirmation(query: &Form) -> Option<&'static str> {
     })
 }
 
-/// Where a user is in their held mail. Each form and link carries it, and each action returns there.
+/// Where a user is in their held mail. Each form and link carries it, and each action returns
+/// there.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Place<'a> {
+    /// The text in the search box.
     search: &'a str,
+    /// The page number, as it appears in the URL.
     page: &'a str,
     /// The index of the message on its page.
     row: usize,
-    /// The user is on the page My mail.
+    /// The user is on the page "My mail", which also lists held spam.
     is_my_mail: bool,
 }
 
@@ -104,13 +107,13 @@ impl<'a> Place<'a> {
     }
 
     /// Renders the place as hidden fields of a form.
-    fn fields(self) -> Markup {
+    fn hidden_fields(self) -> Markup {
         let form = Form::parse(self.query().as_bytes());
         html! { @for (name, value) in form.fields() { input type="hidden" name=(name) value=(value); } }
     }
 
     /// Returns the URL of the list at this place, with some `extra` parameters.
-    fn link(self, extra: &[(&str, &str)]) -> String {
+    fn list_url(self, extra: &[(&str, &str)]) -> String {
         let path = if self.is_my_mail { "/manage/me/mail" } else { PATH };
         let query = query(&[extra, &[("q", self.search), ("page", self.page)]].concat());
         // The row itself may be gone, but the one before it is not.
@@ -120,9 +123,9 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Returns the page to show after an action on `count` messages.
+    /// Returns the URL to open after an action on `count` messages.
     pub(crate) fn after(self, action: Action, count: usize) -> String {
-        self.link(&[("done", action.name()), ("several", if count > 1 { "yes" } else { "" })])
+        self.list_url(&[("done", action.name()), ("several", if count > 1 { "yes" } else { "" })])
     }
 }
 
@@ -185,7 +188,7 @@ fn digest_section(frame: &Frame<'_>, view: &QuarantinePage<'_>, place: Place<'_>
             h2 { "Daily digest" }
             form method="post" action="/manage/me/digest" {
                 (frame.visitor.key_field())
-                (place.fields())
+                (place.hidden_fields())
                 @if view.wants_digest {
                     p { "Each morning, you get a list of the mail that is new here, if there is any." }
                     button.quiet { "Stop the digest" }
@@ -199,7 +202,8 @@ fn digest_section(frame: &Frame<'_>, view: &QuarantinePage<'_>, place: Place<'_>
     }
 }
 
-/// Lists the first messages, as many as there are subjects.
+/// Renders a table of held messages. `subjects` is in the same order as `messages`, and messages
+/// beyond its end are left out.
 pub(super) fn table(
     frame: &Frame<'_>,
     caption: &str,
@@ -264,7 +268,7 @@ pub(crate) fn preview(
             (actions(frame, message, place))
             p.soft { "This is the beginning of its text, without pictures and attachments. The sender may be forged." }
             pre dir="auto" { (content.text) }
-            p { a href=(place.link(&[])) { "Back to the list" } }
+            p { a href=(place.list_url(&[])) { "Back to the list" } }
         }
     };
     frame.page("Quarantine", body)
@@ -289,12 +293,12 @@ fn safe_file_name(name: &str) -> String {
     name.chars().skip(skipped).map(|c| if is_hidden(c) { '\u{fffd}' } else { c }).collect()
 }
 
-/// The form to which the boxes of the table belong.
+/// Renders the form that releases or deletes the messages that are ticked in the table.
 fn selection_form(frame: &Frame<'_>, place: Place<'_>) -> Markup {
     html! {
         form.row #selection method="post" action=(PATH) {
             (frame.visitor.key_field())
-            (place.fields())
+            (place.hidden_fields())
             button.quiet name="action" value="release" { "Release selected" }
             button.quiet name="action" value="delete" { "Delete selected" }
         }
@@ -308,15 +312,15 @@ pub(super) fn reason(message: &HeldSpam) -> &str {
 
 /// Renders the buttons for one message.
 fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
-    let one = std::slice::from_ref(message);
+    let this_message = std::slice::from_ref(message);
     let can_list_sender =
         frame.configuration.offers(UserPage::Spam) && one_address(author(message)).is_ok();
     html! {
         div.row role="group" aria-label={ "Message from " (author(message)) " of " (time(message.received_ms)) } {
-            (action_button(frame, Action::Release, "Release", place, one))
-            @if can_list_sender { (action_button(frame, Action::Accept, "Always accept", place, one)) }
-            (action_button(frame, Action::Delete, "Delete", place, one))
-            @if can_list_sender { (action_button(frame, Action::Refuse, "Always refuse", place, one)) }
+            (action_button(frame, Action::Release, "Release", place, this_message))
+            @if can_list_sender { (action_button(frame, Action::Accept, "Always accept", place, this_message)) }
+            (action_button(frame, Action::Delete, "Delete", place, this_message))
+            @if can_list_sender { (action_button(frame, Action::Refuse, "Always refuse", place, this_message)) }
         }
     }
 }
@@ -332,7 +336,7 @@ fn action_button(
     html! {
         form method="post" action=(PATH) {
             (frame.visitor.key_field())
-            (place.fields())
+            (place.hidden_fields())
             input type="hidden" name="action" value=(action.name());
             @for message in messages { input type="hidden" name="id" value=(message.id); }
             button.quiet { (label) }

@@ -25,7 +25,8 @@ pub(crate) struct Row {
 #[derive(Default)]
 pub(crate) struct TokensPage {
     /// A token that was just made, which is shown only once.
-    pub(crate) new: Option<String>,
+    pub(crate) new_secret: Option<String>,
+    /// The submitted form, if it has to be shown again with its `problems`.
     pub(crate) typed: Form,
     pub(crate) problems: Vec<Problem>,
 }
@@ -36,18 +37,18 @@ pub(crate) fn scripts(
     visitor: &Visitor,
     object: &ManagedObject,
     tokens: &[Row],
-    TokensPage { new, typed, problems }: &TokensPage,
+    TokensPage { new_secret, typed, problems }: &TokensPage,
 ) -> Response {
     let url = &site.settings.url;
-    let longest = site.cluster.configuration().options().api_token_expiry;
+    let max_lifetime = site.cluster.configuration().options().api_token_expiry;
     let table = match object.kind {
         Kind::Domain => "aliases",
         Kind::List => "members",
     };
-    let file = format!("{url}{}/{table}.txt", object.page());
+    let file_url = format!("{url}{}/{table}.txt", object.page());
     let body = html! {
         (heading(object, &object.name, "API tokens"))
-        @if let Some(token) = new {
+        @if let Some(token) = new_secret {
             div.notice.good role="status" {
                 p { "Copy your new token now. It will not be shown again." }
                 p { code { (token) } }
@@ -56,7 +57,7 @@ pub(crate) fn scripts(
         section {
             h2 { "How to use a token" }
             p { "A program can read and replace the " (table) " of " bdi { (object.name) } " with a token in place of a password:" }
-            pre { "curl -H 'Authorization: Bearer TOKEN' " (file) "\ncurl -H 'Authorization: Bearer TOKEN' -T " (table) ".txt " (file) }
+            pre { "curl -H 'Authorization: Bearer TOKEN' " (file_url) "\ncurl -H 'Authorization: Bearer TOKEN' -T " (table) ".txt " (file_url) }
             p { "A token works only while its creator is a manager and is not locked." }
         }
         section {
@@ -97,7 +98,7 @@ pub(crate) fn scripts(
             form method="post" action={ (object.page()) "/scripts" } {
                 (visitor.key_field())
                 (Field { name: "name", label: "Purpose", hint: "For example: Nightly export", problems }.input("text", typed.get("name")))
-                (validity::fields(typed, problems, longest))
+                (validity::fields(typed, problems, max_lifetime))
                 button { "Create" }
             }
         }

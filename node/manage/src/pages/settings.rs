@@ -31,7 +31,7 @@ const THRESHOLDS: [(i32, &str); 5] = [
 
 pub(crate) struct SettingsPage<'a> {
     pub(crate) record: &'a Record,
-    /// One of the two forms, if it has `problems`.
+    /// The submitted form, which is shown again if it has `problems`.
     pub(crate) typed: &'a Form,
     pub(crate) problems: &'a [Problem],
     /// The confirmation of the change that was just saved.
@@ -39,6 +39,7 @@ pub(crate) struct SettingsPage<'a> {
     pub(crate) aliases: Vec<String>,
     /// Where the routers send the user's mail now.
     pub(crate) delivery: Delivery,
+    /// The site's default spam thresholds, and whether the user's mail is scored at all.
     pub(crate) limits: SpamLimits,
     /// Whether the site lets users have their spam held.
     pub(crate) may_hold: bool,
@@ -73,10 +74,11 @@ impl SettingsPage<'_> {
             thresholds.push((score, "Your own limit"));
         }
 
-        let mut options = vec![(String::new(), default_limit(default))];
+        let mut options = vec![(String::new(), default_limit_label(default))];
         for (score, text) in thresholds {
             options.push((score.to_string(), format!("{text} (over {score} points)")));
         }
+        // `Field::choice` ignores the first element of each option.
         let options: Vec<_> =
             options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
 
@@ -131,7 +133,7 @@ fn forwarding_mismatch(delivery: &Delivery, chosen: Option<&Forwarding>) -> Mark
 }
 
 /// Names the administrators' limit, which applies unless the user chooses one.
-fn default_limit(limit: SiteLimit) -> String {
+fn default_limit_label(limit: SiteLimit) -> String {
     match limit {
         SiteLimit::Over(score) => format!("Default: over {} points", f64::from(score) / 100.0),
         SiteLimit::OfFilter => "Default: the filter decides".to_owned(),
@@ -223,7 +225,7 @@ pub(crate) fn seen_forwarding(record: &Record) -> String {
 /// Renders the form with the spam thresholds and the lists of senders.
 fn spam_section(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
     let SettingsPage { record, typed, limits, .. } = *view;
-    let is_typed = view.repeats_spam_form();
+    let repeats_input = view.repeats_spam_form();
     let choices = &record.spam;
     html! {
         section {
@@ -244,8 +246,8 @@ fn spam_section(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
                     (view.senders_field("accept", "Always accept", "Addresses or domains. Viruses and forged mail are still stopped.", &choices.accepted))
                     (view.senders_field("refuse", "Always refuse", "Addresses, or domains with their subdomains. Their mail is rejected.", &choices.refused))
                 }
-                @if let Some(tags) = view.tags {
-                    (checkbox("tag", "yes", if is_typed { typed.has("tag") } else { tags }, "Refuse bounces of mail that I have not sent"))
+                @if let Some(refuses_forged) = view.tags {
+                    (checkbox("tag", "yes", if repeats_input { typed.has("tag") } else { refuses_forged }, "Refuse bounces of mail that I have not sent"))
                     p.soft { "This takes full effect after 30 days. Use it only if you send all your mail through our servers." }
                 }
                 button { "Save spam settings" }

@@ -6,12 +6,18 @@ use maud::html;
 use super::page;
 use crate::site::Site;
 
-fn to_query(path: &str) -> String {
+fn url_encode(path: &str) -> String {
     url::form_urlencoded::byte_serialize(path.as_bytes()).collect()
 }
 
-/// `to` is the page to open afterwards. `problem` says why the last try failed.
-pub(crate) fn sign_in(site: &Site, to: &str, user: &str, problem: Option<&str>) -> Response {
+/// Renders the sign-in form. `return_path` is the page to open afterwards, and `problem` says why
+/// the last attempt failed.
+pub(crate) fn sign_in(
+    site: &Site,
+    return_path: &str,
+    user: &str,
+    problem: Option<&str>,
+) -> Response {
     let body = html! {
         h1 { "Sign in to your mail settings" }
         @if let Some(problem) = problem { div.notice.bad role="alert" { p { (problem) } } }
@@ -19,14 +25,14 @@ pub(crate) fn sign_in(site: &Site, to: &str, user: &str, problem: Option<&str>) 
             section {
                 h2 { "With your organisation's account" }
                 // Not a form: `form-action` would block the redirect to the provider.
-                a.button href={ "/manage/oidc?to=" (to_query(to)) } { "Continue" }
+                a.button href={ "/manage/oidc?to=" (url_encode(return_path)) } { "Continue" }
             }
         }
         section {
             h2 { "With your mail password" }
             p.soft { "The user name and password that your mail program uses to send mail." }
             form method="post" action="/manage/sign-in" {
-                input type="hidden" name="to" value=(to);
+                input type="hidden" name="to" value=(return_path);
                 div.field {
                     label for="user" { "User name" }
                     input #user name="user" value=(user) aria-invalid=[problem.map(|_| "true")]

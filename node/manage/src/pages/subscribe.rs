@@ -11,7 +11,7 @@ use crate::entry::Problem;
 pub(crate) fn form(
     list: &List<'_>,
     settings: &Settings,
-    typed: &str,
+    typed_address: &str,
     problems: &[Problem],
 ) -> Response {
     let hint = "You will get a mail that asks you to confirm.";
@@ -22,7 +22,7 @@ pub(crate) fn form(
         section {
             form method="post" {
                 (Field { name: "address", label: "Your mail address", hint, problems }.around(|control| html! {
-                    input #address name="address" value=(typed) inputmode="email" autocomplete="email" autocapitalize="none"
+                    input #address name="address" value=(typed_address) inputmode="email" autocomplete="email" autocapitalize="none"
                         spellcheck="false" aria-describedby=(control.described_by) aria-invalid=[control.invalid]
                         autofocus[control.has_focus] required;
                 }))
@@ -34,8 +34,8 @@ pub(crate) fn form(
     page("Subscribe to a list", None, body)
 }
 
-/// Says that the address has to confirm.
-pub(crate) fn asked(list: &List<'_>, address: &str) -> Response {
+/// Tells the visitor to confirm by following the mail that was sent to their address.
+pub(crate) fn check_your_mail(list: &List<'_>, address: &str) -> Response {
     let body = html! {
         h1 { "Check your mail" }
         p { "To subscribe to " bdi { (list.address()) } ", follow the instructions in the mail to " bdi { (address) } "." }
@@ -47,9 +47,9 @@ pub(crate) fn asked(list: &List<'_>, address: &str) -> Response {
     page("Check your mail", None, body)
 }
 
-/// Asks somebody who has opened a signed link.
-pub(crate) fn confirm(join: &MembershipRequest, list: &str) -> Response {
-    let (title, button) = if join.joins {
+/// Asks somebody who has opened a signed link to confirm that they want to join or leave.
+pub(crate) fn confirm(request: &MembershipRequest, list: &str) -> Response {
+    let (title, button) = if request.joins {
         ("Subscribe to a list", "Subscribe")
     } else {
         ("Unsubscribe from a list", "Unsubscribe")
@@ -57,18 +57,18 @@ pub(crate) fn confirm(join: &MembershipRequest, list: &str) -> Response {
     let body = html! {
         h1 { (title) }
         p { "List: " bdi { (list) } }
-        p { "Your address: " bdi { (join.address) } }
+        p { "Your address: " bdi { (request.address) } }
         form method="post" { button { (button) } }
     };
     page(title, None, body)
 }
 
-/// Says that it is done.
-pub(crate) fn confirmed(join: &MembershipRequest, list: &str) -> Response {
-    let done = if join.joins { "has been subscribed to" } else { "has been unsubscribed from" };
+/// Reports that the address has joined or left the list.
+pub(crate) fn confirmed(request: &MembershipRequest, list: &str) -> Response {
+    let done = if request.joins { "has been subscribed to" } else { "has been unsubscribed from" };
     page(
         "Done",
         None,
-        html! { h1 { "Done" } p { bdi { (join.address) } " " (done) " " bdi { (list) } "." } },
+        html! { h1 { "Done" } p { bdi { (request.address) } " " (done) " " bdi { (list) } "." } },
     )
 }

@@ -23,12 +23,13 @@ use crate::{
 pub(crate) const LOCKED_BY_ADMINISTRATOR: &str =
     "An administrator has locked this user, so only an administrator can change the lock.";
 
-/// Older changes appear when these have been undone.
+/// The most changes that the page lists. Older ones appear when these have been undone.
 const CHANGES_SHOWN: usize = 50;
 
 /// The facts about a user.
 pub(crate) struct UserDetails<'a> {
     pub(crate) site: &'a Site,
+    /// The person whom the help desk has looked up.
     pub(crate) named: &'a NamedUser,
     pub(crate) addresses: Vec<String>,
     pub(crate) delivery: Delivery,
@@ -119,7 +120,7 @@ impl UserDetails<'_> {
     fn settings_section(&self, visitor: &Visitor) -> Markup {
         let record = self.named.record();
         let tokens = self.named.tokens();
-        let spam = spam_choices(&record);
+        let spam = describe_spam_choices(&record);
         let cluster = &self.site.cluster;
         let has_forwarding = record.forwarding.is_some() || record.unconfirmed_forwarding.is_some();
         let has_secrets = !record.application_passwords.is_empty() || !tokens.is_empty();
@@ -196,22 +197,22 @@ impl UserDetails<'_> {
 }
 
 /// Returns one sentence for each choice.
-fn spam_choices(record: &Record) -> Vec<String> {
+fn describe_spam_choices(record: &Record) -> Vec<String> {
     let SpamChoices { junk, hold, reject, accepted, refused } = &record.spam;
     let mut sentences = Vec::new();
-    for (threshold, result) in [(junk, "marked as spam"), (hold, "held"), (reject, "rejected")] {
+    for (threshold, treatment) in [(junk, "marked as spam"), (hold, "held"), (reject, "rejected")] {
         sentences.extend(
-            threshold.map(|points| format!("Mail with more than {points} points is {result}.")),
+            threshold.map(|points| format!("Mail with more than {points} points is {treatment}.")),
         );
     }
-    for (senders, result) in [(accepted, "accepted"), (refused, "refused")] {
+    for (senders, treatment) in [(accepted, "accepted"), (refused, "refused")] {
         if !senders.is_empty() {
-            sentences.push(format!("These senders are always {result}: {}", senders.join(", ")));
+            sentences.push(format!("These senders are always {treatment}: {}", senders.join(", ")));
         }
     }
     if let Some(is_on) = record.tags_sender {
-        let result = if is_on { "refused" } else { "accepted" };
-        sentences.push(format!("Bounces of mail that the user has not sent are {result}."));
+        let treatment = if is_on { "refused" } else { "accepted" };
+        sentences.push(format!("Bounces of mail that the user has not sent are {treatment}."));
     }
     if let Some(is_on) = record.wants_digest {
         let article = if is_on { "a" } else { "no" };

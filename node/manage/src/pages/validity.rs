@@ -18,10 +18,10 @@ pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Markup {
     }
 }
 
-/// Renders the form fields for these limits. `longest` is the site's maximum lifetime.
-pub(super) fn fields(form: &Form, problems: &[Problem], longest: Option<Duration>) -> Markup {
-    let if_empty = match longest {
-        Some(longest) => format!("for the maximum, which is {}", days(longest)),
+/// Renders the form fields for the expiry and the networks. `max_lifetime` is the site's limit.
+pub(super) fn fields(form: &Form, problems: &[Problem], max_lifetime: Option<Duration>) -> Markup {
+    let if_empty = match max_lifetime {
+        Some(max_lifetime) => format!("for the maximum, which is {}", days(max_lifetime)),
         None => "if it should not expire".to_owned(),
     };
     let hint = format!("Leave this empty {if_empty}. We remind you in time to renew it.");

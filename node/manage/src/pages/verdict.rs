@@ -6,14 +6,14 @@ use ppsw_control::report::Flow;
 /// Further problems that the banner lists.
 const OTHERS_MAX: usize = 10;
 
-/// `runbook` is the path below which the entries of the runbook are served.
+/// Renders the banner. `runbook` is the path below which the entries of the runbook are served.
 #[must_use]
 pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
     html! {
         div #health class={ "health " (flow.level) } {
             strong { (flow.sentence) }
             @if let Some((next_step, entry)) = flow.next_step.as_ref().zip(flow.runbook.as_ref()) {
-                p { (with_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
+                p { (backticks_to_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
             }
             @if !flow.others.is_empty() {
                 ul {
@@ -27,8 +27,8 @@ pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
     }
 }
 
-/// Marks up what stands between backticks.
-fn with_code(text: &str) -> Markup {
+/// Renders a text, with the parts between backticks as `<code>`.
+fn backticks_to_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }

@@ -36,10 +36,10 @@ const SENTENCES_MAX: usize = 5_000;
 /// Shortens a list of sentences for `ppswctl`.
 #[must_use]
 pub fn abridged(mut sentences: Vec<String>) -> Vec<String> {
-    let more = sentences.len().saturating_sub(SENTENCES_MAX);
+    let omitted = sentences.len().saturating_sub(SENTENCES_MAX);
     sentences.truncate(SENTENCES_MAX);
-    if more > 0 {
-        sentences.push(format!("There are {more} more."));
+    if omitted > 0 {
+        sentences.push(format!("There are {omitted} more."));
     }
     sentences
 }
@@ -88,34 +88,35 @@ pub async fn change_user(
 
 /// Finds a person by their own name. An alias may lead to somebody else than the administrator
 /// expects, such as a successor.
-fn by_own_name(site: &Site, typed: &str) -> Result<NamedUser, PageError> {
-    let named = NamedUser::from_argument(site, typed)?;
-    match named.account.as_ref().map(Account::address) {
-        Some(own) if AddrSpec::new(own).local() != AddrSpec::new(&named.typed).local() => {
+fn find_by_own_name(site: &Site, typed: &str) -> Result<NamedUser, PageError> {
+    let person = NamedUser::from_argument(site, typed)?;
+    match person.account.as_ref().map(Account::address) {
+        Some(own) if AddrSpec::new(own).local() != AddrSpec::new(&person.typed).local() => {
             Err(PageError::Refused(format!(
                 "{typed} is another name of {own}: use that address if you mean this person"
             )))
         }
-        _ => Ok(named),
+        _ => Ok(person),
     }
 }
 
 /// Whether the account is only a record that an older version stored under a bare name. Other
 /// people may have the same name.
-fn is_legacy_record(named: &NamedUser) -> bool {
-    named.account.as_ref().is_some_and(|account| !account.address().contains('@'))
+fn is_legacy_record(person: &NamedUser) -> bool {
+    person.account.as_ref().is_some_and(|account| !account.address().contains('@'))
 }
 
-/// Refuses to go on if a push has given the name to somebody else since the command began.
+/// Refuses to go on if a new configuration has given the name to somebody else since the command
+/// began.
 fn check_owner(configuration: &Configuration, account: &Account) -> Result<(), String> {
     match configuration.account_on_file(account.address()) {
-        Some(now) if now.id() == account.id() => Ok(()),
+        Some(current) if current.id() == account.id() => Ok(()),
         _ => Err(format!("{} has just changed hands: check `ppswctl user show`", account.name())),
     }
 }
 
 /// Returns the operation that renames a person, provided that neither name has changed hands.
-fn renaming(from: &Account, to: &Account, prior_use: PriorUse) -> Operation {
+fn rename_operation(from: &Account, to: &Account, prior_use: PriorUse) -> Operation {
     let from = from.clone();
     let to = to.clone();
     Box::new(move |configuration, moment| {
@@ -128,6 +129,7 @@ fn renaming(from: &Account, to: &Account, prior_use: PriorUse) -> Operation {
 /// One command while it is carried out, with the sentences for its reply.
 struct Job<'a> {
     site: &'a Site,
+    /// The administrator who runs the command.
     by: &'a str,
     reason: String,
     is_dry_run: bool,
@@ -141,41 +143,41 @@ impl Job<'_> {
     /// Moves a person's account and rights to a new name. Renaming them back undoes a rename.
     async fn rename(&mut self, names: &RenameUser) -> Result<(), PageError> {
         let RenameUser { old_name: old, new_name: new, force } = names;
-        let named = by_own_name(self.site, old)?;
-        let from = named.account.clone().ok_or_else(|| {
+        let person = find_by_own_name(self.site, old)?;
+        let from = person.account.clone().ok_or_else(|| {
             PageError::Refused(format!("there is no user {old}: check the spelling"))
         })?;
-        let to = named.configuration.account(new).ok_or_else(|| {
+        let to = person.configuration.account(new).ok_or_else(|| {
             PageError::Refused(format!(
                 "there is no user {new}: add the name to your user tables first"
             ))
         })?;
 
         // Other objections come first, because `--force` does not overrule them.
-        self.check(&renaming(&from, &to, PriorUse::default()))?;
-        let rename_to_undo = named.configuration.rename_to_undo(&from, &to);
+        self.try_operation(&rename_operation(&from, &to, PriorUse::default()))?;
+        let rename_to_undo = person.configuration.rename_to_undo(&from, &to);
         let is_undo = rename_to_undo.is_some();
         let prior_use = match rename_to_undo {
             Some(prior_use) => prior_use,
-            None => self.prior_use(&to, *force).await?,
+            None => self.check_prior_use(&to, *force).await?,
         };
-        self.report_forwarding(&named.configuration, &from, &to);
+        self.report_forwarding(&person.configuration, &from, &to);
 
         // The person moves last, because the old name no longer finds their entries after that.
-        if !is_legacy_record(&named) {
-            self.copy_lock(&named, &to).await?;
-            self.edit_tables(&named, Some(&to), &prior_use.tables).await?;
+        if !is_legacy_record(&person) {
+            self.copy_lock(&person, &to).await?;
+            self.edit_tables(&person, Some(&to), &prior_use.tables).await?;
         }
-        if !is_undo && !is_legacy_record(&named) {
-            self.list_remaining_work(&named);
+        if !is_undo && !is_legacy_record(&person) {
+            self.list_remaining_work(&person);
             self.remaining.push(format!(
                 "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
             ));
         }
 
-        let operation = renaming(&from, &to, prior_use);
-        self.store("renamed a user", operation).await?;
-        self.log(&named.name, &format!("renamed to {}", to.name()));
+        let operation = rename_operation(&from, &to, prior_use);
+        self.commit("renamed a user", operation).await?;
+        self.audit(&person.name, &format!("renamed to {}", to.name()));
         self.changed.push(if is_undo {
             format!("The rename is undone: {new} and {old} each have their own mail again.")
         } else {
@@ -200,15 +202,16 @@ impl Job<'_> {
         }
     }
 
-    /// Refuses a new name that seems to be a colleague's, unless the administrator insists.
-    async fn prior_use(&mut self, to: &Account, force: bool) -> Result<PriorUse, PageError> {
-        let Signs { found, prior_use, is_complete } = in_use::signs(self.site, to).await?;
+    /// Returns how the new name has been used so far. A name that seems to be a colleague's is
+    /// refused, unless `force` is set.
+    async fn check_prior_use(&mut self, to: &Account, force: bool) -> Result<PriorUse, PageError> {
+        let Signs { descriptions, prior_use, is_complete } = in_use::signs(self.site, to).await?;
         let name = to.name();
-        if !found.is_empty() && !force {
+        if !descriptions.is_empty() && !force {
             return Err(PageError::Refused(format!(
                 "expected an unused name, but {name} {}: check `ppswctl user show {name}`, and add \
                  --force if that is the same person",
-                found.join(" and ")
+                descriptions.join(" and ")
             )));
         }
         if !is_complete {
@@ -220,9 +223,9 @@ impl Job<'_> {
     }
 
     /// Locks the new name if the old one is locked, so that a rename does not lift a lock.
-    async fn copy_lock(&mut self, named: &NamedUser, to: &Account) -> Result<(), PageError> {
+    async fn copy_lock(&mut self, person: &NamedUser, to: &Account) -> Result<(), PageError> {
         let cluster = &self.site.cluster;
-        let Some(lock) = named.locks(self.site).pop() else { return Ok(()) };
+        let Some(lock) = person.locks(self.site).pop() else { return Ok(()) };
         if !self.is_dry_run {
             cluster.lock(to.name(), self.by, &lock.reason).await?;
         }
@@ -232,37 +235,37 @@ impl Job<'_> {
 
     /// Erases a person's account, and takes them out of all domains and lists.
     async fn remove(&mut self, name: &str) -> Result<(), PageError> {
-        let named = by_own_name(self.site, name)?;
-        if let Some(account) = named.account.clone().filter(|account| !is_erased(account)) {
+        let person = find_by_own_name(self.site, name)?;
+        if let Some(account) = person.account.clone().filter(|account| !is_erased(account)) {
             let operation: Operation = Box::new(move |configuration, moment| {
                 check_owner(configuration, &account)?;
                 configuration.remove_account(&account, moment)
             });
-            self.store("removed a user", operation).await?;
+            self.commit("removed a user", operation).await?;
             self.changed.push(format!(
                 "{name} has no web sessions, application passwords, forwarding, choices or rights."
             ));
         }
 
-        if is_legacy_record(&named) {
+        if is_legacy_record(&person) {
             self.remaining.push(format!(
                 "Only a record of an older version is erased. Check `ppswctl user show {name}`."
             ));
         } else {
-            self.edit_tables(&named, None, &[]).await?;
-            self.list_remaining_work(&named);
+            self.edit_tables(&person, None, &[]).await?;
+            self.list_remaining_work(&person);
         }
-        if named.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
+        if person.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
             return Err(PageError::Refused(format!("there is no user {name}: check the spelling")));
         }
 
-        self.log(&named.name, "removed");
-        if self.site.has_sign_on() || named.configuration.options().has_login_server() {
+        self.audit(&person.name, "removed");
+        if self.site.has_sign_on() || person.configuration.options().has_login_server() {
             self.remaining.push(format!("Disable {name} in your directory or single sign-on."));
         }
-        let kept = "Logs, held mail, histories, earlier versions and backups stay until they expire. \
+        let retention_note = "Logs, held mail, histories, earlier versions and backups stay until they expire. \
                     Queued mail waits if the address has another owner: redirect or bounce it.";
-        self.remaining.push(kept.to_owned());
+        self.remaining.push(retention_note.to_owned());
         Ok(())
     }
 
@@ -284,28 +287,29 @@ impl Job<'_> {
     }
 
     async fn restore(&mut self, names: Vec<String>) -> Result<(), PageError> {
-        let all = names.clone();
+        let names_for_operation = names.clone();
         let operation: Operation = Box::new(move |configuration, moment| {
-            let entries = all.iter().map(|name| configuration.restore_account(name, moment));
+            let entries =
+                names_for_operation.iter().map(|name| configuration.restore_account(name, moment));
             Ok(entries.collect::<Result<Vec<_>, _>>()?.concat())
         });
-        self.store("restored users", operation).await?;
+        self.commit("restored users", operation).await?;
         for name in names {
-            self.log(&name, "restored");
+            self.audit(&name, "restored");
             self.changed.push(format!("{name} has their earlier choices and rights."));
         }
         Ok(())
     }
 
     /// Tries an operation on the current configuration, without storing its result.
-    fn check(&self, operation: &Operation) -> Result<(), PageError> {
+    fn try_operation(&self, operation: &Operation) -> Result<(), PageError> {
         let moment = Moment { now_ms: self.site.cluster.now_ms(), cause: Cause::Change };
         operation(&self.site.cluster.configuration(), moment).map(drop).map_err(PageError::Refused)
     }
 
     /// Checks an operation, and commits it unless this is a dry run.
-    async fn store(&self, default_reason: &str, operation: Operation) -> Result<(), PageError> {
-        self.check(&operation)?;
+    async fn commit(&self, default_reason: &str, operation: Operation) -> Result<(), PageError> {
+        self.try_operation(&operation)?;
         if !self.is_dry_run {
             let reason = if self.reason.is_empty() { default_reason } else { &self.reason };
             self.site.cluster.change_people(self.by, reason, operation).await?;
@@ -314,27 +318,28 @@ impl Job<'_> {
     }
 
     /// Records in the audit trail what was `done` to a user, such as "removed".
-    fn log(&self, name: &str, done: &str) {
+    fn audit(&self, name: &str, done: &str) {
         if !self.is_dry_run {
             let text = format!("was {done} by {}: {}", self.by, self.reason);
             self.site.cluster.audit(Actor::User(name), text.trim_end_matches(": "));
         }
     }
 
-    /// Gives the person's entries to `new`, or else removes them, except in the tables `kept`.
+    /// Gives the person's entries in domains and lists to `new`, or removes them if it is `None`.
+    /// Entries in `untouched_tables` are only reported.
     async fn edit_tables(
         &mut self,
-        named: &NamedUser,
+        person: &NamedUser,
         new: Option<&Account>,
-        kept: &[String],
+        untouched_tables: &[String],
     ) -> Result<(), PageError> {
         let author = User::program(format!("{} (administrator)", self.by));
-        let mut places = places::find(self.site, named).await?;
-        for place in places.extract_if(.., |place| kept.contains(&place.path())) {
-            self.remaining.push(format!("{} still names {}.", place.path(), named.name));
+        let mut places = places::find(self.site, person).await?;
+        for place in places.extract_if(.., |place| untouched_tables.contains(&place.path())) {
+            self.remaining.push(format!("{} still names {}.", place.path(), person.name));
         }
         for place in &places {
-            let mut draft = place.draft(self.site, named, new).await?;
+            let mut draft = place.draft(self.site, person, new).await?;
             if draft.table(Role::Manager.table()).is_some_and(|it| it.entries().is_empty()) {
                 self.remaining
                     .push(format!("Appoint a manager for {}, which has no other.", place.object));
@@ -345,7 +350,7 @@ impl Job<'_> {
             }
             self.changed.push(match new.filter(|_| is_moved) {
                 Some(new) => format!("{} names {} instead.", place.path(), new.name()),
-                None => format!("{} no longer names {}.", place.path(), named.name),
+                None => format!("{} no longer names {}.", place.path(), person.name),
             });
         }
         if places.iter().any(|place| place.role != Role::TokenOwner) {
@@ -357,18 +362,18 @@ impl Job<'_> {
     }
 
     /// Names what only the administrator or another user can change.
-    fn list_remaining_work(&mut self, named: &NamedUser) {
-        let name = &named.name;
-        for Mention { table, key, .. } in mentions::in_tables(named) {
+    fn list_remaining_work(&mut self, person: &NamedUser) {
+        let name = &person.name;
+        for Mention { table, key, .. } in mentions::in_tables(person) {
             self.remaining.push(match table.as_str() {
                 PASSWORDS => format!("{key} can log in until you remove the entry from {table}."),
                 _ => format!("{table} still names {name}, in the entry {key}."),
             });
         }
-        for address in mentions::forwarders(named) {
+        for address in mentions::forwarders(person) {
             self.remaining.push(format!("Ask {address} to change their forwarding to {name}."));
         }
-        for lock in named.locks(self.site) {
+        for lock in person.locks(self.site) {
             self.remaining.push(format!(
                 "The name {} stays locked, and the mail sent under it waits, until you unlock it.",
                 lock.user

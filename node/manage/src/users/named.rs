@@ -3,6 +3,9 @@
 //! A person has many names: logins, addresses, aliases, and those from before a rename. A name can
 //! also pass to somebody else, so people are compared by the ids of their accounts. An account
 //! that is *on file* may be that of somebody who has left.
+//!
+//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
+//! for an earlier owner of that name.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -72,7 +75,7 @@ fn account_of(configuration: &Configuration, name: &str) -> Option<Account> {
 
     let (local, domain) = AddrSpec::new(name).parts()?;
     let owner = configuration.owner_of(name);
-    // A leaver's addresses lead nowhere, so only `+` is known to begin a suffix.
+    // The addresses of somebody who has left have no owner, so only `+` is known to begin a suffix.
     let delimiters = if owner.is_some() { configuration.delimiters() } else { "+" };
     let (base, _) = local.split_once(|c| delimiters.contains(c))?;
     let account = configuration.account_on_file(&format!("{base}@{domain}"))?;
@@ -149,19 +152,21 @@ impl NamedUser {
 
     /// Returns the grants that name the person, but were meant for an earlier owner of the name.
     pub(super) fn void_grants(&self) -> Vec<String> {
-        let last = self.account.as_ref().and_then(|it| self.configuration.periods_of(it).pop());
-        last.map(|period| period.void_grants).unwrap_or_default()
+        let latest_period =
+            self.account.as_ref().and_then(|it| self.configuration.periods_of(it).pop());
+        latest_period.map(|period| period.void_grants).unwrap_or_default()
     }
 
-    /// Whether a text may contain a name of the person. This rules out most lines of a table cheaply.
-    pub(crate) fn may_be_in(&self, text: &str) -> bool {
+    /// Whether a text may contain a name of the person. This rules out most lines of a table
+    /// cheaply.
+    pub(crate) fn may_appear_in(&self, text: &str) -> bool {
         let text = ppsw_policy::tables::line::folded(text);
         self.names.iter().any(|name| text.contains(local_part(name)))
     }
 
     /// Whether a login name or an address is this person's.
     pub(crate) fn is_called(&self, name: &str) -> bool {
-        if !self.may_be_in(name) {
+        if !self.may_appear_in(name) {
             return false;
         }
         let name = canonical_user(name);
@@ -199,31 +204,34 @@ impl NamedUser {
         tokens
     }
 
-    /// Returns the changes that the person or their tokens have made since a time, the newest first.
+    /// Returns the changes that the person or their tokens have made since a time, the newest
+    /// first.
     pub(crate) async fn changes(
         &self,
         site: &Site,
         objects: BTreeSet<ManagedObject>,
         since_ms: u64,
     ) -> Result<Vec<Change>, PageError> {
-        let first_day = self.account.as_ref().map_or(0, |it| self.configuration.first_day(it));
-        let since_ms = since_ms.max(first_day);
+        // Earlier changes under this name were made by its previous owner.
+        let owned_since_ms = self.account.as_ref().map_or(0, |it| self.configuration.first_day(it));
+        let since_ms = since_ms.max(owned_since_ms);
         let mut changes = Vec::new();
         for object in objects {
             let text = site.cluster.read(&object.path(history::TABLE)).await;
             let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
             // Reading backwards, each undo comes before its change. It may itself have been undone.
-            let mut undone = BTreeSet::new();
+            let mut undone_numbers = BTreeSet::new();
             for line in String::from_utf8_lossy(&text).lines().rev() {
                 let Ok(record) = serde_json::from_str::<history::Record>(line) else { continue };
                 if record.at_ms < since_ms {
                     break;
                 }
-                let is_undone = undone.contains(&record.number);
+                let is_undone = undone_numbers.contains(&record.number);
                 if !is_undone {
-                    undone.extend(record.undid);
+                    undone_numbers.extend(record.undid);
                 }
-                let creator = record.by.strip_prefix(tokens::AS_AUTHOR).and_then(tokens::creator);
+                let creator =
+                    record.by.strip_prefix(tokens::AUTHOR_PREFIX).and_then(tokens::creator);
                 if self.is_called(creator.unwrap_or(&record.by)) {
                     changes.push(Change { object: object.clone(), record, is_undone });
                 }

@@ -1,4 +1,7 @@
 //! Finds, moves and removes a person's entries in the tables of domains and lists.
+//!
+//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
+//! for an earlier owner of that name.
 
 use ppsw_lists::membership::Suspended;
 use ppsw_policy::{
@@ -73,7 +76,8 @@ pub(super) async fn find(site: &Site, named: &NamedUser) -> Result<Vec<Place>, P
             let place = Place { object: object.clone(), role };
             let text = site.cluster.read(&place.path()).await.map_err(PageError::Unavailable)?;
             let text = text.unwrap_or_default();
-            if String::from_utf8_lossy(&text).lines().any(|line| place.names(named, line)) {
+            if String::from_utf8_lossy(&text).lines().any(|line| place.line_refers_to(named, line))
+            {
                 places.push(place);
             }
         }
@@ -87,8 +91,8 @@ impl Place {
     }
 
     /// Whether a line of this table refers to the person.
-    fn names(&self, named: &NamedUser, line: &str) -> bool {
-        if !named.may_be_in(line) {
+    fn line_refers_to(&self, named: &NamedUser, line: &str) -> bool {
+        if !named.may_appear_in(line) {
             return false;
         }
         match self.role {
@@ -105,24 +109,27 @@ impl Place {
         named: &NamedUser,
         new: Option<&Account>,
     ) -> Result<Draft, PageError> {
-        let void = named.void_grants();
+        let void_grants = named.void_grants();
         let mut draft = Draft::open(site, &self.object, &[self.role.table()]).await?;
         let document: &mut Document = draft.table(self.role.table()).ok_or(PageError::NotFound)?;
 
-        let new = new.filter(|_| !void.contains(&self.path()));
+        let new = new.filter(|_| !void_grants.contains(&self.path()));
         // The new address takes the place of the first match only, unless the table has it already.
-        let mut missing = new.map(Account::address).filter(|it| document.get(it).is_none());
+        let mut address_to_insert =
+            new.map(Account::address).filter(|it| document.get(it).is_none());
         document.rewrite(|line| {
-            if !self.names(named, line) {
+            if !self.line_refers_to(named, line) {
                 return Some(line.to_owned());
             }
             if self.role != Role::TokenOwner {
-                return replaced(line, named, missing.take());
+                return replace_in_line(line, named, address_to_insert.take());
             }
+            // Returning `None` drops the line, which revokes a token that is void or gets no new
+            // creator.
             let token = Token::from_line(line);
             token
                 .line_with_creator(new?.name())
-                .filter(|_| !void.contains(&token.grant(&self.object)))
+                .filter(|_| !void_grants.contains(&token.grant(&self.object)))
         });
         Ok(draft)
     }
@@ -130,17 +137,17 @@ impl Place {
 
 /// Replaces the person's addresses in a line by `new`, or removes them if `new` is `None`.
 /// Returns `None` if that leaves the line without an address.
-fn replaced(text: &str, named: &NamedUser, new: Option<&str>) -> Option<String> {
+fn replace_in_line(text: &str, named: &NamedUser, new: Option<&str>) -> Option<String> {
     if Suspended::read(text).is_some() {
         let (remark, _address) = text.trim().rsplit_once(' ')?;
         return Some(format!("{remark} {}", new?));
     }
-    let mut all = addresses(text);
-    all.retain(|address| !is_entry_of(named, address));
-    all.extend(new.map(str::to_owned));
-    if all.is_empty() {
+    let mut new_addresses = addresses(text);
+    new_addresses.retain(|address| !is_entry_of(named, address));
+    new_addresses.extend(new.map(str::to_owned));
+    if new_addresses.is_empty() {
         return None;
     }
     let content = line::content(text, Kind::List).unwrap_or(text);
-    Some(text.replacen(content, &all.join(", "), 1))
+    Some(text.replacen(content, &new_addresses.join(", "), 1))
 }

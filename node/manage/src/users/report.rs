@@ -1,4 +1,7 @@
 //! Collects everything that the cluster keeps about a person, without secrets or their hashes.
+//!
+//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
+//! for an earlier owner of that name.
 
 use ppsw_base::UnixMs;
 use ppsw_control::HookError;
@@ -18,11 +21,11 @@ const ITEMS_MAX: usize = 2_000;
 
 /// The reasons why a report is incomplete.
 #[derive(Default)]
-struct Missing(Vec<String>);
+struct Omissions(Vec<String>);
 
-impl Missing {
+impl Omissions {
     /// Returns at most [`ITEMS_MAX`] items, and notes an error or any items that were cut off.
-    fn checked<T>(&mut self, what: &str, items: Result<Vec<T>, PageError>) -> Vec<T> {
+    fn truncate_or_note<T>(&mut self, what: &str, items: Result<Vec<T>, PageError>) -> Vec<T> {
         let mut items = match items {
             Ok(items) => items,
             Err(error) => {
@@ -44,14 +47,14 @@ impl Missing {
 /// The text cannot be the name of a user.
 pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
     let named = NamedUser::from_argument(site, name)?;
-    let mut missing = Missing::default();
-    let places = missing.checked("rights and lists", places::find(site, &named).await);
+    let mut omissions = Omissions::default();
+    let places = omissions.truncate_or_note("rights and lists", places::find(site, &named).await);
     let changes = named.changes(site, ManagedObject::all(&named.configuration), 0).await;
-    let changes = missing.checked("changes", changes);
-    let held = quarantine(site, &named, &mut missing).await;
-    let entries = missing.checked("table entries", Ok(mentions::in_tables(&named)));
-    // Grants that were meant for an earlier owner of the name are left out of the report.
-    let void = named.void_grants();
+    let changes = omissions.truncate_or_note("changes", changes);
+    let held = quarantine(site, &named, &mut omissions).await;
+    let entries = omissions.truncate_or_note("table entries", Ok(mentions::in_tables(&named)));
+    // Void grants are left out of the report.
+    let void_grants = named.void_grants();
 
     let locks = named.locks(site).into_iter().map(|lock| {
         json!({
@@ -62,7 +65,7 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
         })
     });
     let tokens =
-        named.tokens().into_iter().filter(|(object, it)| !void.contains(&it.grant(object)));
+        named.tokens().into_iter().filter(|(object, it)| !void_grants.contains(&it.grant(object)));
     let tokens = tokens.map(|(object, token)| {
         let limits = token.validity.as_ref().map(limits);
         json!({ "for": object.to_string(), "name": token.title, "limits": limits })
@@ -77,20 +80,20 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
         "changes": Value::from_iter(changes.iter().map(change)),
         "choices": choices(&record, named.configuration.wants_digest(&record)),
         "forwarded_from": mentions::forwarders(&named),
-        "lists": tables_with_roles(&places, &[Role::Member], &void),
+        "lists": tables_with_roles(&places, &[Role::Member], &void_grants),
         "locks": Value::from_iter(locks),
-        "missing": missing.0,
+        "missing": omissions.0,
         "quarantine": held,
-        "rights": tables_with_roles(&places, &[Role::Manager, Role::Moderator], &void),
+        "rights": tables_with_roles(&places, &[Role::Manager, Role::Moderator], &void_grants),
         "table_entries": entries,
     });
     Ok(report.to_string())
 }
 
-/// Returns the paths of the tables that give the person one of these roles, except `void` grants.
-fn tables_with_roles(places: &[Place], roles: &[Role], void: &[String]) -> Vec<String> {
+/// Returns the paths of the tables that give the person one of these roles, except void grants.
+fn tables_with_roles(places: &[Place], roles: &[Role], void_grants: &[String]) -> Vec<String> {
     let paths = places.iter().filter(|it| roles.contains(&it.role)).map(Place::path);
-    paths.filter(|path| !void.contains(path)).collect()
+    paths.filter(|path| !void_grants.contains(path)).collect()
 }
 
 /// Formats a stored time, which is 0 if it is unknown.
@@ -106,14 +109,14 @@ fn identity(named: &NamedUser) -> Value {
         Some(_) if named.exists() => "active",
         Some(_) => "left",
     };
-    let last = account.and_then(|account| named.configuration.periods_of(account).pop());
+    let latest_period = account.and_then(|account| named.configuration.periods_of(account).pop());
     json!({
         "address": account.map(Account::address),
         "name": named.name,
         "names": named.names,
         "since": account.and_then(|account| time(named.configuration.first_day(account))),
         "state": state,
-        "until": last.and_then(|period| time(period.until_ms)),
+        "until": latest_period.and_then(|period| time(period.until_ms)),
     })
 }
 
@@ -156,16 +159,16 @@ fn change(Change { object, record, .. }: &Change) -> Value {
 }
 
 /// Lists the envelopes of the spam that is held for the person.
-async fn quarantine(site: &Site, named: &NamedUser, missing: &mut Missing) -> Vec<Value> {
+async fn quarantine(site: &Site, named: &NamedUser, omissions: &mut Omissions) -> Vec<Value> {
     let Some(account) = named.account.as_ref().filter(|it| !is_erased(it)) else {
         return Vec::new();
     };
     let quarantine = Quarantine { site, configuration: &named.configuration, account };
     let listing = quarantine.list().await;
     if !listing.is_complete || listing.has_more {
-        missing.0.push("a part of the quarantine: see `ppswctl queue list`".to_owned());
+        omissions.0.push("a part of the quarantine: see `ppswctl queue list`".to_owned());
     }
-    let messages = missing.checked("held messages", Ok(listing.messages)).into_iter();
+    let messages = omissions.truncate_or_note("held messages", Ok(listing.messages)).into_iter();
     messages
         .map(|it| json!({ "id": it.id, "received": time(it.received_ms), "sender": it.sender }))
         .collect()
