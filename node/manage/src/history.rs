@@ -1,5 +1,5 @@
-//! The changes that managers and members have made to a domain or list, and how to undo them. A file next to its tables
-//! has one change on each line, as JSON.
+//! The changes that managers and members have made to a domain or list, and how to undo them. A
+//! file next to its tables has one change on each line, as JSON.
 
 use std::sync::Mutex;
 
@@ -17,7 +17,7 @@ pub(crate) const TABLE: &str = "history";
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
 /// How long a change is kept.
-const KEPT_MS: u64 = 366 * DAY_MS;
+const RETENTION_MS: u64 = 366 * DAY_MS;
 
 /// How long a change of any size can be undone.
 pub(crate) const UNDO_MS: u64 = 31 * DAY_MS;
@@ -27,22 +27,24 @@ const ENTRIES_KEPT: usize = 20;
 
 /// Above this size, large changes are shortened early, the oldest first. It takes a daily
 /// replacement of 20,000 members to reach it.
-const HISTORY_BYTES_MAX: usize = 128 << 20;
+const SHORTEN_ABOVE_BYTES: usize = 128 << 20;
 
 /// The most changes by members that are kept. Strangers can cause any number of them, and must not
 /// push out the changes of managers.
-const BY_MEMBERS_MAX: usize = 50_000;
+const MEMBER_CHANGES_MAX: usize = 50_000;
 
 /// Number of changes that a page shows.
-const HISTORY_SHOWN: usize = 100;
+const CHANGES_PER_PAGE: usize = 100;
 
 /// One change.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub(crate) struct Record {
-    /// Comes first, so that a change is found without reading the others.
+    /// Identifies the change. It must stay the first field, because [`find`] recognises a line by
+    /// its beginning.
     pub(crate) number: u64,
     /// Milliseconds since 1970.
     pub(crate) at_ms: u64,
+    /// The author of the change.
     pub(crate) by: String,
     /// A summary in a few words, such as "added anna@example.org".
     pub(crate) what: String,
@@ -50,7 +52,7 @@ pub(crate) struct Record {
     /// Number of the change that this one undid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) undid: Option<u64>,
-    /// Somebody has joined or left a list.
+    /// Whether the change was made by somebody who joined or left a list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) by_member: bool,
     /// Only the first entries are left, so the change cannot be undone.
@@ -66,7 +68,7 @@ impl Record {
 }
 
 /// Generates the numbers of changes from the time and some random bits. A counter in the history
-/// would make all changes of a list conflict with each other.
+/// would make all changes of a list conflict with each other. The mutex holds the last number.
 #[derive(Default)]
 pub(crate) struct ChangeNumbers(Mutex<u64>);
 
@@ -120,20 +122,22 @@ impl EntryChange {
 
 /// Finds a change by its number.
 pub(crate) fn find(text: &str, number: u64) -> Option<Record> {
-    let begin = format!("{{\"number\":{number},");
-    serde_json::from_str(text.lines().rfind(|line| line.starts_with(&begin))?).ok()
+    let line_prefix = format!("{{\"number\":{number},");
+    serde_json::from_str(text.lines().rfind(|line| line.starts_with(&line_prefix))?).ok()
 }
 
-/// Returns a page of changes, the newest first, and whether there are older ones. Damaged lines are left out.
+/// Returns a page of changes, the newest first, and whether there are older ones. Damaged lines are
+/// left out.
 pub(crate) fn page(text: &str, page: usize) -> (Vec<Record>, bool) {
-    let mut lines = text.lines().rev().skip(page.saturating_mul(HISTORY_SHOWN));
-    let shown = lines.by_ref().take(HISTORY_SHOWN);
+    let mut lines = text.lines().rev().skip(page.saturating_mul(CHANGES_PER_PAGE));
+    let shown = lines.by_ref().take(CHANGES_PER_PAGE);
     let records = shown.filter_map(|line| serde_json::from_str(line).ok()).collect();
     let has_older = lines.next().is_some();
     (records, has_older)
 }
 
-/// Removes the changes that are older than a year, and shortens large ones that are older than a month.
+/// Removes the changes that are older than a year, and shortens large ones that are older than a
+/// month.
 #[must_use]
 pub fn trim(text: &str, now_ms: u64) -> String {
     /// The fields of a [`Record`] that decide whether it is kept. The entries are only counted.
@@ -146,22 +150,24 @@ pub fn trim(text: &str, now_ms: u64) -> String {
     }
 
     let mut retained = Vec::new();
-    let mut bytes = 0;
-    let mut by_members = 0;
+    let mut retained_bytes = 0;
+    let mut member_changes = 0;
+    // The newest changes are visited first, so that the limits affect the oldest.
     for line in text.lines().rev() {
         let Ok(head) = serde_json::from_str::<Head>(line) else { continue };
-        let age = now_ms.saturating_sub(head.at_ms);
-        by_members += usize::from(head.by_member);
-        if age > KEPT_MS || (head.by_member && by_members > BY_MEMBERS_MAX) {
+        let age_ms = now_ms.saturating_sub(head.at_ms);
+        member_changes += usize::from(head.by_member);
+        if age_ms > RETENTION_MS || (head.by_member && member_changes > MEMBER_CHANGES_MAX) {
             continue;
         }
 
-        let is_shortened =
-            head.entries.len() > ENTRIES_KEPT && (age > UNDO_MS || bytes > HISTORY_BYTES_MAX);
-        let line = if is_shortened { shorten(line) } else { line.to_owned() };
-        bytes += line.len();
-        // A program that changes a table every second for months must not make the file too large to store.
-        if bytes > 3 * HISTORY_BYTES_MAX {
+        let must_shorten = head.entries.len() > ENTRIES_KEPT
+            && (age_ms > UNDO_MS || retained_bytes > SHORTEN_ABOVE_BYTES);
+        let line = if must_shorten { shorten(line) } else { line.to_owned() };
+        retained_bytes += line.len();
+        // A program that changes a table every second for months must not make the file too large
+        // to store.
+        if retained_bytes > 3 * SHORTEN_ABOVE_BYTES {
             break;
         }
         retained.push(line);
@@ -203,10 +209,10 @@ mod tests {
 
     #[test]
     fn subscriptions_do_not_push_out_other_changes() {
-        let text = line(1, 1, 1, false) + &line(2, 1, 0, true).repeat(BY_MEMBERS_MAX + 5);
+        let text = line(1, 1, 1, false) + &line(2, 1, 0, true).repeat(MEMBER_CHANGES_MAX + 5);
         let text = trim(&text, DAY_MS);
         assert!(find(&text, 1).is_some());
-        let (last, has_more) = page(&text, BY_MEMBERS_MAX / HISTORY_SHOWN);
+        let (last, has_more) = page(&text, MEMBER_CHANGES_MAX / CHANGES_PER_PAGE);
         assert_eq!((last.len(), has_more, page(&text, 0).1), (1, false, true));
     }
 

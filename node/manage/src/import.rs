@@ -35,15 +35,16 @@ pub(crate) async fn change(
 ) -> Result<Response, PageError> {
     let object = managed(&site, &posted.user, Kind::Domain, &name)?;
     let mut draft = Draft::open(&site, &object, &["aliases"]).await?;
-    let document = draft.table("aliases").ok_or(PageError::NotFound)?;
+    let aliases = draft.table("aliases").ok_or(PageError::NotFound)?;
 
-    let read = if posted.form.is_going_back() {
+    let parsed = if posted.form.is_going_back() {
+        // The user has returned from the preview, so the form is shown again without problems.
         Err(Vec::new())
     } else {
-        Upload::from_form(&mut posted.form, Content::Aliases(&object.name), document)
+        Upload::from_form(&mut posted.form, Content::Aliases(&object.name), aliases)
     };
     let mode = posted.form.get("mode");
-    let upload = match read {
+    let upload = match parsed {
         Ok(upload) => upload,
         Err(problems) => {
             let pasted = Pasted { text: &upload::typed(&posted.form), mode, problems: &problems };
@@ -52,8 +53,8 @@ pub(crate) async fn change(
     };
 
     match mode {
-        "replace" => *document = upload.entries,
-        _ => upload.add_to(document),
+        "replace" => *aliases = upload.entries,
+        _ => upload.add_to(aliases),
     }
     let findings = Findings { report: upload.report, ..Findings::default() };
     let action = format!("{}/import", object.page());

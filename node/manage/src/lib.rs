@@ -1,5 +1,6 @@
-//! Web pages (`/manage`) on which managers look after their own mail domains and lists, and access to the same tables for
-//! their programs. `me` has the pages of every user, `help_desk` those of the help desk, and `console` those of operators.
+//! Web pages (`/manage`) on which managers look after their own mail domains and lists, and access
+//! to the same tables for their programs. `me` has the pages of every user, `help_desk` those of
+//! the help desk, and `console` those of operators.
 //!
 //! The layers, from the bottom up:
 //!
@@ -92,12 +93,12 @@ pub fn router(site: Site) -> Router {
         .route("/manage/oidc/return", get(sign_in::from_provider))
         .route("/manage/sign-out", post(sign_in::sign_out));
 
-    // For members, who have no account here. Signed links say who they are.
+    // These pages are for members of lists, who have no account here. Signed links identify them.
     let public = Router::new()
         .route("/lists/{name}", get(subscribe::page).post(subscribe::request))
         .route("/lists/{name}/{action}", get(subscribe::ask).post(subscribe::confirm));
 
-    let signed_in = Router::new()
+    let for_managers = Router::new()
         .route("/manage", get(objects::home))
         .route("/manage/", get(objects::home))
         .route("/manage/domains/{name}", get(domains::page).post(domains::change))
@@ -154,7 +155,7 @@ pub fn router(site: Site) -> Router {
     body::SMALL
         .limit(signing_in.merge(public))
         .merge(body::MEDIUM.limit(personal.merge(console)))
-        .merge(body::LARGE.limit(signed_in))
+        .merge(body::LARGE.limit(for_managers))
         .fallback(|| async { error::PageError::NoPage })
         .layer(middleware::from_fn_with_state(site.clone(), organisation::provide))
         .with_state(site)

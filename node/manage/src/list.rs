@@ -27,19 +27,21 @@ use crate::{
 };
 
 /// The settings as they are saved now.
-struct Stored {
+struct StoredSettings {
     settings: Settings,
     /// The keys of the entries that cannot be read, and why.
     invalid: Vec<(String, String)>,
 }
 
-impl Stored {
-    /// Reads the table itself, because the configuration of this node may not have the last change yet.
+impl StoredSettings {
+    /// Reads the table itself, because the configuration of this node may not have the last change
+    /// yet.
     fn read(site: &Site, object: &ManagedObject, table: &Document) -> Self {
         let path = object.path(SETTINGS);
         let configuration = site.cluster.configuration();
-        let own = Tables::from_files(&[(path.clone(), table.to_text().into_bytes())].into());
-        let tables = own.as_ref().unwrap_or_else(|_| configuration.tables());
+        let fresh_tables =
+            Tables::from_files(&[(path.clone(), table.to_text().into_bytes())].into());
+        let tables = fresh_tables.as_ref().unwrap_or_else(|_| configuration.tables());
         let invalid = Settings::invalid(tables, &path).into_iter();
         Self {
             settings: Settings::of(tables, &List { name: &object.name, domain: "" }),
@@ -51,7 +53,7 @@ impl Stored {
 }
 
 /// Returns the keys and the values of the form's fields.
-fn fields(settings: &Settings) -> Vec<(&'static str, String)> {
+fn field_values(settings: &Settings) -> Vec<(&'static str, String)> {
     let mut fields = Vec::new();
     for (key, stored) in settings.values() {
         // Free text is shown as it was typed, and not in its stored form.
@@ -80,21 +82,23 @@ pub(crate) async fn page(
     let object = managed(&site, &user, Kind::List, &name)?;
     let saved = saved(&site, &object, query.get("saved")).await;
     let mut draft = Draft::open(&site, &object, &[SETTINGS]).await?;
-    let stored = Stored::read(&site, &object, draft.table(SETTINGS).ok_or(PageError::NotFound)?);
-    Ok(show(&site, &user, &object, &stored, &fields(&stored.settings), &[], saved.as_ref()))
+    let stored =
+        StoredSettings::read(&site, &object, draft.table(SETTINGS).ok_or(PageError::NotFound)?);
+    Ok(show(&site, &user, &object, &stored, &field_values(&stored.settings), &[], saved.as_ref()))
 }
 
+/// Renders the form with `values` in its fields. `saved` is the change that has just been made.
 fn show(
     site: &Site,
     user: &User,
     object: &ManagedObject,
-    stored: &Stored,
+    stored: &StoredSettings,
     values: &[(&'static str, String)],
     problems: &[Problem],
     saved: Option<&Record>,
 ) -> Response {
     let stamps: Vec<String> =
-        fields(&stored.settings).iter().map(|(key, value)| field_stamp(key, value)).collect();
+        field_values(&stored.settings).iter().map(|(key, value)| field_stamp(key, value)).collect();
     let form = SettingsForm {
         object,
         address: &List { name: &object.name, domain: &list_domain(site) }.address(),
@@ -117,10 +121,10 @@ pub(crate) async fn change(
     let object = managed(&site, &posted.user, Kind::List, &name)?;
     let mut draft = Draft::open(&site, &object, &[SETTINGS]).await?;
     let table = draft.table(SETTINGS).ok_or(PageError::NotFound)?;
-    let stored = Stored::read(&site, &object, table);
+    let stored = StoredSettings::read(&site, &object, table);
 
     let mut settings = stored.settings.clone();
-    let mut values = fields(&stored.settings);
+    let mut values = field_values(&stored.settings);
     let problems = apply_edits(&posted.form, &mut settings, &mut values);
     if !problems.is_empty() || posted.form.is_going_back() {
         return Ok(show(&site, &posted.user, &object, &stored, &values, &problems, None));
@@ -135,7 +139,8 @@ pub(crate) async fn change(
         return Ok(Redirect::to(&object.page()).into_response());
     }
 
-    // Settings need no preview, so the form is treated as if its changes had been reviewed.
+    // Settings need no preview, so the form is treated as if its changes had been reviewed. A
+    // preview would have put their fingerprint into the field `seen`.
     if posted.form.get("action") == "save" && !posted.form.has("seen") {
         posted.form.set("seen", draft::fingerprint(&changes));
     }
@@ -150,19 +155,19 @@ fn apply_edits(
     settings: &mut Settings,
     values: &mut [(&'static str, String)],
 ) -> Vec<Problem> {
-    let opened_with: Vec<&str> = form.get("was").split_whitespace().collect();
+    let original_stamps: Vec<&str> = form.get("was").split_whitespace().collect();
     let mut problems = Vec::new();
     for (key, value) in values {
         let key = *key;
         let Some(typed) = form.all(key).last() else { continue };
-        let submitted = field_stamp(key, typed);
-        let current = field_stamp(key, value);
+        let submitted_stamp = field_stamp(key, typed);
+        let current_stamp = field_stamp(key, value);
         // A field that the user has not touched must not take back the change of somebody else.
-        if submitted == current || opened_with.contains(&submitted.as_str()) {
+        if submitted_stamp == current_stamp || original_stamps.contains(&submitted_stamp.as_str()) {
             continue;
         }
 
-        if !opened_with.is_empty() && !opened_with.contains(&current.as_str()) {
+        if !original_stamps.is_empty() && !original_stamps.contains(&current_stamp.as_str()) {
             let text = format!(
                 "Somebody else has changed this to \"{value}\" in the meantime. Save again to replace it."
             );

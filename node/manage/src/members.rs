@@ -1,4 +1,7 @@
 //! Saves the changes that [`membership`] makes to the tables of a list.
+//!
+//! Members join and leave, and each has a *bounce score*, which rises when their mail bounces. A
+//! member whose score gets too high is suspended.
 
 use ppsw_lists::membership::{self, BOUNCES, MEMBERS};
 
@@ -12,10 +15,10 @@ use crate::{
 };
 
 /// How often a change is tried if others change the same entries.
-const TRIES: usize = 5;
+const ATTEMPTS_MAX: usize = 5;
 
 /// The name under which the history shows suspensions.
-const BY_BOUNCES: &str = "bounces";
+const SUSPENSION_AUTHOR: &str = "bounces";
 
 /// Applies `change` to a draft of the list's tables, and saves it. `change` returns the records
 /// for the history. After a conflict with another writer, it runs again on a fresh draft.
@@ -27,11 +30,11 @@ async fn save(
     change: impl Fn(&mut Draft) -> Vec<Record> + Send,
 ) -> Result<Vec<Record>, WriteError> {
     let object = ManagedObject { kind: Kind::List, name: list.to_owned() };
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let draft = Draft::open(site, &object, tables).await;
         let mut draft = draft.map_err(|error| WriteError::Unable(error.to_string()))?;
         let records = change(&mut draft);
-        let by = records.last().map_or(BY_BOUNCES, |record| &record.by);
+        let by = records.last().map_or(SUSPENSION_AUTHOR, |record| &record.by);
         match draft.write(site, &records, by, reason.to_owned()).await {
             Err(WriteError::Changed) => {}
             written => return written.map(|()| records),
@@ -41,7 +44,7 @@ async fn save(
 }
 
 /// Returns the line of a member, who may be suspended.
-fn member(draft: &mut Draft, key: &str) -> Option<String> {
+fn member_line(draft: &mut Draft, key: &str) -> Option<String> {
     draft.table(MEMBERS)?.get(key).map(str::to_owned)
 }
 
@@ -49,7 +52,7 @@ fn member(draft: &mut Draft, key: &str) -> Option<String> {
 /// together as one batch.
 ///
 /// # Errors
-/// Why it did not work. It may work later.
+/// Returns why the change was not saved. A later attempt may succeed.
 pub async fn set_member(
     site: &Site,
     list: &str,
@@ -83,9 +86,9 @@ fn apply_subscription(
 ) -> Option<Record> {
     let Subscription { address, is_member } = subscription;
     let key = address.to_lowercase();
-    let before = member(draft, &key);
+    let before = member_line(draft, &key);
     membership::set_member(draft, address, *is_member);
-    let after = member(draft, &key);
+    let after = member_line(draft, &key);
     if before == after {
         return None;
     }
@@ -94,10 +97,11 @@ fn apply_subscription(
     Some(Record { by_member: true, ..draft::record(site, address, vec![changed]) })
 }
 
-/// Counts bounces of members. Returns those who are now suspended. The history shows only these, not the scores.
+/// Counts bounces of members. Returns those who are now suspended. The history shows only
+/// suspensions, not the scores.
 ///
 /// # Errors
-/// Why they were not counted. It may work later.
+/// Returns why the bounces were not counted. A later attempt may succeed.
 pub async fn count_bounces(
     site: &Site,
     list: &str,
@@ -115,16 +119,17 @@ pub async fn count_bounces(
 fn apply_bounces(site: &Site, draft: &mut Draft, addresses: &[String], now_ms: u64) -> Vec<Record> {
     let mut records = Vec::new();
     for key in addresses {
-        let before = member(draft, key);
-        if !membership::count_bounces(draft, std::slice::from_ref(key), now_ms).is_empty() {
+        let before = member_line(draft, key);
+        let suspended = membership::count_bounces(draft, std::slice::from_ref(key), now_ms);
+        if !suspended.is_empty() {
             let changed = EntryChange {
                 table: MEMBERS.to_owned(),
                 key: key.clone(),
                 before,
-                after: member(draft, key),
+                after: member_line(draft, key),
             };
             let what = format!("suspended {key}");
-            records.push(Record { what, ..draft::record(site, BY_BOUNCES, vec![changed]) });
+            records.push(Record { what, ..draft::record(site, SUSPENSION_AUTHOR, vec![changed]) });
         }
     }
     records

@@ -18,42 +18,48 @@ use crate::{
 /// Lists the domains and lists that the user manages or moderates.
 pub(crate) async fn home(State(site): State<Site>, SignedIn(user): SignedIn) -> Response {
     let configuration = site.cluster.configuration();
-    let all = rights::managed(&configuration, &user.holder);
+    let managed_objects = rights::managed(&configuration, &user.holder);
     let moderated = rights::only_moderated(&configuration, &user.holder);
-    let has_lists = all.iter().chain(&moderated).any(|object| object.kind == Kind::List);
-    let held = if has_lists {
+    let has_lists =
+        managed_objects.iter().chain(&moderated).any(|object| object.kind == Kind::List);
+    let held_counts = if has_lists {
         site.cluster.held_counts(&list_domain(&site)).await
     } else {
         BTreeMap::new()
     };
 
     let mut managed_rows = Vec::new();
-    for object in all {
-        let summary = summary(configuration.tables(), &object, &held);
+    for object in managed_objects {
+        let summary = summary(configuration.tables(), &object, &held_counts);
         managed_rows.push((object, summary));
     }
     let mut moderated_rows = Vec::new();
     for list in moderated {
-        let summary = describe_held(&list, &held).unwrap_or_else(|| "Held messages".to_owned());
+        let summary =
+            describe_held(&list, &held_counts).unwrap_or_else(|| "Held messages".to_owned());
         moderated_rows.push((list, summary));
     }
     pages::home::home(&Visitor::new(&site, &user), &managed_rows, &moderated_rows)
 }
 
-/// Says how large a domain or list is. `held` has the number of held messages of each list.
-fn summary(tables: &Tables, object: &ManagedObject, held: &BTreeMap<String, usize>) -> String {
+/// Says how large a domain or list is. `held_counts` has the number of held messages of each list.
+fn summary(
+    tables: &Tables,
+    object: &ManagedObject,
+    held_counts: &BTreeMap<String, usize>,
+) -> String {
     if object.kind == Kind::Domain {
         return counted(tables.len(&object.path("aliases")), "address");
     }
     let members = counted(tables.len(&object.path("members")), "member");
-    match describe_held(object, held) {
+    match describe_held(object, held_counts) {
         Some(waiting) => format!("{members}, {waiting}"),
         None => members,
     }
 }
 
-fn describe_held(list: &ManagedObject, held: &BTreeMap<String, usize>) -> Option<String> {
-    let count = held.get(&list.name)?;
+fn describe_held(list: &ManagedObject, held_counts: &BTreeMap<String, usize>) -> Option<String> {
+    let count = held_counts.get(&list.name)?;
     let verb = if *count == 1 { "waits" } else { "wait" };
     Some(format!("{} {verb} for moderation", counted(count, "message")))
 }

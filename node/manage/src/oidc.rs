@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     oidc_claims::UserClaim,
-    oidc_errors::{SignInError, content},
+    oidc_errors::{SignInError, success_body},
     random::random,
 };
 
@@ -42,7 +42,7 @@ pub trait Web: Send + Sync + 'static {
     /// Fetches a document. `authorization` is the value of that header field.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// Returns the reason if the provider has not answered.
     async fn get(
         &self,
         url: &str,
@@ -51,7 +51,7 @@ pub trait Web: Send + Sync + 'static {
     /// Sends a form, and returns the answer, whatever its status.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// Returns the reason if the provider has not answered.
     async fn send_form(
         &self,
         url: &str,
@@ -101,7 +101,8 @@ enum ClientAuth {
 }
 
 impl ProviderMetadata {
-    /// Returns the ways to try. The provider may allow each client only one of those that it lists.
+    /// Returns the ways in which to try sending the client secret. The provider may allow each
+    /// client only one of those that it lists.
     fn client_auths(&self) -> &'static [ClientAuth] {
         let listed = self.token_endpoint_auth_methods_supported.as_deref().unwrap_or_default();
         let has_post = listed.iter().any(|method| method == "client_secret_post");
@@ -193,7 +194,7 @@ impl Provider {
             self.validate_id_token(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)?;
 
         // In this flow, the ID token need not contain the claims of the scopes (§5.4).
-        let user_info = if self.claim.needs_more(&claims) {
+        let user_info = if self.claim.needs_user_info(&claims) {
             self.fetch_user_info(&metadata, &tokens, &claims).await?
         } else {
             Value::Null
@@ -214,19 +215,19 @@ impl Provider {
 
         let bearer = Zeroizing::new(format!("Bearer {token}"));
         let answer = self.web.get(url, Some(bearer.as_str())).await?;
-        let more = self.parse_user_info(metadata, &content(url, answer)?);
-        let more = more.map_err(|why| format!("{url}: {why}"))?;
+        let user_info = self.parse_user_info(metadata, &success_body(url, answer)?);
+        let user_info = user_info.map_err(|why| format!("{url}: {why}"))?;
 
         let expected = &claims["sub"];
-        let found = &more["sub"];
+        let found = &user_info["sub"];
         if !expected.is_string() || found != expected {
             return Err(format!("{url}: expected the subject {expected}, found {found}").into());
         }
-        Ok(more)
+        Ok(user_info)
     }
 
-    /// Returns the claims in a UserInfo response, which is JSON or a signed JWT (§5.3.2). The signature is not verified, for
-    /// the same reason as that of the ID token.
+    /// Returns the claims in a UserInfo response, which is JSON or a signed JWT (§5.3.2). The
+    /// signature is not verified, because the response comes directly from the provider over TLS.
     fn parse_user_info(
         &self,
         metadata: &ProviderMetadata,
@@ -235,15 +236,17 @@ impl Provider {
         if let Ok(claims) = serde_json::from_slice(answer) {
             return Ok(claims);
         }
-        let claims = str::from_utf8(answer).ok().and_then(payload).ok_or(
+        let claims = str::from_utf8(answer).ok().and_then(jwt_claims).ok_or(
             "expected JSON or a signed JWT, found something else; \
              turn off the encryption of UserInfo responses for this client",
         )?;
 
         let is_for_us = match &claims["aud"] {
             Value::Null => true,
-            Value::Array(all) => all.iter().any(|one| one == self.client_id.as_str()),
-            one => one == self.client_id.as_str(),
+            Value::Array(audiences) => {
+                audiences.iter().any(|audience| audience == self.client_id.as_str())
+            }
+            audience => audience == self.client_id.as_str(),
         };
         let is_from_issuer =
             claims.get("iss").is_none_or(|issuer| issuer == metadata.issuer.as_str());
@@ -271,7 +274,7 @@ impl Provider {
             };
             let basic = basic.as_ref().map(|basic| basic.as_str());
             let answer = self.web.send_form(url, &form, basic).await.map_err(SignInError::from);
-            match answer.and_then(|answer| content(url, answer)) {
+            match answer.and_then(|answer| success_body(url, answer)) {
                 Ok(answer) => {
                     let tokens = serde_json::from_slice(&answer);
                     return Ok(tokens.map_err(|e| format!("the provider sent no id_token: {e}"))?);
@@ -302,7 +305,8 @@ impl Provider {
         Zeroizing::new(form.finish())
     }
 
-    /// Returns the client's credentials for HTTP basic authentication, encoded as in RFC 6749 §2.3.1.
+    /// Returns the client's credentials for HTTP basic authentication, encoded as in RFC 6749
+    /// §2.3.1.
     fn basic_credentials(&self) -> Zeroizing<String> {
         let id = byte_serialize(self.client_id.as_bytes());
         let secret = byte_serialize(self.client_secret.as_bytes());
@@ -310,8 +314,9 @@ impl Provider {
         Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(Zeroizing::new(pair).as_bytes())))
     }
 
-    /// Returns the claims of a token that is meant for us. It came directly from the provider, whose certificate was verified.
-    /// So its signature would prove nothing more (OpenID Connect Core 1.0 §3.1.3.7, number 6).
+    /// Returns the claims of a token that is meant for us. It came directly from the provider,
+    /// whose certificate was verified. So its signature would prove nothing more (OpenID Connect
+    /// Core 1.0 §3.1.3.7, number 6).
     fn validate_id_token(
         &self,
         metadata: &ProviderMetadata,
@@ -319,12 +324,14 @@ impl Provider {
         nonce: &str,
         now_ms: u64,
     ) -> Result<Value, IdTokenError> {
-        let claims = payload(token).ok_or(IdTokenError::Unreadable)?;
+        let claims = jwt_claims(token).ok_or(IdTokenError::Unreadable)?;
         let is_for_us = match claims.get("aud") {
-            Some(Value::Array(all)) => {
+            Some(Value::Array(audiences)) => {
                 // Another member of the audience must not use the token here.
-                let is_authorized = all.len() <= 1 || text_claim(&claims, "azp") == self.client_id;
-                is_authorized && all.iter().any(|one| one == self.client_id.as_str())
+                let is_authorized =
+                    audiences.len() <= 1 || text_claim(&claims, "azp") == self.client_id;
+                is_authorized
+                    && audiences.iter().any(|audience| audience == self.client_id.as_str())
             }
             _ => text_claim(&claims, "aud") == self.client_id,
         };
@@ -352,18 +359,20 @@ impl Provider {
         }
 
         let url = format!("{}/.well-known/openid-configuration", self.issuer);
-        let answer = content(&url, self.web.get(&url, None).await?)?;
-        let new: ProviderMetadata =
+        let answer = success_body(&url, self.web.get(&url, None).await?)?;
+        let fetched: ProviderMetadata =
             serde_json::from_slice(&answer).map_err(|error| format!("{url}: {error}"))?;
-        if new.issuer.trim_end_matches('/') != self.issuer {
+        if fetched.issuer.trim_end_matches('/') != self.issuer {
             let expected = &self.issuer;
-            let found = &new.issuer;
+            let found = &fetched.issuer;
             return Err(format!("{url}: expected the issuer {expected}, found {found}").into());
         }
         let mut cache = self.metadata.write_locked();
-        *cache =
-            Some(CachedMetadata { metadata: new.clone(), expires_ms: now_ms + METADATA_CACHE_MS });
-        Ok(new)
+        *cache = Some(CachedMetadata {
+            metadata: fetched.clone(),
+            expires_ms: now_ms + METADATA_CACHE_MS,
+        });
+        Ok(fetched)
     }
 }
 
@@ -389,8 +398,8 @@ fn text_claim<'a>(claims: &'a Value, name: &str) -> &'a str {
     claims.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Returns the claims of a signed JWT.
-fn payload(token: &str) -> Option<Value> {
+/// Returns the claims of a signed JWT, without verifying its signature.
+fn jwt_claims(token: &str) -> Option<Value> {
     let payload = BASE64.decode(token.split('.').nth(1)?).ok()?;
     serde_json::from_slice(&payload).ok()
 }

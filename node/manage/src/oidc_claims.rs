@@ -1,7 +1,7 @@
-//! Decides which user the claims of an OpenID provider name. Pure.
+//! Decides which user the claims of an OpenID provider name. This module does no I/O.
 //!
-//! The name decides what somebody may manage, but at many providers people choose their own `email` and
-//! `preferred_username` (OpenID Connect Core 1.0 §5.7).
+//! The name decides what somebody may manage, but at many providers people choose their own `email`
+//! and `preferred_username` (OpenID Connect Core 1.0 §5.7).
 //!
 //! A name in these claims that is a mail address therefore counts only if the provider has verified
 //! that address, or the operator trusts the claim.
@@ -35,31 +35,35 @@ pub(crate) enum NoUser {
 }
 
 impl UserClaim {
-    /// Whether login names are accepted although the operator has not said that they can be trusted.
+    /// Whether login names are accepted although the operator has not said that they can be
+    /// trusted.
     #[must_use]
     pub fn is_doubtful(&self) -> bool {
         self.name == USER_NAME && !self.is_trusted
     }
 
     /// Whether the ID token alone does not identify the user, so that UserInfo has to be fetched.
-    pub(crate) fn needs_more(&self, token: &Value) -> bool {
-        text(token, &self.name).is_none() || self.user(token, &Value::Null).is_err()
+    pub(crate) fn needs_user_info(&self, token: &Value) -> bool {
+        text_claim(token, &self.name).is_none() || self.user(token, &Value::Null).is_err()
     }
 
     /// Returns the user that the claims of the ID token and of the UserInfo endpoint name.
     pub(crate) fn user(&self, token: &Value, userinfo: &Value) -> Result<String, NoUser> {
         let sources = [token, userinfo];
-        let is_denied = sources.iter().any(|claims| is_verified(claims) == Some(false));
+        let is_marked_unverified = sources.iter().any(|claims| is_verified(claims) == Some(false));
         // A verification holds only for the address that comes with it.
-        let verified = sources.iter().filter(|claims| is_verified(claims) == Some(true));
-        let verified = verified.filter_map(|claims| text(claims, EMAIL)).find(|_| !is_denied);
+        let verified_sources = sources.iter().filter(|claims| is_verified(claims) == Some(true));
+        let verified_address = verified_sources
+            .filter_map(|claims| text_claim(claims, EMAIL))
+            .find(|_| !is_marked_unverified);
 
-        let named = sources.iter().find_map(|claims| text(claims, &self.name));
-        let accepted = named.filter(|name| self.accepts(name, verified, is_denied));
+        let claimed_name = sources.iter().find_map(|claims| text_claim(claims, &self.name));
+        let accepted =
+            claimed_name.filter(|name| self.accepts(name, verified_address, is_marked_unverified));
         // Google has no user names, so a verified address can take the place of one.
-        let fallback = if self.name == USER_NAME { verified } else { None };
+        let fallback = if self.name == USER_NAME { verified_address } else { None };
         let Some(user) = accepted.or(fallback) else {
-            return Err(match named {
+            return Err(match claimed_name {
                 Some(name) => NoUser::Unverified(name.to_owned()),
                 None => NoUser::Missing(self.name.clone()),
             });
@@ -71,28 +75,35 @@ impl UserClaim {
         Ok(user.to_owned())
     }
 
-    /// Whether `name`, the value of this claim, can be believed. `verified` is the address that the
-    /// provider vouches for, and `is_denied` means that it has marked the address as unverified.
-    fn accepts(&self, name: &str, verified: Option<&str>, is_denied: bool) -> bool {
-        let is_proven = verified.is_some_and(|address| AddrSpec::new(address).is_same(name));
+    /// Whether `name`, the value of this claim, can be believed. `verified_address` is the address
+    /// that the provider vouches for, and `is_marked_unverified` means that it has marked the
+    /// address as unverified.
+    fn accepts(
+        &self,
+        name: &str,
+        verified_address: Option<&str>,
+        is_marked_unverified: bool,
+    ) -> bool {
+        let is_proven =
+            verified_address.is_some_and(|address| AddrSpec::new(address).is_same(name));
         match self.name.as_str() {
-            EMAIL => is_proven || (self.is_trusted && !is_denied),
+            EMAIL => is_proven || (self.is_trusted && !is_marked_unverified),
             USER_NAME if self.is_trusted => true,
             USER_NAME if AddrSpec::new(name).parts().is_some() => is_proven,
             // An unverified address shows that people can register themselves.
-            USER_NAME => !is_denied,
+            USER_NAME => !is_marked_unverified,
             // No provider verifies other claims, so an operator who chooses one vouches for it.
             _ => true,
         }
     }
 }
 
-fn text<'a>(claims: &'a Value, name: &str) -> Option<&'a str> {
+fn text_claim<'a>(claims: &'a Value, name: &str) -> Option<&'a str> {
     claims.get(name)?.as_str().map(str::trim).filter(|text| !text.is_empty())
 }
 
-/// Whether the provider has verified the mail address, if it says so. Entra ID uses a claim of its own, and
-/// some providers send booleans as text.
+/// Whether the provider has verified the mail address, if it says so. Entra ID uses a claim of its
+/// own, and some providers send booleans as text.
 fn is_verified(claims: &Value) -> Option<bool> {
     let mut flags = ["email_verified", "xms_edov"].into_iter().filter_map(|name| claims.get(name));
     flags.find(|flag| !flag.is_null()).map(|flag| match flag {

@@ -1,5 +1,5 @@
 //! Names the cookies of the sign-ins that a browser has begun at the OpenID provider. Each has its
-//! own, so that several tabs can sign in at once. Pure.
+//! own, so that several tabs can sign in at once. This module does no I/O.
 
 use axum::http::HeaderMap;
 
@@ -8,8 +8,9 @@ use crate::session;
 /// The cookie of the newest sign-in. Nodes before version 0.5.0 know only this one.
 pub(crate) const NEWEST: &str = "ppswitch-visit";
 
-/// Room for the cookies of earlier sign-ins: about six. Any site can make a browser begin more, and
-/// reverse proxies refuse long headers.
+/// The total size allowed for the cookies of earlier sign-ins, which is enough for about six. A
+/// limit is needed because any site can make a browser begin sign-ins, and reverse proxies refuse
+/// long headers.
 const EARLIER_BYTES_MAX: usize = 2_048;
 
 /// Returns the name of the cookie for the sign-in with this `state`.
@@ -17,13 +18,15 @@ pub(crate) fn name(state: &str) -> String {
     format!("{NEWEST}-{state}")
 }
 
-/// Returns the cookies that must make room for a new one. Browsers send the oldest first (RFC 6265 §5.4).
+/// Returns the cookies that must make room for a new one. Browsers send the oldest first (RFC 6265
+/// §5.4).
 pub(crate) fn surplus(headers: &HeaderMap) -> Vec<&str> {
     let prefix = name("");
-    let all: Vec<_> = session::cookies(headers).filter(|it| it.0.starts_with(&prefix)).collect();
+    let earlier: Vec<_> =
+        session::cookies(headers).filter(|(name, _)| name.starts_with(&prefix)).collect();
     let mut bytes = 0;
     let mut surplus = Vec::new();
-    for (name, value) in all.into_iter().rev() {
+    for (name, value) in earlier.into_iter().rev() {
         bytes += name.len() + value.len();
         if bytes > EARLIER_BYTES_MAX {
             surplus.push(name);

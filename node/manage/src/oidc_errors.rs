@@ -1,4 +1,4 @@
-//! Why a sign-in at the OpenID provider has failed. Pure.
+//! Why a sign-in at the OpenID provider has failed. This module does no I/O.
 
 use axum::http::{Response, header};
 use serde_json::Value;
@@ -42,8 +42,9 @@ impl SignInError {
 /// Returns the content of a successful response.
 ///
 /// # Errors
-/// The status, with the reason from the content (RFC 6749 §5.2) or the challenge (RFC 6750 §3).
-pub(crate) fn content(
+/// Any other response gives an error with its status and the reason from the content (RFC 6749
+/// §5.2) or the challenge (RFC 6750 §3).
+pub(crate) fn success_body(
     url: &str,
     response: Response<Vec<u8>>,
 ) -> Result<Zeroizing<Vec<u8>>, SignInError> {
@@ -81,7 +82,7 @@ mod tests {
 
     fn error(challenge: &str, body: &str) -> SignInError {
         let response = Response::builder().status(400).header("www-authenticate", challenge);
-        content("URL", response.body(body.into()).unwrap()).unwrap_err()
+        success_body("URL", response.body(body.into()).unwrap()).unwrap_err()
     }
 
     #[test]

@@ -52,6 +52,7 @@ pub(crate) async fn page(
     Ok(show(&Member::admit(&site, &user)?, &Form::default(), &[], None))
 }
 
+/// Renders the forms with the input in `typed`. `done` is the sentence that confirms a creation.
 fn show(member: &Member<'_>, typed: &Form, problems: &[Problem], done: Option<String>) -> Response {
     let configuration = member.site.cluster.configuration();
     let list_domain = if configuration.has_lists() { Some(list_domain(member.site)) } else { None };
@@ -71,6 +72,7 @@ pub(crate) async fn create(
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
     let member = Member::admit(&site, &user)?;
+    // The state is noted before the checks, so that the write notices a concurrent creation.
     let seen = site.cluster.stamp();
     let (object, manager_field) = if form.has("domain") {
         (check_new_domain(&site, &form).await, "domain_manager")
@@ -86,29 +88,29 @@ pub(crate) async fn create(
         }
     };
 
-    let what = match object.kind {
+    let noun = match object.kind {
         Kind::List => "list",
         Kind::Domain => "domain",
     };
     let record = Record {
-        what: format!("created the {what}"),
+        what: format!("created the {noun}"),
         ..draft::record(&site, &member.title(), Vec::new())
     };
-    let new = NewLines {
+    let creation = NewLines {
         tables: initial_tables(&object, &manager, &record),
         seen,
         by: member.title(),
-        reason: format!("created a {what}"),
+        reason: format!("created a {noun}"),
     };
 
-    let written = site.cluster.write(new).await.map_err(PageError::from);
-    member.logged(&format!("create the {what} {} for {manager}", object.name), written)?;
-    let done = format!(
-        "The {what} has been created. {manager} can now manage it at {}{}.",
+    let written = site.cluster.write(creation).await.map_err(PageError::from);
+    member.logged(&format!("create the {noun} {} for {manager}", object.name), written)?;
+    let confirmation = format!(
+        "The {noun} has been created. {manager} can now manage it at {}{}.",
         site.settings.url,
         object.page()
     );
-    Ok(show(&member, &Form::default(), &[], Some(done)))
+    Ok(show(&member, &Form::default(), &[], Some(confirmation)))
 }
 
 /// Returns the edits that create all tables of a list or domain. `record` begins its history.
@@ -140,7 +142,7 @@ fn list_named(name: &str) -> ManagedObject {
 }
 
 /// Whether a text may stand between the dots of a list's name.
-fn is_plain(part: &str) -> bool {
+fn is_valid_name_part(part: &str) -> bool {
     !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
 }
 
@@ -158,7 +160,7 @@ async fn check_new_list(site: &Site, typed: &str) -> Result<ManagedObject, Probl
 
     let why = if !configuration.has_lists() {
         "this site has no mailing lists; an administrator must add a `lists` router".to_owned()
-    } else if name.len() > LIST_NAME_BYTES_MAX || !name.split('.').all(is_plain) {
+    } else if name.len() > LIST_NAME_BYTES_MAX || !name.split('.').all(is_valid_name_part) {
         format!(
             "expected up to {LIST_NAME_BYTES_MAX} letters, digits, hyphens and dots, such as chess-club"
         )
@@ -167,6 +169,7 @@ async fn check_new_list(site: &Site, typed: &str) -> Result<ManagedObject, Probl
     } else if let Some(why) = clash(name, |other| exists(&configuration, &list_named(other))) {
         why
     } else if site.cluster.fault(&address).await.is_none() {
+        // Routing has found no reason why mail to the address would fail.
         format!("{address} already receives mail; choose another name")
     } else {
         return Ok(list_named(name));

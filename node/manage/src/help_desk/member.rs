@@ -6,11 +6,11 @@ use crate::{error::PageError, pages::Visitor, services::Actor, session::User, si
 
 /// The suffix that marks a name as that of a help desk member. It cannot be confused with the name
 /// of an operator, which never contains a space.
-const TITLE: &str = " (help desk)";
+const TITLE_SUFFIX: &str = " (help desk)";
 
-/// Whether the help desk has made a lock.
-pub(super) fn is_own_lock(lock: &UserLock) -> bool {
-    lock.by.ends_with(TITLE)
+/// Whether it was a member of the help desk who locked the user.
+pub(super) fn is_help_desk_lock(lock: &UserLock) -> bool {
+    lock.by.ends_with(TITLE_SUFFIX)
 }
 
 /// A member of the help desk on one of its pages.
@@ -28,19 +28,23 @@ impl<'a> Member<'a> {
         Ok(Self { site, user })
     }
 
-    /// Also admits the operators of the console, who may search for mail.
-    pub(super) fn or_operator(site: &'a Site, user: &'a User) -> Result<Self, PageError> {
+    /// Admits a member of the help desk or an operator of the console. Both may search for mail.
+    pub(super) fn admit_including_operators(
+        site: &'a Site,
+        user: &'a User,
+    ) -> Result<Self, PageError> {
         if site.cluster.configuration().may_use_console(&user.name) {
             return Ok(Self { site, user });
         }
         Self::admit(site, user)
     }
 
-    /// Returns the name under which operators see locks and changes of messages.
+    /// Returns the name under which actions are recorded, such as `anna (help desk)`.
     pub(super) fn title(&self) -> String {
-        format!("{}{TITLE}", self.user.name)
+        format!("{}{TITLE_SUFFIX}", self.user.name)
     }
 
+    /// Writes to the audit trail. `text` continues a sentence that begins with the user's name.
     pub(super) fn log(&self, text: &str) {
         let name = &self.user.name;
         let is_help_desk = self.site.cluster.configuration().is_help_desk(name);
@@ -48,7 +52,8 @@ impl<'a> Member<'a> {
         self.site.cluster.audit(actor, text);
     }
 
-    /// Logs an action with its result. After an error, it may still have taken effect.
+    /// Logs an action with its result, and passes the result on. Failures are logged too, because
+    /// the action may still have taken effect.
     pub(super) fn logged<T>(
         &self,
         action: &str,

@@ -39,7 +39,7 @@ use crate::{
 /// The fields of the search form.
 const FIELDS: [&str; 5] = ["sender", "recipient", "message_id", "since", "until"];
 
-/// Longest text in one of them.
+/// The longest text that a field of the search form may have.
 const FIELD_BYTES_MAX: usize = 1_000;
 
 const MINUTE_MS: u64 = 60_000;
@@ -56,7 +56,7 @@ pub(crate) async fn search(
     SignedIn(user): SignedIn,
     UrlQuery(form): UrlQuery,
 ) -> Result<Response, PageError> {
-    let member = Member::or_operator(&site, &user)?;
+    let member = Member::admit_including_operators(&site, &user)?;
     if form.fields().next().is_none() {
         return Ok(pages::help_desk::search(&member.visitor(), &form, &[], None));
     }
@@ -141,10 +141,10 @@ fn default_since_ms(until_ms: u64, now_ms: u64) -> u64 {
 
 /// Removes a leading `Message-ID:`, because people copy the whole line from a header.
 fn without_field_name(text: &str) -> &str {
-    let name = text
+    let name_and_value = text
         .split_once(':')
         .filter(|(name, rest)| name.eq_ignore_ascii_case("message-id") && !rest.is_empty());
-    name.map_or(text, |(_, rest)| rest.trim())
+    name_and_value.map_or(text, |(_, rest)| rest.trim())
 }
 
 fn is_queue_id(text: &str) -> bool {
@@ -184,7 +184,7 @@ async fn find(
 ) -> Result<SearchResults, PageError> {
     let mut queries = Vec::new();
     for recipient in alternatives(recipients) {
-        let query = with_index(site, MailLogQuery { recipient, ..query.clone() }).await;
+        let query = use_index_if_recent(site, MailLogQuery { recipient, ..query.clone() }).await;
         for sender in alternatives(senders) {
             let query = MailLogQuery { sender, ..query.clone() };
             if !queries.contains(&query) {
@@ -192,14 +192,14 @@ async fn find(
             }
         }
     }
-    let has_all = queries.len() <= QUERIES_MAX;
+    let all_queries_fit = queries.len() <= QUERIES_MAX;
     queries.truncate(QUERIES_MAX);
     let found = search::find_any(site, queries).await?;
-    Ok(SearchResults { is_complete: found.is_complete && has_all, ..found })
+    Ok(SearchResults { is_complete: found.is_complete && all_queries_fit, ..found })
 }
 
-/// Returns the values to try for a condition, where `None` matches everything. If there are too
-/// many, it returns one more than fits, so that the caller notices.
+/// Returns the senders or recipients to query, where `None` matches everything. If there are too
+/// many, it returns one more than [`QUERIES_MAX`], so that the caller notices the excess.
 fn alternatives(patterns: &[Pattern]) -> Vec<Option<String>> {
     if patterns.is_empty() {
         return vec![None];
@@ -207,8 +207,9 @@ fn alternatives(patterns: &[Pattern]) -> Vec<Option<String>> {
     patterns.iter().take(QUERIES_MAX + 1).map(|it| Some(it.text().to_owned())).collect()
 }
 
-/// Uses the index if that covers the period, and otherwise reads the whole logs.
-async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
+/// Makes a query quick if the index covers its period. If the recipient of a quick query is a user,
+/// it is replaced by a [`Party`] with all of that user's addresses.
+async fn use_index_if_recent(site: &Site, query: MailLogQuery) -> MailLogQuery {
     let received = query.ids.first().and_then(|id| Id::new(id)?.received_ms());
     // The extra minute allows for the time that has passed since the query was built.
     let quick = received.unwrap_or(query.since_ms) + WEEK_MS + MINUTE_MS >= site.cluster.now_ms();
@@ -220,8 +221,9 @@ async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
     let recipient =
         query.recipient.as_ref().filter(|address| quick && !address.contains(['+', '*']));
     if let Some(account) = recipient.and_then(|address| configuration.account(address)) {
-        let known = unrecorded::addresses(&configuration, &account).await;
-        let addresses = known.iter().chain(&query.recipient).map(|it| AddrSpec::new(it).key());
+        let account_addresses = unrecorded::addresses(&configuration, &account).await;
+        let addresses =
+            account_addresses.iter().chain(&query.recipient).map(|it| AddrSpec::new(it).key());
         let addresses: BTreeSet<String> = addresses.collect();
         query.party = Some(Party {
             addresses: Vec::from_iter(addresses),
@@ -234,15 +236,15 @@ async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
 }
 
 /// Builds a row of the results, in which the recipients that were searched for come first.
-fn result_row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<Row> {
+fn result_row(configuration: &Configuration, mail: Mail, searched_for: &[Pattern]) -> Option<Row> {
     let history = match mail {
         Mail::Refused(event) => return Some(Row::from_refusal(&event)),
         Mail::Accepted(events) => MessageHistory::new(events)?,
     };
     let recipients = history.recipients.iter();
     let mut outcomes: Vec<RecipientOutcome> =
-        recipients.map(|it| recipient_outcome(configuration, &history, it, wanted)).collect();
-    outcomes.sort_by_key(|outcome| !matches_any(wanted, &outcome.address));
+        recipients.map(|it| recipient_outcome(configuration, &history, it, searched_for)).collect();
+    outcomes.sort_by_key(|outcome| !matches_any(searched_for, &outcome.address));
     Some(Row {
         time_ms: time_ms(&history.received),
         id: history.id,
@@ -252,16 +254,16 @@ fn result_row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> 
     })
 }
 
-/// Describes a recipient, or the wanted address behind it if the recipient is an alias or a list.
+/// Describes a recipient, or the searched address behind it if the recipient is an alias or a list.
 fn recipient_outcome(
     configuration: &Configuration,
     history: &MessageHistory,
     recipient: &Recipient,
-    wanted: &[Pattern],
+    searched_for: &[Pattern],
 ) -> RecipientOutcome {
-    if !matches_any(wanted, &recipient.address) {
+    if !matches_any(searched_for, &recipient.address) {
         for (address, end) in &recipient.led_to {
-            if matches_any(wanted, address) {
+            if matches_any(searched_for, address) {
                 let status = DeliveryStatus::at_end(history, end);
                 return RecipientOutcome {
                     address: address.clone(),
@@ -290,7 +292,7 @@ pub(crate) async fn page(
     Path(id): Path<String>,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
-    let member = Member::or_operator(&site, &user)?;
+    let member = Member::admit_including_operators(&site, &user)?;
     if !is_queue_id(&id) {
         return Err(PageError::NoPage);
     }
@@ -325,8 +327,8 @@ pub(crate) async fn operate(
         "release" if is_queue_id(&id) => Verb::ReleaseQuarantined,
         _ => return Err(PageError::NoPage),
     };
-    let wanted = QueueAction { verb, by: member.title(), reason: String::new() };
-    let result = match site.cluster.operate(&id, None, &wanted).await {
+    let action = QueueAction { verb, by: member.title(), reason: String::new() };
+    let result = match site.cluster.operate(&id, None, &action).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(PageError::Form("This message is no longer in the queue.".to_owned())),
         Err(why) => Err(PageError::Form(format!("The message was not changed: {why}"))),

@@ -1,4 +1,7 @@
-//! The held spam that no user can see: that of groups, of leavers, and of mailboxes without a login.
+//! Lets the help desk list and release held spam.
+//!
+//! Spam is *unattended* if no user can see it in their own quarantine. That applies to groups, to
+//! people who have left, and to mailboxes without a login.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +59,7 @@ pub(crate) async fn page(
                 .list()
                 .await
         }
-        None => unread(&site, &configuration, &search.to_lowercase()).await,
+        None => list_unattended_spam(&site, &configuration, &search.to_lowercase()).await,
     };
     let page = HeldSpamPage {
         listing: &listing,
@@ -73,21 +76,22 @@ fn can_sign_in(site: &Site, configuration: &Configuration, account: &Account) ->
 }
 
 /// Lists the spam that no user is known to have access to, and whose recipient contains `text`.
-async fn unread(site: &Site, configuration: &Configuration, text: &str) -> Listing {
+async fn list_unattended_spam(site: &Site, configuration: &Configuration, text: &str) -> Listing {
     // First narrow the search down to the addresses under which such spam may be filed.
-    let (held, has_all) = all_held_addresses(site).await;
+    let (held_addresses, searched_whole_queue) = all_held_addresses(site).await;
     // Spam without an owner is filed under the empty address.
     let mut addresses = BTreeSet::from([String::new()]);
-    for address in held {
+    for address in held_addresses {
+        // There may be many addresses, so other tasks get a chance to run.
         consume_budget().await;
         let owner = configuration.owner_of(&address).filter(|it| it.address() == address);
-        let is_read = owner.is_some_and(|it| can_sign_in(site, configuration, &it))
+        let is_attended = owner.is_some_and(|it| can_sign_in(site, configuration, &it))
             && !configuration.has_past_owner(&address);
-        if !is_read && addresses.len() < ADDRESSES_MAX {
+        if !is_attended && addresses.len() < ADDRESSES_MAX {
             addresses.insert(address);
         }
     }
-    let is_cut = addresses.len() == ADDRESSES_MAX;
+    let is_truncated = addresses.len() == ADDRESSES_MAX;
 
     // Then check each message, because an address may have had several owners.
     let mut listing = Listing::at(site, addresses, |message| {
@@ -96,8 +100,8 @@ async fn unread(site: &Site, configuration: &Configuration, text: &str) -> Listi
                 .is_some_and(|it| can_sign_in(site, configuration, &it))
     })
     .await;
-    listing.is_complete &= has_all;
-    listing.has_more |= is_cut;
+    listing.is_complete &= searched_whole_queue;
+    listing.has_more |= is_truncated;
     listing
 }
 
@@ -110,18 +114,22 @@ fn present_owner(configuration: &Configuration, message: &HeldSpam) -> Option<Ac
         Owner::Unrecorded | Owner::Redirected => {
             let mut accounts = configuration.accounts_behind(&recipient.to_lowercase()).into_iter();
             let domain = AddrSpec::new(recipient).canonical_domain();
-            // A user's page may miss such mail in other domains. See [`crate::unrecorded`].
-            let is_found = configuration.options().user_domains().iter().any(|it| *it == domain);
-            accounts.find(|it| is_found && configuration.owned_at(it, recipient, *received_ms))
+            // Without a recorded owner, mail outside the user domains may be missing from the
+            // user's own page. See [`crate::unrecorded`].
+            let is_user_domain =
+                configuration.options().user_domains().iter().any(|it| *it == domain);
+            accounts
+                .find(|it| is_user_domain && configuration.owned_at(it, recipient, *received_ms))
         }
     }
 }
 
-/// Refuses to release the spam of a leaver, which would wait in the queue or bounce to a forged sender.
-async fn check_owner(site: &Site, id: &str, recipient: &str) -> Result<(), PageError> {
+/// Refuses to release the spam of a leaver, which would wait in the queue or bounce to a forged
+/// sender.
+async fn refuse_if_owner_left(site: &Site, id: &str, recipient: &str) -> Result<(), PageError> {
     let configuration = site.cluster.configuration();
     let request = QuarantineRequest { id: Some(id.to_owned()), ..<_>::default() };
-    let (found, _) = site.cluster.quarantine(request).await;
+    let (found, _searched_whole_queue) = site.cluster.quarantine(request).await;
     if found
         .messages
         .iter()
@@ -145,11 +153,11 @@ pub(crate) async fn release(
     let member = Member::admit(&site, &user)?;
     let id = form.get("id");
     let recipient = form.get("recipient");
-    check_owner(&site, id, recipient).await?;
+    refuse_if_owner_left(&site, id, recipient).await?;
 
     let reason = "released by the help desk".to_owned();
-    let wanted = QueueAction { verb: Verb::ReleaseCopy, by: member.title(), reason };
-    let result = match site.cluster.operate(id, Some(recipient), &wanted).await {
+    let action = QueueAction { verb: Verb::ReleaseCopy, by: member.title(), reason };
+    let result = match site.cluster.operate(id, Some(recipient), &action).await {
         Ok(true) => Ok(()),
         Ok(false) => Err(PageError::Form("This message is no longer held.".to_owned())),
         Err(why) => Err(PageError::Form(format!("The message was not released: {why}"))),

@@ -4,7 +4,7 @@
 //!
 //! | Typed | Searched for |
 //! |---|---|
-//! | Nothing, an address or a pattern | The same |
+//! | Nothing, an address or a pattern | That text |
 //! | `Anna Smith` or `Smith, Anna` | `*Anna*Smith*@*` |
 //! | The name of exactly one user | That user's addresses and aliases |
 //! | `anna` | `anna@*` |
@@ -16,7 +16,7 @@ use ppsw_policy::{Configuration, accounts::Account};
 use crate::typed::bare;
 
 /// If this user exists, the routers accept every name, as those of a gateway do.
-const NOBODY: &str = "no.such.user.invalid";
+const NONEXISTENT_USER: &str = "no.such.user.invalid";
 
 /// Returns the addresses or the pattern that a text stands for, if `parse` accepts them.
 pub(super) async fn read(
@@ -56,7 +56,7 @@ async fn patterns_for_name(configuration: &Configuration, name: &str) -> Vec<Str
 /// Returns the account with this name, unless the name may also mean something else.
 fn unambiguous_account(configuration: &Configuration, name: &str) -> Option<Account> {
     let account = configuration.account(name)?;
-    let accepts_every_name = configuration.account(NOBODY).is_some();
+    let accepts_every_name = configuration.account(NONEXISTENT_USER).is_some();
     if accepts_every_name || has_namesake(configuration, name, &account) {
         return None;
     }

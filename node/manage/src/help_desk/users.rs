@@ -1,4 +1,5 @@
-//! Shows a user to the help desk, which can lock them and undo what a thief may have set up.
+//! Shows a user to the help desk, which can lock them and undo what somebody with a stolen password
+//! may have set up.
 
 use axum::{
     extract::State,
@@ -9,7 +10,7 @@ use ppsw_policy::files::control;
 
 use super::{
     clean_up::{self, Part},
-    member::{Member, is_own_lock},
+    member::{Member, is_help_desk_lock},
 };
 use crate::{
     entry::Problem,
@@ -22,7 +23,8 @@ use crate::{
     users::named::NamedUser,
 };
 
-/// With more domains and lists than this, their histories are searched only on request.
+/// If the site has more domains and lists than this, their histories are searched for the user's
+/// changes only on request.
 const HISTORIES_MAX: usize = 200;
 
 const NO_NAME: &str = "Enter the name or the address of one user";
@@ -53,7 +55,7 @@ async fn show(member: &Member<'_>, form: &Form, problems: &[Problem]) -> Respons
         named: &named,
         addresses: Vec::new(),
         delivery: ppsw_policy::Delivery::default(),
-        can_unlock: locks.iter().all(is_own_lock),
+        can_unlock: locks.iter().all(is_help_desk_lock),
         locks,
         changes: None,
     };
@@ -79,9 +81,9 @@ pub(crate) async fn change(
         .ok_or_else(|| PageError::Form(format!("{NO_NAME}.")))?;
     let name = named.name.as_str();
     let reason = form.get("reason").trim();
-    let mut query = vec![("user", name), ("done", "yes")];
+    let mut redirect_query = vec![("user", name), ("done", "yes")];
     match form.get("action") {
-        "lock" if !(1..=REASON_BYTES_MAX).contains(&reason.len()) || control(reason).is_some() => {
+        "lock" if !is_valid_reason(reason) => {
             let problem = Problem::new("reason", "enter a reason in one line");
             return Ok(show(&member, &form, &[problem]).await);
         }
@@ -94,20 +96,26 @@ pub(crate) async fn change(
         }
         "undo" => {
             clean_up::undo(&member, &named, form.get("page"), form.get("number")).await?;
-            query.push(("changes", "yes"));
+            redirect_query.push(("changes", "yes"));
         }
         action => {
             let parts = Part::for_action(action).ok_or(PageError::NoPage)?;
             clean_up::remove(&member, &named, parts).await?;
         }
     }
-    Ok(Redirect::to(&format!("/manage/helpdesk/users?{}", pages::query(&query))).into_response())
+    Ok(Redirect::to(&format!("/manage/helpdesk/users?{}", pages::query(&redirect_query)))
+        .into_response())
+}
+
+/// Whether the reason for a lock has a permitted length and no control characters except tabs.
+fn is_valid_reason(reason: &str) -> bool {
+    (1..=REASON_BYTES_MAX).contains(&reason.len()) && control(reason).is_none()
 }
 
 /// Fails if an administrator has locked the user. That rules out locking as well as unlocking,
 /// because a new lock would replace the administrator's.
-fn check_locks(site: &Site, named: &NamedUser) -> Result<(), PageError> {
-    if named.locks(site).iter().all(is_own_lock) {
+fn refuse_if_locked_by_administrator(site: &Site, named: &NamedUser) -> Result<(), PageError> {
+    if named.locks(site).iter().all(is_help_desk_lock) {
         return Ok(());
     }
     Err(PageError::Refused(pages::users::LOCKED_BY_ADMINISTRATOR.to_owned()))
@@ -118,12 +126,12 @@ async fn lock(member: &Member<'_>, named: &NamedUser, reason: &str) -> Result<()
         let text = "You cannot lock yourself, because you could not undo that.";
         return Err(PageError::Form(text.to_owned()));
     }
-    check_locks(member.site, named)?;
+    refuse_if_locked_by_administrator(member.site, named)?;
     Ok(member.site.cluster.lock(&named.name, &member.title(), reason).await?)
 }
 
 async fn unlock(member: &Member<'_>, named: &NamedUser) -> Result<(), PageError> {
-    check_locks(member.site, named)?;
+    refuse_if_locked_by_administrator(member.site, named)?;
     let cluster = &member.site.cluster;
     for lock in named.locks(member.site) {
         // Unlocking one name may have unlocked the others.

@@ -32,7 +32,7 @@ use crate::{
 const LINK_DAYS: u64 = 3;
 
 /// Limits confirmation requests, so that a user cannot flood a stranger with them.
-const CONFIRMATIONS: Limit = Limit {
+const CONFIRMATION_LIMIT: Limit = Limit {
     requests: 10,
     seconds: 24 * 3_600,
     refusal: "You have asked for many confirmations today. Use the last link, or try again in a few hours.",
@@ -44,7 +44,7 @@ pub(crate) async fn change(
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &[UserPage::Forwarding]).await?;
-    me.count_change().await?;
+    me.enforce_change_limit().await?;
     // `seen` is the forwarding with which the form was shown.
     if form.has("seen") && form.get("seen") != pages::settings::seen_forwarding(&me.record()) {
         let why = "your forwarding has changed since you opened this page; check it above, and repeat this to replace it";
@@ -89,14 +89,14 @@ async fn read_target(me: &Me<'_>, typed: &str) -> Result<String, Problem> {
     let address = one_address(typed).map_err(|why| Problem::new("address", why))?;
     let rewritten = me.configuration.rewrite(&address, AddressPlace::EnvelopeRecipient);
     let address = rewritten.map_or(address, |it| it.new);
-    match objection(me, &address).await {
+    match refusal_reason(me, &address).await {
         Some(why) => Err(Problem::new("address", why)),
         None => Ok(address),
     }
 }
 
 /// Returns why the user's mail cannot go to an address.
-async fn objection(me: &Me<'_>, address: &str) -> Option<String> {
+async fn refusal_reason(me: &Me<'_>, address: &str) -> Option<String> {
     if me.configuration.leads_to(address, &me.account).await {
         return Some(format!(
             "Mail to {address} comes back to you, so this would be a loop. Choose another address."
@@ -112,7 +112,7 @@ async fn objection(me: &Me<'_>, address: &str) -> Option<String> {
 
 /// Mails a confirmation link to the new address, and records the pending request.
 async fn request_confirmation(me: &Me<'_>, forwarding: Forwarding) -> Result<Response, PageError> {
-    me.count("question", &CONFIRMATIONS).await?;
+    me.enforce_limit("question", &CONFIRMATION_LIMIT).await?;
     let key = random();
     let to = forwarding.address.clone();
     let until_ms = me.site.cluster.now_ms() + LINK_DAYS * 24 * 3_600 * 1_000;
@@ -122,10 +122,10 @@ async fn request_confirmation(me: &Me<'_>, forwarding: Forwarding) -> Result<Res
         until_ms,
     };
 
-    let own = me.addresses.join(" and ");
+    let own_addresses = me.addresses.join(" and ");
     let url = &me.site.settings.url;
     let text = format!(
-        "The owner of {own}\nwants their mail to be forwarded to this address.\n\n\
+        "The owner of {own_addresses}\nwants their mail to be forwarded to this address.\n\n\
          If that is you, open this link within {LINK_DAYS} days, and sign in:\n\n\
          {url}/manage/me/forwarding/confirm?link={key}\n\n\
          Otherwise, ignore this message. Nothing will be forwarded to you.\n"
@@ -144,11 +144,11 @@ async fn request_confirmation(me: &Me<'_>, forwarding: Forwarding) -> Result<Res
         Ok(())
     })
     .await?;
-    Ok(SavedChange::Asked.redirect())
+    Ok(SavedChange::LinkSent.redirect())
 }
 
-/// Returns the forwarding that a link confirms. It is valid only in the session of the user who has asked for it, so
-/// the owner of a mistyped address cannot take their mail.
+/// Returns the forwarding that a link confirms. It is valid only in the session of the user who has
+/// asked for it, so the owner of a mistyped address cannot take their mail.
 fn pending_forwarding(me: &Me<'_>, link: &str) -> Result<Forwarding, PageError> {
     if let Some(pending) = me.record().unconfirmed_forwarding
         && pending.confirmation_key_hash == secret_hash(link.as_bytes())
@@ -179,7 +179,7 @@ pub(crate) async fn confirm(
     let me = Me::admit(&site, &user, &[UserPage::Forwarding]).await?;
     let forwarding = pending_forwarding(&me, form.get("link"))?;
     // Others may have changed their forwarding since the request.
-    if let Some(why) = objection(&me, &forwarding.address).await {
+    if let Some(why) = refusal_reason(&me, &forwarding.address).await {
         return Err(PageError::Form(why));
     }
     set_forwarding(&me, Some(forwarding)).await
@@ -187,19 +187,21 @@ pub(crate) async fn confirm(
 
 /// Replaces or ends the forwarding at once.
 async fn set_forwarding(me: &Me<'_>, new: Option<Forwarding>) -> Result<Response, PageError> {
-    // The notices come first: somebody who has stolen a password must not be able to divert mail unnoticed.
+    // The notices come first: somebody who has stolen a password must not be able to divert mail
+    // unnoticed.
     for notice in notices(me.site, &me.addresses, me.record().forwarding.as_ref(), new.as_ref()) {
         me.site.cluster.notify(&notice).await?;
     }
-    let done = match &new {
+    let audit_text = match &new {
         Some(Forwarding { address, keeps_copy: true }) => {
             format!("forwards a copy of their mail to {address}")
         }
         Some(Forwarding { address, .. }) => format!("forwards their mail to {address}"),
         None => "stopped forwarding their mail".to_owned(),
     };
-    me.change(&done, |record| {
+    me.change(&audit_text, |record| {
         record.forwarding.clone_from(&new);
+        // If the target address has had an earlier owner, its present one is recorded.
         record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
         record.unconfirmed_forwarding = None;
         Ok(())
@@ -216,7 +218,7 @@ pub(crate) fn notices(
     new: Option<&Forwarding>,
 ) -> Vec<Notice> {
     let Some(mailbox) = addresses.first().filter(|_| old != new) else { return Vec::new() };
-    let now = match new {
+    let change_text = match new {
         Some(Forwarding { address, keeps_copy: true }) => {
             format!("now goes to {address}, and also to this mailbox")
         }
@@ -225,8 +227,10 @@ pub(crate) fn notices(
         }
         None => "no longer goes to the forwarding address that you had chosen".to_owned(),
     };
-    let mut notices =
-        vec![Notice { is_for_mailbox: true, ..change_notice(site, addresses, mailbox, &now) }];
+    let mut notices = vec![Notice {
+        is_for_mailbox: true,
+        ..change_notice(site, addresses, mailbox, &change_text)
+    }];
 
     if let Some(old) = old
         && new.is_none_or(|new| !AddrSpec::new(&new.address).is_same(&old.address))
@@ -238,6 +242,7 @@ pub(crate) fn notices(
     notices
 }
 
+/// Builds a notice in which `change` completes the sentence "Mail for `addresses` …".
 fn change_notice(site: &Site, addresses: &[String], to: &str, change: &str) -> Notice {
     Notice {
         to: to.to_owned(),

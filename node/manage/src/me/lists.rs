@@ -31,35 +31,36 @@ pub(crate) async fn page(
     let me = Me::admit(&site, &user, &[UserPage::Lists]).await?;
     let tables = me.configuration.tables();
     let domain = list_domain(&site);
-    let names =
+    let list_names =
         tables.names().filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
     let aliases = me.configuration.aliases_of(&me.account);
 
-    let mut all = Vec::new();
-    for name in names {
+    let mut memberships = Vec::new();
+    for name in list_names {
         let list = List { name, domain: &domain };
-        for address in addresses_in(&me, &aliases, name) {
-            all.push(Membership {
+        for address in subscribed_addresses(&me, &aliases, name) {
+            memberships.push(Membership {
                 list,
                 address,
                 description: Settings::of(tables, &list).description,
             });
         }
     }
-    all.sort_by_key(|membership| membership.list.name);
+    memberships.sort_by_key(|membership| membership.list.name);
     let has_left = query.has("left");
-    Ok(pages::me::lists(&me.frame(), &all, has_left))
+    Ok(pages::me::lists(&me.frame(), &memberships, has_left))
 }
 
 /// Returns the addresses with which the user is a member of a list.
-fn addresses_in(me: &Me<'_>, aliases: &[String], list: &str) -> Vec<String> {
+fn subscribed_addresses(me: &Me<'_>, aliases: &[String], list: &str) -> Vec<String> {
     let lines =
         me.configuration.tables().lines(&format!("lists/{list}/members")).unwrap_or_default();
-    let all = me.addresses.iter().chain(aliases);
-    let names: BTreeSet<&str> = all.map(|address| AddrSpec::new(address).local()).collect();
+    let own_addresses = me.addresses.iter().chain(aliases);
+    let local_parts: BTreeSet<&str> =
+        own_addresses.map(|address| AddrSpec::new(address).local()).collect();
     lines
         .iter()
-        .filter(|line| may_name_any(line, &names))
+        .filter(|line| may_have_local_part(line, &local_parts))
         .filter_map(|line| key(Kind::List, line))
         .filter(|address| is_own_address(me, aliases, address))
         .collect()
@@ -67,7 +68,7 @@ fn addresses_in(me: &Me<'_>, aliases: &[String], list: &str) -> Vec<String> {
 
 /// Whether the line of a member may have one of these local parts. A site has millions of such
 /// lines, so most are ruled out without parsing them.
-fn may_name_any(line: &str, local_parts: &BTreeSet<&str>) -> bool {
+fn may_have_local_part(line: &str, local_parts: &BTreeSet<&str>) -> bool {
     for name in local_parts {
         let start = line.as_bytes().get(..name.len());
         if !name.is_ascii() || start.is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes())) {
@@ -96,13 +97,14 @@ pub(crate) async fn leave(
     let list = form.get("list");
     let address = form.get("address");
     let aliases = me.configuration.aliases_of(&me.account);
-    if !addresses_in(&me, &aliases, list).iter().any(|own| own == address) {
+    if !subscribed_addresses(&me, &aliases, list).iter().any(|own| own == address) {
         return Err(PageError::Form(
             "You are not a member of this list with this address.".to_owned(),
         ));
     }
 
-    set_member(&site, &list.to_lowercase(), address, false)
+    let is_member = false;
+    set_member(&site, &list.to_lowercase(), address, is_member)
         .await
         .map_err(PageError::Unavailable)?;
     site.cluster.audit(Actor::User(&user.name), &format!("left the list {list} as {address}"));

@@ -31,14 +31,14 @@ use crate::{
     typed, unrecorded,
 };
 
-const SEARCHES: Limit = Limit {
+const SEARCH_LIMIT: Limit = Limit {
     requests: 60,
     seconds: 60,
     refusal: "You have looked at your mail very often. Try again in a minute.",
 };
 
-/// Time that a search waits for those of other users.
-const TURN_TIME: Duration = Duration::from_secs(1);
+/// Only a limited number of searches run at once. This is how long a search waits for its turn.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many messages of the quarantine are shown above the log.
 const HELD_SHOWN: usize = 3;
@@ -53,9 +53,9 @@ pub(crate) async fn page(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &[UserPage::Mail]).await?;
-    me.count("search", &SEARCHES).await?;
+    me.enforce_limit("search", &SEARCH_LIMIT).await?;
 
-    let party = party(&me).await;
+    let party = wide_party(&me).await;
     let found = find(&me, party.clone(), &query).await?;
     let forwarding = me.record().forwarding.map(|forwarding| forwarding.address);
     let mut rows = Vec::new();
@@ -71,8 +71,8 @@ pub(crate) async fn page(
 
     let held = me.quarantine().list().await;
     let is_first_page = query.get("q").is_empty() && !query.has("until");
-    let newest = held.messages.chunks(HELD_SHOWN).next().filter(|_| is_first_page);
-    let subjects = me.quarantine().subjects(newest.unwrap_or_default()).await;
+    let shown_count = if is_first_page { held.messages.len().min(HELD_SHOWN) } else { 0 };
+    let subjects = me.quarantine().subjects(&held.messages[..shown_count]).await;
     let page = MailPage {
         rows: &rows,
         older_ms: found.older_ms,
@@ -87,7 +87,7 @@ pub(crate) async fn page(
 
 /// Searches the mail log for one page of the user's mail.
 async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<SearchResults, PageError> {
-    let Ok(_turn) = timeout(TURN_TIME, me.site.user_searches().acquire()).await else {
+    let Ok(_permit) = timeout(PERMIT_TIMEOUT, me.site.user_searches().acquire()).await else {
         return Err(PageError::Unavailable(
             "Many people are searching their mail. Try again in a moment.".to_owned(),
         ));
@@ -97,8 +97,9 @@ async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<SearchResults, P
     // The search begins on the user's first day, or the mail of an earlier owner of the name would
     // fill the pages. That does not apply after a rename, when older mail is the user's own.
     let has_one_name = me.configuration.former_addresses(&me.account).is_empty();
-    let first_day = if has_one_name { me.configuration.first_day(&me.account) } else { 0 };
-    let since_ms = week_ago.max(first_day);
+    let owned_since_ms = if has_one_name { me.configuration.first_day(&me.account) } else { 0 };
+    let since_ms = week_ago.max(owned_since_ms);
+    // The link to older mail sets `until`. Zero leaves the end of the period open.
     let until_ms =
         form.get("until").parse().map_or(0, |ms: u64| ms.clamp(since_ms, since_ms + 2 * WEEK_MS));
 
@@ -120,17 +121,17 @@ async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<SearchResults, P
 }
 
 /// Describes all mail that may be the user's.
-async fn party(me: &Me<'_>) -> Party {
+async fn wide_party(me: &Me<'_>) -> Party {
     let addresses = unrecorded::addresses(&me.configuration, &me.account).await;
     Party {
-        users: keys(&me.configuration.login_names(&me.account)),
-        addresses: keys(&addresses),
+        users: address_keys(&me.configuration.login_names(&me.account)),
+        addresses: address_keys(&addresses),
         delimiters: Some(me.configuration.delimiters().to_owned()),
         personalities: me.configuration.inside_acls(),
     }
 }
 
-fn keys(addresses: &[String]) -> Vec<String> {
+fn address_keys(addresses: &[String]) -> Vec<String> {
     addresses.iter().map(|address| AddrSpec::new(address).key()).collect()
 }
 
@@ -144,12 +145,15 @@ fn party_at_arrival(me: &Me<'_>, party: &Party, mail: &Mail) -> Party {
     let arrival_ms = mail.time_ms();
     let Me { configuration, account, .. } = me;
 
-    let mut recorded = BTreeMap::new();
+    // Collect the owners that the log has recorded, and the logins that were the user's.
+    let mut recorded_owners = BTreeMap::new();
     let mut users = Vec::new();
     for event in events {
         let sender = event.sender.iter().map(|sender| (sender, event.sender_owner()));
-        let known = sender.chain(event.owners()).filter(|(_, owner)| *owner != Owner::Unrecorded);
-        recorded.extend(known.map(|(address, owner)| (AddrSpec::new(address).key(), owner)));
+        let with_owner =
+            sender.chain(event.owners()).filter(|(_, owner)| *owner != Owner::Unrecorded);
+        recorded_owners
+            .extend(with_owner.map(|(address, owner)| (AddrSpec::new(address).key(), owner)));
 
         let login = AddrSpec::new(&event.authenticated).key();
         let owner = event.user_owner();
@@ -159,10 +163,10 @@ fn party_at_arrival(me: &Me<'_>, party: &Party, mail: &Mail) -> Party {
         }
     }
 
-    let named = events.iter().flat_map(|event| event.all_addresses().chain(&event.sender));
-    let mut addresses: BTreeSet<String> = named.map(|it| AddrSpec::new(it).key()).collect();
+    let mentioned = events.iter().flat_map(|event| event.all_addresses().chain(&event.sender));
+    let mut addresses: BTreeSet<String> = mentioned.map(|it| AddrSpec::new(it).key()).collect();
     // The members of a group are found only at delivery, so they have no recorded owner.
-    addresses.retain(|address| match recorded.get(address) {
+    addresses.retain(|address| match recorded_owners.get(address) {
         Some(owner) => configuration.is_owner(account, owner, address, arrival_ms),
         None => {
             party.owns(address)

@@ -5,6 +5,9 @@
 //!
 //! For a sender, all events are replayed, and the results appear under the addresses that they have
 //! given. For a recipient, the attempts for other people are removed before the replay.
+//!
+//! To *replay* events is to build a [`MessageHistory`] from them, in which an [`End`] is the latest
+//! result for one address.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +37,8 @@ impl Reader<'_> {
         self.party.owns(address) || (self.is_mailbox)(address)
     }
 
-    /// Whether the user's copy of a message was the object of a verb such as `released`.
-    fn has_verb(&self, history: &MessageHistory, verb: &str) -> bool {
+    /// Whether a queue action such as `released` was applied to the user's copy of a message.
+    fn own_copy_was(&self, history: &MessageHistory, verb: &str) -> bool {
         history.events.iter().any(|event| event.verb == verb && self.party.receives(event))
     }
 }
@@ -44,7 +47,7 @@ impl Reader<'_> {
 pub(super) fn rows(mail: Mail, reader: &Reader<'_>) -> Vec<Row> {
     let party = reader.party;
     match mail {
-        Mail::Refused(event) => refused(&event, party),
+        Mail::Refused(event) => refusal_rows(&event, party),
         Mail::Accepted(mut events) => {
             // The names and notes of operators are for their colleagues.
             for event in &mut events {
@@ -52,14 +55,14 @@ pub(super) fn rows(mail: Mail, reader: &Reader<'_>) -> Vec<Row> {
                 event.reason.clear();
             }
             let is_sent = events.iter().any(|event| party.has_sent(event));
-            let sent = if is_sent { sent(events.clone()) } else { None };
-            sent.into_iter().chain(received(events, reader)).collect()
+            let sent = if is_sent { row_for_sender(events.clone()) } else { None };
+            sent.into_iter().chain(row_for_recipient(events, reader)).collect()
         }
     }
 }
 
 /// Describes a refusal. Its sender sees all recipients, and a recipient only their own addresses.
-fn refused(event: &Event, party: &Party) -> Vec<Row> {
+fn refusal_rows(event: &Event, party: &Party) -> Vec<Row> {
     let is_sent = party.has_sent(event);
     let mut row = Row::from_refusal(event);
     row.is_sent = is_sent;
@@ -68,20 +71,21 @@ fn refused(event: &Event, party: &Party) -> Vec<Row> {
 }
 
 /// Describes a message to its sender, with one outcome for each address that they have given.
-fn sent(events: Vec<Event>) -> Option<Row> {
+fn row_for_sender(events: Vec<Event>) -> Option<Row> {
     let history = MessageHistory::new(events)?;
-    // A recipient that a rule has added borrows the given address of one that was accepted.
+    // `given` is the address from RCPT. A recipient that a rule has added shares it with an
+    // original one. Each is reported once, and a replaced recipient takes precedence.
     let (replaced, queued): (Vec<_>, Vec<_>) =
         history.recipients.iter().partition(|it| it.end.state == State::Replaced);
 
-    let mut seen = BTreeSet::new();
+    let mut reported_addresses = BTreeSet::new();
     let mut outcomes = Vec::new();
     for recipient in replaced.into_iter().chain(queued) {
-        if seen.insert(&recipient.given) {
+        if reported_addresses.insert(&recipient.given) {
             outcomes.push(outcome_for_sender(&history, recipient));
         }
     }
-    Some(Row { is_sent: true, outcomes, ..row(&history) })
+    Some(Row { is_sent: true, outcomes, ..base_row(&history) })
 }
 
 fn outcome_for_sender(history: &MessageHistory, recipient: &Recipient) -> RecipientOutcome {
@@ -103,7 +107,7 @@ fn outcome_for_sender(history: &MessageHistory, recipient: &Recipient) -> Recipi
 }
 
 /// Describes a message to one of its recipients. Returns `None` if it was not meant for them.
-fn received(mut events: Vec<Event>, reader: &Reader<'_>) -> Option<Row> {
+fn row_for_recipient(mut events: Vec<Event>, reader: &Reader<'_>) -> Option<Row> {
     let party = reader.party;
     // Nodes answer in any order, but the page should always show the same address.
     events.sort();
@@ -129,13 +133,15 @@ fn received(mut events: Vec<Event>, reader: &Reader<'_>) -> Option<Row> {
         }
     }
 
-    // Other addresses may be those of an archive, whose copies are none of the user's business.
-    let (is_known, end) = ends.into_iter().min_by_key(|(is_known, end)| (!is_known, end.state))?;
+    // Prefer an address that the user knows, because others may be those of an archive. Among
+    // equals, take the state that is furthest from being delivered.
+    let (knows_address, end) =
+        ends.into_iter().min_by_key(|(knows_address, end)| (!knows_address, end.state))?;
     let status = status_for_recipient(&history, end, reader, is_diverted);
     let shows_reply =
-        is_known && matches!(status, DeliveryStatus::Deferred | DeliveryStatus::Bounced);
+        knows_address && matches!(status, DeliveryStatus::Deferred | DeliveryStatus::Bounced);
     let detail = if shows_reply { end.reply.clone() } else { String::new() };
-    Some(Row { outcomes: vec![RecipientOutcome { address, status, detail }], ..row(&history) })
+    Some(Row { outcomes: vec![RecipientOutcome { address, status, detail }], ..base_row(&history) })
 }
 
 /// Refines a result for the recipient. `is_diverted` means that their address has led to others.
@@ -147,13 +153,13 @@ fn status_for_recipient(
 ) -> DeliveryStatus {
     let was_spam = history.events.iter().any(|event| event.held_as_spam);
     match end.state {
-        State::Bounced if was_spam && reader.has_verb(history, "dropped") => {
+        State::Bounced if was_spam && reader.own_copy_was(history, "dropped") => {
             DeliveryStatus::Deleted
         }
         State::Delivered if delivered_to(history).any(|to| reader.forwards_to(to)) => {
             DeliveryStatus::Forwarded
         }
-        State::Delivered if reader.has_verb(history, "released") => DeliveryStatus::Released,
+        State::Delivered if reader.own_copy_was(history, "released") => DeliveryStatus::Released,
         State::Delivered
             if is_diverted && !delivered_to(history).any(|to| reader.receives_at(to)) =>
         {
@@ -172,7 +178,7 @@ fn is_attempt(event: &Event) -> bool {
     matches!(event.kind, Kind::Delivery | Kind::Deferral | Kind::Failure)
 }
 
-fn row(history: &MessageHistory) -> Row {
+fn base_row(history: &MessageHistory) -> Row {
     Row {
         time_ms: time_ms(&history.received),
         id: history.id.clone(),
@@ -194,7 +200,7 @@ mod tests {
         let party = Party { addresses, ..Party::default() };
         for events in [vec![arrival.clone(), delivery.clone()], vec![delivery, arrival]] {
             let reader = Reader { party: &party, forwarding: None, is_mailbox: &|_| false };
-            let row = received(events, &reader).unwrap();
+            let row = row_for_recipient(events, &reader).unwrap();
             assert_eq!(row.outcomes[0].address, "anna@a.example");
         }
     }

@@ -29,7 +29,7 @@ const SENDERS_MAX: usize = 20;
 const RATE_MAX: u32 = 10_000;
 
 /// The default rate is enough for a printer or a person, and too little for a spammer.
-const USUAL_RATE: &str = "100";
+const DEFAULT_RATE: &str = "100";
 
 pub(crate) async fn page(
     State(site): State<Site>,
@@ -54,15 +54,15 @@ fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
         passwords.push((me.site.cluster.last_use(password.id()), password));
     }
 
-    let mut fresh = Form::default();
-    fresh.set("senders", me.addresses.join("\n"));
-    fresh.set("rate", USUAL_RATE.to_owned());
+    let mut default_form = Form::default();
+    default_form.set("senders", me.addresses.join("\n"));
+    default_form.set("rate", DEFAULT_RATE.to_owned());
     pages::passwords::passwords(
         me.site,
         &me.frame(),
         me.account.name(),
         &passwords,
-        page.typed.unwrap_or(&fresh),
+        page.typed.unwrap_or(&default_form),
         &page,
     )
 }
@@ -81,7 +81,7 @@ pub(crate) async fn change(
     }
 
     let secret = random::password();
-    let password = match read(&me, &form) {
+    let password = match read_new_password(&me, &form) {
         Ok(password) => ApplicationPassword { hash: secret_hash(secret.as_bytes()), ..password },
         Err(problems) => {
             return Ok(show(
@@ -91,9 +91,9 @@ pub(crate) async fn change(
         }
     };
 
-    me.count_change().await?;
-    let done = format!("created the application password {:?}", password.name);
-    me.change(&done, |record| add(&me, record, &password)).await?;
+    me.enforce_change_limit().await?;
+    let audit_text = format!("created the application password {:?}", password.name);
+    me.change(&audit_text, |record| add(&me, record, &password)).await?;
     Ok(show(&me, PasswordsPage { secret: Some(&secret), ..PasswordsPage::default() }))
 }
 
@@ -115,12 +115,12 @@ fn find(me: &Me<'_>, id: &str) -> Result<ApplicationPassword, PageError> {
 
 async fn renew(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     let name = find(me, id)?.name;
-    me.count_change().await?;
-    let longest = me.configuration.options().application_password_expiry;
+    me.enforce_change_limit().await?;
+    let max_lifetime = me.configuration.options().application_password_expiry;
     me.change(&format!("renewed the application password {name:?}"), |record| {
         for password in &mut record.application_passwords {
             if password.id() == id {
-                password.validity.renew(longest, me.site.cluster.now_ms());
+                password.validity.renew(max_lifetime, me.site.cluster.now_ms());
             }
         }
         Ok(())
@@ -141,12 +141,12 @@ async fn revoke(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
 }
 
 /// Returns the stored form of a permitted sender, in which a domain begins with `@`.
-fn with_at(entry: String) -> String {
+fn stored_sender(entry: String) -> String {
     if entry.contains('@') { entry } else { format!("@{entry}") }
 }
 
 /// Reads the form for a new password. The caller fills in its hash.
-fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
+fn read_new_password(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
     let mut problems = Vec::new();
     let name = form.get("name").trim().to_owned();
     if !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) || control(&name).is_some() {
@@ -165,7 +165,7 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
 
     let senders = match senders(form.get("senders"), SENDERS_MAX) {
         Ok(entries) if entries.is_empty() => me.addresses.clone(),
-        Ok(entries) => entries.into_iter().map(with_at).collect(),
+        Ok(entries) => entries.into_iter().map(stored_sender).collect(),
         Err(why) => {
             problems.push(Problem::new("senders", why));
             Vec::new()
@@ -173,7 +173,7 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
     };
 
     let rate = match form.get("rate").trim() {
-        "" => USUAL_RATE,
+        "" => DEFAULT_RATE,
         rate => rate,
     };
     let recipients_per_hour = rate.parse().unwrap_or_default();
@@ -181,16 +181,21 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
         problems.push(Problem::new("rate", format!("enter a number from 1 to {RATE_MAX}")));
     }
 
-    let longest = me.configuration.options().application_password_expiry;
-    let validity = validity::read(me.site, form, longest).map_err(|problem| problems.push(problem));
+    let max_lifetime = me.configuration.options().application_password_expiry;
+    let validity = validity::read(me.site, form, max_lifetime);
+    let validity = validity.unwrap_or_else(|problem| {
+        problems.push(problem);
+        <_>::default()
+    });
     let password = ApplicationPassword {
         hash: String::new(),
         name,
         created_ms: me.site.cluster.now_ms(),
         recipients_per_hour,
+        // If the user has an entry in `users/passwd`, this password ends with that entry.
         needs_entry: me.configuration.has_password(&me.account),
         senders,
-        validity: validity.unwrap_or_default(),
+        validity,
     };
     if problems.is_empty() { Ok(password) } else { Err(problems) }
 }

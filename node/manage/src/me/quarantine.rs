@@ -40,10 +40,10 @@ use crate::{
     typed,
 };
 
-/// The quarantine comes with either of these pages.
+/// A user has access to the quarantine if the site offers either of these pages.
 const PAGES: [UserPage; 2] = [UserPage::Mail, UserPage::Spam];
 
-const REQUESTS: Limit = Limit {
+const REQUEST_LIMIT: Limit = Limit {
     requests: 240,
     seconds: 60,
     refusal: "You have used your quarantine very often. Try again in a minute.",
@@ -55,7 +55,7 @@ const PAGE_SIZE: usize = 25;
 /// How much of a message is searched for its text and its attachments.
 const PREVIEW_BYTES: usize = 8 << 20;
 
-/// After a double click, the second request waits this long for the first.
+/// After a double click, the second request checks at this interval whether the first is done.
 const DOUBLE_CLICK_PAUSE: Duration = Duration::from_millis(200);
 const DOUBLE_CLICK_PAUSES_MAX: usize = 10;
 
@@ -74,17 +74,18 @@ pub(crate) async fn page(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &PAGES).await?;
-    me.count("quarantine", &REQUESTS).await?;
+    me.enforce_limit("quarantine", &REQUEST_LIMIT).await?;
     Ok(show(&me, &query, None).await)
 }
 
 /// Renders the list at the position that `query` names. After a `problem`, that is the posted form.
 async fn show(me: &Me<'_>, query: &Form, problem: Option<&str>) -> Response {
     let mut listing = me.quarantine().list().await;
-    let wanted = typed::bare(query.get("q")).to_lowercase();
+    let search_text = typed::bare(query.get("q")).to_lowercase();
+    // This counts the messages whose subjects the search could not read.
     let mut unsearched = 0;
-    if !wanted.is_empty() {
-        unsearched = me.quarantine().search(&mut listing.messages, &wanted).await;
+    if !search_text.is_empty() {
+        unsearched = me.quarantine().search(&mut listing.messages, &search_text).await;
     }
     let paging = Paging::new(query.get("page"), listing.messages.len(), PAGE_SIZE);
     let subjects = me.quarantine().subjects(paging.slice(&listing.messages)).await;
@@ -109,7 +110,7 @@ pub(crate) async fn preview(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &PAGES).await?;
-    me.count("quarantine", &REQUESTS).await?;
+    me.enforce_limit("quarantine", &REQUEST_LIMIT).await?;
     let Some(message) = me.quarantine().find(&id).await?.pop() else {
         return Err(PageError::Form(NOT_HELD.to_owned()));
     };
@@ -149,9 +150,9 @@ pub(crate) async fn decide(
     let action = read_action(&form)?;
     let pages: &[UserPage] = if action.concerns_sender() { &[UserPage::Spam] } else { &PAGES };
     let me = Me::admit(&site, &user, pages).await?;
-    me.count("quarantine", &REQUESTS).await?;
+    me.enforce_limit("quarantine", &REQUEST_LIMIT).await?;
 
-    let problem = match apply(&me, action, &form).await {
+    let problem = match apply_to_selected(&me, action, &form).await {
         Ok(0) if form.has("id") => NOT_HELD.to_owned(),
         Ok(0) => "Tick the messages first.".to_owned(),
         Ok(count) => {
@@ -173,34 +174,36 @@ fn read_action(form: &Form) -> Result<Action, PageError> {
 }
 
 /// Applies an action to the messages of a form, and returns how many of them were still held.
-async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageError> {
+async fn apply_to_selected(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageError> {
     if form.all("id").count() > PAGE_SIZE {
         return Err(PageError::Form(format!("Choose at most {PAGE_SIZE} messages at a time.")));
     }
     let mut count = 0;
     for id in form.all("id") {
         // A message is listed once for each of the user's addresses that it was sent to.
-        let own = me.quarantine().find(id).await?;
-        if let Some(message) = own.first().filter(|_| action.concerns_sender()) {
+        let own_copies = me.quarantine().find(id).await?;
+        if let Some(message) = own_copies.first()
+            && action.concerns_sender()
+        {
             accept_or_refuse_sender(me, action, message).await?;
         }
-        let mut is_done = false;
-        for message in &own {
-            is_done |= operate(me, action, message).await?;
+        let mut was_held = false;
+        for message in &own_copies {
+            was_held |= apply_to_copy(me, action, message).await?;
         }
-        count += usize::from(is_done);
+        count += usize::from(was_held);
     }
     Ok(count)
 }
 
 /// Applies an action to one recipient of a message. Returns false if it is no longer held.
-async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool, PageError> {
-    let wanted = queue_action(me, action, message, &me.user.name);
-    let error = match me.site.cluster.operate(&message.id, Some(&message.recipient), &wanted).await
-    {
-        Ok(is_done) => return Ok(is_done),
-        Err(error) => error,
-    };
+async fn apply_to_copy(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool, PageError> {
+    let operation = queue_action(me, action, message, &me.user.name);
+    let error =
+        match me.site.cluster.operate(&message.id, Some(&message.recipient), &operation).await {
+            Ok(was_held) => return Ok(was_held),
+            Err(error) => error,
+        };
 
     // After a double click, the other request may be busy with the same message.
     for _ in 0..DOUBLE_CLICK_PAUSES_MAX {
@@ -245,7 +248,7 @@ async fn accept_or_refuse_sender(
         return Err(PageError::Form(text.to_owned()));
     }
 
-    me.count_change().await?;
+    me.enforce_change_limit().await?;
     me.change("changed their spam settings", |record| add_sender(record, action, &address)).await
 }
 
@@ -275,7 +278,7 @@ pub(crate) async fn choose_digest(
         let text = "Digests become available when all mail servers have been upgraded.";
         return Err(PageError::Unavailable(text.to_owned()));
     }
-    me.count_change().await?;
+    me.enforce_change_limit().await?;
     let is_wanted = form.get("digest") == "yes";
     me.change("changed their quarantine digest", |record| {
         record.wants_digest = Some(is_wanted);

@@ -21,16 +21,16 @@ use crate::{
 pub(super) enum SavedChange {
     Forwarding,
     /// A confirmation link has been sent to a new forwarding address.
-    Asked,
+    LinkSent,
     Spam,
 }
 
 impl SavedChange {
     /// Returns the name of the change in a URL, and the sentence that confirms it.
-    const fn words(self) -> (&'static str, &'static str) {
+    const fn name_and_confirmation(self) -> (&'static str, &'static str) {
         match self {
             Self::Forwarding => ("forwarding", "Saved. See below where new mail goes."),
-            Self::Asked => (
+            Self::LinkSent => (
                 "asked",
                 "We have sent a link to the new address. Open it to start the forwarding.",
             ),
@@ -39,7 +39,7 @@ impl SavedChange {
     }
 
     pub(super) fn redirect(self) -> Response {
-        Redirect::to(&format!("/manage/me?done={}", self.words().0)).into_response()
+        Redirect::to(&format!("/manage/me?done={}", self.name_and_confirmation().0)).into_response()
     }
 }
 
@@ -49,9 +49,12 @@ pub(crate) async fn page(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &UserPage::ALL).await?;
-    let all =
-        [SavedChange::Forwarding, SavedChange::Asked, SavedChange::Spam].map(SavedChange::words);
-    let done = all.into_iter().find(|(word, _)| *word == query.get("done")).map(|(_, text)| text);
+    let confirmations = [SavedChange::Forwarding, SavedChange::LinkSent, SavedChange::Spam]
+        .map(SavedChange::name_and_confirmation);
+    let done = confirmations
+        .into_iter()
+        .find(|(name, _)| *name == query.get("done"))
+        .map(|(_, text)| text);
     Ok(show(&me, &Form::default(), &[], done).await)
 }
 
@@ -64,6 +67,7 @@ pub(super) async fn show(
 ) -> Response {
     let configuration = &me.configuration;
     let mut record = me.record();
+    // An expired request is not shown. This changes only the local copy of the record.
     record.unconfirmed_forwarding.take_if(|pending| pending.until_ms < me.site.cluster.now_ms());
     let address = me.addresses.first().map_or("", String::as_str);
     let page = SettingsPage {

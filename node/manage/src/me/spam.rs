@@ -30,31 +30,34 @@ pub(crate) async fn change(
     Posted { user, form }: Posted,
 ) -> Result<Response, PageError> {
     let me = Me::admit(&site, &user, &[UserPage::Spam]).await?;
-    let choices = match read(&form) {
+    let choices = match read_typed_choices(&form) {
         Ok(choices) => SpamChoices { hold: choices.hold.filter(|_| may_hold(&me)), ..choices },
         Err(problems) => return Ok(settings::show(&me, &form, &problems, None).await),
     };
-    if let Err(error) = me.count_change().await {
+    if let Err(error) = me.enforce_change_limit().await {
         return Ok(settings::show_failure(&me, &form, "accept", error).await);
     }
 
     // The box `tag` turns on the signing of return paths, by which forged bounces are recognised.
     // If it is untouched, the decision stays with the administrators.
-    let tags = form.has("tag");
-    let seen = Form::parse(form.get("seen").as_bytes());
-    let had_tags =
-        if form.has("seen") { seen.has("tag") } else { me.configuration.tags(me.account.name()) };
-    let has_toggled_tags = can_tag(&me) && tags != had_tags;
+    let wants_tags = form.has("tag");
+    let seen_form = Form::parse(form.get("seen").as_bytes());
+    let had_tags = if form.has("seen") {
+        seen_form.has("tag")
+    } else {
+        me.configuration.tags(me.account.name())
+    };
+    let has_toggled_tags = can_tag(&me) && wants_tags != had_tags;
 
     // A script, or the page of an older version, does not say what it has seen.
-    let seen = if form.has("seen") { Some(as_seen(&seen)) } else { None };
+    let seen = if form.has("seen") { Some(read_seen_choices(&seen_form)) } else { None };
     let saving = me.change("changed their spam settings", |record| {
         record.spam = match &seen {
-            Some(seen) => merged(&record.spam, seen, &choices)?,
+            Some(seen) => merge_choices(&record.spam, seen, &choices)?,
             None => choices.clone(),
         };
         if has_toggled_tags {
-            record.tags_sender = Some(tags);
+            record.tags_sender = Some(wants_tags);
         }
         Ok(())
     });
@@ -65,7 +68,7 @@ pub(crate) async fn change(
 }
 
 /// Reads the choices with which the form was shown.
-fn as_seen(seen: &Form) -> SpamChoices {
+fn read_seen_choices(seen: &Form) -> SpamChoices {
     let [junk, hold, reject] = ["junk", "hold", "reject"].map(|field| seen.get(field).parse().ok());
     let [accepted, refused] =
         ["accept", "refuse"].map(|field| seen.get(field).lines().map(str::to_owned).collect());
@@ -73,7 +76,7 @@ fn as_seen(seen: &Form) -> SpamChoices {
 }
 
 /// Applies only what the user has changed in this form, so that the changes from another tab stay.
-fn merged(
+fn merge_choices(
     current: &SpamChoices,
     seen: &SpamChoices,
     typed: &SpamChoices,
@@ -85,8 +88,8 @@ fn merged(
         junk: if typed.junk == seen.junk { current.junk } else { typed.junk },
         hold: if typed.hold == seen.hold { current.hold } else { typed.hold },
         reject: if typed.reject == seen.reject { current.reject } else { typed.reject },
-        accepted: merged_list(&current.accepted, &seen.accepted, &typed.accepted),
-        refused: merged_list(&current.refused, &seen.refused, &typed.refused),
+        accepted: merge_senders(&current.accepted, &seen.accepted, &typed.accepted),
+        refused: merge_senders(&current.refused, &seen.refused, &typed.refused),
     };
 
     // If a sender has ended up in both lists, the choice in this form wins.
@@ -101,13 +104,14 @@ fn merged(
 }
 
 /// Applies the additions and removals between `seen` and `typed` to the `current` list.
-fn merged_list(current: &[String], seen: &[String], typed: &[String]) -> Vec<String> {
+fn merge_senders(current: &[String], seen: &[String], typed: &[String]) -> Vec<String> {
     let kept = current.iter().filter(|it| typed.contains(it) || !seen.contains(it));
     let added = typed.iter().filter(|it| !seen.contains(it) && !current.contains(it));
     kept.chain(added).cloned().collect()
 }
 
-fn read(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
+/// Reads the submitted choices. The thresholds must not fall from `junk` to `hold` to `reject`.
+fn read_typed_choices(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
     let mut problems = Vec::new();
     let mut minimum = 0;
     let junk = read_threshold(form, "junk", &mut minimum, &mut problems);
@@ -120,9 +124,9 @@ fn read(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
             Vec::new()
         })
     });
-    if let Some(both) = refused.iter().find(|entry| accepted.contains(entry)) {
+    if let Some(sender) = refused.iter().find(|entry| accepted.contains(entry)) {
         problems
-            .push(Problem::new("refuse", format!("{both} is in both lists; remove it from one")));
+            .push(Problem::new("refuse", format!("{sender} is in both lists; remove it from one")));
     }
     if problems.is_empty() {
         Ok(SpamChoices { junk, hold, reject, accepted, refused })
@@ -162,12 +166,13 @@ mod tests {
 
     #[test]
     fn older_tab_changes_only_what_was_edited_in_it() {
-        let choices = |form: &str| as_seen(&Form::parse(form.replace(' ', "%0A").as_bytes()));
+        let choices =
+            |form: &str| read_seen_choices(&Form::parse(form.replace(' ', "%0A").as_bytes()));
         let seen = choices("junk=5&accept=kept dropped moved");
         let current = choices("junk=8&accept=kept dropped friend disputed&refuse=moved");
         let typed = choices("junk=5&hold=10&accept=kept moved&refuse=disputed");
         let expected = choices("junk=8&hold=10&accept=kept friend&refuse=moved disputed");
-        assert_eq!(merged(&current, &seen, &typed).unwrap(), expected);
-        assert!(merged(&current, &seen, &choices("junk=5&hold=5")).is_err());
+        assert_eq!(merge_choices(&current, &seen, &typed).unwrap(), expected);
+        assert!(merge_choices(&current, &seen, &choices("junk=5&hold=5")).is_err());
     }
 }

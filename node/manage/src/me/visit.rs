@@ -43,7 +43,8 @@ pub(super) struct Me<'a> {
 }
 
 impl<'a> Me<'a> {
-    /// Admits a user if one of these pages is offered. Guests of a single sign-on have no address here.
+    /// Admits a user if the site offers any of `pages` and the user has a mail address here. Guests
+    /// who come through single sign-on have none.
     pub(super) async fn admit(
         site: &'a Site,
         user: &'a User,
@@ -76,7 +77,7 @@ impl<'a> Me<'a> {
     }
 
     /// Counts a request of one kind, and fails if the user has exceeded its limit.
-    pub(super) async fn count(&self, kind: &str, limit: &Limit) -> Result<(), PageError> {
+    pub(super) async fn enforce_limit(&self, kind: &str, limit: &Limit) -> Result<(), PageError> {
         let key = format!("{kind} {}", self.account.name());
         if let Some(rate) = Rate::new(limit.requests, Duration::from_secs(limit.seconds))
             && !self.site.cluster.allows(rate, &key).await
@@ -86,18 +87,18 @@ impl<'a> Me<'a> {
         Ok(())
     }
 
-    pub(super) async fn count_change(&self) -> Result<(), PageError> {
-        self.count("change", &CHANGES).await
+    pub(super) async fn enforce_change_limit(&self) -> Result<(), PageError> {
+        self.enforce_limit("change", &CHANGES).await
     }
 
-    /// Saves a change of the record, and logs it as `done`.
+    /// Applies `change` to the user's settings, saves them, and logs `audit_text`.
     pub(super) async fn change(
         &self,
-        done: &str,
+        audit_text: &str,
         change: impl Fn(&mut Record) -> Result<(), PageError> + Send,
     ) -> Result<(), PageError> {
         records::change(self.site, &self.account, &self.user.name, change).await?;
-        self.site.cluster.audit(Actor::User(&self.user.name), done);
+        self.site.cluster.audit(Actor::User(&self.user.name), audit_text);
         Ok(())
     }
 

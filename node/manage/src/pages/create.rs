@@ -12,10 +12,12 @@ use super::{
 use crate::{entry::Problem, form::Form};
 
 pub(crate) struct CreatePage<'a> {
+    /// The input with which the fields are filled.
     pub(crate) typed: &'a Form,
     /// A problem with the field `take_over` asks for a confirmation. Its text is the name of a
     /// domain whose mail has so far gone to another server.
     pub(crate) problems: &'a [Problem],
+    /// The sentence that confirms a creation.
     pub(crate) done: Option<String>,
     /// The domain of all lists, or `None` if the site has no lists.
     pub(crate) list_domain: Option<String>,

@@ -15,31 +15,32 @@ pub(crate) fn describe(delivery: &Delivery) -> Markup {
             p {
                 "Mail "
                 @if delivery.routes.len() > 1 { "for " bdi { (addresses.join(", ")) } " " }
-                (predicate(ordinary, !spam.has_mailbox))
-                @if spam != ordinary { " Mail that is marked as spam " (predicate(spam, false)) }
+                (describe_fate(ordinary, !spam.has_mailbox))
+                @if spam != ordinary { " Mail that is marked as spam " (describe_fate(spam, false)) }
             }
         }
     }
 }
 
-/// Continues a sentence that begins with "Mail". `is_all` says that no other mail reaches the mailbox.
-fn predicate(destinations: &Destinations, is_all: bool) -> Markup {
+/// Continues a sentence that begins with "Mail". `mention_no_copy` allows the remark that no copy
+/// is kept, which would mislead if spam still reached the mailbox.
+fn describe_fate(destinations: &Destinations, mention_no_copy: bool) -> Markup {
     let Destinations { has_mailbox, forwarded, failing } = destinations;
     html! {
         @if !forwarded.is_empty() {
-            "is forwarded to " (named(forwarded))
+            "is forwarded to " (address_list(forwarded))
             @if *has_mailbox { ", and a copy stays in the mailbox." }
-            @else if is_all { ", and no copy is kept." }
+            @else if mention_no_copy { ", and no copy is kept." }
             @else { "." }
         }
         @else if *has_mailbox { "is not forwarded, and stays in the mailbox." }
         @else if failing.is_empty() { "is discarded." }
         @else { "does not arrive." }
-        @if !failing.is_empty() { " It cannot be delivered to " (named(failing)) "." }
+        @if !failing.is_empty() { " It cannot be delivered to " (address_list(failing)) "." }
     }
 }
 
-fn named(addresses: &BTreeSet<String>) -> Markup {
+fn address_list(addresses: &BTreeSet<String>) -> Markup {
     html! {
         @for (index, address) in addresses.iter().take(NAMED_MAX).enumerate() {
             @if index > 0 { ", " }

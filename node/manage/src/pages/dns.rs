@@ -8,23 +8,25 @@ use ppsw_proto::control::{DnsFinding, ReportedSource, dns_finding::State};
 use super::{Visitor, heading, page};
 use crate::rights::ManagedObject;
 
-/// `findings` is `None` if the node could not check.
+/// Renders the results of the DNS checks, and the DMARC and TLS reports of other providers.
+/// `findings` is `None` if the node could not check the records.
 pub(crate) fn dns(
     visitor: &Visitor,
     object: &ManagedObject,
     findings: Option<&[DnsFinding]>,
     reported: &[ReportedSource],
 ) -> Response {
-    let errors = findings.map(|all| all.iter().filter(|it| it.state() == State::Error).count());
+    let error_count =
+        findings.map(|all| all.iter().filter(|it| it.state() == State::Error).count());
     let body = html! {
         (heading(object, &object.name, "DNS"))
-        @match errors {
+        @match error_count {
             None => { div.notice.warn { p { "The records cannot be checked now. Try again in a minute." } } }
             Some(0) => { div.notice.good { p { "The DNS records of this domain have no errors." } } }
-            Some(errors) => {
+            Some(error_count) => {
                 div.notice.bad {
                     p {
-                        "The check found " (counted(errors, "error")) ". Other servers may refuse mail "
+                        "The check found " (counted(error_count, "error")) ". Other servers may refuse mail "
                         "until that is repaired. Give this page to whoever looks after the DNS of the domain."
                     }
                 }
@@ -60,18 +62,18 @@ pub(crate) fn dns(
                 "Other providers report on the mail that claims to come from this domain. Mail that fails is either "
                 "forged, or comes from a service that your SPF and DKIM records do not cover yet."
             }
-            (sources(reported, "dmarc", "Sending address"))
+            (reports_table(reported, "dmarc", "Sending address"))
         }
         section {
             h2 { "Encryption of incoming mail" }
-            (sources(reported, "tls", "Provider"))
+            (reports_table(reported, "tls", "Provider"))
         }
     };
     page(&object.name, Some(visitor), body)
 }
 
 /// Renders the reports of one kind, `dmarc` or `tls`. `title` heads the column of their sources.
-fn sources(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
+fn reports_table(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
     let sources = Vec::from_iter(reported.iter().filter(|it| it.kind == kind));
     html! {
         @if sources.is_empty() {
@@ -83,13 +85,13 @@ fn sources(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
                     @for name in [title, "Passed", "Failed", "Problems", "Reported by"] { th scope="col" { (name) } }
                 } }
                 tbody {
-                    @for one in sources {
+                    @for report in sources {
                         tr {
-                            th scope="row" { (one.source) }
-                            td data-label="Passed" { (one.passed) }
-                            td data-label="Failed" { (one.failed) }
-                            td data-label="Problems" { (one.problems.join(", ")) }
-                            td data-label="Reported by" { (one.reporters.join(", ")) }
+                            th scope="row" { (report.source) }
+                            td data-label="Passed" { (report.passed) }
+                            td data-label="Failed" { (report.failed) }
+                            td data-label="Problems" { (report.problems.join(", ")) }
+                            td data-label="Reported by" { (report.reporters.join(", ")) }
                         }
                     }
                 }

@@ -55,7 +55,7 @@ pub(crate) fn domain(visitor: &Visitor, view: &Domain<'_>) -> Response {
     let name = &view.object.name;
     let path = view.object.page();
     let typed = &view.form;
-    let is_busy =
+    let is_editing =
         !typed.alias.is_empty() || !typed.targets.is_empty() || !typed.problems.is_empty();
     let body = html! {
         (heading(view.object, name, "Addresses"))
@@ -64,12 +64,12 @@ pub(crate) fn domain(visitor: &Visitor, view: &Domain<'_>) -> Response {
             div.notice.warn {
                 p { "These addresses are fetched from " span.code { (url) } ". Change them there." }
             }
-        } @else if is_busy {
-            (form(visitor, view.object, &view.form))
+        } @else if is_editing {
+            (alias_form(visitor, view.object, &view.form))
         }
         section {
             h2 { "Addresses" }
-            @if view.fetched_from.is_none() && !is_busy { p { a href="#add" { "Add an address" } } }
+            @if view.fetched_from.is_none() && !is_editing { p { a href="#add" { "Add an address" } } }
             (search(&path, view.search, "Address, target or note"))
             table {
                 caption { (view.paging.caption("address")) }
@@ -103,7 +103,7 @@ pub(crate) fn domain(visitor: &Visitor, view: &Domain<'_>) -> Response {
             }
             (view.paging.links(&path, view.search))
         }
-        @if view.fetched_from.is_none() && !is_busy { (form(visitor, view.object, typed)) }
+        @if view.fetched_from.is_none() && !is_editing { (alias_form(visitor, view.object, typed)) }
     };
     page(name, Some(visitor), body)
 }
@@ -123,7 +123,7 @@ pub(crate) fn saved(visitor: &Visitor, object: &ManagedObject, record: &Record) 
 }
 
 /// Renders the form that adds an address, or changes an existing one.
-fn form(visitor: &Visitor, object: &ManagedObject, typed: &AliasForm<'_>) -> Markup {
+fn alias_form(visitor: &Visitor, object: &ManagedObject, typed: &AliasForm<'_>) -> Markup {
     let is_new = typed.was.is_empty();
     html! {
         section #add {
@@ -144,6 +144,7 @@ fn form(visitor: &Visitor, object: &ManagedObject, typed: &AliasForm<'_>) -> Mar
                 (typed.field("targets", "Forwards to", "Mail addresses, separated by commas or line breaks.").addresses(3, typed.targets))
                 (typed.field("note", "Note", "For managers only. Optional.").input("text", typed.note))
                 (typed.field("until", "Expiry date", "The address is removed after this day. Optional.").input("date", typed.until))
+                // The script `check.js` shows the result of its check here.
                 p.soft data-told="" role="status" {}
                 div.row {
                     button name="action" value="preview" { "Preview" }

@@ -50,7 +50,7 @@ pub(crate) struct Post<'a> {
 /// Renders the held posts, each with its buttons, and a form to moderate several at once.
 pub(crate) fn held(visitor: &Visitor, view: &HeldPage<'_>) -> Response {
     let path = format!("{}/held", view.object.page());
-    let hidden = html! {
+    let hidden_fields = html! {
         (visitor.key_field())
         input type="hidden" name="q" value=(view.search);
         input type="hidden" name="page" value=(view.paging.number);
@@ -83,14 +83,14 @@ pub(crate) fn held(visitor: &Visitor, view: &HeldPage<'_>) -> Response {
             section {
                 h2 { "Selected messages" }
                 form #selected method="post" action=(path) {
-                    (hidden)
+                    (hidden_fields)
                     div.field {
                         label {
                             input type="checkbox" name="id" value=(ids.join(" "));
                             "All " (ids.len()) " messages on this page"
                         }
                     }
-                    (choices(view.reason, " selected"))
+                    (decision_controls(view.reason, " selected"))
                 }
             }
         }
@@ -104,11 +104,11 @@ pub(crate) fn held(visitor: &Visitor, view: &HeldPage<'_>) -> Response {
                         bdi { (subject) }
                     }
                 }
-                (details(post))
+                (post_details(post))
                 form method="post" action=(path) {
-                    (hidden)
+                    (hidden_fields)
                     input type="hidden" name="id" value=(post.held.id);
-                    (choices(if ids.len() == 1 { view.reason } else { "" }, ""))
+                    (decision_controls(if ids.len() == 1 { view.reason } else { "" }, ""))
                 }
             }
         }
@@ -122,7 +122,7 @@ fn is_attachment(part: &Part) -> bool {
 }
 
 /// Renders the sender, the attachments, the text and the header of a post.
-fn details(post: &Post<'_>) -> Markup {
+fn post_details(post: &Post<'_>) -> Markup {
     let Held { sender, size, received_ms, reason, .. } = post.held;
     let attachments: Vec<&Part> = post.parts.iter().filter(|part| is_attachment(part)).collect();
     html! {
@@ -135,8 +135,8 @@ fn details(post: &Post<'_>) -> Markup {
         @if !attachments.is_empty() {
             p {
                 "Attachments: "
-                @for (at, part) in attachments.iter().take(ATTACHMENTS_MAX).enumerate() {
-                    @if at > 0 { ", " }
+                @for (index, part) in attachments.iter().take(ATTACHMENTS_MAX).enumerate() {
+                    @if index > 0 { ", " }
                     bdi { (part.names.join(" or ")) } " (" (part.content_type) ")"
                 }
                 @if attachments.len() > ATTACHMENTS_MAX { " and " (attachments.len() - ATTACHMENTS_MAX) " more" }
@@ -154,8 +154,9 @@ fn details(post: &Post<'_>) -> Markup {
 /// Renders the buttons for a decision, and the reason for a rejection. The reason is a text area,
 /// because pressing Enter in a one-line input would approve the message.
 ///
-/// `whom` is appended to the labels of the buttons. It is empty in the form of a single message.
-fn choices(reason: &str, whom: &str) -> Markup {
+/// `label_suffix` is appended to the labels of the buttons. It is empty in the form of a single
+/// message.
+fn decision_controls(reason: &str, label_suffix: &str) -> Markup {
     html! {
         div.field {
             label.soft {
@@ -164,11 +165,11 @@ fn choices(reason: &str, whom: &str) -> Markup {
             }
         }
         div.row {
-            button name="decision" value="approve" { "Approve" (whom) }
-            button.quiet name="decision" value="reject" { "Reject" (whom) }
-            button.quiet name="decision" value="discard" { "Discard" (whom) }
+            button name="decision" value="approve" { "Approve" (label_suffix) }
+            button.quiet name="decision" value="reject" { "Reject" (label_suffix) }
+            button.quiet name="decision" value="discard" { "Discard" (label_suffix) }
             button.quiet name="decision" value="ban" {
-                @if whom.is_empty() { "Ban the sender and discard all their messages" } @else { "Ban the senders and discard all their messages" }
+                @if label_suffix.is_empty() { "Ban the sender and discard all their messages" } @else { "Ban the senders and discard all their messages" }
             }
         }
     }

@@ -20,6 +20,7 @@ pub(crate) struct HeldSpamPage<'a> {
     pub(crate) listing: &'a Listing,
     pub(crate) paging: Paging,
     pub(crate) search: &'a str,
+    /// Whether a message has just been released.
     pub(crate) is_done: bool,
 }
 

@@ -18,10 +18,10 @@ use crate::{entry::Problem, form::Form, organisation, search::time_ms};
 const LINES_MAX: usize = 300;
 
 /// The fields of the search that are folded away.
-const MORE: [&str; 3] = ["message_id", "since", "until"];
+const FOLDED_FIELDS: [&str; 3] = ["message_id", "since", "until"];
 
-/// Puts the help desk's tabs above some content. `here` is the name of the current tab.
-pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response {
+/// Puts the help desk's tabs above some content.
+pub(super) fn frame(visitor: &Visitor, current_tab: &str, content: Markup) -> Response {
     let links = [
         ("Find mail", ""),
         ("Spam", "/spam"),
@@ -30,12 +30,12 @@ pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response 
     ];
     if !visitor.is_help_desk {
         // An operator gets only the search.
-        return page(here, Some(visitor), content);
+        return page(current_tab, Some(visitor), content);
     }
     page(
-        here,
+        current_tab,
         Some(visitor),
-        html! { (tabs("Help desk", "/manage/helpdesk", &links, here)) (content) },
+        html! { (tabs("Help desk", "/manage/helpdesk", &links, current_tab)) (content) },
     )
 }
 
@@ -51,6 +51,7 @@ pub(crate) struct Results<'a> {
     pub(crate) rows: &'a [Row],
     /// The query for the next page.
     pub(crate) older: Option<String>,
+    /// Whether the search has covered all logs and all addresses.
     pub(crate) is_complete: bool,
 }
 
@@ -80,10 +81,10 @@ pub(crate) fn search(
                     (sender.address(form.get(sender.name)))
                     (recipient.address(form.get(recipient.name)))
                 }
-                details.more open[problems.iter().any(|problem| MORE.contains(&problem.field))] {
+                details.more open[problems.iter().any(|problem| FOLDED_FIELDS.contains(&problem.field))] {
                     summary {
                         "Message-ID and period"
-                        @if MORE.iter().any(|name| !form.get(name).is_empty()) { strong { " (in use)" } }
+                        @if FOLDED_FIELDS.iter().any(|name| !form.get(name).is_empty()) { strong { " (in use)" } }
                     }
                     div.columns {
                         (message_id.address(form.get(message_id.name)))
@@ -95,13 +96,13 @@ pub(crate) fn search(
                 button { "Search" }
             }
         }
-        @if let Some(results) = results { (found(&results)) }
+        @if let Some(results) = results { (results_section(&results)) }
         p.soft { "Every search and action is logged with your name." }
     };
     frame(visitor, "Find mail", body)
 }
 
-fn found(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
+fn results_section(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
     html! {
         (gaps(*is_complete))
         section {
@@ -130,7 +131,7 @@ fn found(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
     }
 }
 
-fn link(id: &str) -> Markup {
+fn message_link(id: &str) -> Markup {
     html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } }
 }
 
@@ -155,7 +156,7 @@ pub(crate) fn message(
                 dt { "Sender" } dd { (sender(&history.sender)) }
                 @if !history.user.is_empty() { dt { "User" } dd { bdi { (history.user) } } }
                 @if !history.message_id.is_empty() { dt { "Message-ID" } dd { bdi { (history.message_id) } } }
-                @if !history.about.is_empty() { dt { "Made from" } dd { (link(&history.about)) } }
+                @if !history.about.is_empty() { dt { "Made from" } dd { (message_link(&history.about)) } }
                 dt { "Recipients" }
                 dd {
                     ul.outcomes {

@@ -6,12 +6,13 @@ use maud::html;
 use super::{Visitor, heading, page, preview::differences, time};
 use crate::{history::Record, rights::ManagedObject};
 
-/// `records` begin with the newest one. `older` is the number of the next page, if there is one.
+/// Renders one page of changes. `records` begin with the newest one. `older_page` is the number of
+/// the next page, if there is one.
 pub(crate) fn history(
     visitor: &Visitor,
     object: &ManagedObject,
     records: &[Record],
-    older: Option<usize>,
+    older_page: Option<usize>,
 ) -> Response {
     let body = html! {
         (heading(object, &object.name, "History"))
@@ -39,7 +40,7 @@ pub(crate) fn history(
                 }
             }
         }
-        @if let Some(page) = older { p { a href={ "?page=" (page) } { "Older changes" } } }
+        @if let Some(page) = older_page { p { a href={ "?page=" (page) } { "Older changes" } } }
         p.soft { "Changes by administrators are not listed here." }
     };
     page("History", Some(visitor), body)

@@ -29,9 +29,9 @@ pub(crate) fn home(
                 section {
                     h2 { (title) }
                     ul.plain {
-                        @for (object, about) in rows {
+                        @for (object, summary) in rows {
                             li {
-                                a href=(object.page()) { bdi { (object.name) } span.soft { (about) } }
+                                a href=(object.page()) { bdi { (object.name) } span.soft { (summary) } }
                             }
                         }
                     }
@@ -42,9 +42,9 @@ pub(crate) fn home(
             section {
                 h2 { "Lists that you moderate" }
                 ul.plain {
-                    @for (list, about) in moderated {
+                    @for (list, summary) in moderated {
                         li {
-                            a href={ (list.page()) "/held" } { bdi { (list.name) } span.soft { (about) } }
+                            a href={ (list.page()) "/held" } { bdi { (list.name) } span.soft { (summary) } }
                         }
                     }
                 }

@@ -10,6 +10,7 @@ use crate::{entry::Problem, rights::ManagedObject};
 #[derive(Default)]
 pub(crate) struct Pasted<'a> {
     pub(crate) text: &'a str,
+    /// Either `add` or `replace`, or empty before the user has chosen.
     pub(crate) mode: &'a str,
     pub(crate) problems: &'a [Problem],
 }
@@ -51,14 +52,15 @@ pub(crate) fn file(hint: &str) -> Markup {
     }
 }
 
-/// The choice of what an import does. `modes` has values and texts, of which the first is the default.
+/// The choice of what an import does. `modes` has values and texts, of which the first is the
+/// default.
 pub(crate) fn mode(legend: &str, modes: &[(&str, &str)], chosen: &str) -> Markup {
-    let chosen = modes.iter().position(|(value, _)| *value == chosen).unwrap_or_default();
+    let chosen_index = modes.iter().position(|(value, _)| *value == chosen).unwrap_or_default();
     html! {
         fieldset {
             legend { (legend) }
-            @for (at, (value, text)) in modes.iter().enumerate() {
-                div { label { input type="radio" name="mode" value=(value) checked[at == chosen]; (text) } }
+            @for (index, (value, text)) in modes.iter().enumerate() {
+                div { label { input type="radio" name="mode" value=(value) checked[index == chosen_index]; (text) } }
             }
         }
     }

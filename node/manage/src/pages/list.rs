@@ -15,7 +15,7 @@ pub(crate) struct SettingsForm<'a> {
     pub(crate) public_page: &'a str,
     /// The values of the fields by their names.
     pub(crate) values: &'a [(&'static str, String)],
-    /// Identifies the saved values, so that the changes of others are noticed.
+    /// The hashes of the saved values. The form sends them back, which reveals concurrent changes.
     pub(crate) was: &'a str,
     /// The keys of saved settings that cannot be read, and why.
     pub(crate) invalid: &'a [(String, String)],
@@ -34,7 +34,7 @@ impl SettingsForm<'_> {
 }
 
 pub(crate) fn settings(visitor: &Visitor, view: &SettingsForm<'_>) -> Response {
-    let joining =
+    let subscription_hint =
         format!("Unless nobody may, people subscribe by mail or at {}.", view.public_page);
     let body = html! {
         (heading(view.object, view.address, "Settings"))
@@ -51,7 +51,7 @@ pub(crate) fn settings(visitor: &Visitor, view: &SettingsForm<'_>) -> Response {
                 input type="hidden" name="was" value=(view.was);
                 (view.field("posting", "Who may post?", "Posts from anyone else are held for moderation.")
                     .choice(&Posting::ALL, view.value("posting")))
-                (view.field("subscription", "Who may subscribe?", &joining)
+                (view.field("subscription", "Who may subscribe?", &subscription_hint)
                     .choice(&Subscription::ALL, view.value("subscription")))
                 (view.field("replies", "Reply to", "The address that mail clients use for replies.")
                     .choice(&Settings::REPLIES, view.value("replies")))

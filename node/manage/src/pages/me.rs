@@ -22,14 +22,15 @@ pub(crate) struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    /// Puts the links to the pages that are offered above some content. `here` is the name of this one.
-    pub(super) fn page(&self, here: &str, content: Markup) -> Response {
-        let others = [
+    /// Puts a tab for each page that the site offers above some content.
+    pub(super) fn page(&self, current_tab: &str, content: Markup) -> Response {
+        let optional_tabs = [
             (UserPage::Mail, ("My mail", "/mail")),
             (UserPage::Lists, ("My lists", "/lists")),
             (UserPage::Passwords, ("Application passwords", "/passwords")),
         ];
-        let offered = others.into_iter().filter(|(page, _)| self.configuration.offers(*page));
+        let offered =
+            optional_tabs.into_iter().filter(|(page, _)| self.configuration.offers(*page));
         let mut links = vec![("Settings", "")];
         if self.configuration.offers_quarantine() {
             links.push(("Quarantine", "/quarantine"));
@@ -37,9 +38,9 @@ impl Frame<'_> {
         links.extend(offered.map(|(_, link)| link));
         let title = self.addresses.first().map_or("", String::as_str);
         page(
-            here,
+            current_tab,
             Some(&self.visitor),
-            html! { (tabs(title, "/manage/me", &links, here)) (content) },
+            html! { (tabs(title, "/manage/me", &links, current_tab)) (content) },
         )
     }
 }
@@ -86,7 +87,7 @@ pub(crate) fn mail(frame: &Frame<'_>, view: &MailPage<'_>) -> Response {
                         @for row in view.rows {
                             tr {
                                 td.when { (row.when()) }
-                                td data-label="From" { (origin(row)) }
+                                td data-label="From" { (readable_sender(row)) }
                                 td { (row.outcomes(without_codes)) }
                             }
                         }
@@ -104,7 +105,7 @@ pub(crate) fn mail(frame: &Frame<'_>, view: &MailPage<'_>) -> Response {
 }
 
 /// Renders the sender of a row in a form that a user can recognise.
-fn origin(row: &Row) -> Markup {
+fn readable_sender(row: &Row) -> Markup {
     let (local, domain) = AddrSpec::new(&row.sender).parts_or("");
     // Return paths for VERP, SRS and BATV mean nothing to people.
     let is_generated = local.contains('=') || local.contains("bounce") || local.len() > 40;
@@ -148,18 +149,18 @@ pub(crate) struct Membership<'a> {
 }
 
 /// Renders the user's lists, each with a button to leave it.
-pub(crate) fn lists(frame: &Frame<'_>, all: &[Membership<'_>], has_left: bool) -> Response {
+pub(crate) fn lists(frame: &Frame<'_>, memberships: &[Membership<'_>], has_left: bool) -> Response {
     let body = html! {
         (success_if(has_left, "You have left the list."))
         section {
             h2 { "Lists that you are a member of" }
-            @if all.is_empty() {
+            @if memberships.is_empty() {
                 p { "You are not a member of any list." }
             } @else {
                 table {
                     thead { tr { th scope="col" { "List" } th scope="col" { "Your address" } th scope="col" { "Action" } } }
                     tbody {
-                        @for Membership { list, address, description } in all {
+                        @for Membership { list, address, description } in memberships {
                             tr {
                                 td {
                                     strong { bdi { (list.address()) } }

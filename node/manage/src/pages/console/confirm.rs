@@ -5,7 +5,9 @@ use maud::{Markup, html};
 use ppsw_base::units::counted;
 use ppsw_control::{Verb, report::QueueGroups};
 
-use super::frame::{Frame, QUEUE, command, gaps, place, warning};
+use super::frame::{
+    Frame, QUEUE, command_hint, missing_partitions_warning, selection_fields, warning,
+};
 use crate::{
     entry::Problem,
     pages::fields::{Field, checkbox},
@@ -89,7 +91,8 @@ pub(crate) struct Confirmation<'a> {
     pub(crate) action: &'static Action,
     /// When the matching messages were counted. Mail that arrives later is not affected.
     pub(crate) counted_ms: u64,
-    /// The number under which the partition leaders remember the recipients that were counted.
+    /// The id of the list of counted recipients, which the leaders of the queue partitions keep so
+    /// that the action affects only those.
     pub(crate) remembered: Option<u64>,
     pub(crate) found: &'a QueueGroups,
     pub(crate) problems: &'a [Problem],
@@ -98,10 +101,10 @@ pub(crate) struct Confirmation<'a> {
 }
 
 /// Describes the selection in words that complete the sentence "This covers the mail …".
-fn in_words(selection: Selection<'_>) -> Markup {
+fn describe_selection(selection: Selection<'_>) -> Markup {
     html! {
-        @for (place, (words, value)) in selection.conditions().into_iter().enumerate() {
-            @if place > 0 { " and " }
+        @for (index, (words, value)) in selection.conditions().into_iter().enumerate() {
+            @if index > 0 { " and " }
             (words)
             @if !value.is_empty() { " " strong { bdi { (value) } } }
         }
@@ -117,17 +120,17 @@ pub(crate) fn page(frame: &Frame, view: &Confirmation<'_>) -> Response {
         "Optional. It is logged with your name."
     };
     let body = html! {
-        (gaps(found))
+        (missing_partitions_warning(found))
         @if view.has_grown { (warning("Nothing has been changed, because more messages match now. Check the new number.")) }
         section {
             h2 { (action.label) " " (found.total()) "?" }
-            @if !selection.arguments().is_empty() { p { "This covers the mail " (in_words(selection)) "." } }
+            @if !selection.arguments().is_empty() { p { "This covers the mail " (describe_selection(selection)) "." } }
             p { (action.effect) " Only the messages and recipients that are counted here are affected." }
             @if selection.arguments().is_empty() { (warning("No filter is set, so this is the whole queue.")) }
             (frame.groups("Reason", &found.groups, &|_| None))
             form method="post" action=(QUEUE) {
                 (frame.visitor.key_field())
-                (place(selection))
+                (selection_fields(selection))
                 @for name in ["id", "all"] {
                     @for value in form.all(name) { input type="hidden" name=(name) value=(value); }
                 }
@@ -147,7 +150,7 @@ pub(crate) fn page(frame: &Frame, view: &Confirmation<'_>) -> Response {
                     a href={ (QUEUE) "?" (selection.query(&[])) } { "Cancel" }
                 }
             }
-            (command(&action.command(selection, if action.is_final() { "REASON" } else { "" })))
+            (command_hint(&action.command(selection, if action.is_final() { "REASON" } else { "" })))
         }
     };
     frame.page("Queue", body)

@@ -17,7 +17,9 @@ use ppsw_control::{
 };
 use ppsw_proto::control::{QueueItem, StandingRule};
 
-use super::frame::{DESTINATIONS, Frame, QUEUE, command, gaps, head, warning};
+use super::frame::{
+    DESTINATIONS, Frame, QUEUE, command_hint, missing_partitions_warning, table_head, warning,
+};
 use crate::{
     entry::Problem,
     form::Form,
@@ -35,7 +37,8 @@ pub(crate) struct DestinationsPage<'a> {
     /// The query, or a form that has `problems`.
     pub(crate) form: &'a Form,
     pub(crate) problems: &'a [Problem],
-    /// The groups of waiting mail, and a sample of its messages.
+    /// The groups of waiting mail, and a sample of its messages. It is `None` if the search text is
+    /// neither empty nor a domain.
     pub(crate) queue: Option<(QueueGroups, Vec<QueueItem>)>,
     pub(crate) slowed: Vec<Slowed>,
     /// The nodes' records of servers that are down or throttle them.
@@ -54,7 +57,7 @@ pub(crate) fn page(frame: &Frame, view: &DestinationsPage<'_>) -> Response {
         (success(done))
         (paging::search(DESTINATIONS, name, "Domain or host"))
         @if let Some((found, items)) = &view.queue {
-            (gaps(found))
+            (missing_partitions_warning(found))
             section {
                 @if name.is_empty() { (waiting_by_destination(frame, found)) }
                 @else { (waiting_by_reason(frame, name, found, items)) }
@@ -64,7 +67,7 @@ pub(crate) fn page(frame: &Frame, view: &DestinationsPage<'_>) -> Response {
             section {
                 h2 { "All slowed destinations" }
                 (slowed_table(&view.slowed))
-                (command(&["queue summary"]))
+                (command_hint(&["queue summary"]))
             }
         }
         section { h2 { "What the nodes have learned" } (findings_table(frame, name, &view.known)) }
@@ -86,7 +89,7 @@ fn waiting_by_destination(frame: &Frame, found: &QueueGroups) -> Markup {
         h2 { "Waiting for delivery: " (found.total()) }
         (frame.groups("Destination", &found.groups, &|group| Some(destination_link(&group.value))))
         p.soft { "Held mail is not counted here." }
-        (command(&["queue groups --by destination --state queued"]))
+        (command_hint(&["queue groups --by destination --state queued"]))
     }
 }
 
@@ -103,32 +106,34 @@ fn waiting_by_reason(
     found: &QueueGroups,
     items: &[QueueItem],
 ) -> Markup {
-    let mut answers = BTreeMap::new();
+    let mut error_by_node = BTreeMap::new();
     for item in items {
         let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
-        answers.extend(deferred.map(|recipient| (item.node, &recipient.last_error)));
+        if let Some(recipient) = deferred {
+            error_by_node.insert(item.node, &recipient.last_error);
+        }
     }
     html! {
         h2 { (address(name)) ": " (found.total()) }
         (frame.groups("Reason", &found.groups, &|group| Some(queue_link(name, group))))
-        @if !answers.is_empty() {
+        @if !error_by_node.is_empty() {
             table.answers {
-                (head(&["Node", "The last error of one of its messages"]))
+                (table_head(&["Node", "The last error of one of its messages"]))
                 tbody {
-                    @for (node, answer) in answers {
-                        tr { th scope="row" { (frame.node(node)) } td { bdi { (answer) } } }
+                    @for (node, error) in error_by_node {
+                        tr { th scope="row" { (frame.node(node)) } td { bdi { (error) } } }
                     }
                 }
             }
         }
-        (command(&["queue groups --by reason --domain", &shell_word(name)]))
+        (command_hint(&["queue groups --by reason --domain", &shell_word(name)]))
     }
 }
 
 fn slowed_table(all: &[Slowed]) -> Markup {
     html! {
         table {
-            (head(&["Destination", "Slowed to", "Waiting", "Reason"]))
+            (table_head(&["Destination", "Slowed to", "Waiting", "Reason"]))
             tbody {
                 @for slowed in all.iter().take(ROWS_MAX) {
                     tr {
@@ -150,6 +155,7 @@ fn slowed_table(all: &[Slowed]) -> Markup {
 
 /// One reply of a server, with the nodes that remember it and the destinations that it concerns.
 struct Finding<'a> {
+    /// The first record with this reply, which represents the others in the table.
     first: &'a Remembered,
     nodes: BTreeSet<NodeId>,
     subjects: BTreeSet<&'a str>,
@@ -157,17 +163,21 @@ struct Finding<'a> {
 
 /// Groups what the nodes remember by its kind and reason, in the order of first appearance.
 fn findings(known: &Destinations) -> Vec<Finding<'_>> {
-    let mut all: Vec<Finding<'_>> = Vec::new();
-    let mut places = BTreeMap::new();
+    let mut groups: Vec<Finding<'_>> = Vec::new();
+    let mut group_indexes = BTreeMap::new();
     for entry in &known.remembered {
-        let place = *places.entry((&entry.kind, &entry.reason)).or_insert(all.len());
-        if place == all.len() {
-            all.push(Finding { first: entry, nodes: BTreeSet::new(), subjects: BTreeSet::new() });
+        let index = *group_indexes.entry((&entry.kind, &entry.reason)).or_insert(groups.len());
+        if index == groups.len() {
+            groups.push(Finding {
+                first: entry,
+                nodes: BTreeSet::new(),
+                subjects: BTreeSet::new(),
+            });
         }
-        all[place].nodes.insert(entry.node);
-        all[place].subjects.insert(&entry.subject);
+        groups[index].nodes.insert(entry.node);
+        groups[index].subjects.insert(&entry.subject);
     }
-    all
+    groups
 }
 
 /// Renders what the nodes have learned about servers that are down or throttle them.
@@ -178,7 +188,7 @@ fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Markup {
         @for node in &known.silent { (warning(&format!("{} has not answered.", frame.node(*node)))) }
         @if !known.remembered.is_empty() {
             table.answers {
-                (head(&["Destination", "Nodes", "Answer"]))
+                (table_head(&["Destination", "Nodes", "Answer"]))
                 tbody {
                     @for Finding { first, nodes, subjects } in findings.iter().take(ROWS_MAX) {
                         tr {
@@ -199,7 +209,7 @@ fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Markup {
             p { "Nothing is known under this name. Trouble with a whole server is listed under its host name." }
         }
         @if omitted > 0 { p.soft { "Another " (omitted) " are not shown. Search for a name." } }
-        @if name.is_empty() { (command(&["destination show"])) } @else { (command(&["destination show", &shell_word(name)])) }
+        @if name.is_empty() { (command_hint(&["destination show"])) } @else { (command_hint(&["destination show", &shell_word(name)])) }
     }
 }
 
@@ -208,7 +218,7 @@ fn suspensions_table(frame: &Frame, name: &str, rules: &[StandingRule]) -> Marku
     html! {
         @if !rules.is_empty() {
             table {
-                (head(&["Destination", "Until", "Reason", "Action"]))
+                (table_head(&["Destination", "Until", "Reason", "Action"]))
                 tbody {
                     @for rule in rules {
                         tr {
@@ -227,7 +237,7 @@ fn suspensions_table(frame: &Frame, name: &str, rules: &[StandingRule]) -> Marku
                     }
                 }
             }
-            (command(&["resume DESTINATION"]))
+            (command_hint(&["resume DESTINATION"]))
         }
     }
 }
@@ -239,7 +249,8 @@ fn suspension_form(
     DestinationsPage { form, problems, .. }: &DestinationsPage<'_>,
 ) -> Markup {
     let destination = if form.has("destination") { form.get("destination") } else { name };
-    let shown = shell_word(if destination.is_empty() { "DESTINATION" } else { destination });
+    let shell_argument =
+        shell_word(if destination.is_empty() { "DESTINATION" } else { destination });
     html! {
         form method="post" action=(DESTINATIONS) {
             (frame.visitor.key_field())
@@ -251,7 +262,7 @@ fn suspension_form(
             }
             button { "Suspend" }
         }
-        (command(&["suspend", &shown, "--for 1h --reason REASON"]))
+        (command_hint(&["suspend", &shell_argument, "--for 1h --reason REASON"]))
     }
 }
 

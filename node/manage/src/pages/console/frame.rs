@@ -31,8 +31,8 @@ pub(crate) struct Frame {
 }
 
 impl Frame {
-    /// Puts the console's tabs above some content. `here` is the name of the current tab.
-    pub(super) fn page(&self, here: &str, content: Markup) -> Response {
+    /// Puts the console's tabs above some content.
+    pub(super) fn page(&self, current_tab: &str, content: Markup) -> Response {
         let links = [
             ("Overview", ""),
             ("Queue", "/queue"),
@@ -40,12 +40,13 @@ impl Frame {
             ("Traffic", "/traffic"),
         ];
         page(
-            here,
+            current_tab,
             Some(&self.visitor),
-            html! { (tabs("Console", PATH, &links, here)) div.console { (content) } },
+            html! { (tabs("Console", PATH, &links, current_tab)) div.console { (content) } },
         )
     }
 
+    /// Returns the label of a node, with its name if it is a member of the cluster.
     pub(super) fn node(&self, node: NodeId) -> String {
         match self.members.iter().find(|member| member.id == node) {
             Some(member) => format!("{} (node {node})", member.known_as()),
@@ -81,13 +82,13 @@ impl Frame {
     ) -> Markup {
         html! {
             table.groups {
-                (head(&[title, "Messages", "Oldest", "Why the oldest waits"]))
+                (table_head(&[title, "Messages", "Oldest", "Why the oldest waits"]))
                 tbody {
                     @for group in groups {
                         tr {
                             th scope="row" {
                                 @if group.condition == "user" { span.soft { "user " } }
-                                // As a condition, a name with a star would also select the mail of others.
+                                // A star is a wildcard in a filter, so such a name gets no link.
                                 @let is_exact = !group.value.is_empty() && !group.value.contains('*');
                                 @match link(group).filter(|_| is_exact) {
                                     Some(target) => { a href=(target) { (address(&group.value)) } }
@@ -107,12 +108,12 @@ impl Frame {
 }
 
 /// Renders the head of a table.
-pub(super) fn head(columns: &[&str]) -> Markup {
+pub(super) fn table_head(columns: &[&str]) -> Markup {
     html! { thead { tr { @for column in columns { th scope="col" { (column) } } } } }
 }
 
 /// Shows the command that does the same as a part of the page.
-pub(super) fn command(words: &[impl AsRef<str>]) -> Markup {
+pub(super) fn command_hint(words: &[impl AsRef<str>]) -> Markup {
     html! { p.command { code { "ppswctl" @for word in words { " " bdi { (word.as_ref()) } } } } }
 }
 
@@ -121,7 +122,7 @@ pub(super) fn warning(text: &str) -> Markup {
 }
 
 /// Warns if a part of the queue was not searched.
-pub(super) fn gaps(found: &QueueGroups) -> Markup {
+pub(super) fn missing_partitions_warning(found: &QueueGroups) -> Markup {
     html! {
         @if !found.missing_partitions.is_empty() {
             div.notice.warn {
@@ -131,7 +132,7 @@ pub(super) fn gaps(found: &QueueGroups) -> Markup {
     }
 }
 
-/// The hidden fields that lead back to the same list.
-pub(super) fn place(selection: Selection<'_>) -> Markup {
+/// Renders the selection as hidden fields, so that a form leads back to the same list of messages.
+pub(super) fn selection_fields(selection: Selection<'_>) -> Markup {
     html! { @for (name, value) in selection.place() { input type="hidden" name=(name) value=(value); } }
 }

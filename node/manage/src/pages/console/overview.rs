@@ -6,13 +6,14 @@ use ppsw_base::units::counted;
 use ppsw_control::state::Survival;
 use ppsw_proto::control::{NamedCount, StatusReply, UserLock};
 
-use super::frame::{Frame, PATH, QUEUE, command, head};
+use super::frame::{Frame, PATH, QUEUE, command_hint, table_head};
 use crate::pages::{address, query, success_if, time, verdict::verdict};
 
+/// Renders the overview. `has_unlocked` means that the operator has just unlocked a user.
 pub(crate) fn page(
     frame: &Frame,
     status: &StatusReply,
-    users: &[NamedCount],
+    busiest_users: &[NamedCount],
     locks: &[UserLock],
     has_unlocked: bool,
 ) -> Response {
@@ -27,16 +28,16 @@ pub(crate) fn page(
                 a.button href="/manage/helpdesk" { "Find mail" }
             }
         }
-        section { h2 { "Nodes" } (nodes(frame, status)) (command(&["status"])) }
-        @if !users.is_empty() {
+        section { h2 { "Nodes" } (nodes_table(frame, status)) (command_hint(&["status"])) }
+        @if !busiest_users.is_empty() {
             section {
                 h2 { "Busiest users in this hour and the last" }
                 table {
-                    (head(&["User", "Recipients"]))
+                    (table_head(&["User", "Recipients"]))
                     tbody {
-                        @for user in users {
+                        @for user in busiest_users {
                             tr {
-                                th scope="row" { (mail_of(&user.name)) }
+                                th scope="row" { (user_queue_link(&user.name)) }
                                 td data-label="Recipients" { (user.count) }
                             }
                         }
@@ -47,9 +48,9 @@ pub(crate) fn page(
         @if !locks.is_empty() {
             section {
                 h2 { "Locked users" }
-                (locked(frame, locks))
-                (command(&["user list"]))
-                (command(&["user unlock USER"]))
+                (locks_table(frame, locks))
+                (command_hint(&["user list"]))
+                (command_hint(&["user unlock USER"]))
             }
         }
     };
@@ -57,14 +58,14 @@ pub(crate) fn page(
 }
 
 /// Renders a user's name as a link to their queued mail.
-fn mail_of(user: &str) -> Markup {
+fn user_queue_link(user: &str) -> Markup {
     html! { a href={ (QUEUE) "?" (query(&[("user", user)])) } { (address(user)) } }
 }
 
-fn nodes(frame: &Frame, status: &StatusReply) -> Markup {
+fn nodes_table(frame: &Frame, status: &StatusReply) -> Markup {
     html! {
         table {
-            (head(&["Node", "State"]))
+            (table_head(&["Node", "State"]))
             tbody {
                 @for node in &status.nodes {
                     tr {
@@ -84,15 +85,15 @@ fn nodes(frame: &Frame, status: &StatusReply) -> Markup {
     }
 }
 
-fn locked(frame: &Frame, locks: &[UserLock]) -> Markup {
+fn locks_table(frame: &Frame, locks: &[UserLock]) -> Markup {
     html! {
         p.soft { "Unlocking a user also lets their waiting mail go out." }
         table {
-            (head(&["User", "Reason", "Action"]))
+            (table_head(&["User", "Reason", "Action"]))
             tbody {
                 @for lock in locks {
                     tr {
-                        th scope="row" { (mail_of(&lock.user)) }
+                        th scope="row" { (user_queue_link(&lock.user)) }
                         td {
                             bdi { (lock.reason) }
                             span.soft { bdi { (lock.by) } ", " (time(lock.since_ms)) }

@@ -16,7 +16,10 @@ use ppsw_proto::control::{QueueItem, browse_request::Grouping};
 
 use super::{
     confirm::{ACTIONS, Action},
-    frame::{Frame, QUEUE, command, gaps, head, place, warning},
+    frame::{
+        Frame, QUEUE, command_hint, missing_partitions_warning, selection_fields, table_head,
+        warning,
+    },
 };
 use crate::{
     entry::Problem,
@@ -60,7 +63,8 @@ pub(crate) struct QueuePage<'a> {
     pub(crate) selection: Selection<'a>,
     pub(crate) warning: Option<String>,
     pub(crate) problems: Vec<Problem>,
-    /// `None` if the filter is invalid.
+    /// The groups of matching mail and one page of its messages, or `None` if the filter is
+    /// invalid.
     pub(crate) found: Option<(QueueGroups, Vec<QueueItem>)>,
 }
 
@@ -75,8 +79,8 @@ pub(crate) fn page(frame: &Frame, view: &QueuePage<'_>) -> Response {
         @if let Some(text) = &view.warning { (warning(text)) }
         (filter_form(frame, view))
         @if let Some((found, items)) = &view.found {
-            (gaps(found))
-            (groups(frame, view.selection, found))
+            (missing_partitions_warning(found))
+            (groups_section(frame, view.selection, found))
             @if found.messages > 0 { (messages_section(frame, view.selection, items)) }
             p.soft { "Mail that has left the queue is under " a href="/manage/helpdesk" { "Find mail" } "." }
         }
@@ -86,14 +90,16 @@ pub(crate) fn page(frame: &Frame, view: &QueuePage<'_>) -> Response {
 
 /// Describes the action that has led to this page.
 fn describe_last_action(selection: Selection<'_>) -> Option<String> {
-    let past = Action::named(selection.get("verb"))?.verb.past();
+    let past_participle = Action::named(selection.get("verb"))?.verb.past();
     Some(match selection.get("done") {
         "running" => {
-            format!("The messages are being {past}. Reload this page to see the progress.")
+            format!(
+                "The messages are being {past_participle}. Reload this page to see the progress."
+            )
         }
-        "0" => format!("No message was {past}."),
-        "1" => format!("1 message was {past}."),
-        count => format!("{} messages were {past}.", count.parse::<u64>().ok()?),
+        "0" => format!("No message was {past_participle}."),
+        "1" => format!("1 message was {past_participle}."),
+        count => format!("{} messages were {past_participle}.", count.parse::<u64>().ok()?),
     })
 }
 
@@ -107,6 +113,7 @@ fn filter_form(
     frame: &Frame,
     QueuePage { selection, problems, found, .. }: &QueuePage<'_>,
 ) -> Markup {
+    // Each option consists of data that is not needed here, its value in the form, and its label.
     let states = [
         ((), "", "Any"),
         ((), "new", "New"),
@@ -146,8 +153,9 @@ fn filter_form(
 /// Returns the link that narrows the selection to one group, and groups that in another way.
 fn group_link(frame: &Frame, selection: Selection<'_>, group: &QueueGroup) -> String {
     let chosen = chosen_tab(selection).word;
-    let next = if chosen == "destination" { "reason" } else { "destination" };
-    let mut changes = vec![(group.condition, &*group.value), ("by", next), ("after", "")];
+    let next_grouping = if chosen == "destination" { "reason" } else { "destination" };
+    // `after` is the id after which the list begins, so clearing it leads to the first page.
+    let mut changes = vec![(group.condition, &*group.value), ("by", next_grouping), ("after", "")];
     // Authenticated mail with the same sender is in the group of its user.
     if group.condition == "sender" && frame.can_select_no_user {
         changes.push(("user", Pattern::NOBODY));
@@ -156,7 +164,7 @@ fn group_link(frame: &Frame, selection: Selection<'_>, group: &QueueGroup) -> St
 }
 
 /// Renders the groups of the selected messages, and the buttons that act on all of them.
-fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Markup {
+fn groups_section(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Markup {
     let GroupingTab { word: chosen, title, .. } = chosen_tab(selection);
     html! {
         section {
@@ -173,12 +181,12 @@ fn groups(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Marku
                 }
                 (frame.groups(title, &found.groups, &|group| Some(group_link(frame, selection, group))))
                 form method="get" action=(CONFIRM) {
-                    (place(selection))
+                    (selection_fields(selection))
                     input type="hidden" name="all" value="yes";
                     (action_buttons("all"))
                 }
             }
-            (command(&[vec![format!("queue groups --by {chosen}")], selection.arguments()].concat()))
+            (command_hint(&[vec![format!("queue groups --by {chosen}")], selection.arguments()].concat()))
         }
     }
 }
@@ -205,9 +213,9 @@ fn messages_section(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]
                 p { "There are no newer messages." }
             } @else {
                 form method="get" action=(CONFIRM) {
-                    (place(selection))
+                    (selection_fields(selection))
                     table.messages {
-                        (head(&["Message", "Recipients, and why they wait", "Next attempt", "Expires"]))
+                        (table_head(&["Message", "Recipients, and why they wait", "Next attempt", "Expires"]))
                         tbody { @for item in items.iter().take(PAGE_SIZE) { (message_row(frame, item)) } }
                     }
                     (action_buttons("selected"))
@@ -222,7 +230,7 @@ fn messages_section(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]
                     a href={ (next_page) "#messages" } { "Newer messages" }
                 }
             }
-            (command(&[vec!["queue list".to_owned()], selection.arguments()].concat()))
+            (command_hint(&[vec!["queue list".to_owned()], selection.arguments()].concat()))
         }
     }
 }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use ppsw_control::report::{Count, Series, Traffic};
 use ppsw_proto::control::traffic_request::Period;
 
-use super::frame::{Frame, PATH, command, head};
+use super::frame::{Frame, PATH, command_hint, table_head};
 use crate::{
     organisation,
     pages::{address, time},
@@ -34,7 +34,8 @@ const PERIODS: [PeriodTab; 3] = [
     PeriodTab { period: Period::Month, word: "month", bar: "24 hours" },
 ];
 
-/// The area of the bars, in the units of the drawing. The labels of the axes lie to its left and below it.
+/// The area of the bars, in the units of the drawing. The labels of the axes lie to its left and
+/// below it.
 const WIDTH: f64 = 270.0;
 const HEIGHT: f64 = 90.0;
 const VIEW_BOX: &str = "-58 -10 336 124";
@@ -67,20 +68,20 @@ pub(crate) fn page(frame: &Frame, tab: PeriodTab, traffic: &Traffic) -> Response
             div.columns { @for series in &traffic.refusals { (chart(traffic, series)) } }
         }
         div.columns {
-            section { h2 { "Busiest senders" } (busiest("Sender", &traffic.senders)) }
-            section { h2 { "Busiest destinations" } (busiest("Domain", &traffic.destinations)) }
+            section { h2 { "Busiest senders" } (busiest_table("Sender", &traffic.senders)) }
+            section { h2 { "Busiest destinations" } (busiest_table("Domain", &traffic.destinations)) }
         }
         p.soft { "Only the most frequent names and reasons of each hour are kept, so their real numbers can be higher." }
-        (command(&["traffic --period", chosen]))
+        (command_hint(&["traffic --period", chosen]))
     };
     frame.page("Traffic", body)
 }
 
-fn busiest(title: &str, counts: &[Count]) -> Markup {
+fn busiest_table(title: &str, counts: &[Count]) -> Markup {
     html! {
         @if counts.is_empty() { p { "There was no mail." } } @else {
             table {
-                (head(&[title, "Recipients"]))
+                (table_head(&[title, "Recipients"]))
                 tbody {
                     @for count in counts {
                         tr {
@@ -102,30 +103,30 @@ fn start_ms(traffic: &Traffic, bar: usize) -> u64 {
 /// Draws a bar chart as SVG: first the grid lines, then the time axis, then the bars.
 fn chart(traffic: &Traffic, series: &Series) -> Markup {
     let highest = series.counts.iter().copied().max().unwrap_or_default();
-    let top = end_of_axis(highest);
-    let bars = series.counts.len();
-    let step = WIDTH / bars as f64;
-    let format = if traffic.interval_seconds > 3_600 { "%-d %b" } else { "%H:%M" };
-    let peak = series.counts.iter().position(|count| *count == highest).unwrap_or_default();
+    let axis_max = end_of_axis(highest);
+    let bar_count = series.counts.len();
+    let bar_spacing = WIDTH / bar_count as f64;
+    let time_format = if traffic.interval_seconds > 3_600 { "%-d %b" } else { "%H:%M" };
+    let peak_bar = series.counts.iter().position(|count| *count == highest).unwrap_or_default();
     html! {
         figure {
             figcaption { bdi { (series.name) } ": " strong { (series.total) } }
-            @let peak_time = time(start_ms(traffic, peak));
+            @let peak_time = time(start_ms(traffic, peak_bar));
             svg viewBox=(VIEW_BOX) role="img" aria-label={ "The highest bar is " (highest) ", at " (peak_time) } {
-                @for (value, y) in [(top, 0.0), (top / 2, HEIGHT / 2.0), (0, HEIGHT)] {
+                @for (value, y) in [(axis_max, 0.0), (axis_max / 2, HEIGHT / 2.0), (0, HEIGHT)] {
                     line x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                     text x="-6" y=(y + 4.0) text-anchor="end" { (value) }
                 }
-                @for bar in (0..bars).step_by(bars.div_ceil(4).max(1)) {
-                    @let x = (bar as f64 * step).round();
+                @for bar in (0..bar_count).step_by(bar_count.div_ceil(4).max(1)) {
+                    @let x = (bar as f64 * bar_spacing).round();
                     line x1=(x) x2=(x) y1=(HEIGHT) y2=(HEIGHT + 5.0) {}
                     @let start = organisation::current().local(start_ms(traffic, bar));
-                    text x=(x) y=(HEIGHT + 19.0) text-anchor="middle" { (start.strftime(format).to_string()) }
+                    text x=(x) y=(HEIGHT + 19.0) text-anchor="middle" { (start.strftime(time_format).to_string()) }
                 }
                 @for (bar, count) in series.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-                    @let height = (*count as f64 * HEIGHT / top as f64).ceil();
-                    @let x = f64::round(bar as f64 * step);
-                    rect x=(x) y=(HEIGHT - height) width=(step.floor() - 1.0) height=(height) {
+                    @let height = (*count as f64 * HEIGHT / axis_max as f64).ceil();
+                    @let x = f64::round(bar as f64 * bar_spacing);
+                    rect x=(x) y=(HEIGHT - height) width=(bar_spacing.floor() - 1.0) height=(height) {
                         title { (time(start_ms(traffic, bar))) ": " (count) }
                     }
                 }
