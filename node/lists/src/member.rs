@@ -1,4 +1,7 @@
 //! Bounce processing: VERP addresses and bounce scores.
+//!
+//! A variable envelope return path (VERP) contains the member's address, so the recipient of a
+//! bounce shows whose mail has failed. The score counts the days on which that has happened.
 
 use ppsw_mail::AddrSpec;
 
@@ -11,9 +14,10 @@ pub(crate) const LOCAL_PART_BYTES_MAX: usize = 64;
 const SCORE_MAX: u32 = 5;
 
 /// Days without a bounce after which earlier ones are forgotten.
-const FORGOTTEN_DAYS: u64 = 14;
+const SCORE_LIFETIME_DAYS: u64 = 14;
 
-/// Returns the VERP return path for a member, or `None` if it would not be a plain address.
+/// Returns the VERP return path for a member. Returns `None` if the member has no domain, or if the
+/// new local part would be too long or contain quotes, spaces or non-ASCII characters.
 #[must_use]
 pub fn return_path(list: &List<'_>, member: &str) -> Option<String> {
     let (local, domain) = AddrSpec::new(member).parts()?;
@@ -27,42 +31,45 @@ pub fn return_path(list: &List<'_>, member: &str) -> Option<String> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Score {
     /// The number of days on which mail has bounced.
-    days: u32,
+    bounce_days: u32,
     /// The last of these days, counted from 1970.
-    last: u64,
+    last_bounce_day: u64,
 }
 
 impl Score {
     /// Reads a value of the table `bounces`: `DAYS LAST`.
     pub(crate) fn read(text: &str) -> Self {
         let mut words = text.split_whitespace();
-        let days = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
-        let last = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
-        Self { days, last }
+        let bounce_days = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
+        let last_bounce_day = words.next().and_then(|word| word.parse().ok()).unwrap_or_default();
+        Self { bounce_days, last_bounce_day }
     }
 
     /// Returns the value for the table.
     pub(crate) fn to_text(self) -> String {
-        format!("{} {}", self.days, self.last)
+        format!("{} {}", self.bounce_days, self.last_bounce_day)
     }
 
     /// Counts a bounce. Several on one day count once, because a list can have many messages a day.
     pub(crate) fn after_bounce(self, today: u64) -> Self {
-        if self.last == today && self.days > 0 {
+        if self.last_bounce_day == today && self.bounce_days > 0 {
             return self;
         }
-        let is_recent = self.days > 0 && !self.is_forgotten(today);
-        Self { days: if is_recent { self.days.saturating_add(1) } else { 1 }, last: today }
+        let is_recent = self.bounce_days > 0 && !self.is_forgotten(today);
+        Self {
+            bounce_days: if is_recent { self.bounce_days.saturating_add(1) } else { 1 },
+            last_bounce_day: today,
+        }
     }
 
     /// Checks if the member has reached the bounce threshold.
     pub(crate) fn is_too_high(self) -> bool {
-        self.days >= SCORE_MAX
+        self.bounce_days >= SCORE_MAX
     }
 
     /// Checks if the score has expired.
     pub(crate) fn is_forgotten(self, today: u64) -> bool {
-        self.last.saturating_add(FORGOTTEN_DAYS) < today
+        self.last_bounce_day.saturating_add(SCORE_LIFETIME_DAYS) < today
     }
 }
 

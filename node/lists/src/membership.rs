@@ -53,11 +53,12 @@ impl Suspended {
 /// Lists the suspended members, by address. `text` is the table `members` with its comments.
 #[must_use]
 pub fn suspended(tables: &impl Tables, text: &str) -> Vec<Suspended> {
-    let all = text.lines().filter_map(Suspended::read);
+    let recorded = text.lines().filter_map(Suspended::read);
     // Earlier versions kept the comment when the address was added again.
-    let still = all.filter(|member| !receives_mail(tables, &member.address));
-    let latest: BTreeMap<_, _> = still.map(|member| (member.address.clone(), member)).collect();
-    latest.into_values().collect()
+    let still_suspended = recorded.filter(|member| !receives_mail(tables, &member.address));
+    let latest_by_address: BTreeMap<_, _> =
+        still_suspended.map(|member| (member.address.clone(), member)).collect();
+    latest_by_address.into_values().collect()
 }
 
 /// Lets a suspended member receive mail again, and forgets its bounces.
@@ -66,6 +67,7 @@ pub fn resume(tables: &mut impl Tables, address: &str) {
     tables.set_line(BOUNCES, &address.to_lowercase(), None);
 }
 
+/// Whether the address `key` is a member who is not suspended.
 fn receives_mail(tables: &impl Tables, key: &str) -> bool {
     tables.line(MEMBERS, key).is_some_and(|line| Suspended::read(line).is_none())
 }
@@ -82,16 +84,18 @@ pub fn set_member(tables: &mut impl Tables, address: &str, is_member: bool) {
     }
 }
 
-/// Counts bounces of members. Returns those who are suspended now: their lines become comments.
+/// Counts a bounce for each of the addresses, which must be in lower case. Returns the members whom
+/// this call has suspended by turning their lines into comments.
 pub fn count_bounces(tables: &mut impl Tables, addresses: &[String], now_ms: u64) -> Vec<String> {
     let now = rfc3339(UnixMs(now_ms));
     let date = now.split('T').next().unwrap_or_default();
     let mut suspended = Vec::new();
     for address in addresses {
         let entry = tables.line(BOUNCES, address).and_then(|line| line.split_once(": "));
-        let before = entry.map(|(_, value)| Score::read(value)).unwrap_or_default();
-        let score = before.after_bounce(now_ms / DAY_MS);
-        if score == before || !receives_mail(tables, address) {
+        let old_score = entry.map(|(_, value)| Score::read(value)).unwrap_or_default();
+        let score = old_score.after_bounce(now_ms / DAY_MS);
+        // The score is unchanged if a bounce has already been counted today.
+        if score == old_score || !receives_mail(tables, address) {
             continue;
         }
 

@@ -11,19 +11,19 @@ use ppsw_mail::message::{OwnMessage, bounce::wrap, plain};
 use crate::{List, Received};
 
 /// How many lines of a held message are quoted to the moderators.
-const LINES_SHOWN: usize = 30;
+const QUOTED_LINES_MAX: usize = 30;
 
 /// The first words of a notice about a held message. In a reply, they show where the quotation begins.
 pub(crate) const HELD_OPENING: &str = "A post to ";
 
-/// The same for a notice about a request to subscribe.
+/// The first words of a notice about a request to subscribe. They also mark a quotation in a reply.
 pub(crate) const REQUEST_OPENING: &str = "A request to join ";
 
 /// A held message in a summary.
 #[derive(Clone, Debug)]
 pub struct Waiting {
     pub message: Received,
-    /// The address that takes the decision.
+    /// The signed address to which a moderator sends the decision.
     pub decide: String,
 }
 
@@ -56,7 +56,8 @@ fn your_message(subject: Option<&str>) -> String {
     subject.map_or_else(|| "message".to_owned(), |subject| format!("message \"{subject}\""))
 }
 
-/// Names the authors of a post, or of the list's copy of it.
+/// Names the authors of a post. If the list has put its own address into `From`, names the original
+/// authors instead.
 fn authors(list: &List<'_>, message: &Received) -> String {
     let is_replaced = message.authors == [list.address()] && !message.original_authors.is_empty();
     let authors = if is_replaced { &message.original_authors } else { &message.authors };
@@ -64,30 +65,32 @@ fn authors(list: &List<'_>, message: &Received) -> String {
 }
 
 impl Notice {
-    /// Asks the moderators about a held message. Replies go to `decide`. `page` shows all held messages.
+    /// Asks the moderators about a held message. Replies go to the address `decide`. The page at
+    /// `moderation_url` shows all held messages.
     #[must_use]
     pub fn held(
         list: &List<'_>,
         message: &Received,
-        why: &str,
+        hold_reason: &str,
         decide: String,
-        page: Option<&str>,
+        moderation_url: Option<&str>,
     ) -> Self {
         let address = list.address();
         let authors = authors(list, message);
-        let mut body =
-            paragraph(&format!("{HELD_OPENING}{address} needs your approval, because {why}."));
+        let mut body = paragraph(&format!(
+            "{HELD_OPENING}{address} needs your approval, because {hold_reason}."
+        ));
         body += &paragraph(
             "Reply with the first word \"approve\" to send it to the list, \"reject\" to return it \
              to its author, or \"discard\" to delete it silently. The first reply decides.",
         );
-        if let Some(page) = page {
-            let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
+        if let Some(moderation_url) = moderation_url {
+            let _ = write!(body, "All held messages: {}\r\n\r\n", plain(moderation_url));
         }
 
         let _ = write!(body, "From: {authors}\r\n");
         body += &paragraph(&format!("Subject: {}", message.subject));
-        for line in message.text.lines().take(LINES_SHOWN) {
+        for line in message.text.lines().take(QUOTED_LINES_MAX) {
             body += &wrap(&plain(line), "> ", "> ");
         }
 
@@ -95,13 +98,13 @@ impl Notice {
         Self { to: list.other("moderators"), reply_to: decide, subject, body }
     }
 
-    /// Like [`Self::held`], for the request of `subscriber` to subscribe.
+    /// Asks the moderators whether `subscriber` may join. Replies go to the address `decide`.
     #[must_use]
     pub fn requested(
         list: &List<'_>,
         subscriber: &str,
         decide: String,
-        page: Option<&str>,
+        moderation_url: Option<&str>,
     ) -> Self {
         let address = list.address();
         let subscriber = plain(subscriber);
@@ -112,8 +115,8 @@ impl Notice {
             "Reply with the first word \"approve\" to add this address to the list, \"reject\" to \
              refuse the request, or \"discard\" to delete it silently. The first reply decides.",
         );
-        if let Some(page) = page {
-            let _ = write!(body, "All held messages: {}\r\n", plain(page));
+        if let Some(moderation_url) = moderation_url {
+            let _ = write!(body, "All held messages: {}\r\n", plain(moderation_url));
         }
         let subject = format!("{address}: subscription of {subscriber} needs approval");
         Self { to: list.other("moderators"), reply_to: decide, subject, body }
@@ -121,15 +124,20 @@ impl Notice {
 
     /// Tells the moderators that `count` messages are held, and shows the newest of them.
     #[must_use]
-    pub fn summary(list: &List<'_>, count: usize, newest: &[Waiting], page: Option<&str>) -> Self {
+    pub fn summary(
+        list: &List<'_>,
+        count: usize,
+        newest: &[Waiting],
+        moderation_url: Option<&str>,
+    ) -> Self {
         let address = list.address();
         let needs = if count == 1 { "post needs" } else { "posts need" };
         let mut body = paragraph(&format!(
             "{count} {needs} your approval for {address}. To decide about a post, write to the address \
              below it, with \"approve\", \"reject\" or \"discard\" as the first word of your text."
         ));
-        if let Some(page) = page {
-            let _ = write!(body, "All held messages: {}\r\n\r\n", plain(page));
+        if let Some(moderation_url) = moderation_url {
+            let _ = write!(body, "All held messages: {}\r\n\r\n", plain(moderation_url));
         }
 
         for Waiting { message, decide } in newest {
@@ -145,22 +153,22 @@ impl Notice {
         Self { to: list.other("moderators"), reply_to: list.other("owner"), subject, body }
     }
 
-    /// Asks the author whether a message should go to so many people.
+    /// Asks the author to confirm a post that would reach `member_count` people.
     #[must_use]
     pub fn large(
         list: &List<'_>,
         to: &str,
-        members: usize,
+        member_count: usize,
         subject: Option<&str>,
         decide: String,
     ) -> Self {
         let address = list.address();
         let text = format!(
-            "Your {} to {address} would go to {members} people. To send it, \
+            "Your {} to {address} would go to {member_count} people. To send it, \
              reply with the first word \"approve\". If you do not reply, it will not be sent.",
             your_message(subject)
         );
-        let subject = format!("{address}: send this to {members} people?");
+        let subject = format!("{address}: send this to {member_count} people?");
         Self { to: to.to_owned(), reply_to: decide, subject, body: paragraph(&text) }
     }
 
@@ -179,14 +187,15 @@ impl Notice {
         Self { to: to.to_owned(), reply_to: list.other("owner"), subject, body }
     }
 
-    /// Tells the author that a message has waited too long. `why` is the reason for which it was held.
+    /// Tells the author that a held message was not approved in time. `subject` is `None` if the
+    /// author may be forged.
     #[must_use]
-    pub fn expired(list: &List<'_>, to: &str, subject: Option<&str>, why: &str) -> Self {
+    pub fn expired(list: &List<'_>, to: &str, subject: Option<&str>, hold_reason: &str) -> Self {
         let address = list.address();
-        // The reason may name the author, which is a stranger's text too.
-        let why = if subject.is_some() { why } else { "it needed approval" };
+        // The reason may quote the `From` field, so it is withheld whenever the subject is.
+        let hold_reason = if subject.is_some() { hold_reason } else { "it needed approval" };
         let body = paragraph(&format!(
-            "Your {} to {address} was held because {why}. It was not approved in time, so it has expired and \
+            "Your {} to {address} was held because {hold_reason}. It was not approved in time, so it has expired and \
              will not be sent to the list. You can send it again, or write to {}.",
             your_message(subject),
             list.other("owner")
@@ -205,15 +214,15 @@ impl Notice {
         url: Option<&str>,
     ) -> Self {
         let address = list.address();
-        let what = if joins { "subscribe to" } else { "unsubscribe from" };
+        let action = if joins { "subscribe to" } else { "unsubscribe from" };
         let mut body = paragraph(&format!(
-            "We have received a request for {to} to {what} the list {address}. To confirm, \
+            "We have received a request for {to} to {action} the list {address}. To confirm, \
              reply to this message. If you did not make this request, ignore it."
         ));
         if let Some(url) = url {
             let _ = write!(body, "You can also confirm on this page:\r\n{}\r\n", plain(url));
         }
-        let subject = format!("Confirm: {what} {address}");
+        let subject = format!("Confirm: {action} {address}");
         Self { to: to.to_owned(), reply_to, subject, body }
     }
 

@@ -22,27 +22,27 @@ pub enum Purpose<'a> {
     Bounces(&'a str),
 }
 
-/// Finds the list to which a local part belongs, and its purpose. `exists` says whether there is a list with a name.
+/// Returns the name of the list to which a local part belongs, and the purpose of the address.
 #[must_use]
 pub fn purpose<'a>(
     local: &'a str,
-    exists: impl Fn(&str) -> bool,
+    list_exists: impl Fn(&str) -> bool,
 ) -> Option<(&'a str, Purpose<'a>)> {
-    if exists(local) {
+    if list_exists(local) {
         return Some((local, Purpose::Post));
     }
-    let (base, extra) = local.split_once('+').unwrap_or((local, ""));
+    let (base, subaddress) = local.split_once('+').unwrap_or((local, ""));
     let (name, ending) = base.rsplit_once('-')?;
     let purpose = match ending.to_ascii_lowercase().as_str() {
         "request" => Purpose::Request,
         "subscribe" | "join" => Purpose::Subscribe,
         "unsubscribe" | "leave" => Purpose::Unsubscribe,
-        "confirm" => Purpose::Confirm(extra),
-        "moderate" => Purpose::Moderate(extra),
-        "bounces" => Purpose::Bounces(extra),
+        "confirm" => Purpose::Confirm(subaddress),
+        "moderate" => Purpose::Moderate(subaddress),
+        "bounces" => Purpose::Bounces(subaddress),
         _ => return None,
     };
-    if exists(name) { Some((name, purpose)) } else { None }
+    if list_exists(name) { Some((name, purpose)) } else { None }
 }
 
 /// Returns an address such as `LIST-confirm+KEY@DOMAIN`. If providers would refuse it as too long, a
@@ -68,7 +68,8 @@ pub fn with_full_name<'a>(local: &str, mut lists: impl Iterator<Item = &'a str>)
     Some(format!("{name}-{ending}"))
 }
 
-/// Hashes a name with FNV-1a. A collision gains nothing, because each key is valid for one list only.
+/// Derives a stand-in of fixed length from a list's name, with the hash FNV-1a. A collision does
+/// not help an attacker, because the `KEY` in an address is valid for one list only.
 fn short_name(name: &str) -> String {
     const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const FNV_PRIME: u64 = 0x100_0000_01b3;
@@ -101,7 +102,7 @@ mod tests {
 
     #[test]
     fn endings_say_what_an_address_is_for() {
-        let exists = |name: &str| ["punting", "club-request", "a-b"].contains(&name);
+        let list_exists = |name: &str| ["punting", "club-request", "a-b"].contains(&name);
         for (local, expected) in [
             ("punting", Some(("punting", Purpose::Post))),
             ("club-request", Some(("club-request", Purpose::Post))),
@@ -115,7 +116,7 @@ mod tests {
             ("punting+x", None),
             ("", None),
         ] {
-            assert_eq!(purpose(local, exists), expected, "{local}");
+            assert_eq!(purpose(local, list_exists), expected, "{local}");
         }
     }
 }

@@ -23,6 +23,7 @@ pub struct Received {
     /// Name of the first author.
     pub name: String,
     pub subject: String,
+    /// Whether a program has written the message, for example as an automatic reply.
     pub automatic: Automatic,
     /// It has the form of the message that a mail program sends to unsubscribe. Apple Mail marks that
     /// as an auto-reply.
@@ -33,7 +34,7 @@ pub struct Received {
     pub is_from_site: bool,
     /// A user has sent it in the name of somebody at another site.
     pub is_on_behalf: bool,
-    /// Lists that it has been through.
+    /// The addresses of the lists that the message has been through, from its `X-Loop` fields.
     pub lists: Vec<String>,
     /// The beginning of its text, without HTML.
     pub text: String,
@@ -54,22 +55,26 @@ impl Received {
         let (header, body) = header_and_body(content);
         let from = field_values(header, "From").last().map(mailboxes).unwrap_or_default();
         let name = from.first().and_then(|first| first.name.as_deref()).unwrap_or_default();
-        let original = field_values(header, ORIGINAL_FROM).next();
-        let original = original.map(|value| copied_field("From", value)).unwrap_or_default();
+        let original_value = field_values(header, ORIGINAL_FROM).next();
+        // The value is relabelled as `From`, because `authors` reads only that field.
+        let original_as_from =
+            original_value.map(|value| copied_field("From", value)).unwrap_or_default();
         let subject = one_line(&field_texts(header, "Subject").pop().unwrap_or_default());
         let lists = field_texts(header, LOOP_FIELD);
 
         Self {
             authors: authors(header),
-            original_authors: authors(&original),
+            original_authors: authors(&original_as_from),
+            // The content does not show these two facts, so they are left to the caller.
             is_from_site: false,
             is_on_behalf: false,
             name: one_line(name),
             automatic: Automatic::of(header, &subject),
-            asks_to_leave: has_field(header, "X-Apple-Unsubscribe", "true")
+            asks_to_leave: has_field_with_value(header, "X-Apple-Unsubscribe", "true")
                 || subject.eq_ignore_ascii_case("unsubscribe"),
             subject,
-            is_spam: has_field(header, "X-Spam", "yes") || has_field(header, "X-Spam-Flag", "yes"),
+            is_spam: has_field_with_value(header, "X-Spam", "yes")
+                || has_field_with_value(header, "X-Spam-Flag", "yes"),
             lists: lists.iter().map(|text| AddrSpec::new(text.trim()).key()).collect(),
             text: first_text(header, body).chars().take(TEXT_CHARS_MAX).collect(),
             size: content.len(),
@@ -95,7 +100,7 @@ fn authors(header: &[u8]) -> Vec<String> {
 }
 
 /// Whether a header has a field with this value, in any case.
-fn has_field(header: &[u8], name: &str, value: &str) -> bool {
+fn has_field_with_value(header: &[u8], name: &str, value: &str) -> bool {
     field_texts(header, name).iter().any(|text| text.trim().eq_ignore_ascii_case(value))
 }
 

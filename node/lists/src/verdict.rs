@@ -9,7 +9,7 @@ use crate::{Automatic, List, Posting, Received, SETTINGS, Settings, is_banned};
 
 /// List size above which the author must confirm a post, because a mistake would reach so many
 /// people.
-const LARGE_LIST: usize = 10_000;
+const UNCONFIRMED_MEMBERS_MAX: usize = 10_000;
 
 /// Decision about a message to a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum PostVerdict {
     Distribute,
     /// A moderator decides. The text says why.
     Moderate(String),
-    /// The author has to confirm that all these people should get it.
+    /// The author has to confirm that the post should go to this number of members.
     Confirm(usize),
     /// The sender gets it back with this reason.
     Refuse(String),
@@ -105,8 +105,8 @@ pub fn judge(
     }
 
     match tables.len(&list.table("members")) {
-        ..=LARGE_LIST => PostVerdict::Distribute,
-        members if message.authors.len() == 1 => PostVerdict::Confirm(members),
+        ..=UNCONFIRMED_MEMBERS_MAX => PostVerdict::Distribute,
+        member_count if message.authors.len() == 1 => PostVerdict::Confirm(member_count),
         _ => PostVerdict::Moderate("it has no single author who could confirm it".to_owned()),
     }
 }
@@ -123,7 +123,7 @@ fn may_post(
         [author] if !message.is_on_behalf => author,
         _ => return settings.posting == Posting::Everybody,
     };
-    if is_allowed(configuration, list, settings, author) {
+    if policy_allows_address(configuration, list, settings, author) {
         return true;
     }
 
@@ -133,12 +133,12 @@ fn may_post(
         return false;
     }
     let addresses = configuration.addresses_of_author(author);
-    addresses.iter().any(|address| is_allowed(configuration, list, settings, address))
+    addresses.iter().any(|address| policy_allows_address(configuration, list, settings, address))
         && !addresses.iter().any(|address| is_banned(configuration.tables(), list, address))
 }
 
 /// Whether the posting policy of a list covers one address.
-fn is_allowed(
+fn policy_allows_address(
     configuration: &Configuration,
     list: &List<'_>,
     settings: &Settings,
@@ -148,7 +148,7 @@ fn is_allowed(
     match settings.posting {
         Posting::Everybody => true,
         Posting::Members => {
-            is_in(tables, list, "members", author) || is_owner(tables, list, author)
+            is_in_list_table(tables, list, "members", author) || is_owner(tables, list, author)
         }
         Posting::Staff => configuration.is_staff(author) || is_owner(tables, list, author),
         Posting::Owners => is_owner(tables, list, author),
@@ -157,10 +157,11 @@ fn is_allowed(
 }
 
 fn is_owner(tables: &Tables, list: &List<'_>, address: &str) -> bool {
-    is_in(tables, list, "managers", address) || is_in(tables, list, "moderators", address)
+    is_in_list_table(tables, list, "managers", address)
+        || is_in_list_table(tables, list, "moderators", address)
 }
 
-fn is_in(tables: &Tables, list: &List<'_>, table: &str, address: &str) -> bool {
+fn is_in_list_table(tables: &Tables, list: &List<'_>, table: &str, address: &str) -> bool {
     tables.find(&list.table(table), address).is_some_and(|found| !found.is_empty())
 }
 

@@ -97,7 +97,8 @@ impl<'a> AddrSpec<'a> {
         spellings
     }
 
-    /// Replaces the local part. A borrowed `local` stands for the unchanged one.
+    /// Replaces the local part. The quoting functions return `Cow::Borrowed` only if they have
+    /// changed nothing, so the address is then returned as it is.
     fn with_local(self, local: Cow<'a, str>) -> Cow<'a, str> {
         match local {
             Cow::Borrowed(_) => Cow::Borrowed(self.0),
@@ -132,7 +133,7 @@ impl<'a> AddrSpec<'a> {
 /// no registry would accept only become lower case. In a pattern, labels with `*` are kept.
 #[must_use]
 pub fn canonical(domain: &str) -> Cow<'_, str> {
-    let domain = without_root(domain);
+    let domain = without_final_dot(domain);
     if ascii::is_lowercase(domain) {
         return Cow::Borrowed(domain);
     }
@@ -140,7 +141,7 @@ pub fn canonical(domain: &str) -> Cow<'_, str> {
         return Cow::Owned(domain.to_ascii_lowercase());
     }
     let name = to_dns(domain);
-    Cow::Owned(without_root(&name).to_owned())
+    Cow::Owned(without_final_dot(&name).to_owned())
 }
 
 /// Returns an address with the canonical form of its domain. Only the destination knows the meaning
@@ -149,19 +150,21 @@ pub fn canonical(domain: &str) -> Cow<'_, str> {
 pub fn canonical_address(address: &str) -> Cow<'_, str> {
     let Some((local, domain)) = AddrSpec(address).parts() else { return Cow::Borrowed(address) };
     match canonical(domain) {
+        // A borrowed domain may still have lost its final dot, which the length reveals.
         Cow::Borrowed(same) if same.len() == domain.len() => Cow::Borrowed(address),
         other => Cow::Owned([local, "@", &other].concat()),
     }
 }
 
 /// Removes the final dot, which is optional.
-fn without_root(domain: &str) -> &str {
+fn without_final_dot(domain: &str) -> &str {
     match domain.strip_suffix('.') {
         Some(rest) if !rest.is_empty() && !rest.ends_with('.') => rest,
         _ => domain,
     }
 }
 
+/// Converts each label of an internationalised domain to its ASCII form, where it has one.
 fn to_dns(domain: &str) -> String {
     // Ideographic full stops separate labels too (UTS 46).
     let labels = domain.split(['.', '\u{3002}', '\u{ff0e}', '\u{ff61}']);

@@ -47,7 +47,7 @@ type Word = (Token, Range<usize>);
 struct ListedAddress {
     words: Vec<Word>,
     /// The place behind the previous address at which a comma is missing.
-    missing_comma: Option<usize>,
+    missing_comma_at: Option<usize>,
     is_in_brackets: bool,
     /// A name without quotes precedes the brackets. It may have begun before the last comma.
     has_unquoted_name: bool,
@@ -86,7 +86,7 @@ pub fn qualified_header(header: &[u8], domain: &str, recipients: Recipients) -> 
     let mut out = Vec::with_capacity(header.len());
     for field in fields(header) {
         if let Some((name, _)) = name_and_value(field.bytes)
-            && has_addresses(name)
+            && is_address_field(name)
             && let Some(colon) = memchr::memchr(b':', field.bytes)
         {
             let (name_with_colon, value) = field.bytes.split_at(colon + 1);
@@ -101,54 +101,54 @@ pub fn qualified_header(header: &[u8], domain: &str, recipients: Recipients) -> 
 
 /// Copies the value of a field to `out`, and adds the commas and domains that its addresses lack.
 fn write_qualified(value: &[u8], addresses: Vec<ListedAddress>, domain: &str, out: &mut Vec<u8>) {
-    let mut copied = 0;
-    for ListedAddress { words, missing_comma, .. } in addresses {
-        if let Some(at) = missing_comma {
-            out.extend_from_slice(&value[copied..at]);
+    let mut copied_up_to = 0;
+    for ListedAddress { words, missing_comma_at, .. } in addresses {
+        if let Some(at) = missing_comma_at {
+            out.extend_from_slice(&value[copied_up_to..at]);
             out.push(b',');
-            copied = at;
+            copied_up_to = at;
         }
         if let Some((_, last)) = words.last()
             && is_local_part(&words)
         {
-            out.extend_from_slice(&value[copied..last.end]);
+            out.extend_from_slice(&value[copied_up_to..last.end]);
             out.push(b'@');
             out.extend_from_slice(domain.as_bytes());
-            copied = last.end;
+            copied_up_to = last.end;
         }
     }
-    out.extend_from_slice(&value[copied..]);
+    out.extend_from_slice(&value[copied_up_to..]);
 }
 
 /// Calls `replace` for each address of a header that has no domain, and returns the new header.
 pub fn replace_bare_names(header: &[u8], replace: impl Fn(&str) -> Option<String>) -> Vec<u8> {
     let mut out = Vec::with_capacity(header.len());
-    let mut copied = 0;
+    let mut copied_up_to = 0;
     for field in fields(header) {
         let Some(colon) = memchr::memchr(b':', field.bytes) else { continue };
-        if !has_addresses(field.bytes[..colon].trim_ascii_end()) {
+        if !is_address_field(field.bytes[..colon].trim_ascii_end()) {
             continue;
         }
-        let start = field.range.start + colon + 1;
-        for ListedAddress { words, .. } in split_list(&header[start..field.range.end]) {
+        let value_start = field.range.start + colon + 1;
+        for ListedAddress { words, .. } in split_list(&header[value_start..field.range.end]) {
             let Some((_, first)) = words.first() else { continue };
             let Some((_, last)) = words.last() else { continue };
-            let range = start + first.start..start + last.end;
+            let range = value_start + first.start..value_start + last.end;
             if let Ok(name) = str::from_utf8(&header[range.clone()])
                 && is_local_part(&words)
                 && let Some(new) = replace(name)
             {
-                out.extend_from_slice(&header[copied..range.start]);
+                out.extend_from_slice(&header[copied_up_to..range.start]);
                 out.extend_from_slice(new.as_bytes());
-                copied = range.end;
+                copied_up_to = range.end;
             }
         }
     }
-    out.extend_from_slice(&header[copied..]);
+    out.extend_from_slice(&header[copied_up_to..]);
     out
 }
 
-fn has_addresses(name: &[u8]) -> bool {
+fn is_address_field(name: &[u8]) -> bool {
     is_one_of(name, &ADDRESS_FIELDS)
 }
 
@@ -164,18 +164,18 @@ fn is_one_of(name: &[u8], fields: &[&str]) -> bool {
 /// Returns the addresses of a field. It leaves out words that may belong to a display name without
 /// quotes, such as `Berg` in `Berg, Anna <anna@…>`.
 fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<ListedAddress> {
-    let all = split_list(value);
+    let candidates = split_list(value);
     let is_author = is_one_of(name, &AUTHOR_FIELDS);
-    if all.len() == 1 || !is_author && recipients == Recipients::AreAllWords {
-        return all;
+    if candidates.len() == 1 || !is_author && recipients == Recipients::AreAllWords {
+        return candidates;
     }
 
     // The list is read backwards, because only what follows a word shows that it is part of a name.
     let mut certain_addresses = Vec::new();
     let mut may_be_name = false;
     let mut lacks_comma_after = false;
-    for listed in all.into_iter().rev() {
-        let lacks_comma_before = listed.missing_comma.is_some();
+    for listed in candidates.into_iter().rev() {
+        let lacks_comma_before = listed.missing_comma_at.is_some();
         // An unquoted name extends to the left, up to the nearest address with a domain. Words
         // without a comma between them look like a name too.
         may_be_name = if listed.is_in_brackets {
@@ -185,7 +185,7 @@ fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Ve
         };
         lacks_comma_after = lacks_comma_before;
         if listed.is_in_brackets || (!is_author && !may_be_name) {
-            certain_addresses.push(ListedAddress { missing_comma: None, ..listed });
+            certain_addresses.push(ListedAddress { missing_comma_at: None, ..listed });
         }
     }
     certain_addresses.reverse();
@@ -218,13 +218,13 @@ fn split_list(list: &[u8]) -> Vec<ListedAddress> {
         }
     }
     splitter.finish_words();
-    splitter.found
+    splitter.addresses
 }
 
 /// Collects tokens until it is clear whether they are addresses or a name.
 #[derive(Default)]
 struct Splitter {
-    found: Vec<ListedAddress>,
+    addresses: Vec<ListedAddress>,
     words: Vec<Word>,
     /// One of the words is an `@`.
     has_at_sign: bool,
@@ -236,7 +236,8 @@ struct Splitter {
 
 impl Splitter {
     fn push(&mut self, token: Token, range: Range<usize>) {
-        let in_route =
+        // An obsolete source route, as in `<@a,@b:user@c>`, has commas and a colon of its own.
+        let in_source_route =
             self.in_brackets && matches!(self.words.first(), Some((Token::Special(b'@'), _)));
         match token {
             Token::Comment => {}
@@ -248,14 +249,15 @@ impl Splitter {
             }
             Token::Special(b'>') => {
                 self.finish_words();
+                // If a comma turns out to be missing, it belongs after the bracket.
                 self.previous_end = self.previous_end.map(|_| range.end);
             }
-            Token::Special(b',' | b';') if !in_route => {
+            Token::Special(b',' | b';') if !in_source_route => {
                 self.finish_words();
                 self.previous_end = None;
             }
             // The end of a source route, or of the name of a group.
-            Token::Special(b':') if in_route || !self.has_at_sign => self.drop_words(),
+            Token::Special(b':') if in_source_route || !self.has_at_sign => self.drop_words(),
             token => {
                 self.has_at_sign |= token == Token::Special(b'@');
                 self.words.push((token, range));
@@ -277,10 +279,10 @@ impl Splitter {
         self.has_at_sign = false;
         for words in words.chunk_by(|a, b| is_in_brackets || !(is_word(a.0) && is_word(b.0))) {
             let end = words.last().map(|(_, last)| last.end);
-            let missing_comma = std::mem::replace(&mut self.previous_end, end);
-            self.found.push(ListedAddress {
+            let missing_comma_at = std::mem::replace(&mut self.previous_end, end);
+            self.addresses.push(ListedAddress {
                 words: words.to_vec(),
-                missing_comma,
+                missing_comma_at,
                 is_in_brackets,
                 has_unquoted_name,
             });

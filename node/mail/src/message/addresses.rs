@@ -58,44 +58,44 @@ pub fn replace_addresses(
     mut replace: impl FnMut(AddressField, &str) -> Option<Replacement>,
 ) -> Option<Vec<u8>> {
     let mut out = Vec::new();
-    let mut copied = 0;
+    let mut copied_up_to = 0;
     let mut entries_left = HEADER_ADDRESSES_MAX;
     for RawField { bytes: field, range } in fields(header) {
-        let Some((kind, value_start)) = kind_of(field) else { continue };
+        let Some((kind, value_start)) = kind_and_value_start(field) else { continue };
         let value = &field[value_start..];
         let Some(entries) = entries(value, entries_left) else { continue };
         entries_left -= entries.len();
 
         let mut edits = Vec::new();
         for entry in &entries {
-            if let Entry::Address(item) = entry
-                && let Some(new) = replace(kind, &item.address)
+            if let Entry::Address(located) = entry
+                && let Some(new) = replace(kind, &located.address)
             {
-                edits.push((item, new));
+                edits.push((located, new));
             }
         }
         if edits.is_empty() {
             continue;
         }
 
-        out.extend_from_slice(&header[copied..range.start + value_start]);
-        let new = apply_replacements(value, &edits);
-        out.extend(if has_long_line(&new, value_start) {
-            fold_at_commas(&new, value_start)
+        out.extend_from_slice(&header[copied_up_to..range.start + value_start]);
+        let new_value = apply_replacements(value, &edits);
+        out.extend(if has_long_line(&new_value, value_start) {
+            fold_at_commas(&new_value, value_start)
         } else {
-            new
+            new_value
         });
-        copied = range.end;
+        copied_up_to = range.end;
     }
-    if copied == 0 {
+    if copied_up_to == 0 {
         return None;
     }
-    out.extend_from_slice(&header[copied..]);
+    out.extend_from_slice(&header[copied_up_to..]);
     Some(out)
 }
 
 /// Returns the kind of a field and the offset of its value.
-fn kind_of(field: &[u8]) -> Option<(AddressField, usize)> {
+fn kind_and_value_start(field: &[u8]) -> Option<(AddressField, usize)> {
     let colon = memchr::memchr(b':', field)?;
     let name = field[..colon].trim_ascii_end();
     let name = match name.split_at_checked("resent-".len()) {
@@ -109,7 +109,7 @@ fn kind_of(field: &[u8]) -> Option<(AddressField, usize)> {
 /// A part of a field's value that contains an `@`, or has misplaced brackets.
 #[derive(Debug)]
 pub(super) enum Entry {
-    Address(Item),
+    Address(LocatedAddress),
     /// A display name or a group's name with an `@` outside quotes.
     NameWithAt(Range<usize>),
     Malformed,
@@ -117,11 +117,11 @@ pub(super) enum Entry {
 
 /// An address in a field's value.
 #[derive(Debug)]
-pub(super) struct Item {
+pub(super) struct LocatedAddress {
     /// Range of the address with its display name, brackets and comments.
     whole: Range<usize>,
     /// Range of the address alone.
-    bare: Range<usize>,
+    address_range: Range<usize>,
     /// The address without white space and comments inside it.
     pub(super) address: String,
     /// Ranges of the comments inside the address.
@@ -129,22 +129,22 @@ pub(super) struct Item {
 }
 
 /// Applies replacements to a value. Comments inside a replaced address are moved behind it.
-fn apply_replacements(value: &[u8], edits: &[(&Item, Replacement)]) -> Vec<u8> {
+fn apply_replacements(value: &[u8], edits: &[(&LocatedAddress, Replacement)]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 16 * edits.len());
-    let mut copied = 0;
-    for (item, new) in edits {
-        let place = if new.whole { &item.whole } else { &item.bare };
-        out.extend_from_slice(&value[copied..place.start]);
+    let mut copied_up_to = 0;
+    for (located, new) in edits {
+        let place = if new.whole { &located.whole } else { &located.address_range };
+        out.extend_from_slice(&value[copied_up_to..place.start]);
         out.extend_from_slice(new.address.as_bytes());
         if !new.whole {
-            for comment in &item.comments {
+            for comment in &located.comments {
                 out.push(b' ');
                 out.extend_from_slice(&value[comment.clone()]);
             }
         }
-        copied = place.end;
+        copied_up_to = place.end;
     }
-    out.extend_from_slice(&value[copied..]);
+    out.extend_from_slice(&value[copied_up_to..]);
     out
 }
 
@@ -163,13 +163,13 @@ fn has_long_line(value: &[u8], start_column: usize) -> bool {
 /// Folds a value after commas. It begins at `start_column`, after the name of its field.
 fn fold_at_commas(value: &[u8], start_column: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + value.len() / 16);
-    let mut copied = 0;
+    let mut copied_up_to = 0;
     let mut column = start_column;
     let commas = separating_commas(value);
     for (number, comma) in commas.iter().enumerate() {
-        let chunk = &value[copied..=*comma];
+        let chunk = &value[copied_up_to..=*comma];
         out.extend_from_slice(chunk);
-        copied = comma + 1;
+        copied_up_to = comma + 1;
         column = match memchr::memrchr(b'\n', chunk) {
             Some(at) => chunk.len() - at - 1,
             None => column + chunk.len(),
@@ -177,13 +177,13 @@ fn fold_at_commas(value: &[u8], start_column: usize) -> Vec<u8> {
 
         // Fold here if the first line of the next address would not fit.
         let next_end = commas.get(number + 1).map_or(value.len(), |next| next + 1);
-        let next = value[copied..next_end].split(|b| *b == b'\n').next().unwrap_or_default();
+        let next = value[copied_up_to..next_end].split(|b| *b == b'\n').next().unwrap_or_default();
         if !next.trim_ascii().is_empty() && column + next.trim_ascii_end().len() > LINE_BYTES {
             out.extend_from_slice(b"\r\n\t");
             column = 1;
         }
     }
-    out.extend_from_slice(&value[copied..]);
+    out.extend_from_slice(&value[copied_up_to..]);
     out
 }
 
@@ -216,7 +216,7 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
         }
         match token {
             Token::Special(b',' | b';') if !mailbox.in_brackets => {
-                found.extend(std::mem::take(&mut mailbox).entry(value));
+                found.extend(std::mem::take(&mut mailbox).into_entry(value));
             }
             Token::Special(b':') if !mailbox.in_brackets => {
                 // The words before the colon were the name of a group.
@@ -232,7 +232,7 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
             return None;
         }
     }
-    found.extend(mailbox.entry(value));
+    found.extend(mailbox.into_entry(value));
     if found.len() > entries_max { None } else { Some(found) }
 }
 
@@ -291,16 +291,17 @@ impl MailboxTokens {
         Some(first.start..last.end)
     }
 
-    /// Returns `None` for mere words, such as the first half of `Smith, John <j@example.org>`.
-    fn entry(self, value: &[u8]) -> Option<Entry> {
+    /// Classifies the collected tokens. Returns `None` if they have neither an `@` nor brackets,
+    /// like the first half of `Smith, John <j@example.org>`.
+    fn into_entry(self, value: &[u8]) -> Option<Entry> {
         if !self.has_at_sign() && !self.in_brackets && !self.is_closed {
             return None;
         }
-        Some(self.item(value).map_or(Entry::Malformed, Entry::Address))
+        Some(self.into_address(value).map_or(Entry::Malformed, Entry::Address))
     }
 
     /// Returns the address if the tokens form a valid one.
-    fn item(self, value: &[u8]) -> Option<Item> {
+    fn into_address(self, value: &[u8]) -> Option<LocatedAddress> {
         let at = self.words.iter().position(|(token, _)| *token == Token::Special(b'@'))?;
         let local = &self.words[..at];
         let domain = &self.words[at + 1..];
@@ -315,14 +316,19 @@ impl MailboxTokens {
 
         let (_, first) = local.first()?;
         let (_, last) = domain.last()?;
-        let bare = first.start..last.end;
-        let mut address = Vec::with_capacity(bare.len());
+        let address_range = first.start..last.end;
+        let mut address = Vec::with_capacity(address_range.len());
         for (_, range) in &self.words {
             address.extend_from_slice(&value[range.clone()]);
         }
         let mut comments = self.comments;
-        comments.retain(|comment| bare.contains(&comment.start));
-        Some(Item { whole: self.whole?, bare, address: String::from_utf8(address).ok()?, comments })
+        comments.retain(|comment| address_range.contains(&comment.start));
+        Some(LocatedAddress {
+            whole: self.whole?,
+            address_range,
+            address: String::from_utf8(address).ok()?,
+            comments,
+        })
     }
 }
 
@@ -367,6 +373,7 @@ pub(super) enum Token {
 /// Splits a value into tokens (RFC 5322 §3.2) and skips white space.
 pub(super) struct Tokens<'a> {
     pub(super) text: &'a [u8],
+    /// The offset of the next byte to read.
     pub(super) at: usize,
 }
 
@@ -374,6 +381,7 @@ pub(super) struct Tokens<'a> {
 pub(super) struct Unclosed;
 
 impl Tokens<'_> {
+    /// Returns the next token with its byte range, or `None` at the end of the text.
     pub(super) fn next(&mut self) -> Option<Result<(Token, Range<usize>), Unclosed>> {
         while self.text.get(self.at).is_some_and(|byte| is_blank(*byte)) {
             self.at += 1;

@@ -48,7 +48,7 @@ pub struct Authors {
     form: FromForm,
     addresses: Vec<String>,
     /// Domains outside the addresses that a reader could take for the author's.
-    claimed: Vec<String>,
+    claimed_domains: Vec<String>,
 }
 
 /// The kind of text in which claims are looked for.
@@ -85,7 +85,7 @@ impl Authors {
     #[must_use]
     pub fn domains(&self) -> Vec<&str> {
         let mut domains = Vec::new();
-        for domain in self.all_domains() {
+        for domain in self.domains_with_duplicates() {
             if !domains.contains(&domain) {
                 domains.push(domain);
             }
@@ -96,16 +96,16 @@ impl Authors {
     /// Returns the first of [`Self::domains`].
     #[must_use]
     pub fn first_domain(&self) -> Option<&str> {
-        self.all_domains().next()
+        self.domains_with_duplicates().next()
     }
 
-    fn all_domains(&self) -> impl Iterator<Item = &str> {
+    fn domains_with_duplicates(&self) -> impl Iterator<Item = &str> {
         self.addresses
             .iter()
             .filter_map(|address| AddrSpec::new(address).parts())
             .map(|(_, domain)| domain)
             .filter(|domain| !domain.starts_with('['))
-            .chain(self.claimed.iter().map(String::as_str))
+            .chain(self.claimed_domains.iter().map(String::as_str))
     }
 
     /// Adds the addresses and claims in the value of one field.
@@ -124,7 +124,7 @@ impl Authors {
             self.worsen(FromForm::Unreadable);
             self.add_claims(&decoded(value), ClaimSource::UnreadableField);
         }
-        if self.addresses.len() > 1 || !self.claimed.is_empty() {
+        if self.addresses.len() > 1 || !self.claimed_domains.is_empty() {
             self.enforce_limit();
         }
     }
@@ -133,15 +133,15 @@ impl Authors {
     fn add_addresses(&mut self, value: &[u8]) -> bool {
         let Some(entries) = entries(value, usize::MAX) else { return false };
         let mut has_address = false;
-        let mut is_clear = true;
+        let mut are_all_valid = true;
         for entry in entries {
             match entry {
-                Entry::Address(item) => match normalised(item.address) {
+                Entry::Address(located) => match normalised(located.address) {
                     Some(address) => {
                         has_address = true;
                         self.add_address(address);
                     }
-                    None => is_clear = false,
+                    None => are_all_valid = false,
                 },
                 // `anna@bank.example <x@other.example>` is common, although it needs quotes.
                 Entry::NameWithAt(range) => {
@@ -150,10 +150,10 @@ impl Authors {
                         ClaimSource::DisplayName,
                     );
                 }
-                Entry::Malformed => is_clear = false,
+                Entry::Malformed => are_all_valid = false,
             }
         }
-        has_address && is_clear
+        has_address && are_all_valid
     }
 
     fn add_address(&mut self, address: String) {
@@ -167,17 +167,21 @@ impl Authors {
 
     /// Adds the domain after each `@` of a text. In a display name, `Team @ Acme` claims nothing.
     fn add_claims(&mut self, text: &str, source: ClaimSource) {
-        for after in text.split('@').skip(1) {
-            let word =
-                after.trim_start().split(ends_domain).next().unwrap_or_default().to_lowercase();
+        for after_at_sign in text.split('@').skip(1) {
+            let word = after_at_sign
+                .trim_start()
+                .split(ends_domain)
+                .next()
+                .unwrap_or_default()
+                .to_lowercase();
             let domain = longest_domain_suffix(word.trim_end_matches(|c| !is_domain_char(c)));
             let is_claim = match source {
                 ClaimSource::DisplayName => domain.contains('.'),
                 ClaimSource::UnreadableField => !domain.is_empty(),
             };
-            let is_new = !self.claimed.iter().any(|known| known == domain);
-            if is_claim && is_new && self.claimed.len() <= AUTHORS_MAX {
-                self.claimed.push(domain.to_owned());
+            let is_new = !self.claimed_domains.iter().any(|known| known == domain);
+            if is_claim && is_new && self.claimed_domains.len() <= AUTHORS_MAX {
+                self.claimed_domains.push(domain.to_owned());
             }
         }
     }
@@ -187,10 +191,11 @@ impl Authors {
         if self.addresses.len() > AUTHORS_MAX || self.domains().len() > AUTHORS_MAX {
             self.worsen(FromForm::Excessive);
             self.addresses = Vec::new();
-            self.claimed = Vec::new();
+            self.claimed_domains = Vec::new();
         }
     }
 
+    /// Records `form`, unless a worse one has been recorded already.
     fn worsen(&mut self, form: FromForm) {
         self.form = self.form.max(form);
     }
@@ -234,17 +239,17 @@ fn normalised(mut address: String) -> Option<String> {
 fn longest_domain_suffix(text: &str) -> &str {
     let mut length = 0;
     for label in text.rsplit('.') {
-        let longer = length + usize::from(length > 0) + label.len();
+        let length_with_label = length + usize::from(length > 0) + label.len();
         // The limit applies to the ASCII form, which can be shorter than the UTF-8.
         let fits = !label.is_ascii() || label.len() <= LABEL_BYTES_MAX;
         if label.is_empty()
             || !fits
             || !label.chars().all(is_domain_char)
-            || longer > DOMAIN_BYTES_MAX
+            || length_with_label > DOMAIN_BYTES_MAX
         {
             break;
         }
-        length = longer;
+        length = length_with_label;
     }
     &text[text.len() - length..]
 }

@@ -42,7 +42,7 @@ const BASE64_LINE_INPUT_BYTES: usize = LINE_BYTES / 4 * 3;
 const WORD_BYTES_MAX: usize = 900;
 
 /// Maximum number of lines of a program's output that a report quotes.
-const OUTPUT_LINES: usize = 200;
+const OUTPUT_LINES_MAX: usize = 200;
 
 /// The kind of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,13 +72,13 @@ impl Kind {
     }
 }
 
-/// Whether a result belongs to another address than the one that the report names. See
-/// [`Reported::concealing`].
+/// Whether the reported recipient forwards its mail, so that the delivery result is really that of
+/// another address. [`Reported::concealing`] hides that address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Forwarding {
     No,
     ToOne,
-    /// The result is that of one member.
+    /// The recipient is an alias with several members, and the result is that of one of them.
     ToSeveral,
 }
 
@@ -175,8 +175,8 @@ impl Report<'_> {
             Kind::Relayed => "Mail delivered to the next server",
             Kind::Delivered | Kind::Expanded => "Mail delivered",
         };
-        let own_subject = self.wording.and_then(|own| own.subject.as_deref());
-        let subject = &self.with_deadline(own_subject.unwrap_or(subject));
+        let custom_subject = self.wording.and_then(|wording| wording.subject.as_deref());
+        let subject = &self.with_deadline(custom_subject.unwrap_or(subject));
 
         let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
         let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
@@ -259,6 +259,7 @@ impl Report<'_> {
         }
     }
 
+    /// Adds the header fields that a report has beyond those of any other notice.
     fn add_fields(&self, header: &mut HeaderBuilder, boundary: &str) {
         if !self.envelope.message_id_field.is_empty() {
             header.field("References", self.envelope.message_id_field.trim());
@@ -296,10 +297,10 @@ impl Report<'_> {
     }
 
     fn write_opening(&self, out: &mut String) {
-        let machine = plain(self.reporter);
+        let host_name = plain(self.reporter);
         let _ = write!(
             out,
-            "This message was created automatically by mail delivery software on {machine}.\r\n\r\n"
+            "This message was created automatically by mail delivery software on {host_name}.\r\n\r\n"
         );
         out.push_str(match self.kind {
             Kind::Failed => {
@@ -343,10 +344,10 @@ impl Report<'_> {
             out.push_str(&wrap(&plain(&reported.text), "    ", "    "));
             if !reported.output.trim().is_empty() {
                 out.push_str("    The program wrote:\r\n");
-                for line in reported.output.lines().take(OUTPUT_LINES) {
+                for line in reported.output.lines().take(OUTPUT_LINES_MAX) {
                     let line = plain(line);
-                    let _ =
-                        write!(out, "      {}\r\n", split_long_word(&line).first().unwrap_or(&""));
+                    let truncated = split_long_word(&line).first().copied().unwrap_or("");
+                    let _ = write!(out, "      {truncated}\r\n");
                 }
             }
         }
@@ -395,7 +396,7 @@ impl Report<'_> {
         out: &mut String,
     ) {
         out.push_str("\r\n");
-        if let Some((kind, address)) = reported.original() {
+        if let Some((kind, address)) = reported.original_recipient() {
             let _ =
                 write!(out, "Original-Recipient: {}; {}\r\n", sanitise(kind), sanitise(&address));
         }
@@ -449,7 +450,7 @@ impl Reported {
     }
 
     /// Decodes `ORCPT=` into the type of the address and the address.
-    fn original(&self) -> Option<(&str, String)> {
+    fn original_recipient(&self) -> Option<(&str, String)> {
         let (kind, address) = self.original.split_once(';')?;
         let address = if kind.eq_ignore_ascii_case("utf-8") {
             xtext::decode_utf8(address)
@@ -461,7 +462,8 @@ impl Reported {
 
     /// Whether all its addresses are ASCII.
     fn is_ascii(&self) -> bool {
-        self.recipient.is_ascii() && self.original().is_none_or(|(_, address)| address.is_ascii())
+        self.recipient.is_ascii()
+            && self.original_recipient().is_none_or(|(_, address)| address.is_ascii())
     }
 }
 
@@ -483,17 +485,17 @@ fn escaped_ascii(text: &str) -> String {
     out
 }
 
-/// Wraps a text at spaces. Each line ends with CRLF; `first` and `other` are the indentations.
-pub fn wrap(text: &str, first: &str, other: &str) -> String {
+/// Wraps a text at spaces, and ends each line with CRLF.
+pub fn wrap(text: &str, first_indent: &str, continuation_indent: &str) -> String {
     let mut out = String::new();
-    let mut line = first.to_owned();
+    let mut line = first_indent.to_owned();
     let mut is_first_word = true;
     for word in text.split(' ').filter(|word| !word.is_empty()) {
         for piece in split_long_word(word) {
             if !is_first_word && line.len() + 1 + piece.len() > LINE_BYTES {
                 out.push_str(&line);
                 out.push_str("\r\n");
-                other.clone_into(&mut line);
+                continuation_indent.clone_into(&mut line);
             } else if !is_first_word {
                 line.push(' ');
             }

@@ -11,12 +11,13 @@ const BOUNDARY_BYTES_MAX: usize = 240;
 pub(super) struct Boundaries {
     open: Vec<Vec<u8>>,
     /// The first one that the body has used.
-    used: Option<Vec<u8>>,
+    first_used: Option<Vec<u8>>,
 }
 
 /// A line that begins or ends a part.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delimiter {
+    /// The position of its boundary among the open ones.
     index: usize,
     /// No part follows it.
     pub(super) closes: bool,
@@ -25,20 +26,20 @@ pub(super) struct Delimiter {
 impl Boundaries {
     /// Collects the boundaries of a part's media types. Also returns whether they are usable, which
     /// means that there is at least one, and that none is too long.
-    pub(super) fn of<'a>(kinds: impl Iterator<Item = &'a MediaType>) -> (Self, bool) {
+    pub(super) fn of<'a>(media_types: impl Iterator<Item = &'a MediaType>) -> (Self, bool) {
         let mut open = Vec::new();
-        let mut is_complete = true;
-        let readings = kinds.flat_map(|kind| kind.readings_of("boundary"));
+        let mut are_all_kept = true;
+        let readings = media_types.flat_map(|media_type| media_type.readings_of("boundary"));
         for boundary in readings.filter(|boundary| !boundary.is_empty()) {
             let bytes = boundary.trim_end().as_bytes().to_vec();
             if boundary.len() > BOUNDARY_BYTES_MAX {
-                is_complete = false;
+                are_all_kept = false;
             } else if !open.contains(&bytes) {
                 open.push(bytes);
             }
         }
-        let is_usable = is_complete && !open.is_empty();
-        (Self { open, used: None }, is_usable)
+        let is_usable = are_all_kept && !open.is_empty();
+        (Self { open, first_used: None }, is_usable)
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -64,9 +65,9 @@ impl Boundaries {
 
     /// Notes a line that [`Self::find`] has just recognised. Returns false if the body has used another
     /// boundary before, so that programs see different parts.
-    pub(super) fn pass(&mut self, delimiter: Delimiter) -> bool {
+    pub(super) fn record_delimiter(&mut self, delimiter: Delimiter) -> bool {
         let boundary = &self.open[delimiter.index];
-        let is_consistent = self.used.get_or_insert_with(|| boundary.clone()) == boundary;
+        let is_consistent = self.first_used.get_or_insert_with(|| boundary.clone()) == boundary;
         if delimiter.closes {
             self.open.remove(delimiter.index);
         }

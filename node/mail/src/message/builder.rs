@@ -46,8 +46,8 @@ impl HeaderBuilder {
     pub fn items(&mut self, name: &str, items: &[&str]) -> &mut Self {
         self.begin(name);
         for (number, item) in items.iter().enumerate() {
-            let indent = if number == 0 { None } else { Some('\t') };
-            self.push(&[&one_line(item)], indent);
+            let fold_indent = if number == 0 { None } else { Some('\t') };
+            self.push_word(&[&one_line(item)], fold_indent);
         }
         self.end()
     }
@@ -58,20 +58,24 @@ impl HeaderBuilder {
     }
 
     /// Adds a field with a display name, which may be empty, and an address in angle brackets.
-    pub fn mailbox(&mut self, name: &str, display: &str, address: &str) -> &mut Self {
+    pub fn mailbox(&mut self, name: &str, display_name: &str, address: &str) -> &mut Self {
         self.begin(name);
-        let display = plain(display);
-        let display = display.trim();
-        let quoted = format!("\"{}\"", display.replace('\\', "\\\\").replace('"', "\\\""));
+        let display_name = plain(display_name);
+        let display_name = display_name.trim();
+        let quoted = format!("\"{}\"", display_name.replace('\\', "\\\\").replace('"', "\\\""));
         if needs_encoding(&quoted) {
-            self.push_encoded(display);
-        } else if !display.is_empty() {
-            self.push_text(if display.split(' ').all(is_atom) { display } else { &quoted });
+            self.push_encoded(display_name);
+        } else if !display_name.is_empty() {
+            self.push_text(if display_name.split(' ').all(is_atom) {
+                display_name
+            } else {
+                &quoted
+            });
         }
 
         let address = preferably_ascii(address);
-        let indent = if display.is_empty() { None } else { Some(' ') };
-        self.push(&["<", &one_line(&address), ">"], indent);
+        let fold_indent = if display_name.is_empty() { None } else { Some(' ') };
+        self.push_word(&["<", &one_line(&address), ">"], fold_indent);
         self.end()
     }
 
@@ -108,7 +112,7 @@ impl HeaderBuilder {
 
     /// Adds a word that is known to contain no line break. Its pieces stay on one line.
     pub(super) fn word(&mut self, chunks: &[&str]) {
-        self.push(chunks, Some('\t'));
+        self.push_word(chunks, Some('\t'));
     }
 
     pub(super) fn end(&mut self) -> &mut Self {
@@ -116,16 +120,18 @@ impl HeaderBuilder {
         self
     }
 
-    /// Adds a word. If it does not fit and there is an `indent`, it begins a new line.
-    fn push(&mut self, chunks: &[&str], indent: Option<char>) {
+    /// Adds a space and the word that `chunks` form together. If the word does not fit, it begins a
+    /// new line after `fold_indent` instead. Without a `fold_indent`, the line is never folded.
+    fn push_word(&mut self, chunks: &[&str], fold_indent: Option<char>) {
         let length: usize = chunks.iter().map(|chunk| chunk.len()).sum();
         // Some programs take a line with nothing but white space for the end of the header.
-        let indent = indent.filter(|_| self.column + 1 + length > LINE_BYTES && length > 0);
-        if indent.is_some() {
+        let fold_indent =
+            fold_indent.filter(|_| self.column + 1 + length > LINE_BYTES && length > 0);
+        if fold_indent.is_some() {
             self.text.push_str("\r\n");
             self.column = 0;
         }
-        self.text.push(indent.unwrap_or(' '));
+        self.text.push(fold_indent.unwrap_or(' '));
         for chunk in chunks {
             self.text.push_str(chunk);
         }
@@ -138,8 +144,8 @@ impl HeaderBuilder {
             return self.push_encoded(text);
         }
         for (number, word) in text.split(' ').enumerate() {
-            let indent = if number == 0 { None } else { Some(' ') };
-            self.push(&[word], indent);
+            let fold_indent = if number == 0 { None } else { Some(' ') };
+            self.push_word(&[word], fold_indent);
         }
         self
     }
@@ -148,7 +154,7 @@ impl HeaderBuilder {
     fn push_encoded(&mut self, mut text: &str) -> &mut Self {
         while !text.is_empty() {
             let (chunk, rest) = text.split_at(text.floor_char_boundary(ENCODED_BYTES_MAX));
-            self.push(&["=?utf-8?B?", &BASE64_STANDARD.encode(chunk), "?="], Some(' '));
+            self.push_word(&["=?utf-8?B?", &BASE64_STANDARD.encode(chunk), "?="], Some(' '));
             // The line counts as full, so that the next word begins a new one.
             self.column = LINE_BYTES;
             text = rest;
@@ -176,6 +182,7 @@ pub fn plain(text: &str) -> String {
     one_line(text).into_owned()
 }
 
+/// Replaces control characters by spaces like [`plain`], but borrows a text that has none.
 fn one_line(text: &str) -> Cow<'_, str> {
     if text.contains(char::is_control) {
         text.replace(char::is_control, " ").into()

@@ -14,14 +14,14 @@ pub fn rfc3339(time: UnixMs) -> String {
 /// Formats times for consecutive log lines. Many are within the same second, so its text is cached.
 #[derive(Debug, Default)]
 pub struct Stamps {
-    last: Option<Second>,
+    cached: Option<FormattedSecond>,
 }
 
 /// The cached texts for one second.
 #[derive(Debug)]
-struct Second {
+struct FormattedSecond {
     /// In seconds since 1970.
-    number: u64,
+    unix_seconds: u64,
     /// `2026-11-23T20:00:00.`
     rfc3339: String,
     /// `2026-11-23 20:00:00 +0000`
@@ -29,11 +29,11 @@ struct Second {
 }
 
 impl Stamps {
-    /// Same result as [`rfc3339`].
+    /// Formats a time as [`rfc3339`] does, but reuses the cached text up to the milliseconds.
     pub fn rfc3339(&mut self, time: UnixMs) -> String {
-        let second = self.second(time);
+        let second = self.formatted_second(time);
         // The seconds differ only if `time` is out of range and was replaced by the epoch.
-        let ms = if second.number == time.0 / 1000 { time.0 % 1000 } else { 0 };
+        let ms = if second.unix_seconds == time.0 / 1000 { time.0 % 1000 } else { 0 };
         let mut text = String::with_capacity(second.rfc3339.len() + 4);
         text.push_str(&second.rfc3339);
         for digit in [ms / 100, ms / 10 % 10, ms % 10] {
@@ -47,18 +47,19 @@ impl Stamps {
     /// `2026-11-23 20:00:00 +0000`, the form in which Exim begins its log lines with
     /// `log_timezone`.
     pub fn log_time(&mut self, time: UnixMs) -> &str {
-        &self.second(time).log_time
+        &self.formatted_second(time).log_time
     }
 
-    /// Returns the second of `time`, or the epoch if it is beyond the range of dates.
-    fn second(&mut self, time: UnixMs) -> &Second {
-        if self.last.as_ref().is_none_or(|last| last.number != time.0 / 1000) {
-            self.last = None;
+    /// Returns the texts for the second of `time`, and caches them. A time beyond the range of
+    /// dates is replaced by the epoch.
+    fn formatted_second(&mut self, time: UnixMs) -> &FormattedSecond {
+        if self.cached.as_ref().is_none_or(|cached| cached.unix_seconds != time.0 / 1000) {
+            self.cached = None;
         }
-        self.last.get_or_insert_with(|| {
+        self.cached.get_or_insert_with(|| {
             let time = if timestamp(time).is_some() { time } else { UnixMs(0) };
-            Second {
-                number: time.0 / 1000,
+            FormattedSecond {
+                unix_seconds: time.0 / 1000,
                 rfc3339: format(time, "%Y-%m-%dT%H:%M:%S."),
                 log_time: format(time, "%Y-%m-%d %H:%M:%S +0000"),
             }

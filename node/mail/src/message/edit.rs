@@ -30,7 +30,7 @@ fn to_printable(character: char) -> char {
 }
 
 /// Longest field that a filter adds, such as a signature or a list of rules.
-const FOREIGN_VALUE_BYTES_MAX: usize = 64 * 1024;
+const VERBATIM_VALUE_BYTES_MAX: usize = 64 * 1024;
 
 /// Longest line without its CRLF (RFC 5322 §2.1.1).
 const LINE_BYTES_MAX: usize = 998;
@@ -40,7 +40,7 @@ const LINE_BYTES_MAX: usize = 998;
 #[must_use]
 pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
     let mut field = format!("{name}:").into_bytes();
-    let value = &value[..value.len().min(FOREIGN_VALUE_BYTES_MAX)];
+    let value = &value[..value.len().min(VERBATIM_VALUE_BYTES_MAX)];
     let mut line_start = 0;
     for (number, line) in value.split(|byte| *byte == b'\n').enumerate() {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -57,8 +57,8 @@ pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
         for byte in line {
             // Fold a line that would become too long, but not within a character. In UTF-8, the
             // leading ones of a character's first byte give its length.
-            let width = (byte.leading_ones() as usize).clamp(1, 4);
-            if field.len() - line_start + width > LINE_BYTES_MAX {
+            let character_bytes = (byte.leading_ones() as usize).clamp(1, 4);
+            if field.len() - line_start + character_bytes > LINE_BYTES_MAX {
                 field.extend_from_slice(b"\r\n ");
                 line_start = field.len() - 1;
             }
@@ -75,30 +75,30 @@ pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
 pub fn claimed_server(value: &[u8]) -> &[u8] {
     let mut comment_depth = 0_u32;
     // The offset of the first word, once it has begun.
-    let mut start = None;
+    let mut word_start = None;
     let mut escaped = false;
     for (at, byte) in value.iter().enumerate() {
         match byte {
             _ if escaped => escaped = false,
             b'\\' if comment_depth > 0 => escaped = true,
-            b'(' if start.is_none() => comment_depth = comment_depth.saturating_add(1),
+            b'(' if word_start.is_none() => comment_depth = comment_depth.saturating_add(1),
             b')' if comment_depth > 0 => comment_depth -= 1,
             _ if comment_depth > 0 => {}
-            b'"' if start.is_none() => {
+            b'"' if word_start.is_none() => {
                 let rest = &value[at + 1..];
                 return &rest[..memchr::memchr(b'"', rest).unwrap_or(rest.len())];
             }
             b' ' | b'\t' | b'\r' | b'\n' | b';' | b'(' => {
-                if let Some(start) = start {
-                    return &value[start..at];
+                if let Some(word_start) = word_start {
+                    return &value[word_start..at];
                 }
             }
             _ => {
-                start.get_or_insert(at);
+                word_start.get_or_insert(at);
             }
         }
     }
-    start.map_or(b"", |start| &value[start..])
+    word_start.map_or(b"", |word_start| &value[word_start..])
 }
 
 #[cfg(test)]

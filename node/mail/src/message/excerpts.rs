@@ -29,9 +29,9 @@ pub struct Excerpts {
     pub list: Vec<(Section, Vec<u8>)>,
     /// Something is missing, because a limit was reached.
     pub is_incomplete: bool,
-    has_bodies: bool,
-    bytes: usize,
-    lines: usize,
+    keeps_bodies: bool,
+    kept_bytes: usize,
+    line_count: usize,
     /// Offset in the current body. As in Postfix, a line end counts as one byte, and so does the
     /// empty line after the header.
     body_offset: usize,
@@ -39,11 +39,11 @@ pub struct Excerpts {
 
 impl Excerpts {
     pub(super) fn with_bodies() -> Self {
-        Self { has_bodies: true, body_offset: 1, ..Self::default() }
+        Self { keeps_bodies: true, body_offset: 1, ..Self::default() }
     }
 
     pub(super) fn add_header(&mut self, section: Section, header: &[u8]) {
-        if !header.is_empty() && self.reserve(header.len()) {
+        if !header.is_empty() && self.try_reserve(header.len()) {
             self.list.push((section, [header.trim_ascii(), b"\r\n"].concat()));
         }
         self.body_offset = 1;
@@ -52,6 +52,7 @@ impl Excerpts {
         rest.split_inclusive(|byte| *byte == b'\n').for_each(|line| self.add_line(line));
     }
 
+    /// Keeps a MIME boundary line, which starts a new allowance of [`EXCERPT_BODY_BYTES`].
     pub(super) fn add_boundary(&mut self, line: &[u8]) {
         self.body_offset = 0;
         self.add_line(line);
@@ -67,8 +68,8 @@ impl Excerpts {
         if line.is_empty() {
             return;
         }
-        self.lines += 1;
-        if !self.reserve(line.len() + 1) {
+        self.line_count += 1;
+        if !self.try_reserve(line.len() + 1) {
             return;
         }
         match self.list.last_mut() {
@@ -82,13 +83,15 @@ impl Excerpts {
 
     /// Whether the next line of the current body would be kept.
     pub(super) const fn wants_lines(&self) -> bool {
-        self.has_bodies && self.body_offset < EXCERPT_BODY_BYTES
+        self.keeps_bodies && self.body_offset < EXCERPT_BODY_BYTES
     }
 
-    fn reserve(&mut self, bytes: usize) -> bool {
-        let fits = self.bytes + bytes <= BYTES_MAX && self.lines <= LINES_MAX;
+    /// Counts `bytes` as kept if the limits allow it. Otherwise marks the excerpts as incomplete,
+    /// and returns false.
+    fn try_reserve(&mut self, bytes: usize) -> bool {
+        let fits = self.kept_bytes + bytes <= BYTES_MAX && self.line_count <= LINES_MAX;
         if fits {
-            self.bytes += bytes;
+            self.kept_bytes += bytes;
         } else {
             self.is_incomplete = true;
         }

@@ -12,17 +12,23 @@ pub(super) const NAMES_MAX: usize = 32;
 /// Returns the names in a value of `Content-Type` or `Content-Disposition`.
 pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
     let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
-    let lenient = MediaType::read_leniently(&prepared(value)).unwrap_or_default();
-    let all = lenient.into_parameters().chain(parameters::read(value).into_iter().flatten());
-    // The keys that end with an underscore come from `prepared`.
-    let names = all.filter(|(key, _)| matches!(&**key, "filename" | "name" | "filenam_" | "nam_"));
+    let lenient = MediaType::read_leniently(&for_lenient_parser(value)).unwrap_or_default();
+    let all_parameters =
+        lenient.into_parameters().chain(parameters::read(value).into_iter().flatten());
+    // The keys that end with an underscore come from `for_lenient_parser`.
+    let names = all_parameters
+        .filter(|(key, _)| matches!(&**key, "filename" | "name" | "filenam_" | "nam_"));
     let mut names: Vec<String> = names.map(|(_, name)| name).collect();
     names.dedup();
-    names.iter().flat_map(|name| forms(&decoded(padded(name).as_bytes()))).collect()
+    names
+        .iter()
+        .flat_map(|name| name_variants(&decoded(with_base64_padding(name).as_bytes())))
+        .collect()
 }
 
 /// Adds the padding that encoded words in Base64 may lack. Mail programs decode them without it.
-fn padded(name: &str) -> String {
+fn with_base64_padding(name: &str) -> String {
+    // In `=?charset?B?data?=`, the data is the piece between `B` and one that begins with `=`.
     let mut pieces: Vec<String> = name.split('?').map(str::to_owned).collect();
     for at in 2..pieces.len() {
         let ends_word = pieces.get(at + 1).is_some_and(|next| next.starts_with('='));
@@ -35,7 +41,7 @@ fn padded(name: &str) -> String {
 }
 
 /// Returns a value in which the lenient parser finds all names.
-fn prepared(value: &[u8]) -> Vec<u8> {
+fn for_lenient_parser(value: &[u8]) -> Vec<u8> {
     // The parser would append the sections of a continued name (RFC 2231 §3) to a plain name in the
     // same field, so the sections get a parameter of their own: `filenam_*0`.
     let mut value = value.to_vec();
@@ -54,23 +60,25 @@ fn prepared(value: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the names of a uuencoded file that begins with this line, such as `begin 644 a.exe`.
-pub(super) fn in_text(line: &[u8]) -> Vec<String> {
+pub(super) fn in_uuencode_line(line: &[u8]) -> Vec<String> {
     let Some(rest) = line.strip_prefix(b"begin ") else { return Vec::new() };
-    let digits = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'7')).count();
-    match rest[digits..].strip_prefix(b" ") {
-        Some(name) if (3..=4).contains(&digits) => forms(&String::from_utf8_lossy(name)),
+    let mode_digits = rest.iter().take_while(|byte| matches!(byte, b'0'..=b'7')).count();
+    match rest[mode_digits..].strip_prefix(b" ") {
+        Some(name) if (3..=4).contains(&mode_digits) => {
+            name_variants(&String::from_utf8_lossy(name))
+        }
         _ => Vec::new(),
     }
 }
 
 /// Returns a name in lower case, as it is written and as a file would be called. Programs in C stop
 /// at a NUL, others skip it, and Windows drops dots and spaces at the end.
-fn forms(name: &str) -> Vec<String> {
+fn name_variants(name: &str) -> Vec<String> {
     let name = name.trim().to_lowercase();
-    let saved = name.split('\0').next().unwrap_or_default().trim_end_matches(['.', ' ']);
-    let whole = name.replace('\0', "");
-    let forms = [name.as_str(), saved, whole.trim_end_matches(['.', ' '])];
-    forms.into_iter().filter(|form| !form.is_empty()).map(str::to_owned).collect()
+    let before_nul = name.split('\0').next().unwrap_or_default().trim_end_matches(['.', ' ']);
+    let without_nuls = name.replace('\0', "");
+    let variants = [name.as_str(), before_nul, without_nuls.trim_end_matches(['.', ' '])];
+    variants.into_iter().filter(|form| !form.is_empty()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -118,9 +126,9 @@ mod tests {
 
     #[test]
     fn uuencoded_files_have_names() {
-        assert_eq!(in_text(b"begin 644 My File.EXE\r\n")[0], "my file.exe");
+        assert_eq!(in_uuencode_line(b"begin 644 My File.EXE\r\n")[0], "my file.exe");
         for line in ["begin with a.exe", "begin 1 a.exe", "begin 644", "> begin 644 a.exe"] {
-            assert!(in_text(line.as_bytes()).is_empty(), "{line}");
+            assert!(in_uuencode_line(line.as_bytes()).is_empty(), "{line}");
         }
     }
 }

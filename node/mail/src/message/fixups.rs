@@ -66,7 +66,7 @@ struct Block {
     /// `Resent-`, or empty for the original fields.
     prefix: &'static str,
     /// Offset of its first field.
-    at: usize,
+    start: usize,
     /// Ranges of its fields, in the order of [`BLOCK_FIELDS`].
     fields: [Vec<Range<usize>>; BLOCK_FIELDS.len()],
 }
@@ -130,19 +130,19 @@ fn is_named(name: &[u8], wanted: &str) -> bool {
 /// `From` does not name. If the message was resent, changes only the fields of the last resending.
 /// Returns fields to put before `header`.
 pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
-    let block = Block::last(header);
+    let block = Block::newest(header);
     let mut added = block.missing_fields(submitter);
 
-    // An agent sends for somebody else. A `Sender` that names the user may stay, unless `From` has
-    // their login address, which makes it redundant.
-    let is_agent = block.has(FROM) && !block.names_user(FROM, header, submitter);
-    let is_from_login_address =
-        block.names_user(FROM, header, &Submitter { own_addresses: &[], ..*submitter });
+    // A user who sends for somebody else must be named in `Sender`. An existing `Sender` that names
+    // the user may stay, unless `From` has their login address, which makes it redundant.
+    let sends_for_other = block.has(FROM) && !block.names_only_user(FROM, header, submitter);
+    let without_aliases = Submitter { own_addresses: &[], ..*submitter };
+    let is_from_login_address = block.names_only_user(FROM, header, &without_aliases);
     let keeps_sender = submitter.sender_retain
         || (block.has(FROM)
             && !is_from_login_address
-            && block.names_user(SENDER, header, submitter));
-    if is_agent
+            && block.names_only_user(SENDER, header, submitter));
+    if sends_for_other
         && !keeps_sender
         && let Some(user) = submitter.authenticated
     {
@@ -156,18 +156,18 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
     }
 
     // New fields of a resending must be next to its other fields.
-    let mut repaired = header[..block.at].to_vec();
+    let mut repaired = header[..block.start].to_vec();
     if !block.prefix.is_empty() {
         repaired.extend_from_slice(std::mem::take(&mut added).as_bytes());
     }
-    let mut copied = block.at;
+    let mut copied_up_to = block.start;
     if !keeps_sender {
         for old_sender in &block.fields[SENDER] {
-            repaired.extend_from_slice(&header[copied..old_sender.start]);
-            copied = old_sender.end;
+            repaired.extend_from_slice(&header[copied_up_to..old_sender.start]);
+            copied_up_to = old_sender.end;
         }
     }
-    repaired.extend_from_slice(&header[copied..]);
+    repaired.extend_from_slice(&header[copied_up_to..]);
     *header = repaired;
     added
 }
@@ -175,7 +175,7 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
 impl Block {
     /// Returns the fields of the last resending, which come first in the header. If the message was
     /// not resent, returns its original fields.
-    fn last(header: &[u8]) -> Self {
+    fn newest(header: &[u8]) -> Self {
         let mut original = Self::default();
         let mut resent: Option<Self> = None;
         let mut has_resending_ended = false;
@@ -194,7 +194,7 @@ impl Block {
             } else if !has_resending_ended {
                 let block = resent.get_or_insert_with(|| Self {
                     prefix: RESENT,
-                    at: range.start,
+                    start: range.start,
                     ..Self::default()
                 });
                 // A repeated field belongs to an earlier resending.
@@ -207,6 +207,7 @@ impl Block {
         resent.unwrap_or(original)
     }
 
+    /// Whether the block has the field with this index in [`BLOCK_FIELDS`].
     fn has(&self, field: usize) -> bool {
         !self.fields[field].is_empty()
     }
@@ -238,7 +239,7 @@ impl Block {
     }
 
     /// Whether a field names the authenticated user and nobody else.
-    fn names_user(&self, field: usize, header: &[u8], submitter: &Submitter<'_>) -> bool {
+    fn names_only_user(&self, field: usize, header: &[u8], submitter: &Submitter<'_>) -> bool {
         let Some(user) = submitter.authenticated else { return false };
         let [range] = &self.fields[field][..] else { return false };
         let Some((_, value)) = name_and_value(&header[range.clone()]) else { return false };

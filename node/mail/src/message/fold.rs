@@ -41,18 +41,18 @@ enum Section {
 struct Break {
     at: usize,
     /// Bytes to insert between the two lines.
-    end: &'static [u8],
+    line_end: &'static [u8],
     /// Insert a space at the start of the next line.
     adds_space: bool,
 }
 
 impl Break {
     fn plain(at: usize) -> Self {
-        Self { at, end: b"\r\n", adds_space: false }
+        Self { at, line_end: b"\r\n", adds_space: false }
     }
 
     fn with_space(at: usize) -> Self {
-        Self { at, end: b"\r\n", adds_space: true }
+        Self { at, line_end: b"\r\n", adds_space: true }
     }
 }
 
@@ -61,15 +61,15 @@ impl LineFolder {
     /// the chunk.
     pub fn feed<'a>(&mut self, chunk: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
         let mut out = Vec::new();
-        let header = self.skip_short_header_lines(chunk);
-        let (fields, mut rest) = chunk.split_at(header);
+        let header_length = self.skip_short_header_lines(chunk);
+        let (fields, mut rest) = chunk.split_at(header_length);
 
         // In the usual case nothing changes, and only an incomplete last line is copied.
         if !self.is_header() && self.held.is_empty() {
-            let lines = short_lines(rest);
-            if rest.len() - lines < WHOLE_LINE_BYTES_MAX {
-                self.held.extend_from_slice(&rest[lines..]);
-                return (out, &chunk[..header + lines]);
+            let lines_length = short_lines_length(rest);
+            if rest.len() - lines_length < WHOLE_LINE_BYTES_MAX {
+                self.held.extend_from_slice(&rest[lines_length..]);
+                return (out, &chunk[..header_length + lines_length]);
             }
         }
 
@@ -82,7 +82,7 @@ impl LineFolder {
             rest = self.buffer_line(rest, &mut out);
         }
         loop {
-            let (lines, remainder) = rest.split_at(short_lines(rest));
+            let (lines, remainder) = rest.split_at(short_lines_length(rest));
             if remainder.len() < WHOLE_LINE_BYTES_MAX {
                 self.held.extend_from_slice(remainder);
                 return (out, lines);
@@ -119,8 +119,9 @@ impl LineFolder {
     /// Reads a line of the header, which may be the one that ends it.
     fn note_header_line(&mut self, line: &[u8]) {
         if line == b"\r\n" {
-            let quoted = self.section == Section::QuotedPrintableHeader;
-            self.section = if quoted { Section::QuotedPrintableBody } else { Section::Body };
+            let is_quoted_printable = self.section == Section::QuotedPrintableHeader;
+            self.section =
+                if is_quoted_printable { Section::QuotedPrintableBody } else { Section::Body };
         } else if says_quoted_printable(line) {
             self.section = Section::QuotedPrintableHeader;
         }
@@ -131,31 +132,32 @@ impl LineFolder {
     fn buffer_line<'a>(&mut self, mut chunk: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
         loop {
             let room = WHOLE_LINE_BYTES_MAX - self.held.len();
-            let (piece, behind) = chunk.split_at(chunk.len().min(room));
+            let (piece, rest) = chunk.split_at(chunk.len().min(room));
             if let Some(end) = memchr::memchr(b'\n', piece) {
-                let (piece, behind) = chunk.split_at(end + 1);
+                let (piece, rest) = chunk.split_at(end + 1);
                 self.held.extend_from_slice(piece);
                 self.end_line(out);
-                return behind;
+                return rest;
             }
             self.held.extend_from_slice(piece);
             if self.held.len() < WHOLE_LINE_BYTES_MAX {
-                return behind;
+                return rest;
             }
             self.break_line(out);
-            chunk = behind;
+            chunk = rest;
         }
     }
 
     /// Passes on the held line, which is complete and short enough.
     fn end_line(&mut self, out: &mut Vec<u8>) {
-        let blank = self.held.iter().all(u8::is_ascii_whitespace);
+        let is_blank = self.held.iter().all(u8::is_ascii_whitespace);
         let is_continuation = std::mem::take(&mut self.is_continuation);
         if self.is_header() {
+            // The line is moved out and back, because `note_header_line` borrows all of `self`.
             let line = std::mem::take(&mut self.held);
             self.note_header_line(&line);
             self.held = line;
-            if blank && is_continuation {
+            if is_blank && is_continuation {
                 // Drop the line: some programs treat a line of spaces as the end of the header.
                 return self.held.clear();
             }
@@ -165,12 +167,12 @@ impl LineFolder {
 
     /// Passes on as much of a long line as fits on one line.
     fn break_line(&mut self, out: &mut Vec<u8>) {
-        let Some(Break { at, end, adds_space }) = self.find_break() else {
+        let Some(Break { at, line_end, adds_space }) = self.find_break() else {
             // The header line is only white space: shorten it to one character.
             return self.held.truncate(1);
         };
         out.extend_from_slice(&self.held[..at]);
-        out.extend_from_slice(end);
+        out.extend_from_slice(line_end);
         self.held.drain(..at);
         if adds_space {
             self.held.insert(0, b' ');
@@ -183,7 +185,7 @@ impl LineFolder {
         let line = &self.held[..];
         if self.section == Section::QuotedPrintableBody {
             let at = break_within_word(line, LINE_BYTES_MAX - 1);
-            return Some(Break { at, end: b"=\r\n", adds_space: false });
+            return Some(Break { at, line_end: b"=\r\n", adds_space: false });
         }
 
         let text_start = line.iter().position(|byte| !matches!(byte, b' ' | b'\t'));
@@ -218,7 +220,7 @@ impl LineFolder {
 /// Returns the length of the complete lines at the start of `text`, up to the first that is too
 /// long. To be fast, it searches backwards from the limit: all lines before a line end within the
 /// limit are short enough.
-pub(super) fn short_lines(text: &[u8]) -> usize {
+pub(super) fn short_lines_length(text: &[u8]) -> usize {
     let mut length = 0;
     while let Some(end) =
         memchr::memrchr(b'\n', &text[length..text.len().min(length + WHOLE_LINE_BYTES_MAX)])

@@ -2,7 +2,7 @@
 
 use memchr::memmem;
 
-use super::fold::{WHOLE_LINE_BYTES_MAX, short_lines};
+use super::fold::{WHOLE_LINE_BYTES_MAX, short_lines_length};
 
 /// Texts in lower case that announce a signature: DKIM, ARC, S/MIME or PGP/MIME, and inline PGP. They
 /// also count in the body, which may enclose a signed message.
@@ -33,7 +33,8 @@ impl LongLineScan {
         };
         self.has_found |= self.line_length + end >= WHOLE_LINE_BYTES_MAX;
         let rest = &chunk[end + 1..];
-        self.line_length = rest.len() - short_lines(rest);
+        // After the short lines comes either an incomplete last line or one that is too long.
+        self.line_length = rest.len() - short_lines_length(rest);
         self.has_found |= self.line_length >= WHOLE_LINE_BYTES_MAX;
     }
 }
@@ -48,6 +49,7 @@ pub struct SignatureScan {
 
 impl Default for SignatureScan {
     fn default() -> Self {
+        // The initial line end lets a mark match the very first field of the header.
         Self { window: b"\n".to_vec(), has_found: false }
     }
 }

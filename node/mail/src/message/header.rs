@@ -4,20 +4,20 @@ use std::ops::Range;
 
 use super::reader::{RawField, fields};
 
-/// The fields of a message, without the empty line after them. Those that were added on the way stand
-/// above the others.
+/// The fields of a message, without the empty line after them. The fields from [`Self::add`] stand
+/// above those that were received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Header {
     text: Vec<u8>,
-    /// Length of the fields that were added.
-    added: usize,
+    /// The length of the added fields at the start of `text`.
+    added_bytes: usize,
 }
 
 impl Header {
     /// The fields that came with a message.
     #[must_use]
     pub const fn new(text: Vec<u8>) -> Self {
-        Self { text, added: 0 }
+        Self { text, added_bytes: 0 }
     }
 
     #[must_use]
@@ -32,7 +32,7 @@ impl Header {
 
     /// Adds a complete field below those that were added before.
     pub fn add(&mut self, field: &(impl AsRef<[u8]> + ?Sized)) {
-        self.splice(self.added..self.added, field.as_ref());
+        self.splice(self.added_bytes..self.added_bytes, field.as_ref());
     }
 
     /// Inserts a complete field at the index `at`, or at the end if there are fewer fields.
@@ -65,15 +65,16 @@ impl Header {
 
     /// Replaces each field for which `change` returns other bytes, but not those that were added.
     pub fn edit(&mut self, mut change: impl FnMut(&RawField<'_>) -> Option<Vec<u8>>) {
-        let received = self.text.split_off(self.added);
+        let received = self.text.split_off(self.added_bytes);
         for field in fields(&received) {
             self.text.extend_from_slice(change(&field).as_deref().unwrap_or(field.bytes));
         }
     }
 
+    /// Replaces a range of the text. If it lies within the added fields, adjusts their length.
     fn splice(&mut self, range: Range<usize>, field: &[u8]) {
-        if range.start <= self.added && range.end <= self.added {
-            self.added = self.added - range.len() + field.len();
+        if range.start <= self.added_bytes && range.end <= self.added_bytes {
+            self.added_bytes = self.added_bytes - range.len() + field.len();
         }
         self.text.splice(range, field.iter().copied());
     }

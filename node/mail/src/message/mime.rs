@@ -22,19 +22,20 @@ use super::{
     values::{MediaType, PARAMETERS_BYTES_MAX},
 };
 
-/// Real messages have a few dozen parts, and digests some hundred.
+/// The most leaf parts that are read. Real messages have a few dozen, and digests some hundred.
 const PARTS_MAX: usize = 1_000;
 
-/// Headers of all parts. A digest has several for each part that counts.
+/// The most headers that are read. Containers have headers too, but do not count towards
+/// [`PARTS_MAX`].
 const HEADERS_MAX: usize = 5 * PARTS_MAX;
 
-/// Multiparts and messages within each other.
+/// The deepest nesting of multiparts and attached messages that is read.
 const DEPTH_MAX: usize = 100;
 
 /// Longest header of a part.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 
-/// Encoded messages within each other.
+/// The deepest nesting of encoded messages that is decoded.
 const ENCODED_DEPTH_MAX: usize = 3;
 
 /// Bytes that are kept of a line of a body, which may name a uuencoded file.
@@ -101,7 +102,7 @@ pub struct Parts {
 
 impl Parts {
     /// Notes that a limit has kept a header, or a piece of one, from being read.
-    fn reach_limit(&mut self, fault: &'static str) {
+    fn note_limit_reached(&mut self, fault: &'static str) {
         self.fault.get_or_insert(fault);
         if let Some(excerpts) = &mut self.excerpts {
             excerpts.is_incomplete = true;
@@ -109,7 +110,7 @@ impl Parts {
     }
 
     /// Records a fault for the message, and for the container with this index.
-    fn note_fault_of(&mut self, container: Option<usize>, fault: &'static str) {
+    fn note_container_fault(&mut self, container: Option<usize>, fault: &'static str) {
         self.fault.get_or_insert(fault);
         if let Some(part) = container.and_then(|index| self.containers.get_mut(index)) {
             part.body.fault.get_or_insert(fault);
@@ -126,15 +127,15 @@ impl Parts {
 struct Level {
     /// The number of multiparts and messages around the part.
     depth: usize,
-    /// One of them is a message.
+    /// The part lies within an attached message.
     is_enclosed: bool,
-    /// Number of those messages that are encoded.
+    /// The number of encoded messages around the part.
     encoded_depth: usize,
-    /// The innermost is a digest, whose parts are messages by default (RFC 2046 §5.1.5).
+    /// The parent is a digest, whose parts are messages by default (RFC 2046 §5.1.5).
     is_digest: bool,
-    /// The innermost is a message.
+    /// The parent is an attached message.
     is_message: bool,
-    /// The index of the innermost among the containers.
+    /// The index of the innermost enclosing container in [`Parts::containers`].
     parent: Option<usize>,
 }
 
@@ -143,7 +144,7 @@ struct Level {
 pub struct MimeScan {
     parts: Parts,
     /// Boundaries of the open multiparts, the innermost last, each with the level of its parts.
-    boundaries: Vec<(Boundaries, Level)>,
+    open_multiparts: Vec<(Boundaries, Level)>,
     /// Level of the current part.
     level: Level,
     /// The header of the current part, until its end.
@@ -165,9 +166,10 @@ pub struct MimeScan {
     /// There are too many parts, so the rest is not read.
     is_at_part_limit: bool,
     /// The current part is a text that is not encoded, in which mail programs find uuencoded files.
-    is_text: bool,
-    /// Set while the current part is an encoded message. Its scan has the parts in the meantime.
-    encoded: Option<Box<EncodedMessage>>,
+    is_unencoded_text: bool,
+    /// Set while the current part is an encoded message. `parts` is moved into its nested scan
+    /// until the part ends.
+    encoded_message: Option<Box<EncodedMessage>>,
 }
 
 /// An attached message in Base64 or quoted-printable, with the scan of its decoded lines.
@@ -178,10 +180,10 @@ struct EncodedMessage {
 }
 
 /// The MIME fields of a part.
-struct Fields {
-    kind: MediaType,
+struct MimeFields {
+    media_type: MediaType,
     /// The first type, if there are several.
-    first_kind: Option<MediaType>,
+    first_media_type: Option<MediaType>,
     disposition: String,
     encoding: Encoding,
     names: Vec<String>,
@@ -223,10 +225,12 @@ impl MimeScan {
             bytes = rest;
             self.offset += line.len();
 
-            let needs_all =
-                self.header.is_some() || self.encoded.is_some() || self.parts.wants_lines();
-            let max = if needs_all { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
-            let truncated = &line[..line.len().min(max.saturating_sub(self.line.len()))];
+            let needs_whole_line =
+                self.header.is_some() || self.encoded_message.is_some() || self.parts.wants_lines();
+            // One byte beyond the limit is kept, so that an overlong line can be recognised.
+            let line_bytes_max =
+                if needs_whole_line { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
+            let truncated = &line[..line.len().min(line_bytes_max.saturating_sub(self.line.len()))];
             if !line.ends_with(b"\n") {
                 self.line.extend_from_slice(truncated);
                 continue;
@@ -251,9 +255,10 @@ impl MimeScan {
 
     /// Whether further lines can add to the parts.
     fn expects_more(&self) -> bool {
-        let is_open = self.header.is_some() || self.encoded.is_some() || self.is_text;
+        let is_open =
+            self.header.is_some() || self.encoded_message.is_some() || self.is_unencoded_text;
         !self.is_at_part_limit
-            && (is_open || !self.boundaries.is_empty() || self.parts.wants_lines())
+            && (is_open || !self.open_multiparts.is_empty() || self.parts.wants_lines())
     }
 
     /// Handles a last line that has no line end, and ends the last part.
@@ -266,19 +271,20 @@ impl MimeScan {
     /// Ends the current part. If it is an encoded message, takes the results of the nested scan.
     fn end_part(&mut self) {
         self.end_header(self.offset);
-        if let Some(encoded) = self.encoded.take() {
-            let mut inner = encoded.scan;
+        if let Some(encoded_message) = self.encoded_message.take() {
+            let mut inner = encoded_message.scan;
             inner.end();
             self.parts = inner.parts;
             self.header_count = inner.header_count;
             self.is_at_part_limit = inner.is_at_part_limit;
         }
-        self.is_text = false;
+        self.is_unencoded_text = false;
     }
 
     /// Handles one line, which may have been truncated.
     fn handle_line(&mut self, line: &[u8]) {
-        if std::mem::take(&mut self.is_after_blank) && !continues_header(line) {
+        let follows_blank_line = std::mem::take(&mut self.is_after_blank);
+        if follows_blank_line && !continues_header(line) {
             self.end_header(self.line_start);
             if self.is_at_part_limit {
                 return;
@@ -294,7 +300,7 @@ impl MimeScan {
         let Some(header) = &mut self.header else { return self.handle_body_line(line) };
         if !line.trim_ascii().is_empty() {
             if header.len() + line.len() > HEADER_BYTES_MAX {
-                self.parts.reach_limit(LONG_HEADER);
+                self.parts.note_limit_reached(LONG_HEADER);
                 self.header_fault = Some(LONG_HEADER);
                 return;
             }
@@ -320,25 +326,27 @@ impl MimeScan {
         if let Some(excerpts) = &mut self.parts.excerpts {
             excerpts.add_line(line);
         }
-        if let Some(EncodedMessage { decoder, scan: inner }) = self.encoded.as_deref_mut() {
+        if let Some(EncodedMessage { decoder, scan: inner }) = self.encoded_message.as_deref_mut() {
             match decoder.decode(line).filter(|_| line.len() <= HEADER_BYTES_MAX) {
                 Some(bytes) => inner.add(&bytes),
                 None => {
                     inner.parts.fault.get_or_insert("an attached message that cannot be decoded");
                 }
             }
-        } else if self.is_text
+        } else if self.is_unencoded_text
             && let Some(part) = self.parts.list.last_mut()
-            && !add_names(&mut part.names, file_names::in_text(line))
         {
-            self.parts.fault.get_or_insert(MANY_NAMES);
+            let all_names_fit = add_names(&mut part.names, file_names::in_uuencode_line(line));
+            if !all_names_fit {
+                self.parts.fault.get_or_insert(MANY_NAMES);
+            }
         }
     }
 
     /// Handles a line if it is a boundary, and returns whether it is. A boundary also ends all
     /// multiparts inside its own.
     fn handle_boundary(&mut self, line: &[u8]) -> bool {
-        let mut open = self.boundaries.iter().enumerate().rev();
+        let mut open = self.open_multiparts.iter().enumerate().rev();
         let found = open.find_map(|(at, (boundaries, _))| Some((at, boundaries.find(&line[2..])?)));
         let Some((at, delimiter)) = found else { return false };
         self.end_part();
@@ -346,13 +354,15 @@ impl MimeScan {
             part.body.end.get_or_insert(self.line_start);
         }
 
-        let (boundaries, level) = &mut self.boundaries[at];
-        if !boundaries.pass(delimiter) {
-            self.parts.note_fault_of(level.parent, "a multipart with two boundaries");
+        let (boundaries, level) = &mut self.open_multiparts[at];
+        let is_consistent = boundaries.record_delimiter(delimiter);
+        if !is_consistent {
+            self.parts.note_container_fault(level.parent, "a multipart with two boundaries");
         }
         self.level = *level;
+        // This multipart stays open only while one of its boundaries has not been closed.
         let still_open = at + usize::from(!boundaries.is_empty());
-        self.boundaries.truncate(still_open);
+        self.open_multiparts.truncate(still_open);
         self.header = if delimiter.closes { None } else { Some(Vec::new()) };
         self.header_start = self.offset;
         true
@@ -367,30 +377,32 @@ impl MimeScan {
         }
         self.add_header_excerpt(header);
 
-        let Fields { kind, first_kind, disposition, encoding, names } = self.read_fields(header);
+        let MimeFields { media_type, first_media_type, disposition, encoding, names } =
+            self.read_fields(header);
         let has_odd_disposition = is_unknown_disposition(&disposition);
         let body = Body {
             start: body_start,
             header_start: self.header_start,
             end: None,
             encoding,
-            charset: kind.parameter("charset").map(str::to_owned),
+            charset: media_type.parameter("charset").map(str::to_owned),
             is_attachment: disposition == "attachment" || has_odd_disposition,
             has_odd_disposition,
             is_enclosed: self.level.is_enclosed,
             parent: self.level.parent,
             is_named: !names.is_empty(),
-            is_scheduling: kind
+            is_scheduling: media_type
                 .parameter("method")
                 .is_some_and(|method| !method.eq_ignore_ascii_case("publish")),
             boundaries: Vec::new(),
             fault: self.header_fault.take(),
         };
-        let part = Part { content_type: format!("{}/{}", kind.main, kind.sub), names, body };
+        let part =
+            Part { content_type: format!("{}/{}", media_type.main, media_type.sub), names, body };
 
-        if has_parts(&kind) {
-            self.begin_container(part, &kind, first_kind.as_ref());
-        } else if let Some(first) = &first_kind
+        if has_parts(&media_type) {
+            self.begin_container(part, &media_type, first_media_type.as_ref());
+        } else if let Some(first) = &first_media_type
             && has_parts(first)
         {
             // Many programs go by the first of two types, and so find parts in this one.
@@ -398,7 +410,8 @@ impl MimeScan {
             self.parts.list.push(part.clone());
             self.begin_container(Part { content_type, ..part }, first, Some(first));
         } else {
-            self.is_text = part.content_type == "text/plain" && encoding == Encoding::Identity;
+            self.is_unencoded_text =
+                part.content_type == "text/plain" && encoding == Encoding::Identity;
             self.parts.list.push(part);
         }
     }
@@ -416,52 +429,57 @@ impl MimeScan {
 
     fn stop_at_part_limit(&mut self) {
         let fault = "more than 1,000 parts";
-        self.parts.reach_limit(fault);
+        self.parts.note_limit_reached(fault);
         // Programs may show one of the alternatives that are not read.
-        for (_, level) in &self.boundaries {
+        for (_, level) in &self.open_multiparts {
             let container = level.parent.and_then(|index| self.parts.containers.get(index));
             if container.is_some_and(|part| part.content_type == "multipart/alternative") {
-                self.parts.note_fault_of(level.parent, fault);
+                self.parts.note_container_fault(level.parent, fault);
             }
         }
         self.is_at_part_limit = true;
     }
 
-    /// Descends into a multipart or an attached message of the type `kind`. If the part has several
-    /// types, the boundary of `first_kind` is recognised too.
-    fn begin_container(&mut self, part: Part, kind: &MediaType, first_kind: Option<&MediaType>) {
+    /// Descends into a multipart or an attached message. If the part has several `Content-Type`
+    /// fields, the boundary of `first_media_type` is recognised too.
+    fn begin_container(
+        &mut self,
+        part: Part,
+        media_type: &MediaType,
+        first_media_type: Option<&MediaType>,
+    ) {
         let encoding = part.body.encoding;
-        let is_message = kind.main == "message";
+        let is_message = media_type.main == "message";
         let index = self.parts.containers.len();
         self.parts.containers.push(part);
 
-        let is_decoded = is_message
+        let needs_nested_scan = is_message
             && matches!(encoding, Encoding::Base64 | Encoding::QuotedPrintable)
             && self.level.encoded_depth < ENCODED_DEPTH_MAX;
         // RFC 2045 §6.4 forbids an encoding here, so programs disagree about the content. RFC 6532
         // §3.7 makes one exception.
-        if encoding != Encoding::Identity && !(is_decoded && kind.sub == "global") {
-            self.parts.note_fault_of(Some(index), "an encoded multipart or message");
+        if encoding != Encoding::Identity && !(needs_nested_scan && media_type.sub == "global") {
+            self.parts.note_container_fault(Some(index), "an encoded multipart or message");
         }
         if self.level.depth >= DEPTH_MAX {
             let fault = "more than 100 levels of parts";
-            self.parts.reach_limit(fault);
-            self.parts.note_fault_of(Some(index), fault);
+            self.parts.note_limit_reached(fault);
+            self.parts.note_container_fault(Some(index), fault);
             return;
         }
 
         self.level.depth += 1;
         self.level.parent = Some(index);
-        self.level.is_digest = !is_message && kind.sub == "digest";
+        self.level.is_digest = !is_message && media_type.sub == "digest";
         self.level.is_message = is_message;
         self.level.is_enclosed |= is_message;
 
-        if is_decoded {
+        if needs_nested_scan {
             self.begin_encoded_message(encoding);
         } else if is_message {
             self.header = Some(Vec::new());
         } else {
-            self.begin_multipart(index, kind, first_kind);
+            self.begin_multipart(index, media_type, first_media_type);
         }
     }
 
@@ -474,18 +492,25 @@ impl MimeScan {
             header_count: self.header_count,
             ..Self::default()
         };
-        self.encoded = Some(Box::new(EncodedMessage { decoder: LineDecoder::new(encoding), scan }));
+        self.encoded_message =
+            Some(Box::new(EncodedMessage { decoder: LineDecoder::new(encoding), scan }));
     }
 
     /// Starts to look for the boundaries of the container with this index.
-    fn begin_multipart(&mut self, index: usize, kind: &MediaType, first_kind: Option<&MediaType>) {
-        let (boundaries, is_usable) = Boundaries::of([kind].into_iter().chain(first_kind));
+    fn begin_multipart(
+        &mut self,
+        index: usize,
+        media_type: &MediaType,
+        first_media_type: Option<&MediaType>,
+    ) {
+        let (boundaries, is_usable) =
+            Boundaries::of([media_type].into_iter().chain(first_media_type));
         if !is_usable {
-            self.parts.note_fault_of(Some(index), "a multipart without a usable boundary");
+            self.parts.note_container_fault(Some(index), "a multipart without a usable boundary");
         }
         self.parts.containers[index].body.boundaries = boundaries.open().to_vec();
         if !boundaries.is_empty() {
-            self.boundaries.push((boundaries, self.level));
+            self.open_multiparts.push((boundaries, self.level));
         }
     }
 
@@ -496,18 +521,18 @@ impl MimeScan {
 
     /// Reads the header of a part. Of repeated fields, the last one counts, but all give names, and the
     /// first type is kept too.
-    fn read_fields(&mut self, header: &[u8]) -> Fields {
-        let mut kind = None;
+    fn read_fields(&mut self, header: &[u8]) -> MimeFields {
+        let mut media_type = None;
         let mut disposition = None;
         let mut encoding = None;
         let mut names = Vec::new();
-        let mut first_kind = None;
+        let mut first_media_type = None;
         for field in fields(header) {
             let Some((name, value)) = name_and_value(field.bytes) else { continue };
             let name = name.trim_ascii();
             if name.eq_ignore_ascii_case(b"Content-Type") {
-                if let Some(earlier) = kind.replace(value) {
-                    first_kind.get_or_insert(earlier);
+                if let Some(earlier) = media_type.replace(value) {
+                    first_media_type.get_or_insert(earlier);
                     self.note_header_fault("a part with two types");
                 }
             } else if name.eq_ignore_ascii_case(b"Content-Disposition") {
@@ -522,18 +547,19 @@ impl MimeScan {
             if value.len() > PARAMETERS_BYTES_MAX {
                 self.note_header_fault(LONG_HEADER);
             }
-            if !add_names(&mut names, file_names::in_parameters(value)) {
+            let all_names_fit = add_names(&mut names, file_names::in_parameters(value));
+            if !all_names_fit {
                 self.parts.fault.get_or_insert(MANY_NAMES);
             }
         }
 
-        if kind.is_none() && self.level.is_digest {
-            kind = Some(b"message/rfc822".as_slice());
+        if media_type.is_none() && self.level.is_digest {
+            media_type = Some(b"message/rfc822".as_slice());
         }
         let disposition = disposition.and_then(MediaType::read).unwrap_or_default();
-        Fields {
-            kind: MediaType::or_plain(kind),
-            first_kind: first_kind.and_then(MediaType::read),
+        MimeFields {
+            media_type: MediaType::or_plain(media_type),
+            first_media_type: first_media_type.and_then(MediaType::read),
             disposition: disposition.main,
             encoding: encoding.map(Encoding::read).unwrap_or_default(),
             names,
@@ -546,9 +572,9 @@ fn is_unknown_disposition(disposition: &str) -> bool {
     is_word && !matches!(disposition, "" | "inline" | "attachment")
 }
 
-fn has_parts(kind: &MediaType) -> bool {
-    kind.main == "multipart"
-        || kind.main == "message" && matches!(&*kind.sub, "rfc822" | "global" | "news")
+fn has_parts(media_type: &MediaType) -> bool {
+    media_type.main == "multipart"
+        || media_type.main == "message" && matches!(&*media_type.sub, "rfc822" | "global" | "news")
 }
 
 /// Whether a line can belong to the header of a part: a fold, a MIME field, or the empty line.

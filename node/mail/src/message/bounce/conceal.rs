@@ -16,7 +16,7 @@ const ORDINARY_WORDS: [&str; 8] =
 /// The pieces of private addresses, in lower case.
 struct Secrets<'a> {
     /// Takes the place of a whole address.
-    shown: &'a str,
+    public_address: &'a str,
     addresses: Vec<String>,
     local_parts: Vec<String>,
     /// Domains and the names of hosts.
@@ -28,9 +28,9 @@ impl Reported {
     #[must_use]
     pub fn concealing<'a>(self, private: impl IntoIterator<Item = &'a str>) -> Self {
         let secrets = Secrets::new(&self, private);
-        let text = secrets.removed_from(&self.text);
-        let reply = self.reply.as_deref().map(|reply| secrets.removed_from(reply));
-        let output = secrets.removed_from(&self.output);
+        let text = secrets.redact(&self.text);
+        let reply = self.reply.as_deref().map(|reply| secrets.redact(reply));
+        let output = secrets.redact(&self.output);
         Self { forwarding: Forwarding::ToOne, remote: None, text, reply, output, ..self }
     }
 }
@@ -40,6 +40,7 @@ impl<'a> Secrets<'a> {
     fn new<'p>(reported: &'a Reported, private: impl IntoIterator<Item = &'p str>) -> Self {
         let public = reported.recipient.to_lowercase();
         let (public_local, public_domain) = AddrSpec::new(&public).parts_or("");
+        // The public address is listed so that `replacement` keeps it instead of hiding it.
         let mut addresses = vec![public.clone()];
         let mut local_parts = Vec::new();
         let mut domains = Vec::from_iter(reported.remote.as_deref().map(str::to_lowercase));
@@ -49,7 +50,7 @@ impl<'a> Secrets<'a> {
             let (local, domain) = AddrSpec::new(&address).parts_or("");
             if local != public_local {
                 // A server may leave out a subaddress, or the quotation marks.
-                let pieces = local.split(|c| c == '+' || !is_in_word(c));
+                let pieces = local.split(|c| c == '+' || !is_word_char(c));
                 local_parts.extend(pieces.map(str::to_owned));
                 local_parts.push(local.to_owned());
             }
@@ -61,13 +62,14 @@ impl<'a> Secrets<'a> {
 
         local_parts.retain(|piece| !piece.is_empty() && !ORDINARY_WORDS.contains(&piece.as_str()));
         domains.retain(|name| !name.is_empty());
-        Self { shown: &reported.recipient, addresses, local_parts, domains }
+        Self { public_address: &reported.recipient, addresses, local_parts, domains }
     }
 
-    fn removed_from(&self, text: &str) -> String {
+    /// Returns `text` with its IP addresses and all revealing words replaced.
+    fn redact(&self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
-        for piece in without_ip_addresses(text).split_inclusive(|c| !is_in_word(c)) {
-            let word = piece.trim_end_matches(|c| c == '.' || !is_in_word(c));
+        for piece in without_ip_addresses(text).split_inclusive(|c| !is_word_char(c)) {
+            let word = piece.trim_end_matches(|c| c == '.' || !is_word_char(c));
             out.push_str(self.replacement(word).unwrap_or(word));
             out.push_str(&piece[word.len()..]);
         }
@@ -78,15 +80,16 @@ impl<'a> Secrets<'a> {
     fn replacement(&self, word: &str) -> Option<&str> {
         let word = word.to_lowercase();
         if self.addresses.contains(&word) {
-            return Some(self.shown);
+            return Some(self.public_address);
         }
 
         // All other addresses are hidden too, because the next hop may have aliases of its own.
         let is_address = word.contains('@') || word.contains("%40");
         // Parsers need the reply code, even if a user has it as a name.
-        let is_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+        let is_reply_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
         let is_secret = is_address
-            || (self.local_parts.iter().any(|local| has_local_part(&word, local)) && !is_code)
+            || (self.local_parts.iter().any(|local| has_local_part(&word, local))
+                && !is_reply_code)
             || self.domains.iter().any(|name| word.contains(name.as_str()));
         if is_secret { Some(HIDDEN) } else { None }
     }
@@ -108,6 +111,6 @@ fn without_ip_addresses(text: &str) -> String {
     out
 }
 
-fn is_in_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '@' | '.' | '-' | '_' | '+' | '%' | '\'')
 }

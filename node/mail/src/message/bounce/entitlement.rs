@@ -17,7 +17,7 @@ pub enum Event {
 /// Whether the address that would get a report has sent the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReturnPath {
-    /// Nothing speaks against it.
+    /// There is no evidence that the path is forged.
     Plausible,
     /// An outside client has given this path, and the SPF record of its domain excludes the client.
     Disowned,
@@ -31,7 +31,7 @@ pub enum Extent {
 }
 
 impl Event {
-    const fn word(self) -> &'static str {
+    const fn keyword(self) -> &'static str {
         match self {
             Self::Success => "SUCCESS",
             Self::Failure => "FAILURE",
@@ -67,7 +67,8 @@ pub fn entitlement(event: Event, envelope: &Envelope, path: ReturnPath) -> Optio
         .provenance
         .as_ref()
         .is_some_and(|provenance| provenance.filters >= FilterVerdict::Spam);
-    // See RFC 3461 §4.3 and RFC 8689 §5.
+    // The sender can rule out the body with `RET=HDRS` (RFC 3461 §4.3) or by requiring TLS (RFC
+    // 8689 §5).
     let returns_body = event == Event::Failure
         && envelope.ret != Some(Ret::Headers)
         && envelope.tls != TlsDemand::Required
@@ -81,25 +82,31 @@ pub fn asks(notify: &str, event: Event) -> bool {
     if notify.is_empty() {
         return event != Event::Success;
     }
-    notify.split(',').any(|word| word.trim().eq_ignore_ascii_case(event.word()))
+    notify.split(',').any(|word| word.trim().eq_ignore_ascii_case(event.keyword()))
 }
 
 /// Returns `NOTIFY` for the next hop, without the events that we would not report ourselves.
-/// `success` says whether the next hop may report a success at all.
+/// `may_report_success` says whether the next hop may report a success at all.
 #[must_use]
-pub fn passed_notify(notify: &str, success: bool, envelope: &Envelope, path: ReturnPath) -> String {
+pub fn passed_notify(
+    notify: &str,
+    may_report_success: bool,
+    envelope: &Envelope,
+    path: ReturnPath,
+) -> String {
     if envelope.sender.is_empty() {
         return notify.to_owned();
     }
 
-    let mut words = Vec::new();
+    let mut keywords = Vec::new();
     let mut is_reduced = false;
     for event in [Event::Success, Event::Failure, Event::Delay] {
         if !asks(notify, event) {
             continue;
         }
-        if (success || event != Event::Success) && entitlement(event, envelope, path).is_some() {
-            words.push(event.word());
+        let is_permitted = may_report_success || event != Event::Success;
+        if is_permitted && entitlement(event, envelope, path).is_some() {
+            keywords.push(event.keyword());
         } else {
             is_reduced = true;
         }
@@ -108,7 +115,7 @@ pub fn passed_notify(notify: &str, success: bool, envelope: &Envelope, path: Ret
     if !is_reduced {
         return notify.to_owned();
     }
-    if words.is_empty() { "NEVER".to_owned() } else { words.join(",") }
+    if keywords.is_empty() { "NEVER".to_owned() } else { keywords.join(",") }
 }
 
 /// Returns `RET` for the next hop, which must not return more of the message than we would.

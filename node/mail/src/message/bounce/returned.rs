@@ -24,25 +24,25 @@ pub enum Returned {
 }
 
 impl Returned {
-    /// Returns as much as `extent` allows. `start` is the beginning of the message, or all of it if
-    /// `is_whole`. A message of more than `limit` bytes is returned without its body.
+    /// Returns as much as `extent` allows. `content` is the beginning of the message, or all of it
+    /// if `is_whole`. A message longer than `message_bytes_max` is returned without its body.
     #[must_use]
-    pub fn of(start: &[u8], is_whole: bool, extent: Extent, limit: usize) -> Self {
+    pub fn of(content: &[u8], is_whole: bool, extent: Extent, message_bytes_max: usize) -> Self {
         // A part of the type `message/rfc822` cannot be encoded (RFC 2046 §5.2.1).
-        let fits = is_whole && start.len() <= limit && needs_no_encoding(start);
-        if extent == Extent::Message && fits && !start.is_empty() {
-            return Self::Message(start.to_vec());
+        let fits = is_whole && content.len() <= message_bytes_max && needs_no_encoding(content);
+        if extent == Extent::Message && fits && !content.is_empty() {
+            return Self::Message(content.to_vec());
         }
 
-        let header_length = match HeaderScan::default().end(start) {
+        let header_length = match HeaderScan::default().end(content) {
             Some(end) => end.fields,
-            None if is_whole => start.len(),
+            None if is_whole => content.len(),
             None => return Self::Nothing,
         };
         if header_length == 0 || header_length > RETURNED_HEADER_BYTES_MAX {
             return Self::Nothing;
         }
-        Self::Header(start[..header_length].to_vec())
+        Self::Header(content[..header_length].to_vec())
     }
 
     #[must_use]

@@ -272,7 +272,7 @@ fn original_recipient_survives_its_encoding() {
     ] {
         let original = xtext::orcpt(address);
         assert_eq!(original, encoded);
-        assert_eq!(Reported { original, ..reported() }.original().unwrap().1, address);
+        assert_eq!(Reported { original, ..reported() }.original_recipient().unwrap().1, address);
     }
     assert_eq!(xtext::orcpt(&"\u{e5}".repeat(100)), "");
 }

@@ -5,10 +5,11 @@
 pub struct Addition<'a> {
     pub purpose: Purpose,
     pub plain: &'a str,
-    /// `None`: the HTML is made from the plain text.
+    /// The form for HTML parts. If it is `None`, the HTML is made from the plain text.
     pub html: Option<&'a str>,
 }
 
+/// The kind of an addition, which decides where it goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// A warning at the top, which the sender may want to suppress.

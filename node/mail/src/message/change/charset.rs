@@ -1,4 +1,4 @@
-//! The character set of a text, and the additions that fit into it.
+//! Interprets the `charset` label of a text part, and encodes added text in that character set.
 
 use encoding_rs::{EUC_KR, Encoding as Charset, GBK, ISO_2022_JP, UTF_8};
 
@@ -10,12 +10,13 @@ const SHIFTING: [&str; 4] = ["utf-7", "utf7", "iso-2022", "hz"];
 
 /// The character set that the header of a text declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Declared {
+pub(super) enum DeclaredCharset {
     /// There is no label, or one that we do not know. It is taken for a superset of ASCII.
     Ascii,
     Known {
         charset: &'static Charset,
-        /// The label means a subset of what browsers mean by it, as ISO 8859-1 does.
+        /// The label may name only a subset of `charset`. Like browsers, `encoding_rs` maps some
+        /// labels to a superset, such as ISO 8859-1 to Windows-1252.
         is_subset: bool,
     },
     /// We cannot decode it, and it gives `+` or `~` a special meaning.
@@ -23,7 +24,7 @@ pub(super) enum Declared {
     Ebcdic,
 }
 
-impl Declared {
+impl DeclaredCharset {
     pub(super) fn of(label: Option<&str>) -> Self {
         let label = label.unwrap_or_default().trim_matches(['"', '\\', '\'', ' ', '\t']);
         let label = label.to_ascii_lowercase();
@@ -49,7 +50,7 @@ impl Declared {
 
     /// Returns the character set in which the text is read. Undeclared 8-bit text that is valid as UTF-8
     /// is hardly ever anything else.
-    pub(super) fn reading(self) -> Option<&'static Charset> {
+    pub(super) fn decoding_charset(self) -> Option<&'static Charset> {
         match self {
             Self::Ascii => Some(UTF_8),
             Self::Known { charset, .. } => Some(charset),
@@ -75,8 +76,8 @@ impl Declared {
             return None;
         }
 
-        let (bytes, _, has_failed) = charset.encode(text);
-        if has_failed || (is_subset && needs_extension(charset, text, &bytes)) {
+        let (bytes, _, has_unmappable) = charset.encode(text);
+        if has_unmappable || (is_subset && needs_windows_extension(charset, text, &bytes)) {
             return None;
         }
         Some(bytes.into_owned())
@@ -84,11 +85,11 @@ impl Declared {
 }
 
 /// Whether a text uses characters that Windows has added to a standard character set.
-fn needs_extension(charset: &'static Charset, text: &str, bytes: &[u8]) -> bool {
+fn needs_windows_extension(charset: &'static Charset, text: &str, bytes: &[u8]) -> bool {
     if charset == GBK || charset == EUC_KR {
         // In the standard sets, each character outside ASCII has two bytes above 0xA0.
-        let wide = text.chars().filter(|character| !character.is_ascii()).count();
-        return bytes.iter().filter(|byte| **byte > 0xa0).count() != 2 * wide;
+        let non_ascii_count = text.chars().filter(|character| !character.is_ascii()).count();
+        return bytes.iter().filter(|byte| **byte > 0xa0).count() != 2 * non_ascii_count;
     }
     // ISO 8859 has only control characters in this range.
     charset.name().starts_with("windows-") && bytes.iter().any(|byte| (0x80..0xa0).contains(byte))

@@ -15,7 +15,7 @@ use super::{
 use crate::message::transfer::Encoding;
 
 /// A longer line of quoted-printable text is encoded again instead of being kept in memory.
-const HELD_BYTES_MAX: usize = 64 * 1024;
+const RAW_LINE_BYTES_MAX: usize = 64 * 1024;
 
 /// A message with an addition.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub struct Changed {
     /// The new fields, without the empty line after them.
     pub header: Vec<u8>,
     pub body: BodyEdit,
-    /// Why one of the alternatives lacks the addition.
+    /// Why one form of the body, such as its HTML alternative, lacks the addition.
     pub omitted: Option<AdditionError>,
 }
 
@@ -32,9 +32,9 @@ pub struct Changed {
 pub struct BodyEdit {
     /// Bytes that go before the old body, if the addition is a part of its own.
     pub(super) before: Vec<u8>,
-    /// In the order of the body.
+    /// The changes to text parts, in the order of the body.
     pub(super) texts: Vec<TextEdit>,
-    /// Bytes that follow the old body in that case.
+    /// Bytes that follow the old body, if the addition is a part of its own.
     pub(super) after: Vec<u8>,
 }
 
@@ -51,6 +51,7 @@ pub(super) struct TextEdit {
     pub(super) old_charset: Option<&'static Charset>,
     /// The offset of the addition in the decoded text.
     pub(super) insert_at: usize,
+    /// The addition in the character set of the new text, without a transfer encoding.
     pub(super) inserted: Vec<u8>,
     pub(super) base64_line_bytes: usize,
 }
@@ -62,14 +63,15 @@ pub struct BodyEditor {
     out: Vec<u8>,
     /// The number of bytes of the old body that were read.
     offset: usize,
-    finished_texts: usize,
+    finished_text_count: usize,
+    /// The writer for the text part that is being read, if there is one.
     writer: Option<TextWriter>,
 }
 
 impl BodyEditor {
     #[must_use]
     pub fn new(edit: Arc<BodyEdit>) -> Self {
-        Self { out: edit.before.clone(), edit, offset: 0, finished_texts: 0, writer: None }
+        Self { out: edit.before.clone(), edit, offset: 0, finished_text_count: 0, writer: None }
     }
 
     /// Takes the next bytes of the old body, and returns the next ones of the new body, if any.
@@ -90,9 +92,9 @@ impl BodyEditor {
     fn write(&mut self, chunk: &[u8], is_last: bool) {
         let start = self.offset;
         self.offset += chunk.len();
-        let mut copied = start;
-        while let Some(text) = self.edit.texts.get(self.finished_texts) {
-            self.out.extend_from_slice(overlap(chunk, start, copied..text.header_start));
+        let mut copied_up_to = start;
+        while let Some(text) = self.edit.texts.get(self.finished_text_count) {
+            self.out.extend_from_slice(overlap(chunk, start, copied_up_to..text.header_start));
             if self.offset < text.content.start {
                 return;
             }
@@ -104,10 +106,10 @@ impl BodyEditor {
                 return;
             }
             self.writer = None;
-            self.finished_texts += 1;
-            copied = text.content.end;
+            self.finished_text_count += 1;
+            copied_up_to = text.content.end;
         }
-        self.out.extend_from_slice(overlap(chunk, start, copied..usize::MAX));
+        self.out.extend_from_slice(overlap(chunk, start, copied_up_to..usize::MAX));
     }
 }
 
@@ -127,7 +129,7 @@ struct TextWriter {
     /// The text stays quoted-printable, so only the line with the addition needs to be encoded again.
     keeps_lines: bool,
     /// The beginning of the current line, as it was received.
-    held: Vec<u8>,
+    raw_line: Vec<u8>,
     /// Decoded bytes that have not been written yet.
     decoded: Vec<u8>,
     /// The current line is being encoded again.
@@ -143,7 +145,7 @@ impl TextWriter {
             encoder: Encoder::new(text.new_encoding).with_base64_lines(text.base64_line_bytes),
             bytes_before_addition: Some(text.insert_at),
             keeps_lines: text.old_charset.is_none() && encodings == [Encoding::QuotedPrintable; 2],
-            held: Vec::new(),
+            raw_line: Vec::new(),
             decoded: Vec::new(),
             is_recoding: false,
         }
@@ -164,7 +166,7 @@ impl TextWriter {
 
     /// Takes a piece of one line of quoted-printable text.
     fn write_line(&mut self, text: &TextEdit, piece: &[u8], is_last: bool, out: &mut Vec<u8>) {
-        let is_between_lines = self.held.is_empty() && !self.is_recoding;
+        let is_between_lines = self.raw_line.is_empty() && !self.is_recoding;
         // An addition between two lines changes neither, and all lines after it are just copied.
         if is_between_lines && self.bytes_before_addition == Some(0) {
             self.recode(text, true, out);
@@ -173,10 +175,10 @@ impl TextWriter {
             return out.extend_from_slice(piece);
         }
 
-        self.held.extend_from_slice(piece);
+        self.raw_line.extend_from_slice(piece);
         self.decoded.extend(self.decoder.decode(piece, is_last));
         let has_ended = is_last || piece.ends_with(b"\n");
-        self.is_recoding |= self.held.len() > HELD_BYTES_MAX;
+        self.is_recoding |= self.raw_line.len() > RAW_LINE_BYTES_MAX;
         if !has_ended && !self.is_recoding {
             return;
         }
@@ -186,17 +188,18 @@ impl TextWriter {
             Some(at) if !self.is_recoding && !is_last && at >= self.decoded.len() => {
                 self.bytes_before_addition = Some(at - self.decoded.len());
                 self.decoded.clear();
-                out.append(&mut self.held);
+                out.append(&mut self.raw_line);
             }
             _ => {
-                self.held.clear();
+                self.raw_line.clear();
                 self.is_recoding = !has_ended;
                 self.recode(text, has_ended, out);
             }
         }
     }
 
-    /// Encodes the decoded bytes, with the addition if it belongs among them.
+    /// Encodes the decoded bytes, with the addition if it belongs among them. If `ends_line` is
+    /// set, the encoder also writes its pending bytes and completes its line.
     fn recode(&mut self, text: &TextEdit, ends_line: bool, out: &mut Vec<u8>) {
         let mut decoded = std::mem::take(&mut self.decoded);
         match self.bytes_before_addition.take() {

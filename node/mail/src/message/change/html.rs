@@ -2,7 +2,7 @@
 //!
 //! [`markup`] wraps a banner, footer or disclaimer in a `<div>` with inline styles, so that the
 //! sender's style sheets do not hide it. The document is not parsed. [`top`] skips the invisible
-//! elements at its start, and [`Bottom`] watches for its last closing tags outside of comments.
+//! elements at its start, and [`BottomFinder`] looks for its last closing tags outside comments.
 
 use std::fmt::Write as _;
 
@@ -19,8 +19,9 @@ const BANNER_STYLE: [&str; 6] = [
     "margin:0 0 12px",
 ];
 
-/// Without `clear`, the background would lie behind a letter in a floating table.
-const ENDING_STYLE: [&str; 6] = [
+/// The style of footers and disclaimers. Without `clear`, their background would extend behind a
+/// message that is laid out as a floating table.
+const FOOTER_STYLE: [&str; 6] = [
     "font:12px sans-serif",
     "color:#333",
     "background:#fff",
@@ -35,8 +36,8 @@ const LINK_STYLE: &str = "color:#00e!important;background:none!important;";
 
 const ESCAPE: u8 = 0x1b;
 
-/// Returns the addition in UTF-8, where a search of the mailbox finds its words, or else in ASCII,
-/// which fits into a document in any character set.
+/// Returns the addition as HTML. If `is_utf8`, non-ASCII characters are kept, so that a search of
+/// the mailbox finds its words. Otherwise they become references, which fit any character set.
 pub(super) fn markup(addition: &Addition<'_>, is_utf8: bool) -> String {
     let mut out = opening_tag(addition);
     let is_plain = addition.html.is_none();
@@ -58,7 +59,7 @@ pub(super) fn markup(addition: &Addition<'_>, is_utf8: bool) -> String {
 /// Returns the `<div>` tag that gives an addition its style and its writing direction.
 fn opening_tag(addition: &Addition<'_>) -> String {
     let style: &[&str] =
-        if addition.purpose == Purpose::Banner { &BANNER_STYLE } else { &ENDING_STYLE };
+        if addition.purpose == Purpose::Banner { &BANNER_STYLE } else { &FOOTER_STYLE };
     let (direction, side) =
         if is_right_to_left(addition.plain) { ("rtl", "right") } else { ("ltr", "left") };
     let alignment = format!("text-align:{side}");
@@ -176,9 +177,9 @@ fn tag_length(text: &[u8]) -> Option<usize> {
 
 /// Finds the offset after the last thing that a document shows.
 #[derive(Default)]
-pub(super) struct Bottom {
+pub(super) struct BottomFinder {
     /// The last bytes, in lower case.
-    recent: [u8; 6],
+    last_bytes: [u8; 6],
     /// The number of bytes read.
     length: usize,
     /// The offset of a comment that has not been closed.
@@ -189,13 +190,13 @@ pub(super) struct Bottom {
     document_end: Option<usize>,
 }
 
-impl Bottom {
+impl BottomFinder {
     pub(super) fn add(&mut self, bytes: &[u8]) {
         for byte in bytes {
-            self.recent.copy_within(1.., 0);
-            self.recent[5] = byte.to_ascii_lowercase();
+            self.last_bytes.copy_within(1.., 0);
+            self.last_bytes[5] = byte.to_ascii_lowercase();
             self.length += 1;
-            match &self.recent {
+            match &self.last_bytes {
                 [.., b'-', b'-', b'>'] => self.open_comment = None,
                 _ if self.open_comment.is_some() => {}
                 [.., b'<', b'!', b'-', b'-'] => {
@@ -208,6 +209,8 @@ impl Bottom {
         }
     }
 
+    /// Returns where a footer goes: before `</body`, `</html` or an unclosed comment, in that order
+    /// of preference, or else at the end.
     pub(super) fn offset(&self) -> usize {
         self.body_end.or(self.document_end).or(self.open_comment).unwrap_or(self.length)
     }

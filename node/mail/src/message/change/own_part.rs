@@ -15,12 +15,12 @@ pub(super) fn add(
     addition: &Addition<'_>,
     boundary: &str,
 ) -> Changed {
-    let (mut outer, inner) = split_header(header, is_ascii);
-    let kind = ["multipart/mixed;", &format!("boundary=\"{boundary}\"")];
+    let (mut message_fields, old_body_fields) = split_header(header, is_ascii);
+    let content_type = ["multipart/mixed;", &format!("boundary=\"{boundary}\"")];
     let encoding = if is_ascii { "7bit" } else { "8bit" };
     let mut added = HeaderBuilder::default();
-    added.field("MIME-Version", "1.0").content(&kind, encoding);
-    outer.extend(added.finish().bytes());
+    added.field("MIME-Version", "1.0").content(&content_type, encoding);
+    message_fields.extend(added.finish().bytes());
 
     let mut new_part = HeaderBuilder::part(boundary)
         .content(&["text/plain;", "charset=utf-8"], "quoted-printable")
@@ -40,22 +40,22 @@ pub(super) fn add(
         Purpose::Footer => body.after = new_part,
     }
     body.before.extend(format!("\r\n--{boundary}\r\n").bytes());
-    body.before.extend(inner);
+    body.before.extend(old_body_fields);
     body.before.extend(b"\r\n");
     body.after.extend(format!("\r\n--{boundary}--\r\n").bytes());
-    Changed { header: outer, body, omitted: None }
+    Changed { header: message_fields, body, omitted: None }
 }
 
 /// Returns the fields that stay with the message, and those that describe its old body.
 fn split_header(header: &[u8], is_ascii: bool) -> (Vec<u8>, Vec<u8>) {
-    let mut outer = Vec::new();
-    let mut inner = Vec::new();
+    let mut message_fields = Vec::new();
+    let mut old_body_fields = Vec::new();
     for field in fields(header) {
         let name = name_and_value(field.bytes).unwrap_or_default().0.to_ascii_lowercase();
         if name.starts_with(b"content-") {
-            inner.extend_from_slice(field.bytes);
+            old_body_fields.extend_from_slice(field.bytes);
         } else if name != b"mime-version" {
-            outer.extend_from_slice(field.bytes);
+            message_fields.extend_from_slice(field.bytes);
         }
     }
 
@@ -67,6 +67,6 @@ fn split_header(header: &[u8], is_ascii: bool) -> (Vec<u8>, Vec<u8>) {
     if !is_ascii && field_values(header, "Content-Transfer-Encoding").next().is_none() {
         added.field("Content-Transfer-Encoding", "8bit");
     }
-    inner.extend(added.finish().bytes());
-    (outer, inner)
+    old_body_fields.extend(added.finish().bytes());
+    (message_fields, old_body_fields)
 }

@@ -23,7 +23,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 const LINE_BYTES: usize = 76;
 
 /// The longest line that SMTP allows (RFC 5322 §2.1.1).
-const LONG_LINE_BYTES: usize = 998;
+const SMTP_LINE_BYTES_MAX: usize = 998;
 
 /// Encoded bytes that are decoded at a time. Base64 needs a multiple of four.
 const BLOCK_BYTES: usize = 4_096;
@@ -76,13 +76,13 @@ impl Decoder {
                 self.longest_line = self.longest_line.max(self.column);
             }
         }
-        let incomplete = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
-        let ready = self.pending.len() - incomplete;
+        let leftover_bytes = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
+        let ready_bytes = self.pending.len() - leftover_bytes;
         let mut out = Vec::new();
-        for block in self.pending[..ready].chunks(BLOCK_BYTES) {
+        for block in self.pending[..ready_bytes].chunks(BLOCK_BYTES) {
             self.has_failed |= BASE64.decode_vec(block, &mut out).is_err();
         }
-        self.pending.drain(..ready);
+        self.pending.drain(..ready_bytes);
         out
     }
 
@@ -96,8 +96,8 @@ impl Decoder {
             self.pending.push(*byte);
             if self.pending.len() == BLOCK_BYTES {
                 // The last bytes may begin an escape or a line break.
-                let used = unescape(&self.pending, BLOCK_BYTES - 2, &mut out);
-                self.pending.drain(..used);
+                let consumed_bytes = unescape(&self.pending, BLOCK_BYTES - 2, &mut out);
+                self.pending.drain(..consumed_bytes);
             }
         }
         if is_last {
@@ -140,6 +140,7 @@ fn unescape(line: &[u8], end: usize, out: &mut Vec<u8>) -> usize {
     at
 }
 
+/// Decodes an escape such as `=3D` at the start of `text`.
 fn escaped_byte(text: &[u8]) -> Option<u8> {
     let [b'=', high, low, ..] = text else { return None };
     let value = char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?;
@@ -162,7 +163,7 @@ impl Encoder {
 
     /// Writes lines of Base64 that are as long as the author's, so that the text does not grow.
     pub(super) fn with_base64_lines(self, bytes: usize) -> Self {
-        Self { base64_line_bytes: bytes.clamp(LINE_BYTES, LONG_LINE_BYTES), ..self }
+        Self { base64_line_bytes: bytes.clamp(LINE_BYTES, SMTP_LINE_BYTES_MAX), ..self }
     }
 
     pub(super) fn encode(&mut self, chunk: &[u8], is_last: bool, out: &mut Vec<u8>) {
@@ -176,22 +177,23 @@ impl Encoder {
 
     fn base64(&mut self, is_last: bool, out: &mut Vec<u8>) {
         // Four characters encode three bytes, so a line of 76 takes 57.
-        let per_line = self.base64_line_bytes / 4 * 3;
-        let incomplete = if is_last { 0 } else { self.pending.len() % per_line };
-        let ready = self.pending.len() - incomplete;
-        for line in self.pending[..ready].chunks(per_line) {
+        let input_bytes_per_line = self.base64_line_bytes / 4 * 3;
+        let leftover_bytes = if is_last { 0 } else { self.pending.len() % input_bytes_per_line };
+        let ready_bytes = self.pending.len() - leftover_bytes;
+        for line in self.pending[..ready_bytes].chunks(input_bytes_per_line) {
             out.extend_from_slice(BASE64.encode(line).as_bytes());
             out.extend_from_slice(b"\r\n");
         }
-        self.pending.drain(..ready);
+        self.pending.drain(..ready_bytes);
     }
 
     fn quoted_printable(&mut self, is_last: bool, out: &mut Vec<u8>) {
-        const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-        // The form of a byte depends on the next one.
-        let ready = self.pending.len().saturating_sub(usize::from(!is_last));
+        const HEX_DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+        // The form of a byte depends on the next one, so the last byte waits for the next chunk.
+        let lookahead_bytes = usize::from(!is_last);
+        let ready_bytes = self.pending.len().saturating_sub(lookahead_bytes);
         let mut at = 0;
-        while at < ready {
+        while at < ready_bytes {
             let byte = self.pending[at];
             let next = self.pending.get(at + 1);
             if byte == b'\r' && next == Some(&b'\n') {
@@ -209,7 +211,11 @@ impl Encoder {
                 out.push(byte);
                 self.column += 1;
             } else {
-                out.extend([b'=', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+                out.extend([
+                    b'=',
+                    HEX_DIGITS[usize::from(byte >> 4)],
+                    HEX_DIGITS[usize::from(byte & 15)],
+                ]);
                 self.column += 3;
             }
             at += 1;

@@ -5,8 +5,8 @@
 //! of a sentence, so it counts only with its punctuation, and on lines of its own.
 //!
 //! [`Normaliser`] reduces both the disclaimer and the text to the characters that are compared, and
-//! notes the [`Gap`] before each. [`Search`] slides a window over those of the text. A match must
-//! have a wide enough gap at both ends, while gaps within it are ignored.
+//! notes the [`Gap`] before each. [`DisclaimerSearch`] slides a window over those of the text. A
+//! match must have a wide enough gap at both ends, while gaps within it are ignored.
 
 use encoding_rs::{Decoder, Encoding as Charset};
 use mail_parser::decoders::html::html_to_text;
@@ -16,15 +16,16 @@ use super::{addition::Addition, recode::to_utf8};
 /// The length of the longest character reference of HTML.
 const REFERENCE_BYTES_MAX: usize = 33;
 
-/// A disclaimer with fewer letters is short.
+/// A disclaimer with fewer letters and digits must match with its punctuation, on lines of its own.
 const LONG_LETTERS_MIN: usize = 24;
 
 /// A longer word is taken for a link.
 const WORD_BYTES_MAX: usize = 256;
 
-/// The elements that begin a new line, and the length of the longest name.
+/// The HTML elements that begin a new line.
 const BLOCK_ELEMENTS: [&str; 9] = ["blockquote", "body", "br", "div", "hr", "li", "p", "td", "tr"];
-const NAME_BYTES_MAX: usize = 10;
+/// The length of the longest name in [`BLOCK_ELEMENTS`].
+const TAG_NAME_BYTES_MAX: usize = 10;
 
 /// The gap between a character and the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,12 +38,12 @@ enum Gap {
 /// Which characters are compared besides letters and digits.
 #[derive(Clone, Copy, Default)]
 struct Comparison {
-    has_punctuation: bool,
-    has_links: bool,
+    includes_punctuation: bool,
+    includes_links: bool,
 }
 
 /// Searches a text that arrives in chunks for either form of an addition.
-pub(super) struct Search {
+pub(super) struct DisclaimerSearch {
     /// The characters of the plain form, and of the HTML form if there is one.
     wanted: Vec<Vec<char>>,
     /// The gap that must surround a match.
@@ -50,25 +51,27 @@ pub(super) struct Search {
     charset: Decoder,
     normaliser: Normaliser,
     /// How many of the collected characters have already been tried as the end of a match.
-    searched: usize,
+    searched_count: usize,
     is_found: bool,
 }
 
-impl Search {
+impl DisclaimerSearch {
     pub(super) fn new(addition: &Addition<'_>, charset: &'static Charset, is_html: bool) -> Self {
-        let length = Normaliser::of(addition.plain, false, Comparison::default()).len();
+        let letter_count = Normaliser::of(addition.plain, false, Comparison::default()).len();
         // A disclaimer that consists only of links can only be recognised by them.
-        let comparison =
-            Comparison { has_punctuation: length < LONG_LETTERS_MIN, has_links: length == 0 };
+        let comparison = Comparison {
+            includes_punctuation: letter_count < LONG_LETTERS_MIN,
+            includes_links: letter_count == 0,
+        };
         let mut wanted = vec![Normaliser::of(addition.plain, false, comparison)];
         wanted.extend(addition.html.map(|html| Normaliser::of(html, true, comparison)));
         wanted.retain(|characters| !characters.is_empty());
         Self {
             wanted,
-            gap_min: if comparison.has_punctuation { Gap::Line } else { Gap::Word },
+            gap_min: if comparison.includes_punctuation { Gap::Line } else { Gap::Word },
             charset: charset.new_decoder(),
             normaliser: Normaliser::new(is_html, comparison),
-            searched: 0,
+            searched_count: 0,
             is_found: false,
         }
     }
@@ -92,7 +95,7 @@ impl Search {
 
     /// Looks for a match among the new characters, and drops those that no later match can need.
     fn search(&mut self) {
-        for end in self.searched..self.normaliser.collected.len() {
+        for end in self.searched_count..self.normaliser.collected.len() {
             let (_, gap_after) = self.normaliser.collected[end];
             if gap_after >= self.gap_min {
                 self.is_found |= self.wanted.iter().any(|wanted| self.matches_before(end, wanted));
@@ -101,7 +104,7 @@ impl Search {
 
         let longest = self.wanted.iter().map(Vec::len).max().unwrap_or_default();
         self.normaliser.collected.drain(..self.normaliser.collected.len().saturating_sub(longest));
-        self.searched = self.normaliser.collected.len();
+        self.searched_count = self.normaliser.collected.len();
     }
 
     /// Whether the characters before the index `end` are `wanted`, and follow a wide enough gap.
@@ -122,6 +125,7 @@ struct Normaliser {
     tag: Option<String>,
     /// The beginning of a character reference.
     reference: String,
+    /// The current word follows a visible `<`, so it is skipped as the target of a link.
     is_in_brackets: bool,
     /// A run of ASCII, which may turn out to be a link.
     word: String,
@@ -158,7 +162,7 @@ impl Normaliser {
             if self.is_html {
                 self.add_markup(character);
             } else {
-                self.add_shown(character);
+                self.add_visible(character);
             }
         }
     }
@@ -172,7 +176,7 @@ impl Normaliser {
             }
             let reference = std::mem::take(&mut self.reference) + ";";
             for shown in html_to_text(&reference).chars() {
-                self.add_shown(shown);
+                self.add_visible(shown);
             }
             if character == ';' {
                 return;
@@ -182,7 +186,7 @@ impl Normaliser {
         if let Some(tag) = &mut self.tag {
             if character == '>' {
                 self.end_tag();
-            } else if tag.len() <= NAME_BYTES_MAX {
+            } else if tag.len() <= TAG_NAME_BYTES_MAX {
                 tag.push(character.to_ascii_lowercase());
             }
             return;
@@ -190,8 +194,8 @@ impl Normaliser {
         match character {
             '<' => self.tag = Some(String::new()),
             '&' => self.reference.push('&'),
-            '\n' => self.add_shown(' '),
-            _ => self.add_shown(character),
+            '\n' => self.add_visible(' '),
+            _ => self.add_visible(character),
         }
     }
 
@@ -199,19 +203,19 @@ impl Normaliser {
         let tag = self.tag.take().unwrap_or_default();
         let name = tag.trim_start_matches('/').split(|c: char| !c.is_ascii_alphanumeric()).next();
         if name.is_some_and(|name| BLOCK_ELEMENTS.contains(&name)) {
-            self.add_shown('\n');
+            self.add_visible('\n');
         }
     }
 
     /// Adds a visible character. A word in angle brackets is skipped, because that is how Outlook
     /// repeats the target of each link.
-    fn add_shown(&mut self, character: char) {
+    fn add_visible(&mut self, character: char) {
         if character.is_whitespace() || matches!(character, '<' | '>') {
             self.end_word(if character == '\n' { Gap::Line } else { Gap::Word });
             self.is_in_brackets = character == '<';
         } else if !character.is_ascii() {
             self.end_word(Gap::None);
-            self.add_compared(character);
+            self.collect_if_compared(character);
         } else if self.word.len() <= WORD_BYTES_MAX {
             self.word.push(character);
         }
@@ -220,22 +224,22 @@ impl Normaliser {
     /// Passes on the current word unless it is an ignored link, and notes the gap after it.
     fn end_word(&mut self, gap: Gap) {
         let word = std::mem::take(&mut self.word);
-        if self.comparison.has_links || !is_link(&word) {
+        if self.comparison.includes_links || !is_link(&word) {
             for character in word.chars() {
-                self.add_compared(character);
+                self.collect_if_compared(character);
             }
         }
         self.gap = self.gap.max(gap);
     }
 
     /// Collects a character if it is compared. Any other only separates words.
-    fn add_compared(&mut self, character: char) {
+    fn collect_if_compared(&mut self, character: char) {
         if self.is_in_brackets {
             return;
         }
-        // Programs mark quotations and emphasis with these.
+        // Programs add `|` and `*` to mark quotations and emphasis, and U+FEFF is invisible.
         let is_punctuation =
-            self.comparison.has_punctuation && !matches!(character, '|' | '*' | '\u{feff}');
+            self.comparison.includes_punctuation && !matches!(character, '|' | '*' | '\u{feff}');
         if character.is_alphanumeric() || is_punctuation {
             self.collect_character(character);
         } else {

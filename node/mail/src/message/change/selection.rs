@@ -67,7 +67,7 @@ impl<'a> Selection<'a> {
         let part = node.part;
         let is_whole_multipart = part.body.parent.is_none() && node.index.is_some();
         if is_whole_multipart || !is_file(part) {
-            return self.add(parts, node);
+            return self.add_body_part(parts, node);
         }
         if is_text(part) && (!part.body.is_attachment || part.body.has_odd_disposition) {
             self.fallback_obstacle
@@ -77,7 +77,7 @@ impl<'a> Selection<'a> {
     }
 
     /// Adds what a program shows of a part that is in the place of the body.
-    fn add(
+    fn add_body_part(
         &mut self,
         parts: &'a Parts,
         Node { part, index }: Node<'a>,
@@ -124,14 +124,14 @@ impl<'a> Selection<'a> {
             {
                 return Err(AdditionError::Protected);
             }
-            ("multipart/report", [_, status, ..]) if is_status(status.part) => {
+            ("multipart/report", [_, status, ..]) if is_report_status(status.part) => {
                 return Err(AdditionError::Report);
             }
             // The root may have a name, like the pictures that it refers to.
             ("multipart/related", [root, ..])
                 if is_text(root.part) && !root.part.body.is_attachment =>
             {
-                return self.add(parts, *root);
+                return self.add_body_part(parts, *root);
             }
             _ => {}
         }
@@ -154,7 +154,7 @@ impl<'a> Selection<'a> {
                 part.body.is_attachment
             };
             if !is_attached {
-                self.add(parts, node)?;
+                self.add_body_part(parts, node)?;
             }
         }
         Ok(())
@@ -168,21 +168,22 @@ impl<'a> Selection<'a> {
         subparts: &[Node<'a>],
     ) -> Result<(), AdditionError> {
         let mut found = Self::default();
-        let mut rest = subparts.iter();
+        let mut remaining_parts = subparts.iter();
         while !found.has_body()
-            && let Some(node) = rest.next()
+            && let Some(node) = remaining_parts.next()
         {
             found.add_unless_file(parts, *node)?;
         }
 
-        // After a plain note, a program that prefers HTML shows the text that the note introduces.
-        if let Some(next) = rest.next()
+        // If plain text is followed by a `multipart/alternative`, a program that prefers HTML shows
+        // the HTML within that part, so it needs the addition too.
+        if let Some(next) = remaining_parts.next()
             && !is_file(next.part)
             && next.part.content_type == "multipart/alternative"
             && !found.texts.iter().copied().any(is_html)
         {
             let mut introduced = Self::default();
-            if introduced.add(parts, *next).is_ok() && introduced.claims.is_empty() {
+            if introduced.add_body_part(parts, *next).is_ok() && introduced.claims.is_empty() {
                 found.texts.extend(introduced.texts.into_iter().filter(|text| is_html(text)));
             }
         }
@@ -203,7 +204,7 @@ impl<'a> Selection<'a> {
 fn check_whole_message(root: &Part) -> Result<(), AdditionError> {
     match &*root.content_type {
         kind if is_signed_or_encrypted(kind) => Err(AdditionError::Protected),
-        // RFC 8551 §3.10
+        // An S/MIME object may be recognisable only by its file name (RFC 8551 §3.10).
         "application/octet-stream" if root.names.iter().any(|name| name.ends_with(".p7m")) => {
             Err(AdditionError::Protected)
         }
@@ -213,7 +214,8 @@ fn check_whole_message(root: &Part) -> Result<(), AdditionError> {
     }
 }
 
-/// Returns the parts of a container in their order. A part with two types appears last as a container.
+/// Returns the parts of the container `parent` in their order, or the root if it is `None`. A part
+/// with two `Content-Type` fields may appear twice: first as a leaf, and then as a container.
 fn children(parts: &Parts, parent: Option<usize>) -> Vec<Node<'_>> {
     let leaves = parts.list.iter().map(|part| Node { part, index: None });
     let containers =
@@ -251,7 +253,7 @@ fn is_html(part: &Part) -> bool {
 }
 
 /// Whether a part can be the machine-readable one of a `multipart/report`.
-fn is_status(part: &Part) -> bool {
+fn is_report_status(part: &Part) -> bool {
     ["message/", "application/tlsrpt", "text/rfc822-headers"]
         .iter()
         .any(|start| part.content_type.starts_with(start))

@@ -1,4 +1,7 @@
 //! Reads a body once before it is changed, so that no obstacle turns up when half of it is sent.
+//!
+//! The survey plans where a banner, footer or disclaimer (the *addition*) goes. It normally goes
+//! into each alternative text of the body. If there is no text, it becomes a MIME part of its own.
 
 use super::{
     addition::{Addition, AdditionError, Purpose},
@@ -14,9 +17,11 @@ use crate::message::Parts;
 pub struct Survey<'a> {
     addition: Addition<'a>,
     texts: Vec<TextPart>,
+    /// The parts labelled as signatures or invitations. A genuine one prevents any change.
     claims: Vec<Claim>,
-    /// Why a form of the body is not among the texts.
+    /// Why an alternative of the body cannot be changed, and so is missing from `texts`.
     obstacle: Option<AdditionError>,
+    /// The number of bytes of the body that have been read.
     offset: usize,
     is_ascii: bool,
 }
@@ -27,9 +32,9 @@ impl<'a> Survey<'a> {
     /// # Errors
     /// The types of the parts show that the body must stay as it is.
     pub fn new(parts: &Parts, addition: Addition<'a>) -> Result<Self, AdditionError> {
-        let Selection { texts: shown, claims, mut obstacle, .. } = Selection::of(parts)?;
+        let Selection { texts: selected_parts, claims, mut obstacle, .. } = Selection::of(parts)?;
         let mut texts = Vec::new();
-        for part in shown {
+        for part in selected_parts {
             match TextPart::new(part, &addition, boundaries_around(parts, part)) {
                 Ok(text) => texts.push(text),
                 Err(reason) => obstacle = obstacle.or(Some(reason)),
@@ -69,6 +74,7 @@ impl<'a> Survey<'a> {
         let mut body = BodyEdit::default();
         for text in texts {
             match text.finish(&addition, &mut new_header) {
+                // There is no edit if the text already quotes the disclaimer.
                 Ok(edit) => body.texts.extend(edit),
                 Err(reason) => omitted = omitted.or(Some(reason)),
             }
@@ -78,7 +84,8 @@ impl<'a> Survey<'a> {
         }
 
         match omitted {
-            // A part after the text hides nothing, unlike one before it.
+            // A footer can still become a part of its own. Other additions would come first, and
+            // many programs would then show them instead of the text.
             Some(AdditionError::Text(_) | AdditionError::Structure(_))
                 if addition.purpose == Purpose::Footer =>
             {

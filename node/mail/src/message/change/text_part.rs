@@ -13,12 +13,12 @@ use encoding_rs::{Encoding as Charset, WINDOWS_1252};
 
 use super::{
     addition::{Addition, AdditionError, Purpose},
-    charset::Declared,
-    claim::Marks,
+    charset::DeclaredCharset,
+    claim::MarkerSearch,
     editor::{TextEdit, overlap},
-    html::{self, Bottom},
+    html::{self, BottomFinder},
     recode::Decoder,
-    repetition::Search,
+    repetition::DisclaimerSearch,
 };
 use crate::message::{
     Header, HeaderBuilder, MediaType, field_values, header_and_body, mime::Part, transfer::Encoding,
@@ -59,22 +59,22 @@ pub(super) struct TextPart {
     /// The boundaries of the multiparts around it.
     boundaries: Vec<Vec<u8>>,
     /// The character set that the header declares.
-    declared: Declared,
+    declared_charset: DeclaredCharset,
     /// Set if the text has to be converted to UTF-8.
     old_charset: Option<&'static Charset>,
     decoder: Decoder,
-    /// This and the following fields describe the decoded text.
+    /// The first [`BEGINNING_BYTES_MAX`] bytes of the decoded text.
     beginning: Vec<u8>,
-    length: usize,
+    decoded_length: usize,
     non_ascii_bytes: usize,
     /// The last line has no line end.
-    has_open_line: bool,
+    lacks_final_newline: bool,
     /// Finds the place for an addition at the bottom of HTML.
-    bottom: Bottom,
+    bottom: BottomFinder,
     /// Looks for the end of a block of inline PGP.
-    pgp_end: Marks,
+    pgp_end_search: MarkerSearch,
     /// Looks for an earlier copy of a disclaimer.
-    disclaimer_search: Option<Search>,
+    disclaimer_search: Option<DisclaimerSearch>,
 }
 
 impl TextPart {
@@ -89,20 +89,25 @@ impl TextPart {
         // The line break before a boundary belongs to that boundary (RFC 2046 §5.1.1).
         let end = body.end.map_or(usize::MAX, |end| end.saturating_sub(2).max(body.start));
         let is_html = part.content_type == "text/html";
-        let declared = Declared::of(body.charset.as_deref());
+        let declared_charset = DeclaredCharset::of(body.charset.as_deref());
         // HTML has references for the characters that its character set lacks.
-        let needed = if is_html { html::markup(addition, false) } else { addition.lines() };
+        let addition_text = if is_html { html::markup(addition, false) } else { addition.lines() };
         let mut old_charset = None;
-        if declared.encode(&needed).is_none() {
-            old_charset =
-                Some(declared.reading().ok_or(AdditionError::Text("an unknown character set"))?);
+        if declared_charset.encode(&addition_text).is_none() {
+            old_charset = Some(
+                declared_charset
+                    .decoding_charset()
+                    .ok_or(AdditionError::Text("an unknown character set"))?,
+            );
         }
 
         let mut disclaimer_search = None;
         if addition.purpose == Purpose::Disclaimer {
-            let decoded_as = if old_charset.is_some() { Declared::Ascii } else { declared };
-            let charset = decoded_as.reading().unwrap_or(WINDOWS_1252);
-            disclaimer_search = Some(Search::new(addition, charset, is_html));
+            // A converted text reaches the search as UTF-8, which is how `Ascii` is decoded.
+            let decoded_as =
+                if old_charset.is_some() { DeclaredCharset::Ascii } else { declared_charset };
+            let charset = decoded_as.decoding_charset().unwrap_or(WINDOWS_1252);
+            disclaimer_search = Some(DisclaimerSearch::new(addition, charset, is_html));
         }
 
         Ok(Self {
@@ -114,14 +119,14 @@ impl TextPart {
             encoding: body.encoding,
             old_charset,
             boundaries,
-            declared,
+            declared_charset,
             decoder: Decoder::new(body.encoding, old_charset),
             beginning: Vec::new(),
-            length: 0,
+            decoded_length: 0,
             non_ascii_bytes: 0,
-            has_open_line: false,
-            bottom: Bottom::default(),
-            pgp_end: Marks::new(PGP_ENDS),
+            lacks_final_newline: false,
+            bottom: BottomFinder::default(),
+            pgp_end_search: MarkerSearch::new(PGP_ENDS),
             disclaimer_search,
         })
     }
@@ -137,11 +142,15 @@ impl TextPart {
     fn scan_content(&mut self, content: &[u8], is_last: bool) {
         let text = self.decoder.decode(content, is_last);
         let Some(last) = text.last() else { return };
-        self.beginning.extend_from_slice(overlap(&text, self.length, 0..BEGINNING_BYTES_MAX));
-        self.length += text.len();
+        self.beginning.extend_from_slice(overlap(
+            &text,
+            self.decoded_length,
+            0..BEGINNING_BYTES_MAX,
+        ));
+        self.decoded_length += text.len();
         self.non_ascii_bytes += text.iter().filter(|byte| !byte.is_ascii()).count();
-        self.has_open_line = *last != b'\n';
-        self.pgp_end.add(&text);
+        self.lacks_final_newline = *last != b'\n';
+        self.pgp_end_search.add(&text);
         if self.is_html {
             self.bottom.add(&text);
         }
@@ -150,7 +159,8 @@ impl TextPart {
         }
     }
 
-    /// Returns the change, or `None` if the text has the addition already.
+    /// Returns the change, or `None` if the text has the addition already. If the text is the whole
+    /// message, its MIME fields are updated in `message_header`.
     pub(super) fn finish(
         mut self,
         addition: &Addition<'_>,
@@ -158,7 +168,7 @@ impl TextPart {
     ) -> Result<Option<TextEdit>, AdditionError> {
         self.scan_content(&[], true);
         self.check_content()?;
-        if self.disclaimer_search.take().is_some_and(Search::finish) {
+        if self.disclaimer_search.take().is_some_and(DisclaimerSearch::finish) {
             return Ok(None);
         }
 
@@ -199,14 +209,14 @@ impl TextPart {
     fn check_content(&self) -> Result<(), AdditionError> {
         // Mail programs warn of any text outside of inline PGP.
         let start = self.beginning.trim_ascii_start();
-        if self.pgp_end.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
+        if self.pgp_end_search.is_found && PGP_STARTS.iter().any(|line| start.starts_with(line)) {
             return Err(AdditionError::Protected);
         }
 
         // A NUL among the first bytes reveals UTF-16 or UTF-32, whatever the label says.
-        let is_wide = self.declared == Declared::Ascii
+        let is_utf16_or_utf32 = self.declared_charset == DeclaredCharset::Ascii
             && self.beginning.iter().take(4).any(|byte| *byte == 0);
-        if self.decoder.has_failed || is_wide {
+        if self.decoder.has_failed || is_utf16_or_utf32 {
             return Err(AdditionError::Text("bytes that do not fit its encoding or character set"));
         }
         Ok(())
@@ -214,26 +224,26 @@ impl TextPart {
 
     /// Refuses a text that must not be recoded.
     fn check_recoding(&self, purpose: Purpose) -> Result<(), AdditionError> {
-        if self.pgp_end.is_found {
+        if self.pgp_end_search.is_found {
             return Err(AdditionError::Text("a PGP block, and would have to be recoded"));
         }
-        if purpose == Purpose::Footer && self.length > RECODED_POST_BYTES_MAX {
+        if purpose == Purpose::Footer && self.decoded_length > RECODED_POST_BYTES_MAX {
             return Err(AdditionError::Text("too many bytes to be recoded"));
         }
         Ok(())
     }
 
     /// Returns the addition in the character set of the changed text.
-    fn render_addition(&self, addition: &Addition<'_>, at: usize) -> Vec<u8> {
+    fn render_addition(&self, addition: &Addition<'_>, insert_at: usize) -> Vec<u8> {
         // Markup in UTF-8 must not turn a 7-bit text into an 8-bit one.
         let is_unencoded = self.encoding == Encoding::Identity;
         let takes_utf8 = self.old_charset.is_some()
-            || self.declared.is_utf8() && (!is_unencoded || self.non_ascii_bytes > 0);
+            || self.declared_charset.is_utf8() && (!is_unencoded || self.non_ascii_bytes > 0);
         let mut text = if self.is_html {
             html::markup(addition, takes_utf8)
         } else if addition.purpose == Purpose::Banner {
             format!("{}\r\n", addition.lines())
-        } else if self.has_open_line {
+        } else if self.lacks_final_newline {
             format!("\r\n\r\n{}", addition.lines())
         } else {
             format!("\r\n{}", addition.lines())
@@ -241,7 +251,7 @@ impl TextPart {
         if is_unencoded {
             text = with_short_lines(&text);
             // The rest of a line that is split must not become a boundary.
-            let (before, after) = self.beginning.split_at(at.min(self.beginning.len()));
+            let (before, after) = self.beginning.split_at(insert_at.min(self.beginning.len()));
             if after.starts_with(b"-") && before.last().is_some_and(|last| *last != b'\n') {
                 text.push(' ');
             }
@@ -250,7 +260,7 @@ impl TextPart {
         if self.old_charset.is_some() {
             return text.into_bytes();
         }
-        self.declared.encode(&text).unwrap_or_else(|| text.into_bytes())
+        self.declared_charset.encode(&text).unwrap_or_else(|| text.into_bytes())
     }
 
     /// Returns the offset in the decoded text at which the addition goes.
@@ -261,7 +271,7 @@ impl TextPart {
             Purpose::Banner if self.is_html => start + html::top(text),
             Purpose::Banner => start,
             _ if self.is_html => self.bottom.offset(),
-            _ => self.length,
+            _ => self.decoded_length,
         }
     }
 
@@ -274,9 +284,9 @@ impl TextPart {
             Encoding::Identity if needs_no_encoding => Encoding::Identity,
             Encoding::QuotedPrintable if self.old_charset.is_none() => Encoding::QuotedPrintable,
             Encoding::Base64 => Encoding::Base64,
-            // Quoted-printable adds two bytes for each of these, and Base64 a third of the length.
-            // So Base64 is shorter once they are more than a sixth of the text.
-            _ if self.non_ascii_bytes > self.length / 6 => Encoding::Base64,
+            // Quoted-printable adds two bytes for each non-ASCII byte, and Base64 a third of the
+            // length. So Base64 is shorter once such bytes are more than a sixth of the text.
+            _ if self.non_ascii_bytes > self.decoded_length / 6 => Encoding::Base64,
             _ => Encoding::QuotedPrintable,
         }
     }
