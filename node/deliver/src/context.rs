@@ -47,10 +47,12 @@ use super::{
     transports::smtp::Transmitter,
 };
 
-/// See [`ppsw_control::Plane::confirmed_clock`].
+/// Returns `Some` if a majority of the nodes has confirmed this node's wall clock. See
+/// [`ppsw_control::Plane::confirmed_clock`] for the number.
 pub type ConfirmedClock = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
-/// Returns the standing rules that apply now.
+/// Returns the standing rules that apply now. These are lasting orders of operators, such as to
+/// hold certain mail or to suspend a destination.
 pub type ActiveRulesSource = Arc<dyn Fn() -> Arc<ActiveRules> + Send + Sync>;
 
 /// Everything that a deliverer depends on.
@@ -61,21 +63,23 @@ pub struct DeliveryDeps {
     pub queues: Arc<dyn traits::Queues>,
     pub router: Arc<dyn traits::Router>,
     pub connector: Arc<dyn Connector>,
+    /// Sends delivery results to the new leader of a partition that has moved.
     pub forward: Arc<dyn traits::Forward>,
     pub clock: Arc<dyn Clock>,
     pub log: MailLog,
     pub flow: FlowRecords,
     pub programs: Programs,
-    /// See [`Sources`].
+    /// The local addresses from which transports can connect.
     pub source_addresses: Sources,
     pub load: Arc<Load>,
     pub active_rules: ActiveRulesSource,
     pub confirmed_clock: ConfirmedClock,
-    /// See [`ppsw_control::Plane::may_use_clock`].
+    /// Tells whether this node may schedule mail by its wall clock.
     pub may_use_clock: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// See [`ppsw_control::Plane::stands_in_for`].
+    /// Tells whether this node has to lead a partition because its home node has a fault.
     pub stands_in_for: Arc<dyn Fn(ppsw_base::PartitionId) -> bool + Send + Sync>,
     pub loops: LoopGuard,
+    /// Lets content filters return the messages that they were given.
     pub reinjection_tickets: ppsw_shared::tickets::Tickets,
     /// Keys that sign mail.
     pub dkim_keys: Keys,
@@ -115,7 +119,7 @@ pub(crate) struct DeliveryContext {
     pub(crate) destinations: Arc<DestinationQueues>,
     /// Numbers of the standing rules that keep mail waiting here.
     pub(crate) suspending_rules: Mutex<BTreeSet<u64>>,
-    /// Locked users, as the password table has them.
+    /// The canonical names of the users whose locks keep mail waiting here.
     pub(crate) locked_users: Mutex<BTreeSet<String>>,
     /// This node is stopping: it sends no final dot any more.
     pub(crate) is_stopping: AtomicBool,
@@ -164,9 +168,10 @@ impl DeliveryContext {
         let message = attempted.message;
         let log = &self.deps.log;
         // The replies of other hosts that have been logged. Addresses often share them.
-        let mut logged = HashSet::new();
+        let mut logged_host_replies = HashSet::new();
         for result in results {
-            if self.logged_deliveries.take(message.id, &result.address) {
+            let was_logged_early = self.logged_deliveries.take(message.id, &result.address);
+            if was_logged_early {
                 continue;
             }
 
@@ -187,7 +192,7 @@ impl DeliveryContext {
             };
 
             for (host, text) in &result.other_host_replies {
-                if !logged.insert((host.address, text)) {
+                if !logged_host_replies.insert((host.address, text)) {
                     continue;
                 }
                 let address = host.address.to_string();
@@ -222,7 +227,7 @@ impl DeliveryContext {
 
     /// Gives a delivery to the collector of traces.
     pub(crate) fn trace(&self, message: &QueuedMessage, results: &[AddressResult]) {
-        // A fenced delivery has no results.
+        // A delivery that was stopped before the end of its data has no results.
         let Some(first) = results.first() else { return };
         let failed = results.iter().find(|result| result.verdict != AddressStatus::Delivered);
         let host = results.iter().find_map(|result| result.host.as_ref());
@@ -248,12 +253,12 @@ impl DeliveryContext {
         results: &[AddressResult],
         outcome: &mut AttemptOutcome,
     ) -> Result<(), NoMessageId> {
-        let wanted = attempted.reports(results);
-        if wanted.is_empty() {
+        let requested = attempted.reports(results);
+        if requested.is_empty() {
             return Ok(());
         }
         let original = self.read_for_report(replica, attempted.message, attempted.routing).await;
-        attempted.attach_reports(outcome, wanted, &original, &|| self.deps.queues.new_id())
+        attempted.attach_reports(outcome, requested, &original, &|| self.deps.queues.new_id())
     }
 
     /// Logs the arrival of each message that was made from another one.
@@ -292,8 +297,8 @@ impl DeliveryContext {
         }
     }
 
-    /// Reads as much of a message as a report can return. If that fails, the report goes without it,
-    /// which is better than no report.
+    /// Reads as much of a message as a report can return. If that fails, the report goes without
+    /// it, which is better than no report.
     async fn read_for_report(
         &self,
         replica: &Arc<Replica>,
@@ -306,10 +311,10 @@ impl DeliveryContext {
         let mut body = BodyReader::new(Arc::clone(replica), message);
         let mut header = HeaderScan::default();
         loop {
-            let read = original.first_bytes.len();
-            let has_header =
-                header.end(&original.first_bytes).is_some() || read > RETURNED_HEADER_BYTES_MAX;
-            if has_header && read > limit {
+            let bytes_read = original.first_bytes.len();
+            let has_header = header.end(&original.first_bytes).is_some()
+                || bytes_read > RETURNED_HEADER_BYTES_MAX;
+            if has_header && bytes_read > limit {
                 return original;
             }
             match body.next().await {

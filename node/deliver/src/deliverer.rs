@@ -1,4 +1,7 @@
 //! The handle through which the rest of the node starts and stops delivery, and queries its state.
+//!
+//! The *suspects* that it is given are the messages that may have caused an earlier crash. The
+//! *final dot* ends the data in SMTP, after which a transaction cannot be stopped.
 
 use std::{
     pin::Pin,
@@ -101,7 +104,7 @@ impl Deliverer {
     pub async fn finish(&self, max_wait: Duration) -> bool {
         self.stop();
         let mut ended = self.has_ended.subscribe();
-        // The sender lives in `self`, so the wait ends by the value alone.
+        // `wait_for` cannot fail, because `self` keeps the sender alive. Only the timeout can.
         tokio::time::timeout(max_wait, ended.wait_for(|ended| *ended)).await.is_ok()
     }
 
@@ -150,7 +153,8 @@ impl Deliverer {
         self.dispatcher.claims.scheduler().running_in(partition)
     }
 
-    /// Number of those attempts that another leader might repeat, so that a handover has to wait for them.
+    /// Returns how many of a partition's running attempts another leader might repeat. A handover
+    /// has to wait for them.
     #[must_use]
     pub fn attempts_before_handover(&self, partition: PartitionId) -> usize {
         self.dispatcher.claims.unparked_in(partition)
@@ -161,12 +165,12 @@ impl Deliverer {
     #[must_use]
     pub fn unanswered(&self, only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
         let claims = &self.dispatcher.claims;
-        let running = match only {
+        let attempts = match only {
             Some(key) => Vec::from_iter(claims.running(key).map(|running| (key, running))),
             None => claims.all_running(),
         };
         let mut found = Vec::new();
-        for (key, running) in running {
+        for (key, running) in attempts {
             for round in running.rounds() {
                 let deliveries = round.plan.deliveries.iter();
                 let unanswered = deliveries.filter(|delivery| delivery.final_dot.is_unanswered());
@@ -187,13 +191,16 @@ fn describe_unanswered(
     (partition, message): (PartitionId, MessageId),
     delivery: &Delivery,
 ) -> Unanswered {
-    let to = &delivery.destination;
+    let destination = &delivery.destination;
     let domains = delivery.addresses.iter().map(|it| AddrSpec::new(&it.rcpt.address).domain());
     Unanswered {
         partition,
         message,
-        destination: to.best_host().map_or(&to.transport, |host| &host.name).clone(),
-        hosts: to.hosts.iter().map(|host| host.name.clone()).collect(),
+        destination: destination
+            .best_host()
+            .map_or(&destination.transport, |host| &host.name)
+            .clone(),
+        hosts: destination.hosts.iter().map(|host| host.name.clone()).collect(),
         domains: domains.map(str::to_owned).collect(),
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the hosts that are down over a restart.
+//! Saves and restores the list of unreachable hosts, so that it survives a restart.
 
 use ppsw_base::Clock;
 use ppsw_shared::cache::{Persistent, Record};

@@ -1,12 +1,14 @@
 //! Delivery: takes due messages from the partitions that this node leads, routes and transmits
 //! them, and records what happened.
 //!
-//! The folders follow a message. `scheduling` decides when it is tried. The `attempt` routes it, sends its `content`
-//! through one of the `transports`, and writes the `reports` that the results require. `operations` applies the commands
-//! of operators. The traits in [`traits`] describe everything that delivery needs of the rest of the node.
+//! The folders follow a message. `scheduling` decides when it is tried. The `attempt` routes it,
+//! sends its `content` through one of the `transports`, and writes the `reports` that the results
+//! require. `operations` applies the commands of operators. The traits in [`traits`] describe
+//! everything that delivery needs of the rest of the node.
 //!
 //! Promises:
-//! - A message is in one attempt at a time, and an address in one of its rounds.
+//! - A message is in one attempt at a time, and an address in one of its rounds. A round is a set
+//!   of addresses that are routed and sent together.
 //! - Nothing is sent without the partition's lease. Directly before the final dot, the client
 //!   checks again that the lease holds and that the recipients are still open.
 //! - An address is not touched again before its result is recorded.

@@ -3,8 +3,12 @@
 //! 1. Route the recipients that are due. This is the *whole* routing. If a slow lookup holds it up,
 //!    a *partial* routing runs beside it with a time limit, so that other addresses need not wait.
 //! 2. Record any *expansions*, which add the members of a list to the message, and go back to 1.
-//! 3. *Admit* the plan: remove the addresses that other rounds are working on, and register the rest
+//! 3. *Admit* the plan: remove the addresses that other rounds are working on, and register the
+//!    rest
 //!    with the running attempt as a new round.
+//!
+//! A *round* is a set of addresses that are routed and sent together. An attempt to deliver a
+//! message can run several rounds at once.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -26,8 +30,8 @@ use super::{
 };
 use crate::{context::AttemptEnd, operations::standing_rules::defer_suspended, traits::Routing};
 
-/// How long the other addresses of a message wait for a slow lookup, so that they can share its
-/// transactions. Routing them again may take as long.
+/// How long the other addresses of a message wait for a slow lookup, in the hope of sharing
+/// transactions with its address. This is also the time limit of the partial routing.
 const LOOKUP_PATIENCE: Duration = Duration::from_millis(500);
 
 /// A message with more recipients is slow to route anyway, so it is not routed twice.
@@ -53,20 +57,21 @@ enum FirstRouted<'a> {
 }
 
 impl Attempt<'_> {
-    /// Admits a round, after recording all expansions that it needs. If a lookup holds it up, the round has only the
-    /// other addresses, and comes with the routing that is still to end.
+    /// Admits a round, after recording all expansions that it needs. If a lookup is slow, the round
+    /// omits the addresses that depend on it, and the unfinished whole routing is returned too.
     pub(super) async fn plan_round<'r>(
         &self,
         routing: &'r dyn Routing,
     ) -> Result<(Admitted, Option<SlowRouting<'r>>), AttemptEnd> {
-        // A list may contain lists: each pass expands one level, and routing bounds the number of levels.
+        // A list may contain lists: each pass expands one level, and routing bounds the number of
+        // levels.
         for _ in 0..=ROUTE_DEPTH_MAX {
-            let (routed, slow) = match self.route(routing).await {
+            let (routed, slow_routing) = match self.route(routing).await {
                 FirstRouted::Whole(routed) => (routed, None),
                 FirstRouted::Partial { routed, whole } => (routed, Some(whole)),
             };
             if let Some(admitted) = self.admit(routing, routed).await? {
-                return Ok((admitted, slow));
+                return Ok((admitted, slow_routing));
             }
         }
         warn!(id = %self.first.id, "address expansions are nested too deeply");
@@ -108,14 +113,15 @@ impl Attempt<'_> {
         if has_work { Some(Routed { at, recipients, targets, is_whole: false }) } else { None }
     }
 
-    /// Makes a round of the routed addresses that no other round has. Returns `None` if it has recorded expansions
-    /// instead, after which the message must be routed again.
+    /// Makes a round of the routed addresses that no other round has. Returns `None` if it has
+    /// recorded expansions instead, after which the message must be routed again.
     pub(super) async fn admit(
         &self,
         routing: &dyn Routing,
         routed: Routed,
     ) -> Result<Option<Admitted>, AttemptEnd> {
         let Self { context, replica, running, .. } = *self;
+        // The lock keeps two rounds from claiming the same address.
         let mut ledger = self.ledger.lock().await;
         let was_stale = std::mem::take(&mut ledger.is_message_stale);
         let message =
@@ -123,9 +129,10 @@ impl Attempt<'_> {
 
         let mut plan = plan(&message, routing, routed).await;
         if !plan.expansions.is_empty() {
-            // The round may be cancelled while these are on their way to the log.
+            // If this future is dropped while the expansions are being recorded, the flag makes the
+            // next round read the message again.
             ledger.is_message_stale = true;
-            self.expand(&message, plan.expansions).await?;
+            self.record_expansions(&message, plan.expansions).await?;
             self.reread().ok_or(AttemptEnd::Done)?;
             ledger.is_message_stale = false;
             return Ok(None);
@@ -152,7 +159,7 @@ impl Attempt<'_> {
     pub(super) fn busy_keys(&self) -> HashSet<String> {
         let mut keys = HashSet::new();
         for round in self.running.rounds() {
-            keys.extend(round.busy().into_iter().map(|address| address.normalised_key()));
+            keys.extend(round.busy_addresses().into_iter().map(|address| address.normalised_key()));
         }
         keys
     }
@@ -160,18 +167,19 @@ impl Attempt<'_> {
     /// Returns the due recipients that need routing. A recipient is left out if it has only one
     /// address and a round is working on that, so that a long list is not routed again.
     fn idle_due_recipients(&self, message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
-        let mut busy = HashSet::<u32>::new();
+        let mut busy_recipients = HashSet::<u32>::new();
         for round in self.running.rounds() {
-            let single = round.busy().into_iter().filter(|address| !address.is_one_of_several());
-            busy.extend(single.flat_map(|address| &address.recipients));
+            let sole_addresses =
+                round.busy_addresses().into_iter().filter(|address| !address.is_one_of_several());
+            busy_recipients.extend(sole_addresses.flat_map(|address| &address.recipients));
         }
         let mut due = due_recipients(message, now);
-        due.retain(|number| !busy.contains(number));
+        due.retain(|number| !busy_recipients.contains(number));
         due
     }
 
     /// Records expansions in the queue. An error says how the attempt must end.
-    async fn expand(
+    async fn record_expansions(
         &self,
         message: &Arc<QueuedMessage>,
         expansions: Vec<Expand>,

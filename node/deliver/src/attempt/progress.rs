@@ -1,5 +1,6 @@
-//! Runs the transactions of a round and collects their answers. Results are recorded while other transactions go on, so
-//! that a crash repeats only what was in progress, and a deferred address is retried in its own time.
+//! Runs the transactions of a round and collects their answers. Results are recorded while other
+//! transactions go on, so that a crash repeats only what was in progress, and a deferred address is
+//! retried in its own time.
 //!
 //! [`transmit`] is an event loop. Each transaction that ends adds its results to a [`Progress`].
 //! After a pause for gathering more, they are written to the queue as a *partial outcome*, one at a
@@ -62,27 +63,30 @@ pub(super) const REPORT_GATHER: Duration = Duration::from_secs(60);
 pub(crate) struct Progress {
     /// Results that are not recorded yet, in the order in which they became known.
     unrecorded: Vec<AddressResult>,
-    /// When the first of them became known that needs no report, and the first that needs one.
-    plain_since: Option<Instant>,
-    reported_since: Option<Instant>,
-    /// Indexes of deliveries that wait for their turn.
+    /// When the oldest unrecorded result that needs no report became known.
+    first_plain_at: Option<Instant>,
+    /// When the oldest unrecorded result that needs a report became known.
+    first_needing_report_at: Option<Instant>,
+    /// The indexes of the deliveries that were not sent, because their destination had no free
+    /// slot.
     waiting_deliveries: Vec<usize>,
 }
 
 /// Event that a round waits for.
 enum ProgressEvent {
-    /// A delivery has ended.
+    /// The delivery with this index in the plan has ended.
     Ended(usize, TransactionResult),
     /// The time for gathering the results of a partial outcome is over.
     Gathered,
-    /// A partial outcome is recorded, after this time.
+    /// A partial outcome has been recorded, which took this long.
     Recorded(Duration),
     /// These results could not be recorded, and wait for the end of the round.
     NotRecorded(Vec<AddressResult>),
 }
 
 impl Progress {
-    /// Returns the results that are still to be recorded, and the indexes of the deliveries that wait.
+    /// Returns the results that are still to be recorded, and the indexes of the deliveries that
+    /// wait.
     pub(crate) fn into_results(self) -> (Vec<AddressResult>, Vec<usize>) {
         (self.unrecorded, self.waiting_deliveries)
     }
@@ -91,7 +95,11 @@ impl Progress {
     fn add(&mut self, attempted: &AttemptContext<'_>, results: Vec<AddressResult>, now: Instant) {
         for result in &results {
             let is_reported = needs_report(attempted, result);
-            let since = if is_reported { &mut self.reported_since } else { &mut self.plain_since };
+            let since = if is_reported {
+                &mut self.first_needing_report_at
+            } else {
+                &mut self.first_plain_at
+            };
             since.get_or_insert(now);
         }
         self.keep(results);
@@ -106,35 +114,42 @@ impl Progress {
         }
     }
 
-    /// Takes the plain results for a partial outcome, and with `with_reported` also the others.
+    /// Takes the plain results for a partial outcome. With `includes_reports`, it also takes those
+    /// that need a report.
     pub(super) fn take(
         &mut self,
         attempted: &AttemptContext<'_>,
-        with_reported: bool,
+        includes_reports: bool,
     ) -> Vec<AddressResult> {
-        let plain_since = self.plain_since.take();
+        let first_plain_at = self.first_plain_at.take();
         let taken =
-            self.unrecorded.extract_if(.., |it| with_reported || !needs_report(attempted, it));
+            self.unrecorded.extract_if(.., |it| includes_reports || !needs_report(attempted, it));
         let taken = taken.collect();
         // A delay warning may have become due for a result that needed none at first.
-        let since = self.reported_since.or(plain_since);
-        self.reported_since = since.filter(|_| !self.unrecorded.is_empty());
+        let since = self.first_needing_report_at.or(first_plain_at);
+        self.first_needing_report_at = since.filter(|_| !self.unrecorded.is_empty());
         taken
     }
 
     fn reports_are_due(&self, now: Instant) -> bool {
-        self.reported_since.is_some_and(|since| now >= since + REPORT_GATHER)
+        self.first_needing_report_at.is_some_and(|since| now >= since + REPORT_GATHER)
     }
 
-    /// Waits until a partial outcome is due. A round that is stopped keeps nothing back, because it may lose its partition.
-    async fn gather(&self, plain_at: Option<Instant>, now: Instant, stop: &CancellationToken) {
-        let reported_at = self.reported_since.map(|since| since + REPORT_GATHER);
-        let Some(at) = plain_at.into_iter().chain(reported_at).min() else {
+    /// Waits until a partial outcome is due. Cancelling `stop` ends the gathering for reports at
+    /// once, because this node may be about to lose the partition.
+    async fn wait_until_outcome_due(
+        &self,
+        plain_deadline: Option<Instant>,
+        now: Instant,
+        stop: &CancellationToken,
+    ) {
+        let report_deadline = self.first_needing_report_at.map(|since| since + REPORT_GATHER);
+        let Some(at) = plain_deadline.into_iter().chain(report_deadline).min() else {
             return pending().await;
         };
         tokio::select! {
             () = sleep(at.saturating_duration_since(now)) => {}
-            () = stop.cancelled(), if reported_at.is_some() => {}
+            () = stop.cancelled(), if report_deadline.is_some() => {}
         }
     }
 }
@@ -157,7 +172,7 @@ pub(super) async fn transmit(
     let mut progress = Progress::default();
     if !plan.unsent.is_empty() {
         let attempted = context.attempt_context(message, routing);
-        progress.add(&attempted, decided_results(&attempted, plan), clock.instant());
+        progress.add(&attempted, unsent_results(&attempted, plan), clock.instant());
     }
 
     let mut unfinished_count = plan.deliveries.len();
@@ -186,51 +201,55 @@ pub(super) async fn transmit(
     // Recording progress costs time in proportion to the message's recipients: a long list must not
     // spend all its time on that.
     let mut pause = OUTCOME_GATHER;
-    let mut last_record = None;
+    let mut last_recorded_at = None;
+    // This is false while a partial outcome is being recorded, and stays false if that fails.
     let mut may_record = true;
     loop {
-        let plain_at =
-            progress.plain_since.map(|since| last_record.unwrap_or(since).max(since) + pause);
+        // The pause begins with the oldest plain result or the last record, whichever is later.
+        let plain_deadline = progress
+            .first_plain_at
+            .map(|since| last_recorded_at.unwrap_or(since).max(since) + pause);
         let event = tokio::select! {
             biased;
-            () = progress.gather(plain_at, clock.instant(), cancellation), if may_record && unfinished_count > 0 => {
+            () = progress.wait_until_outcome_due(plain_deadline, clock.instant(), cancellation), if may_record && unfinished_count > 0 => {
                 Some(ProgressEvent::Gathered)
             }
             event = events.next() => event,
         };
         match event {
             None => return progress,
-            Some(ProgressEvent::Ended(number, result)) => {
+            Some(ProgressEvent::Ended(index, result)) => {
                 unfinished_count -= 1;
                 if matches!(result, TransactionResult::Waiting) {
-                    order.note_waiting(number);
+                    order.note_left_waiting(index);
                 }
-                let results = transactions.conclude(number, result, &mut progress);
+                let results = transactions.conclude(index, result, &mut progress);
                 if unfinished_count == 0 || results.is_empty() {
                     progress.keep(results);
                 } else {
                     let attempted = context.attempt_context(message, routing);
                     progress.add(&attempted, results, clock.instant());
                 }
-                order.note_end(number);
+                order.note_end(index);
                 transactions.start_next(&mut order, &events);
             }
             Some(ProgressEvent::Gathered) => {
-                let since = clock.instant();
-                let with_reported = cancellation.is_cancelled() || progress.reports_are_due(since);
+                let started_at = clock.instant();
+                let includes_reports =
+                    cancellation.is_cancelled() || progress.reports_are_due(started_at);
                 let results =
-                    progress.take(&context.attempt_context(message, routing), with_reported);
+                    progress.take(&context.attempt_context(message, routing), includes_reports);
                 may_record = false;
                 events.push(Box::pin(async move {
                     if !attempt.record_early(round, routing, &results).await {
                         return ProgressEvent::NotRecorded(results);
                     }
-                    ProgressEvent::Recorded(clock.instant().saturating_duration_since(since))
+                    ProgressEvent::Recorded(clock.instant().saturating_duration_since(started_at))
                 }));
             }
             Some(ProgressEvent::Recorded(took)) => {
                 pause = (took * OUTCOME_PAUSE_FACTOR).clamp(OUTCOME_GATHER, OUTCOME_GATHER_MAX);
-                last_record = Some(clock.instant());
+                last_recorded_at = Some(clock.instant());
                 may_record = true;
             }
             Some(ProgressEvent::NotRecorded(results)) => progress.keep(results),
@@ -250,22 +269,23 @@ struct Transactions<'a> {
     cancellation: &'a CancellationToken,
     signatures: Signatures,
     wait_budget: WaitBudget<'a>,
-    /// The result of writing the attempt mark, which the transactions of a round do only once.
+    /// Whether the attempt mark is in the log, where it tells a later leader that the message may
+    /// have been delivered. A round writes it only once.
     is_marked: OnceCell<bool>,
 }
 
 impl Transactions<'_> {
     /// Starts all transactions whose turn has come.
     fn start_next<'s>(&'s self, order: &mut TransactionOrder, events: &PendingEvents<'s>) {
-        while let Some((number, position)) = order.next_with_position() {
-            let run = self.run(number, position);
-            events.push(run.map(move |result| ProgressEvent::Ended(number, result)).boxed());
+        while let Some((index, position)) = order.next_with_position() {
+            let run = self.run(index, position);
+            events.push(run.map(move |result| ProgressEvent::Ended(index, result)).boxed());
         }
     }
 
-    fn run(&self, number: usize, position: Position) -> impl Future<Output = TransactionResult> {
+    fn run(&self, index: usize, position: Position) -> impl Future<Output = TransactionResult> {
         let Self { attempt, message, routing, round, cancellation, .. } = *self;
-        let delivery = &round.plan.deliveries[number];
+        let delivery = &round.plan.deliveries[index];
         let fence = Lease { attempt, is_marked: &self.is_marked, cancellation, delivery };
         transaction::run(message, routing, position, fence, &self.signatures, &self.wait_budget)
     }
@@ -273,21 +293,22 @@ impl Transactions<'_> {
     /// Returns the results of a transaction that has ended. One that waits for its turn has none.
     fn conclude(
         &self,
-        number: usize,
+        index: usize,
         result: TransactionResult,
         progress: &mut Progress,
     ) -> Vec<AddressResult> {
         let Self { attempt, message, routing, round, .. } = *self;
-        let delivery = &round.plan.deliveries[number];
+        let delivery = &round.plan.deliveries[index];
         let TransactionResult::Sent { answers, began } = result else {
-            progress.waiting_deliveries.push(number);
+            progress.waiting_deliveries.push(index);
             round.free(delivery.addresses.iter());
-            if self.wait_budget.has_old_routes() {
+            // The addresses may now lead to another destination, so ask for a new round.
+            if self.wait_budget.have_routes_changed() {
                 attempt.running.review_by(attempt.now());
             }
             return Vec::new();
         };
-        free_fenced(attempt, round, delivery, &answers);
+        free_untried_addresses(attempt, round, delivery, &answers);
         let attempted = attempt.context.attempt_context(message, routing);
         let results = sent_results(&attempted, &round.plan, delivery, answers, began);
         attempt.context.trace(message, &results);
@@ -296,7 +317,7 @@ impl Transactions<'_> {
 }
 
 /// Leaves the addresses that a transaction has not tried to another round.
-fn free_fenced(
+fn free_untried_addresses(
     attempt: &Attempt<'_>,
     round: &Round,
     delivery: &Delivery,
@@ -311,7 +332,7 @@ fn free_fenced(
 }
 
 /// Results of the addresses that routing itself decided.
-fn decided_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressResult> {
+fn unsent_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressResult> {
     let mut results = Vec::new();
     for unsent in &plan.unsent {
         let text = unsent.text.clone();
@@ -386,6 +407,7 @@ fn sent_results(
 
         let delivered = decision.verdict == AddressStatus::Delivered;
         let mut success_report = None;
+        // We report a success ourselves unless the next hop has taken on that duty.
         if !sent.sends_dsn {
             success_report = Some(success_report_kind(delivery.destination.protocol));
         }

@@ -118,7 +118,7 @@ async fn reported(
         stands_in_for: &|_| false,
         own_hostname: "us.example",
     };
-    let mut results = decided_results(&attempted, &plan);
+    let mut results = unsent_results(&attempted, &plan);
     if let (Some(answer), Some(delivery)) = (answer, plan.deliveries.first()) {
         let duration = Duration::ZERO;
         let encryption = <_>::default();

@@ -15,9 +15,8 @@ use crate::traits::Forward;
 /// Pause between attempts to record or forward an outcome.
 pub(crate) const RECORD_PAUSE: Duration = Duration::from_millis(200);
 
-/// Attempts to forward an outcome to a partition's new leader. With the pause and the deadline,
-/// they allow time for an election and more. After that the message may be delivered twice, which a
-/// metric counts.
+/// How many times an outcome is forwarded to a partition's new leader. Together the tries last
+/// longer than an election. If all fail, the message may be delivered twice.
 pub(crate) const FORWARD_TRIES_MAX: u32 = 100;
 
 /// Why no node is known to have recorded an outcome.
@@ -31,14 +30,15 @@ pub(crate) enum OutcomeNotRecorded {
     Refused(String),
 }
 
-/// Records an outcome, whichever node leads. If another one does, this node forwards the outcome for
-/// a limited time, because the new leader starts its own delivery after the takeover grace.
+/// Records an outcome, whichever node leads. If another one does, this node forwards the outcome.
+/// It tries only for a limited time, because a new leader does not wait for ever before it delivers
+/// the message itself.
 pub(crate) async fn record(
     replica: &Arc<Replica>,
     forward: &dyn Forward,
     outcome: AttemptOutcome,
 ) -> Result<(), OutcomeNotRecorded> {
-    let mut forwards = 0;
+    let mut failed_forwards = 0;
     loop {
         match record_here(replica, &outcome).await {
             Ok(()) => return Ok(()),
@@ -48,8 +48,8 @@ pub(crate) async fn record(
                     counter!("ppsw_outcomes_forwarded_total").increment(1);
                     return Ok(());
                 };
-                forwards += 1;
-                if forwards == FORWARD_TRIES_MAX {
+                failed_forwards += 1;
+                if failed_forwards == FORWARD_TRIES_MAX {
                     return Err(OutcomeNotRecorded::Unknown(why));
                 }
             }
@@ -64,8 +64,9 @@ pub(crate) async fn record(
     }
 }
 
-/// Records an outcome while this node leads the partition. Tries until it succeeds, however long that
-/// takes: the queue recognises a repetition, and nothing else may happen to the message meanwhile.
+/// Records an outcome while this node leads the partition. Tries until it succeeds, however long
+/// that takes: the queue recognises a repetition, and nothing else may happen to the message
+/// meanwhile.
 pub(crate) async fn record_here(
     replica: &Replica,
     outcome: &AttemptOutcome,

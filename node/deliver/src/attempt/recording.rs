@@ -1,9 +1,9 @@
 //! Records the results of a round, while it runs and at its end.
 //!
 //! Results go into the partition's log as an *outcome*, together with the reports that they cause.
-//! All outcomes but the last of an attempt are *partial*. The last removes the *attempt mark*, which
-//! tells a new leader that a delivery may be in progress. Rounds can overlap, so each holds the
-//! lock of the [`Ledger`] while it records.
+//! All outcomes but the last of an attempt are *partial*. The last removes the *attempt mark*,
+//! which tells a new leader that a delivery may be in progress. Rounds can overlap, so each holds
+//! the lock of the [`Ledger`] while it records.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -34,7 +34,8 @@ enum Moment {
 }
 
 impl Attempt<'_> {
-    /// Records results while other transactions of their round go on. Returns false if that has failed.
+    /// Records results while other transactions of their round go on. Returns false if that has
+    /// failed.
     pub(super) async fn record_early(
         &self,
         round: &Round,
@@ -50,10 +51,11 @@ impl Attempt<'_> {
         recorded.is_ok()
     }
 
-    /// Records the remaining results of a round whose transactions have all ended.
+    /// Records the remaining results of a round whose transactions have all ended. The guard
+    /// `_open_round` keeps the round counted in `open_rounds` until this returns.
     pub(super) async fn end_round(
         &self,
-        _open: OpenRound<'_>,
+        _open_round: OpenRound<'_>,
         round: &Arc<Round>,
         routing: &dyn Routing,
         progress: Progress,
@@ -65,9 +67,10 @@ impl Attempt<'_> {
             self.is_closing.store(true, Ordering::Relaxed);
             moment = Moment::EndOfAttempt;
         }
-        let (mut results, waiting) = progress.into_results();
-        let waiting = waiting.iter().filter_map(|number| round.plan.deliveries.get(*number));
-        let ended = self.age_waiting(&mut ledger, routing, waiting, &mut results);
+        let (mut results, waiting_indexes) = progress.into_results();
+        let waiting =
+            waiting_indexes.iter().filter_map(|number| round.plan.deliveries.get(*number));
+        let attempt_end = self.warn_or_expire_waiting(&mut ledger, routing, waiting, &mut results);
         let recorded = self.record(&mut ledger, routing, &results, moment).await;
         if recorded.is_err() {
             // A further round would deliver to these addresses again.
@@ -76,21 +79,23 @@ impl Attempt<'_> {
         }
         self.running.remove_round(round);
         match recorded {
-            Ok(()) => ended,
+            Ok(()) => attempt_end,
             Err(why) => self.report_unrecorded(&why).await,
         }
     }
 
     /// Returns the message with all outcomes of this attempt.
-    fn current(&self, ledger: &mut Ledger) -> Arc<QueuedMessage> {
+    fn up_to_date_message(&self, ledger: &mut Ledger) -> Arc<QueuedMessage> {
         if std::mem::take(&mut ledger.is_message_stale) {
+            // This updates `latest`, unless the message has left the queue.
             self.reread();
         }
         self.latest()
     }
 
-    /// Adds the warnings and expiries of the deliveries that wait for their turn, and plans their next review.
-    fn age_waiting<'d>(
+    /// Adds delay warnings and expiries to `results` for the deliveries that still wait for a slot
+    /// at their destination, and schedules the next look at the message.
+    fn warn_or_expire_waiting<'d>(
         &self,
         ledger: &mut Ledger,
         routing: &dyn Routing,
@@ -101,11 +106,12 @@ impl Attempt<'_> {
         if waiting.peek().is_none() {
             return AttemptEnd::Done;
         }
-        let Some(wait) = self.context.destinations.wait_reason(self.first.id) else {
+        let Some(wait_reason) = self.context.destinations.wait_reason(self.first.id) else {
+            // The message no longer waits at any destination, so it can be tried at once.
             self.running.review_by(self.now());
             return AttemptEnd::Done;
         };
-        let message = self.current(ledger);
+        let message = self.up_to_date_message(ledger);
         let attempted = self.context.attempt_context(&message, routing);
         let mut addresses: Vec<(&Delivery, &Address)> = Vec::new();
         for delivery in waiting {
@@ -118,8 +124,8 @@ impl Attempt<'_> {
                 !busy.contains(&address.normalised_key()) && attempted.is_due(address)
             });
         }
-        let review = add_warnings_and_expiries(&attempted, &addresses, &wait, results);
-        self.running.review_by(attempted.now.plus(review));
+        let review_delay = add_warnings_and_expiries(&attempted, &addresses, &wait_reason, results);
+        self.running.review_by(attempted.now.plus(review_delay));
         AttemptEnd::Waiting
     }
 
@@ -132,7 +138,7 @@ impl Attempt<'_> {
         moment: Moment,
     ) -> Result<(), OutcomeNotRecorded> {
         let Self { context, replica, .. } = *self;
-        let message = self.current(ledger);
+        let message = self.up_to_date_message(ledger);
         let attempted = context.attempt_context(&message, routing);
         // Early results that cannot be recorded come again at the end of their round.
         if moment != Moment::DuringRound {
@@ -142,8 +148,8 @@ impl Attempt<'_> {
         let mut outcome = outcome_of(message.id, results);
         ledger.conclude(&message, &mut outcome);
         // After a handover, the mark belongs to the attempts of the new leader.
-        let has_moved = self.running.is_parked() && replica.leading_term().is_none();
-        outcome.partial = moment != Moment::EndOfAttempt || has_moved;
+        let was_handed_over = self.running.is_parked() && replica.leading_term().is_none();
+        outcome.partial = moment != Moment::EndOfAttempt || was_handed_over;
         let is_empty =
             results.is_empty() && outcome.finished.is_empty() && outcome.obsolete.is_empty();
         let has_mark_to_remove = !outcome.partial
@@ -164,19 +170,21 @@ impl Attempt<'_> {
             context.log(&attempted, results);
         }
         context.log_created(message.id, &created);
-        if is_complete && !std::mem::replace(&mut ledger.is_complete, true) {
+        if is_complete && !ledger.is_complete {
+            ledger.is_complete = true;
             let age = self.now().since(message.envelope.received);
             context.deps.log.completed(message.id, age);
         }
         if moment != Moment::EndOfAttempt {
             ledger.note_recorded(results);
         }
-        results.iter().for_each(|result| self.follow_deferral(result));
+        results.iter().for_each(|result| self.schedule_retry(result));
         Ok(())
     }
 
-    /// Makes sure that a recorded deferral is followed by a retry, even if its reason has ended meanwhile.
-    fn follow_deferral(&self, result: &AddressResult) {
+    /// Makes sure that a recorded deferral is followed by a retry, even if its reason has ended
+    /// meanwhile.
+    fn schedule_retry(&self, result: &AddressResult) {
         let AddressStatus::Deferred { next_due } = result.verdict else { return };
         if let Some(began) = result.began {
             self.running.note_deferral(began, next_due);
@@ -186,8 +194,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Reports an outcome that is not in the log. If no repetition can help, holds the message, because
-    /// every further attempt would deliver it again.
+    /// Reports an outcome that is not in the log. If no repetition can help, holds the message,
+    /// because every further attempt would deliver it again.
     async fn report_unrecorded(&self, why: &OutcomeNotRecorded) -> AttemptEnd {
         let id = self.first.id;
         counter!("ppsw_outcomes_lost_total").increment(1);

@@ -5,6 +5,8 @@
 //! out. Conversely, a failure is postponed while soft bounce is on, while this node stands in for
 //! another, for a young bounce, and during the grace period after a change of the policy.
 //! An [`AddressResult`] adds the facts that the queue, the mail log and reports need.
+//!
+//! *Soft bounce* is a setting with which operators turn all failures into deferrals.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,15 +38,17 @@ pub(crate) const SUSPENDED_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// Wait before a message that could not be read here is tried again, although its retry rules have
 /// ended.
-const UNREAD_RETRY: Duration = Duration::from_secs(15 * 60);
+const UNREADABLE_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// After this many attempts, a throttled message follows the retry rules like any other.
 const THROTTLED_ATTEMPTS_MAX: u32 = 10;
 
 /// Shortest wait before an address is tried again that only soft bounce has kept from failing.
-const SOFTENED_RETRY: Duration = Duration::from_secs(15 * 60);
+const SOFT_BOUNCE_RETRY: Duration = Duration::from_secs(15 * 60);
 
-/// Each retry routes a whole alias. So the due times of its members are rounded up to one step for each hundred members.
+/// Retrying one member of an alias routes the whole alias, so its members should become due
+/// together. Their due times are rounded up to a step that grows by this much for every hundred
+/// members.
 const ALIAS_RETRY_STEP: Duration = Duration::from_millis(500);
 
 /// Result of an attempt for one address.
@@ -132,13 +136,14 @@ pub(crate) struct AttemptContext<'a> {
     pub(crate) message: &'a QueuedMessage,
     pub(crate) routing: &'a dyn Routing,
     pub(crate) now: UnixMs,
-    /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it does not expire.
+    /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it
+    /// does not expire.
     pub(crate) knows_age: bool,
     /// When this node was last unable to deliver. No mail expires soon afterwards.
     pub(crate) outage_end: UnixMs,
-    /// For the end of soft bounce, until which no address fails.
+    /// Returns the lasting orders of operators, which can turn soft bounce on for a time.
     pub(crate) active_rules: &'a (dyn Fn() -> Arc<ActiveRules> + Send + Sync),
-    /// See [`ppsw_control::Plane::stands_in_for`].
+    /// Tells whether this node has to lead a partition because its home node has a fault.
     pub(crate) stands_in_for: &'a (dyn Fn(PartitionId) -> bool + Send + Sync),
     /// Host name of this node.
     pub(crate) own_hostname: &'a str,
@@ -155,7 +160,7 @@ impl AttemptContext<'_> {
         if self.knows_age { self.age() } else { Duration::ZERO }
     }
 
-    fn soft_bounces(&self) -> bool {
+    fn is_soft_bounce_on(&self) -> bool {
         self.routing.options().soft_bounce || self.soft_bounce_until().is_some()
     }
 
@@ -163,8 +168,9 @@ impl AttemptContext<'_> {
         (self.active_rules)().soft_bounce_until(self.now)
     }
 
-    /// Whether this node has the message only because the node that accepted it stands aside. Its address and its resolver are
-    /// then a borrowed path, on which no refusal is permanent.
+    /// Whether this node has the message only because the node that accepted it has a fault. A
+    /// refusal may then be due to this node's IP address or resolver, so it does not count as
+    /// permanent.
     fn is_standing_in(&self) -> bool {
         (self.stands_in_for)(PartitionId::from(self.message.id.node))
     }
@@ -174,7 +180,8 @@ impl AttemptContext<'_> {
         self.message.envelope.sender.is_empty()
     }
 
-    /// Returns the wait before the next attempt for an address, or `None` if its retries have ended.
+    /// Returns the wait before the next attempt for an address, or `None` if its retries have
+    /// ended.
     fn retry_wait(&self, address: &Address, error: &DeliveryError) -> Option<Duration> {
         let rule = self.routing.retry(&address.rcpt.address, error);
         let mut by_rule = rule.next(self.known_age());
@@ -193,7 +200,7 @@ impl AttemptContext<'_> {
 
     /// Like [`Self::retry_after`], but lets the members of a large alias become due together.
     /// With 1,000 members, the time is rounded up to a multiple of 5 s, or of half of a short wait.
-    fn retry_in_step(&self, address: &Address, wait: Duration) -> AddressStatus {
+    fn retry_after_rounded(&self, address: &Address, wait: Duration) -> AddressStatus {
         let hundreds = u32::try_from(address.alias_size / 100).unwrap_or(u32::MAX);
         let step = (ALIAS_RETRY_STEP * hundreds).min(wait / 2).as_millis();
         let step = u64::try_from(step).unwrap_or(0).max(1);
@@ -209,8 +216,9 @@ impl AttemptContext<'_> {
         }
     }
 
-    /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
-    /// be recorded. Without `status`, the status code in the answer counts.
+    /// Judges an answer by the retry rules. Returns `None` if the transaction was stopped without a
+    /// result, so that nothing may be recorded. `mx` tells whether the host came from an MX record,
+    /// and `status` overrides the status code of a failure or deferral.
     pub(crate) fn apply_retry_rules(
         &self,
         address: &Address,
@@ -229,16 +237,18 @@ impl AttemptContext<'_> {
 
         let (verdict, text, status) = match answer {
             RecipientResult::Fenced => return None,
-            RecipientResult::Delivered(what) => {
-                (AddressStatus::Delivered, what.text, remote_status.unwrap_or(Status::SUCCESS))
-            }
+            RecipientResult::Delivered(diagnostic) => (
+                AddressStatus::Delivered,
+                diagnostic.text,
+                remote_status.unwrap_or(Status::SUCCESS),
+            ),
             RecipientResult::Failed(why) => (
                 AddressStatus::Failed,
                 why.text,
                 status.or(remote_status).unwrap_or(Status::UNDEFINED),
             ),
             RecipientResult::Unread(text) => {
-                let wait = self.retry_wait(address, &error).unwrap_or(UNREAD_RETRY);
+                let wait = self.retry_wait(address, &error).unwrap_or(UNREADABLE_RETRY);
                 (self.retry_after(wait), text, Status::SYSTEM.in_class(4))
             }
             RecipientResult::Suspended { text, until, .. } => {
@@ -248,9 +258,9 @@ impl AttemptContext<'_> {
             RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
                 let status = status.or(remote_status).unwrap_or_else(|| default_status(cause));
                 match self.retry_wait(address, &error) {
-                    Some(wait) => (self.retry_in_step(address, wait), text, status),
-                    None if self.soft_bounces() => {
-                        (self.retry_after(SOFTENED_RETRY), text, status.in_class(4))
+                    Some(wait) => (self.retry_after_rounded(address, wait), text, status),
+                    None if self.is_soft_bounce_on() => {
+                        (self.retry_after(SOFT_BOUNCE_RETRY), text, status.in_class(4))
                     }
                     None => {
                         // The host's own status code, or a permanent reason, says more than that
@@ -278,9 +288,9 @@ impl AttemptContext<'_> {
         address: &Address,
         error: &DeliveryError,
     ) -> RetryDecision {
-        if self.soft_bounces() {
+        if self.is_soft_bounce_on() {
             let wait = self.retry_wait(address, error).unwrap_or_default();
-            return self.defer_instead_of_failing(failure, wait.max(SOFTENED_RETRY));
+            return self.defer_instead_of_failing(failure, wait.max(SOFT_BOUNCE_RETRY));
         }
         if let Some(wait) = self.retry_wait(address, error)
             && self.is_standing_in()
@@ -288,18 +298,19 @@ impl AttemptContext<'_> {
             return self.defer_instead_of_failing(failure, wait);
         }
 
-        let ignored_until = self.routing.options().ignore_bounce_errors_after;
-        if self.is_bounce() && self.known_age() < ignored_until {
+        let bounce_lifetime = self.routing.options().ignore_bounce_errors_after;
+        if self.is_bounce() && self.known_age() < bounce_lifetime {
             // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
             // such a bounce until `auto_thaw`, and drops it when it is too old.
-            let left = ignored_until.saturating_sub(self.known_age());
-            let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
+            let time_left = bounce_lifetime.saturating_sub(self.known_age());
+            let wait = self.routing.options().auto_thaw.min(time_left).max(Duration::from_secs(1));
             return RetryDecision { verdict: self.retry_after(wait), ..failure };
         }
         failure
     }
 
-    /// Turns a failure into a suspension, if the grace period after a push protects the address.
+    /// Turns a failure into a suspension if a recent change of the configuration may have caused
+    /// it. The plan lists the addresses that are protected during that grace period.
     pub(crate) fn defer_if_protected(
         &self,
         plan: &Plan,
@@ -343,22 +354,22 @@ impl AttemptContext<'_> {
         if self.routing.options().soft_bounce {
             return None;
         }
-        let mut longest: Option<Duration> = None;
+        let mut longest_lifetime: Option<Duration> = None;
         for entry in &self.message.recipients {
             if !entry.is_open() {
                 continue;
             }
             let rule = self.routing.retry(&entry.recipient.address, &DeliveryError::default());
-            let age = if self.is_bounce() && entry.reason.status()?.is_permanent() {
+            let lifetime = if self.is_bounce() && entry.reason.status()?.is_permanent() {
                 self.routing.options().ignore_bounce_errors_after
             } else {
                 rule.expires_after()
             };
-            longest = longest.max(Some(age));
+            longest_lifetime = longest_lifetime.max(Some(lifetime));
         }
-        let age = longest?;
-        let extended = self.outage_end.plus(expiry_extension(age));
-        let expiry = self.message.envelope.received.plus(age).max(extended);
+        let lifetime = longest_lifetime?;
+        let earliest_after_outage = self.outage_end.plus(expiry_extension(lifetime));
+        let expiry = self.message.envelope.received.plus(lifetime).max(earliest_after_outage);
         Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! They can cancel the attempt's current rounds, or ask for a *review*. In a review, the attempt
 //! reads its message again and begins a further round for the addresses that have become due.
+//!
+//! A *round* is a set of addresses that are routed and sent together. A *wake-up* makes deferred
+//! addresses due early, and a *drain* moves the work of this node to others.
 
 use std::sync::{Arc, Mutex};
 
@@ -31,7 +34,7 @@ struct State {
 
 impl State {
     fn review_by(&mut self, at: UnixMs) {
-        self.review_at = Some(self.review_at.map_or(at, |known| known.min(at)));
+        self.review_at = Some(self.review_at.map_or(at, |scheduled| scheduled.min(at)));
     }
 }
 
@@ -87,8 +90,8 @@ impl Running {
     /// review is due at once.
     pub(crate) fn note_deferral(&self, began: UnixMs, next_due: UnixMs) {
         let mut state = self.0.locked();
-        let woken = state.woken_at.filter(|woken| *woken >= began);
-        state.review_by(woken.map_or(next_due, |woken| woken.min(next_due)));
+        let woken_at = state.woken_at.filter(|woken_at| *woken_at >= began);
+        state.review_by(woken_at.map_or(next_due, |woken_at| woken_at.min(next_due)));
     }
 
     pub(crate) fn rounds(&self) -> Vec<Arc<Round>> {

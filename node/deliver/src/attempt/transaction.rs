@@ -38,12 +38,11 @@ use crate::{
 
 /// Result of one transaction.
 pub(crate) enum TransactionResult {
-    /// It has not begun, and waits for its turn without the attempt.
+    /// The transaction has not begun, because its destination has no free slot. A later round or
+    /// attempt will send it.
     Waiting,
-    Sent {
-        answers: Vec<DeliveryAnswer>,
-        began: UnixMs,
-    },
+    /// The transaction has an answer for each address, in the order of the delivery.
+    Sent { answers: Vec<DeliveryAnswer>, began: UnixMs },
 }
 
 /// Runs one transaction, if its turn comes while the attempt may still wait.
@@ -71,6 +70,7 @@ pub(crate) async fn run(
     }
 
     let destination = &delivery.destination;
+    // A destination is our own unless it gets mail for foreign domains over SMTP.
     let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
     let limits = &routing.options().destinations;
     let sender = &*delivery.sender_without_verp();
@@ -90,7 +90,7 @@ pub(crate) async fn run(
     };
     let Some(permit) = permit else { return TransactionResult::Waiting };
 
-    let _running = wait_budget.count_running();
+    let _running_guard = wait_budget.count_running();
     let began = clock.now();
     let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
     let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
@@ -102,14 +102,14 @@ pub(crate) async fn run(
         result = Box::pin(send_copy(outgoing, fence, signatures, &permit, is_own)).await;
     }
 
-    let mut sent = match result {
+    let mut answers = match result {
         Ok(sent) => sent.answers,
         Err(answer) => return unsent_result(delivery, &answer, began),
     };
     delivery.final_dot.note_answer();
-    permit.report_answers(&mut sent);
-    context.note_answers(delivery, is_own, &sent);
-    TransactionResult::Sent { answers: sent, began }
+    permit.report_answers(&mut answers);
+    context.note_answers(delivery, is_own, &answers);
+    TransactionResult::Sent { answers, began }
 }
 
 /// The answers to one copy of a message.
@@ -119,7 +119,8 @@ struct SentCopy {
     has_addition: bool,
 }
 
-/// Makes the copy, and hands it to the transport. An error is the answer for all addresses if that has not happened.
+/// Makes the copy, and hands it to the transport. If the fence breaks or the message cannot be read
+/// before then, the error is the answer for all addresses.
 async fn send_copy(
     outgoing: Outgoing<'_>,
     fence: Lease<'_>,
@@ -140,7 +141,8 @@ async fn send_copy(
 
     let mut copy = copy.map_err(|error| RecipientResult::Unread(error.to_string()))?;
     copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
-    // The filter can return the message as long as the ticket lives.
+    // A content filter can return the message only while its ticket exists. The ticket is declared
+    // out here so that it lives until the transport has finished.
     let ticket;
     if destination.client.is_content_filter {
         let recipients =
@@ -199,10 +201,14 @@ fn recipient_after_filter(message: &QueuedMessage, address: &Address) -> Recipie
 /// Whether all addresses are in our own domains. A run of equal domains is looked up only once.
 fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
     let mut previous_domain = "";
-    delivery.addresses.iter().all(|address| {
+    for address in &delivery.addresses {
         let domain = AddrSpec::new(&address.rcpt.address).domain();
-        std::mem::replace(&mut previous_domain, domain) == domain || routing.is_own_domain(domain)
-    })
+        if domain != previous_domain && !routing.is_own_domain(domain) {
+            return false;
+        }
+        previous_domain = domain;
+    }
+    true
 }
 
 /// Returns the sender and the options with which a copy is offered to the next hop.
@@ -251,21 +257,22 @@ async fn send_to_hosts(
         editor.rewrite_envelope(&mut mail, &mut recipients);
     }
 
-    let first = delivery.addresses.first().map_or("", |to| to.rcpt.address.as_str());
+    let first_address = delivery.addresses.first().map_or("", |to| to.rcpt.address.as_str());
     let transmission = Transmission {
         destination: &delivery.destination,
         is_own,
         message: Some(((replica.id(), message.id), &delivery.addresses)),
         connection_counter: &|| permit.connection_counter(),
         personality: &message.envelope.origin.personality,
-        retry_rule: &|error| routing.retry(first, &error),
+        retry_rule: &|error| routing.retry(first_address, &error),
         mail: &mail,
         recipients: &recipients,
         body: &|| Box::new(copy.reader(replica, message)),
         fence,
     };
     let mut transmit = pin!(context.transmitter.transmit(&transmission));
-    // The attempt mark is written during the dialogue, which waits for it before the final dot.
+    // The attempt mark tells a later leader that the message may have been delivered. It is written
+    // during the SMTP dialogue, which checks the result itself before it ends the data.
     tokio::select! {
         sent = &mut transmit => sent,
         _ = fence.write_attempt_mark() => transmit.await,

@@ -1,5 +1,5 @@
-//! The order in which the transactions of one message begin. A message to a list can have tens of thousands, each of which
-//! needs memory while it waits.
+//! The order in which the transactions of one message begin. A message to a list can have tens of
+//! thousands, each of which needs memory while it waits.
 //!
 //! So only a limited number begin at once. They are grouped by destination, and the groups take
 //! turns. A transaction is identified by the index of its delivery in the plan.
@@ -9,47 +9,54 @@ use std::collections::{HashMap, VecDeque};
 use super::plan::Delivery;
 use crate::scheduling::destinations::Position;
 
-/// Transactions of a message that run or wait at the same time.
+/// The most transactions of a message that may have begun and not yet ended.
 const RUNNING_MAX: usize = 1_000;
 
-/// The same for one destination: those that it may have at once, and as many that wait for them. So a slow destination does not
-/// hold up the others.
+/// The most such transactions for one destination, including those that wait for a slot there. This
+/// keeps a slow destination from holding up the others.
 const RUNNING_PER_DESTINATION_MAX: usize = 40;
 
 /// Transactions by destination. The destinations take turns.
 pub(crate) struct TransactionOrder {
     groups: Vec<DestinationGroup>,
-    /// By number of the transaction: its group.
+    /// For each transaction, the index of its group in `groups`.
     group_of: Vec<usize>,
     /// Groups that may begin another transaction.
-    ready: VecDeque<usize>,
-    running: usize,
+    ready_groups: VecDeque<usize>,
+    running_count: usize,
 }
 
 #[derive(Default)]
 struct DestinationGroup {
     /// The transactions that have not begun.
-    waiting: VecDeque<usize>,
-    running: usize,
-    /// It is in [`TransactionOrder::ready`].
+    not_begun: VecDeque<usize>,
+    running_count: usize,
+    /// Whether the group is in [`TransactionOrder::ready_groups`].
     is_ready: bool,
-    /// One of its transactions has been left to wait for its turn.
-    has_waiting: bool,
+    /// One of its transactions has ended unsent, because the destination had no free slot.
+    has_left_waiting: bool,
 }
 
 impl TransactionOrder {
     pub(crate) fn new(deliveries: &[Delivery]) -> Self {
-        let mut known = HashMap::new();
-        let mut order =
-            Self { groups: Vec::new(), group_of: Vec::new(), ready: VecDeque::new(), running: 0 };
-        for (number, delivery) in deliveries.iter().enumerate() {
-            let to = &delivery.destination;
-            let hosts: Vec<_> = to.hosts.iter().map(|host| (&host.name, host.port)).collect();
-            let group = *known.entry((&to.transport, hosts)).or_insert(order.groups.len());
+        let mut group_by_destination = HashMap::new();
+        let mut order = Self {
+            groups: Vec::new(),
+            group_of: Vec::new(),
+            ready_groups: VecDeque::new(),
+            running_count: 0,
+        };
+        for (transaction, delivery) in deliveries.iter().enumerate() {
+            let destination = &delivery.destination;
+            let hosts: Vec<_> =
+                destination.hosts.iter().map(|host| (&host.name, host.port)).collect();
+            let group = *group_by_destination
+                .entry((&destination.transport, hosts))
+                .or_insert(order.groups.len());
             if group == order.groups.len() {
                 order.groups.push(DestinationGroup::default());
             }
-            order.groups[group].waiting.push_back(number);
+            order.groups[group].not_begun.push_back(transaction);
             order.group_of.push(group);
         }
         for group in 0..order.groups.len() {
@@ -59,50 +66,51 @@ impl TransactionOrder {
     }
 
     /// Puts a group in the queue if it may begin another transaction.
-    fn enqueue_if_ready(&mut self, number: usize) {
-        let group = &mut self.groups[number];
-        let may_begin = group.running < RUNNING_PER_DESTINATION_MAX && !group.waiting.is_empty();
+    fn enqueue_if_ready(&mut self, group_index: usize) {
+        let group = &mut self.groups[group_index];
+        let may_begin =
+            group.running_count < RUNNING_PER_DESTINATION_MAX && !group.not_begun.is_empty();
         if may_begin && !group.is_ready {
             group.is_ready = true;
-            self.ready.push_back(number);
+            self.ready_groups.push_back(group_index);
         }
     }
 
     /// Like [`Self::next`], with the position of the transaction.
     pub(crate) fn next_with_position(&mut self) -> Option<(usize, Position)> {
-        let number = self.next()?;
-        let group = &self.groups[self.group_of[number]];
+        let transaction = self.next()?;
+        let group = &self.groups[self.group_of[transaction]];
         Some((
-            number,
-            Position { following: group.waiting.len(), follows_waiting: group.has_waiting },
+            transaction,
+            Position { following: group.not_begun.len(), follows_waiting: group.has_left_waiting },
         ))
     }
 
-    /// Notes that a transaction has been left to wait for its turn.
-    pub(crate) fn note_waiting(&mut self, number: usize) {
-        self.groups[self.group_of[number]].has_waiting = true;
+    /// Notes that a transaction has ended unsent, because its destination had no free slot.
+    pub(crate) fn note_left_waiting(&mut self, transaction: usize) {
+        self.groups[self.group_of[transaction]].has_left_waiting = true;
     }
 
     /// Returns the next transaction to begin. `None`: wait until one ends.
     fn next(&mut self) -> Option<usize> {
-        if self.running >= RUNNING_MAX {
+        if self.running_count >= RUNNING_MAX {
             return None;
         }
-        let number = self.ready.pop_front()?;
-        let group = &mut self.groups[number];
+        let group_index = self.ready_groups.pop_front()?;
+        let group = &mut self.groups[group_index];
         group.is_ready = false;
-        let begun = group.waiting.pop_front()?;
-        group.running += 1;
-        self.running += 1;
-        self.enqueue_if_ready(number);
-        Some(begun)
+        let transaction = group.not_begun.pop_front()?;
+        group.running_count += 1;
+        self.running_count += 1;
+        self.enqueue_if_ready(group_index);
+        Some(transaction)
     }
 
     /// Makes room for another transaction.
-    pub(crate) fn note_end(&mut self, number: usize) {
-        let Some(group) = self.group_of.get(number).copied() else { return };
-        self.groups[group].running -= 1;
-        self.running -= 1;
+    pub(crate) fn note_end(&mut self, transaction: usize) {
+        let Some(group) = self.group_of.get(transaction).copied() else { return };
+        self.groups[group].running_count -= 1;
+        self.running_count -= 1;
         self.enqueue_if_ready(group);
     }
 }

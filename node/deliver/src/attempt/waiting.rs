@@ -33,14 +33,20 @@ const BETWEEN_TRANSACTIONS: Duration = Duration::from_secs(5);
 /// Otherwise a short queue could cost the message its last attempt.
 pub(crate) const REVIEW: Duration = Duration::from_secs(10 * 60);
 
-/// The number of running transactions in all rounds of an attempt, and the time until which the
-/// attempt keeps waiting for slots when that number is zero.
-pub(crate) struct Activity(Mutex<(usize, Instant)>);
+/// Tracks the running transactions in all rounds of an attempt.
+pub(crate) struct Activity(Mutex<ActivityState>);
+
+#[derive(Clone, Copy)]
+struct ActivityState {
+    running_count: usize,
+    /// The attempt keeps waiting for slots until this time, even if no transaction is running.
+    wait_until: Instant,
+}
 
 /// Decides how long the transactions of a round wait for their turns before it ends without them.
 pub(crate) struct WaitBudget<'a> {
     context: &'a DeliveryContext,
-    /// See [`DeliveryContext::route_generation`].
+    /// The value of [`DeliveryContext::route_generation`] when the round began.
     route_generation: u64,
     started_at: Instant,
     activity: &'a Activity,
@@ -51,7 +57,10 @@ pub(crate) struct RunningGuard<'a>(&'a WaitBudget<'a>);
 
 impl Activity {
     pub(crate) fn new(context: &DeliveryContext) -> Self {
-        Self(Mutex::new((0, context.deps.clock.instant())))
+        Self(Mutex::new(ActivityState {
+            running_count: 0,
+            wait_until: context.deps.clock.instant(),
+        }))
     }
 }
 
@@ -59,18 +68,18 @@ impl<'a> WaitBudget<'a> {
     pub(crate) fn new(
         context: &'a DeliveryContext,
         activity: &'a Activity,
-        transactions: usize,
+        transaction_count: usize,
     ) -> Self {
         let started_at = context.deps.clock.instant();
-        if transactions > 1 {
+        if transaction_count > 1 {
             // The other transactions may be about to start.
-            let until = &mut activity.0.locked().1;
-            *until = (started_at + FENCE_POLL).max(*until);
+            let wait_until = &mut activity.0.locked().wait_until;
+            *wait_until = (started_at + FENCE_POLL).max(*wait_until);
         }
         Self { context, route_generation: context.route_generation(), started_at, activity }
     }
 
-    pub(crate) fn has_old_routes(&self) -> bool {
+    pub(crate) fn have_routes_changed(&self) -> bool {
         self.route_generation != self.context.route_generation()
     }
 
@@ -79,22 +88,24 @@ impl<'a> WaitBudget<'a> {
     /// of it. A change of the routes ends every wait.
     pub(crate) fn may_keep_waiting(&self, is_short: bool) -> bool {
         let now = self.context.deps.clock.instant();
-        let (running, until) = *self.activity.0.locked();
-        !self.has_old_routes()
-            && (running > 0 || now < until || is_short && now < self.started_at + SHORT_WAIT)
+        let ActivityState { running_count, wait_until } = *self.activity.0.locked();
+        !self.have_routes_changed()
+            && (running_count > 0
+                || now < wait_until
+                || (is_short && now < self.started_at + SHORT_WAIT))
     }
 
     pub(crate) fn count_running(&self) -> RunningGuard<'_> {
-        self.activity.0.locked().0 += 1;
+        self.activity.0.locked().running_count += 1;
         RunningGuard(self)
     }
 }
 
 impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
-        let (running, until) = &mut *self.0.activity.0.locked();
-        *running -= 1;
-        *until = self.0.context.deps.clock.instant() + BETWEEN_TRANSACTIONS;
+        let ActivityState { running_count, wait_until } = &mut *self.0.activity.0.locked();
+        *running_count -= 1;
+        *wait_until = self.0.context.deps.clock.instant() + BETWEEN_TRANSACTIONS;
     }
 }
 
@@ -106,22 +117,22 @@ pub(crate) fn add_warnings_and_expiries(
     wait: &WaitReason,
     results: &mut Vec<AddressResult>,
 ) -> Duration {
-    // `warning` and `expiry` are the times left until these events. Zero means that one is due.
-    let warning = if attempted.message.warned {
+    // A remaining time of zero means that the warning or the expiry is due.
+    let until_warning = if attempted.message.warned {
         REVIEW
     } else {
         time_left(attempted, wait, attempted.routing.options().delay_warning)
     };
-    let mut review = if warning.is_zero() { REVIEW } else { warning.min(REVIEW) };
+    let mut until_review = if until_warning.is_zero() { REVIEW } else { until_warning.min(REVIEW) };
 
     for &(delivery, address) in waiting {
         let to = &address.rcpt.address;
         let lifetime = attempted.routing.retry(to, &DeliveryError::default()).expires_after();
-        let expiry = time_left(attempted, wait, lifetime);
-        if !expiry.is_zero() {
-            review = review.min(expiry);
+        let until_expiry = time_left(attempted, wait, lifetime);
+        if !until_expiry.is_zero() {
+            until_review = until_review.min(until_expiry);
         }
-        if !expiry.is_zero() && !warning.is_zero() {
+        if !until_expiry.is_zero() && !until_warning.is_zero() {
             continue;
         }
 
@@ -135,7 +146,7 @@ pub(crate) fn add_warnings_and_expiries(
             ..AddressResult::without_host(address.clone(), still_due, wait.reason.clone())
         };
         let answer = RecipientResult::deferred(wait.reason.clone());
-        if expiry.is_zero()
+        if until_expiry.is_zero()
             && let Some(decision) = attempted.apply_retry_rules(address, answer, None, None)
             && decision.verdict == AddressStatus::Failed
         {
@@ -148,7 +159,7 @@ pub(crate) fn add_warnings_and_expiries(
             Some(attempted.obstacle(Some(&delivery.destination), &result, Blame::Message));
         results.push(result);
     }
-    review
+    until_review
 }
 
 /// Returns the time until a waiting message counts as older than `limit`. See [`REVIEW`].

@@ -19,9 +19,10 @@ use tracing::warn;
 use super::{Attempt, ledger::outcome_of, record::record, result::AddressResult};
 use crate::operations::standing_rules::standing_order;
 
-/// The shortest time between the starts of two rounds, and what each address adds to it. A round has to read the
-/// whole message, and a long list must not spend its time on that.
+/// The shortest time between the starts of two rounds.
 const ROUND_PAUSE: Duration = Duration::from_millis(800);
+/// Each address lengthens [`ROUND_PAUSE`] by this much. A round has to go through all recipients,
+/// and a long list must not spend most of its time on that.
 const ROUND_PAUSE_PER_ADDRESS: Duration = Duration::from_micros(200);
 
 /// How long an attempt may delay a handover. The partition delivers no other mail meanwhile.
@@ -29,14 +30,15 @@ const PARK_AFTER: Duration = Duration::from_secs(10);
 
 /// How long the next leader leaves a parked address alone. The attempt renews the deferral every
 /// [`PARK_AFTER`], so it runs out soon if this node is stopped.
-const PARKING: Duration = Duration::from_secs(30);
+const PARKING_DEFERRAL: Duration = Duration::from_secs(30);
 
 const PARKING_TEXT: &str = "the message was sent, and the answer is still to come";
 
 impl Attempt<'_> {
-    /// Whether this node has the partition's lease and is not stopping, the user who sent the message is not locked,
-    /// and no standing rule applies to it.
+    /// Whether this node has the partition's lease and is not stopping, the user who sent the
+    /// message is not locked, and no standing rule applies to it.
     pub(super) fn may_go_on(&self) -> bool {
+        // A short gap in the lease is tolerated until a transaction has sent its final dot.
         let has_lease = if self.has_sent_final_dot.load(Ordering::Acquire) {
             self.replica.may_deliver()
         } else {
@@ -45,13 +47,15 @@ impl Attempt<'_> {
         has_lease
             && !self.context.is_stopping.load(Ordering::Acquire)
             && self.context.user_lock(&self.first.envelope.origin.authenticated).is_none()
-            && !self.has_standing_order()
+            && !self.cancel_if_standing_rule_applies()
     }
 
-    /// Whether a standing rule applies to the message. If so, the current rounds are cancelled.
-    fn has_standing_order(&self) -> bool {
+    /// Cancels the current rounds and returns true if a standing rule, which is a lasting order of
+    /// an operator, applies to the message.
+    fn cancel_if_standing_rule_applies(&self) -> bool {
         let rules = (self.context.deps.active_rules)();
         let mut latest = self.latest.locked();
+        // These very rules have already been found not to apply.
         if latest.checked_rules.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, &rules)) {
             return false;
         }
@@ -68,7 +72,7 @@ impl Attempt<'_> {
     /// serves all transactions, of which there can be thousands. Never returns.
     pub(super) async fn watch(&self) {
         let clock = &self.context.deps.clock;
-        let mut last_round = clock.instant();
+        let mut last_round_at = clock.instant();
         let mut park_at = None;
         loop {
             sleep(FENCE_POLL).await;
@@ -76,16 +80,19 @@ impl Attempt<'_> {
             if !self.may_go_on() {
                 self.running.cancel(self.now());
             } else if self.running.review_at().is_some_and(|at| at <= self.now())
-                && instant >= last_round + self.round_pause()
+                && instant >= last_round_at + self.round_pause()
             {
-                last_round = instant;
+                last_round_at = instant;
                 self.review.notify_one();
             }
 
             // Park once a handover has waited long enough, and then renew the parking regularly.
             if !self.replica.is_quiesced() && !self.running.is_parked() {
                 park_at = None;
-            } else if instant >= *park_at.get_or_insert(instant + PARK_AFTER) {
+                continue;
+            }
+            let deadline = *park_at.get_or_insert(instant + PARK_AFTER);
+            if instant >= deadline {
                 // Boxed, so that the future of every attempt does not grow.
                 Box::pin(self.park()).await;
                 park_at = Some(instant + PARK_AFTER);
@@ -95,8 +102,8 @@ impl Attempt<'_> {
 
     fn round_pause(&self) -> Duration {
         let message = self.latest();
-        let addresses: usize = message.recipients.iter().map(|it| it.waits.len().max(1)).sum();
-        ROUND_PAUSE + ROUND_PAUSE_PER_ADDRESS * u32::try_from(addresses).unwrap_or(u32::MAX)
+        let address_count: usize = message.recipients.iter().map(|it| it.waits.len().max(1)).sum();
+        ROUND_PAUSE + ROUND_PAUSE_PER_ADDRESS * u32::try_from(address_count).unwrap_or(u32::MAX)
     }
 
     /// Returns the cancellation for a further round, if one may begin.
@@ -119,7 +126,7 @@ impl Attempt<'_> {
     /// send it again. When their answers arrive, the results are forwarded to that leader.
     async fn park(&self) {
         let mut ledger = self.ledger.lock().await;
-        let verdict = AddressStatus::Deferred { next_due: self.now().plus(PARKING) };
+        let verdict = AddressStatus::Deferred { next_due: self.now().plus(PARKING_DEFERRAL) };
         let mut results = Vec::new();
         for round in self.running.rounds() {
             for address in round.unrecorded_after_final_dot() {

@@ -1,5 +1,6 @@
 //! The tags, banners, disclaimers and fields that a transport adds to its copy of a message. The
-//! provenance of the message decides which of them apply.
+//! provenance of the message, which records who sent it and how it was authenticated, decides which
+//! of them apply.
 //!
 //! Mail from outside can get a tag in its subject and a banner, and that of our own senders a
 //! disclaimer. Last, if a forwarded copy would fail the DMARC policy of its author, `From` may be
@@ -56,7 +57,8 @@ impl Outgoing<'_> {
         provenance: &mut Provenance,
     ) -> Result<MessageCopy, LogError> {
         let client = &self.delivery.destination.client;
-        // A journal is evidence of what was received.
+        // A journal copy (`names_envelope`) is evidence of what was received, so it gets no
+        // additions.
         let changes = client.changes.as_ref().filter(|_| !client.names_envelope);
         let Some((changes, configuration)) = changes.zip(self.routing.configuration()) else {
             return Ok(rewritten.into_copy());
@@ -70,10 +72,10 @@ impl Outgoing<'_> {
             self.choose_addition(&configuration, changes, provenance, header.as_bytes()).await;
         let mut copy = MessageCopy::with_header(header.into_bytes(), rewritten.body_start);
         if let Some(addition) = addition {
-            let is_own_post =
+            let is_disclaimer_on_list_post =
                 provenance.kind == SenderKind::ListPost && addition.purpose == Purpose::Disclaimer;
             let is_added = self.add_to_body(&mut copy, addition).await?;
-            if is_added && is_own_post {
+            if is_added && is_disclaimer_on_list_post {
                 // The disclaimer has broken what the list signed, and the copy is signed again.
                 copy.edit_header(|header| header.remove("DKIM-Signature", |_| true));
             }
@@ -81,16 +83,18 @@ impl Outgoing<'_> {
         }
 
         if let Some(address) = &changes.forward_from
-            && let Some(has_passed) = self.dmarc_on_arrival(&copy, provenance).await?
+            && let Some(has_passed_dmarc) =
+                self.passed_dmarc_before_forwarding(&copy, provenance).await?
             && self.would_fail_dmarc(&copy, provenance).await?
         {
-            is_changed |= self.rewrite_from(&mut copy, provenance, address, has_passed).await;
+            is_changed |= self.rewrite_from(&mut copy, provenance, address, has_passed_dmarc).await;
         }
         // Unchanged copies share their signatures.
         Ok(if is_changed { copy } else { rewritten.into_copy() })
     }
 
-    /// Returns whether the copy has changed. Logs the reason for each omission.
+    /// Adds a banner or a disclaimer, and returns whether the copy has changed. If the text cannot
+    /// be added, the reason is logged.
     async fn add_to_body(
         self,
         copy: &mut MessageCopy,
@@ -112,6 +116,8 @@ impl Outgoing<'_> {
         Ok(added.is_ok())
     }
 
+    /// Tags the subject of outside mail and names the original recipient, if the transport asks for
+    /// these changes.
     fn add_fields(self, changes: &Changes, provenance: &Provenance, header: &mut Header) {
         if let Some(tag) = &changes.external_tag
             && is_from_outside(provenance)
@@ -122,9 +128,9 @@ impl Outgoing<'_> {
         if let Some(name) = &changes.original_recipient
             && let [address] = self.delivery.addresses.as_slice()
         {
-            let own = &address.rcpt.address;
+            let final_address = &address.rcpt.address;
             let recipients = if address.is_blind { &[] } else { address.recipients.as_slice() };
-            let original = original_recipient(self.message, recipients, own);
+            let original = original_recipient(self.message, recipients, final_address);
             header.remove(name, |_| true);
             header.add(&HeaderBuilder::default().field(name, &escaped_address(original)).finish());
         }
@@ -163,9 +169,9 @@ impl Outgoing<'_> {
         Some(disclaimer)
     }
 
-    /// Returns whether a forwarded message is known to have passed DMARC when it first came to us. `None`: it is
-    /// not forwarded.
-    async fn dmarc_on_arrival(
+    /// Returns whether a forwarded message is known to have passed DMARC when it first came to us.
+    /// `None`: it is not forwarded.
+    async fn passed_dmarc_before_forwarding(
         self,
         copy: &MessageCopy,
         provenance: &Provenance,
@@ -176,13 +182,14 @@ impl Outgoing<'_> {
             }
             return Ok(Some(alignment::is_proven(provenance)));
         }
-        // A store that forwards a message sends our own seal back.
+        // A mailbox server may be forwarding a message that we delivered to it. Our ARC seal on
+        // that message then tells whether it passed DMARC.
         let domain = AddrSpec::new(&provenance.author).domain();
-        let may_be_returned = provenance.kind == SenderKind::RelayHost
+        let may_carry_our_seal = provenance.kind == SenderKind::RelayHost
             && self.delivery.destination.protocol == Protocol::Smtp
             && !self.routing.is_own_domain(domain)
             && !self.can_sign(domain).await;
-        let Some(dns) = self.routing.dns().filter(|_| may_be_returned) else { return Ok(None) };
+        let Some(dns) = self.routing.dns().filter(|_| may_carry_our_seal) else { return Ok(None) };
         let key_ring = self.context.deps.dkim_keys.current().await;
         let mut reader = copy.reader(self.replica, self.message);
         let now = self.context.deps.clock.now();

@@ -20,12 +20,12 @@ use ppsw_spool::{
 };
 
 /// Bytes that are recoded before other tasks get their turn.
-const STEP_BYTES: usize = 64 * 1024;
+const BYTES_BETWEEN_YIELDS: usize = 64 * 1024;
 
 /// How a copy differs from the stored message.
 #[derive(Clone, Debug, Default)]
 pub struct MessageCopy {
-    /// The beginning of the copy.
+    /// The new header fields, which are sent before any stored bytes.
     pub fields: Bytes,
     /// The number of stored bytes that the fields replace.
     replaced_bytes: usize,
@@ -155,16 +155,16 @@ impl MessageCopy {
 pub struct CopyReader {
     fields: Bytes,
     bytes_to_skip: usize,
-    /// `None` after its end.
+    /// The reader of the stored message, or `None` once it is exhausted.
     stored: Option<BodyReader>,
     editor: Option<Box<BodyEditor>>,
 }
 
 impl CopyReader {
-    async fn for_each(mut self, mut take: impl FnMut(&[u8])) -> Result<(), LogError> {
+    async fn for_each(mut self, mut consume: impl FnMut(&[u8])) -> Result<(), LogError> {
         while let Some(bytes) = self.next().await? {
-            for chunk in bytes.chunks(STEP_BYTES) {
-                take(chunk);
+            for chunk in bytes.chunks(BYTES_BETWEEN_YIELDS) {
+                consume(chunk);
                 tokio::task::yield_now().await;
             }
         }

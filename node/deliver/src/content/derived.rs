@@ -7,7 +7,8 @@ use ppsw_client::traits::BodySource;
 use ppsw_spool::queue::{AcceptError, Created, Replica};
 use ppsw_sys::limits::COMMIT_DEADLINE;
 
-/// Writes a message that an outcome in the partition of `replica` will create.
+/// Stores the content of a new message in the partition of `replica`. The message enters the queue
+/// only when the caller records the returned value in an `AttemptOutcome`.
 pub async fn derive(
     replica: &Arc<Replica>,
     id: MessageId,

@@ -1,4 +1,7 @@
 //! The fields in which a journal copy names the envelope of its message.
+//!
+//! A journal copy is an extra copy for an archive, which would not otherwise learn the original
+//! sender and recipients.
 
 use bytes::Bytes;
 use ppsw_base::Envelope;

@@ -1,4 +1,5 @@
-//! The content that a transport sends: the stored message, with its signatures and the changes for one destination.
+//! The content that a transport sends: the stored message, with its signatures and the changes for
+//! one destination.
 
 pub(crate) mod additions;
 pub mod copy;

@@ -55,20 +55,20 @@ impl Editor {
     }
 
     /// Like [`Self::for_delivery`], but the editor also completes in the header the abbreviated
-    /// domains that routing has completed (`widened`) in the envelope.
+    /// domains that routing has completed in the envelope.
     pub(crate) fn with_short_domains(
         routing: &dyn Routing,
         delivery: &Delivery,
-        widened: &ShortDomains,
+        short_domains: &ShortDomains,
     ) -> Option<Self> {
-        if widened.is_empty() {
+        if short_domains.is_empty() {
             return Self::for_delivery(routing, delivery);
         }
         let changes = delivery.destination.client.changes.clone().unwrap_or_default();
         Some(Self {
             configuration: routing.configuration()?,
             changes,
-            short_domains: widened.clone(),
+            short_domains: short_domains.clone(),
         })
     }
 
@@ -90,40 +90,42 @@ impl Editor {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
     ) -> Result<RewrittenHeader, LogError> {
-        let (old, body_start) =
-            stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
-        let is_long = old.len() > LONG_HEADER_BYTES;
+        let (old_fields, body_start) =
+            read_stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
+        let is_long = old_fields.len() > LONG_HEADER_BYTES;
         let id = message.id;
-        Ok(blocking::run_if(is_long, move || self.edit_header(id, &old, body_start)).await)
+        Ok(blocking::run_if(is_long, move || self.edit_header(id, &old_fields, body_start)).await)
     }
 
-    fn edit_header(&self, id: MessageId, old: &[u8], body_start: usize) -> RewrittenHeader {
-        let widened = self.short_domains.apply(old);
-        let new =
-            self.configuration.outgoing_header(&self.changes, widened.as_deref().unwrap_or(old));
-        for line in &new.log {
+    fn edit_header(&self, id: MessageId, old_fields: &[u8], body_start: usize) -> RewrittenHeader {
+        let widened = self.short_domains.apply(old_fields);
+        let rewritten = self
+            .configuration
+            .outgoing_header(&self.changes, widened.as_deref().unwrap_or(old_fields));
+        for line in &rewritten.log {
             tracing::info!(%id, "{line}");
         }
-        let is_changed = new.fields != old;
+        let is_changed = rewritten.fields != old_fields;
         let mut authors = None;
         if is_changed {
-            authors = Some(Authors::of(&new.fields)).filter(|new| *new != Authors::of(old));
+            authors = Some(Authors::of(&rewritten.fields))
+                .filter(|authors| *authors != Authors::of(old_fields));
         }
-        RewrittenHeader { fields: new.fields, body_start, is_changed, authors }
+        RewrittenHeader { fields: rewritten.fields, body_start, is_changed, authors }
     }
 }
 
-/// Returns the fields exactly as they are stored, and the offset of the body. Their size was limited
-/// when the message arrived.
-async fn stored_header(mut content: BodyReader) -> Result<(Vec<u8>, usize), LogError> {
-    let mut header = Vec::new();
+/// Returns the fields exactly as they are stored, and the offset of the body. Their size was
+/// limited when the message arrived.
+async fn read_stored_header(mut content: BodyReader) -> Result<(Vec<u8>, usize), LogError> {
+    let mut first_bytes = Vec::new();
     let mut scan = HeaderScan::default();
     while let Some(bytes) = content.next().await? {
-        header.extend_from_slice(&bytes);
-        if scan.end(&header).is_some() {
+        first_bytes.extend_from_slice(&bytes);
+        if scan.end(&first_bytes).is_some() {
             break;
         }
     }
-    let (fields, body) = header_and_body(&header);
-    Ok((fields.to_vec(), header.len() - body.len()))
+    let (fields, body) = header_and_body(&first_bytes);
+    Ok((fields.to_vec(), first_bytes.len() - body.len()))
 }

@@ -1,5 +1,8 @@
 //! Completes in the header the domains that `widen` has completed in the envelope, so that replies
 //! to all recipients work.
+//!
+//! The router option `widen` appends a suffix to an abbreviated domain, so that `bob@sales`
+//! becomes, for example, `bob@sales.example.com`.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +23,8 @@ impl ShortDomains {
     pub(crate) fn from_plan(envelope: &Envelope, plan: &Plan, routing: &dyn Routing) -> Self {
         let mut domains = BTreeMap::new();
         for address in plan.deliveries.iter().flat_map(|delivery| &delivery.addresses) {
+            // `parents` lists the addresses through which routing has passed. A domain was widened
+            // if the first step only appended one of the configured suffixes.
             let Some(given) = address.parents.first() else { continue };
             let short = AddrSpec::new(given).domain();
             let full =
@@ -38,7 +43,8 @@ impl ShortDomains {
         self.0.is_empty()
     }
 
-    /// Returns `None` if the header does not change.
+    /// Returns the header with its short domains completed, or `None` if it does not change. A
+    /// header with a DKIM signature is left alone, because the signature could break.
     pub(crate) fn apply(&self, header: &[u8]) -> Option<Vec<u8>> {
         if self.is_empty() || scan_header(header).has_dkim {
             return None;

@@ -1,5 +1,6 @@
-//! The signatures of a message (DKIM) or its seal (ARC). They come before its other fields, so it is
-//! read once before it is sent. Everything here is decided by the provenance in the envelope.
+//! The signatures of a message (DKIM) or its seal (ARC). They come before its other fields, so it
+//! is read once before it is sent. Everything here is decided by the provenance in the envelope,
+//! which records who sent the message and how it was authenticated.
 //!
 //! A message gets a DKIM signature if we sign for its author's domain. Otherwise it can get an ARC
 //! seal, if the transport asks for one or the message is forwarded. Posts to a mailing list are
@@ -29,13 +30,16 @@ use super::{
 };
 use crate::traits::Routing;
 
-/// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.
+/// Caches the signatures that the deliveries of a round share. There is one for each [`Form`], that
+/// is, for each combination of stripping NUL bytes and folding long lines.
 #[derive(Debug, Default)]
 pub(crate) struct Signatures {
+    /// The DKIM signatures of the author's domain.
     by_author: [OnceCell<Bytes>; Form::COUNT],
     /// The seals of `srs_domain`. Those that a transport asks for are made for each delivery.
     by_forwarder: [OnceCell<Bytes>; Form::COUNT],
-    /// For the signatures that differ between deliveries, such as those for the members of a list.
+    /// The hash of the unchanged body. Even signatures that differ between deliveries, such as
+    /// those for the members of a list, can reuse it.
     body_hash: SharedHash,
     short_domains: ShortDomains,
 }
@@ -56,9 +60,9 @@ impl Signatures {
         let mut provenance = None;
         if let Some(editor) = Editor::with_short_domains(routing, delivery, &self.short_domains) {
             // Boxed, so that other mail does not pay for the size of this future.
-            let (changed, known) = Box::pin(changed_copy(outgoing, editor)).await?;
+            let (changed, changed_provenance) = Box::pin(changed_copy(outgoing, editor)).await?;
             copy = changed;
-            provenance = Some(known);
+            provenance = Some(changed_provenance);
         }
         copy.folds_long_lines = match delivery.destination.client.long_lines {
             _ if delivery.destination.program.is_some() => false,
@@ -82,11 +86,12 @@ impl Signatures {
         provenance_of_copy: Option<&Provenance>,
     ) -> Result<Bytes, LogError> {
         let Outgoing { context, replica, message, routing, delivery, .. } = outgoing;
-        let own_hash = if copy.changes_body() { Some(Box::<SharedHash>::default()) } else { None };
-        let hash = own_hash.as_deref().unwrap_or(&self.body_hash);
-        let to = &delivery.destination;
+        let changed_body_hash =
+            if copy.changes_body() { Some(Box::<SharedHash>::default()) } else { None };
+        let hash = changed_body_hash.as_deref().unwrap_or(&self.body_hash);
+        let destination = &delivery.destination;
         let form = Form {
-            strip_nul: to.strip_nul && message.envelope.nul_count > 0,
+            strip_nul: destination.strip_nul && message.envelope.nul_count > 0,
             fold_long_lines: copy.folds_long_lines,
         };
         let extra_fields = &routing.options().dkim_sign_headers;
@@ -94,19 +99,20 @@ impl Signatures {
             return Box::pin(fields_for_list_member(outgoing, copy, form, hash)).await;
         }
 
-        let ring = context.deps.dkim_keys.current().await;
-        if ring.is_empty() {
+        let key_ring = context.deps.dkim_keys.current().await;
+        if key_ring.is_empty() {
             return Ok(Bytes::new());
         }
         let provenance = match provenance_of_copy {
-            Some(known) => Cow::Borrowed(known),
-            None => Box::pin(provenance(replica, message, routing)).await?,
+            Some(provenance) => Cow::Borrowed(provenance),
+            None => Box::pin(stored_or_inferred_provenance(replica, message, routing)).await?,
         };
 
+        // Choose the signer, and the cache for its signature if other deliveries can use it too.
         let author_domain = signing_domain(&provenance).map(canonical);
         let (signer, cache) = if let Some(domain) = author_domain.as_deref()
             && routing.dkim_signs_for(domain)
-            && !ring.of(domain).is_empty()
+            && !key_ring.of(domain).is_empty()
         {
             (Signer::Dkim(domain, extra_fields), Some(&self.by_author[form.index()]))
         } else {
@@ -114,7 +120,7 @@ impl Signatures {
                 Some(authentication) if !authentication.results.is_empty() => authentication,
                 _ => return Ok(Bytes::new()),
             };
-            if let Some(domain) = &to.client.arc_seal {
+            if let Some(domain) = &destination.client.arc_seal {
                 (Signer::Arc(domain, authentication), None)
             } else if let Some(domain) = &routing.options().srs_domain
                 && delivery.is_forwarded(message)
@@ -128,7 +134,7 @@ impl Signatures {
         let sign_copy = async |signer: Signer<'_>| {
             let mut body = copy.reader(replica, message);
             let now = context.deps.clock.now();
-            Box::pin(sign(&ring, signer, &mut body, form, hash, now)).await
+            Box::pin(sign(&key_ring, signer, &mut body, form, hash, now)).await
         };
         match cache {
             // The signature of a changed copy is valid only for this delivery.
@@ -147,7 +153,8 @@ async fn changed_copy(
 ) -> Result<(MessageCopy, Provenance), LogError> {
     let Outgoing { replica, message, routing, .. } = outgoing;
     let header = editor.rewrite_header(replica, message).await?;
-    let mut provenance = provenance(replica, message, routing).await?.into_owned();
+    let mut provenance =
+        stored_or_inferred_provenance(replica, message, routing).await?.into_owned();
     if let Some(authors) = &header.authors {
         // The policy has chosen the new author, who is signed for if the old one would be.
         provenance.author = first_author(authors);
@@ -158,19 +165,20 @@ async fn changed_copy(
 }
 
 /// Returns the provenance in the envelope, or infers it for a message of an older version.
-async fn provenance<'a>(
+async fn stored_or_inferred_provenance<'a>(
     replica: &Arc<Replica>,
     message: &'a QueuedMessage,
     routing: &dyn Routing,
 ) -> Result<Cow<'a, Provenance>, LogError> {
-    if let Some(known) = &message.envelope.provenance {
-        return Ok(Cow::Borrowed(known));
+    if let Some(provenance) = &message.envelope.provenance {
+        return Ok(Cow::Borrowed(provenance));
     }
     let header = read_header(&mut BodyReader::new(Arc::clone(replica), message)).await?;
     Ok(Cow::Owned(routing.infer_provenance(&message.envelope, Authors::of(&header)).await))
 }
 
-/// Returns the fields before a post: those for unsubscribing, and the signature of the list's domain.
+/// Returns the fields before a post: those for unsubscribing, and the signature of the list's
+/// domain.
 async fn fields_for_list_member(
     outgoing: Outgoing<'_>,
     copy: &MessageCopy,
@@ -182,31 +190,31 @@ async fn fields_for_list_member(
     let mut member = None;
     if first.tagged_sender.is_some()
         && let Some(number) = first.recipients.first()
-        && let Some(attempt) = message.recipients.get(*number as usize)
+        && let Some(entry) = message.recipients.get(*number as usize)
     {
-        member = Some(attempt.recipient.address.as_str());
+        member = Some(entry.recipient.address.as_str());
     }
     let fields = Bytes::from(context.deps.list_processor.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
     let domain = AddrSpec::new(list).canonical_domain();
-    let ring = context.deps.dkim_keys.current().await;
+    let key_ring = context.deps.dkim_keys.current().await;
     let now = context.deps.clock.now();
     let mut body = copy.clone().with_fields_before(fields.clone()).reader(replica, message);
     let extra_fields = &routing.options().dkim_sign_headers;
-    let signature =
-        sign(&ring, Signer::Dkim(&domain, extra_fields), &mut body, form, hash, now).await?;
+    let list_signature =
+        sign(&key_ring, Signer::Dkim(&domain, extra_fields), &mut body, form, hash, now).await?;
     // A disclaimer breaks the signature that the list has made for the author.
-    let mut for_author = Bytes::new();
+    let mut author_signature = Bytes::new();
     if let Some(provenance) = message.envelope.provenance.as_ref().filter(|_| copy.changes_body())
         && let Some(domain) = signing_domain(provenance).filter(|it| routing.dkim_signs_for(it))
     {
         let mut body = copy.reader(replica, message);
-        for_author =
-            sign(&ring, Signer::Dkim(domain, extra_fields), &mut body, form, hash, now).await?;
+        author_signature =
+            sign(&key_ring, Signer::Dkim(domain, extra_fields), &mut body, form, hash, now).await?;
     }
-    if signature.is_empty() && for_author.is_empty() {
+    if list_signature.is_empty() && author_signature.is_empty() {
         return Ok(fields);
     }
-    Ok([signature, fields, for_author].concat().into())
+    Ok([list_signature, fields, author_signature].concat().into())
 }

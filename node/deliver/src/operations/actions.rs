@@ -40,7 +40,7 @@ pub(crate) async fn redirect(
     message: &QueuedMessage,
     recipients: &[u32],
     to: &str,
-    wanted: &QueueAction,
+    action: &QueueAction,
 ) -> Result<(), OperationError> {
     if !is_sendable(to) {
         return Err(OperationError::InvalidAddress(to.to_owned()));
@@ -52,9 +52,9 @@ pub(crate) async fn redirect(
 
     let mut redirected = Vec::new();
     let mut result = Ok(());
-    for (number, attempt) in open_recipients(message, recipients) {
+    for (number, entry) in open_recipients(message, recipients) {
         // The due time stays: a redirection is no reason to hurry.
-        let due = attempt.next_due;
+        let due = entry.next_due;
         result = into_result(replica.redirect(message.id, number, to, due, OPERATE_TIMEOUT).await);
         if result.is_err() {
             break;
@@ -62,7 +62,7 @@ pub(crate) async fn redirect(
         redirected.push(number);
     }
     if !redirected.is_empty() {
-        log_operator(context, message, &redirected, wanted);
+        log_operator(context, message, &redirected, action);
     }
     result
 }
@@ -73,9 +73,9 @@ pub(crate) async fn give_up(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
-    wanted: &QueueAction,
+    action: &QueueAction,
 ) -> Result<(), OperationError> {
-    let (notifies_sender, text) = match wanted.verb {
+    let (notifies_sender, text) = match action.verb {
         Verb::Bounce if message.envelope.sender.is_empty() => {
             return Err(OperationError::NullSender);
         }
@@ -94,7 +94,7 @@ pub(crate) async fn give_up(
     let routing = context.deps.router.current();
     let attempted = context.attempt_context(message, &*routing);
     // A list that holds the message writes its own notice, which replaces the usual bounce.
-    let notices = context.deps.list_processor.notice(replica, message, &wanted.verb).await;
+    let notices = context.deps.list_processor.notice(replica, message, &action.verb).await;
     match notices.map_err(OperationError::NewMessage)? {
         Some(notices) => outcome.creates.extend(notices),
         None if notifies_sender => {
@@ -104,17 +104,17 @@ pub(crate) async fn give_up(
         None => {}
     }
 
-    let completes = completes(message, &outcome);
+    let is_complete = completes(message, &outcome);
     let created = outcome.creates.clone();
     record(replica, outcome).await?;
 
     // This is logged before `Completed`, because readers of the log expect nothing after that.
-    log_operator(context, message, recipients, wanted);
+    log_operator(context, message, recipients, action);
     if notifies_sender {
         context.log(&attempted, &results);
     }
     context.log_created(message.id, &created);
-    if completes {
+    if is_complete {
         let now = context.deps.clock.now();
         context.deps.log.completed(message.id, now.since(message.envelope.received));
     }
@@ -135,24 +135,24 @@ pub(crate) fn log_operator(
     context: &DeliveryContext,
     message: &QueuedMessage,
     recipients: &[u32],
-    wanted: &QueueAction,
+    action: &QueueAction,
 ) {
     let mut addresses = Vec::new();
-    if wanted.verb.is_about_recipients() {
-        for (_, attempt) in open_recipients(message, recipients) {
-            addresses.push(attempt.recipient.address.as_str());
+    if action.verb.is_about_recipients() {
+        for (_, entry) in open_recipients(message, recipients) {
+            addresses.push(entry.recipient.address.as_str());
         }
     }
-    let to = match &wanted.verb {
+    let to = match &action.verb {
         Verb::Redirect { to } => Some(to.as_str()),
         _ => None,
     };
-    metrics::counter!("ppsw_operated_messages_total", "verb" => wanted.verb.past()).increment(1);
+    metrics::counter!("ppsw_operated_messages_total", "verb" => action.verb.past()).increment(1);
     context.deps.log.operated(&OperatorEvent {
         id: message.id,
-        verb: wanted.verb.past(),
-        by: &wanted.by,
-        reason: &wanted.reason,
+        verb: action.verb.past(),
+        by: &action.by,
+        reason: &action.reason,
         addresses: &addresses,
         to,
     });
@@ -164,14 +164,14 @@ pub(crate) fn open_recipients<'a>(
     recipients: &'a [u32],
 ) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::RecipientEntry)> {
     recipients.iter().filter_map(|number| {
-        let attempt = message.recipients.get(*number as usize)?;
-        if attempt.is_open() { Some((*number, attempt)) } else { None }
+        let entry = message.recipients.get(*number as usize)?;
+        if entry.is_open() { Some((*number, entry)) } else { None }
     })
 }
 
 /// Creates the result of a recipient that an operator gave up, as if it had been tried.
 fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> AddressResult {
-    let recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
+    let recipient = message.recipients.get(number as usize).map(|entry| &entry.recipient);
     let address = recipient.map(|to| to.address.clone()).unwrap_or_default();
     let rcpt = Rcpt { address: address.clone(), ..Rcpt::default() };
     let address = Address {

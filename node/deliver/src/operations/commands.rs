@@ -2,7 +2,8 @@
 //!
 //! A recipient is given up or redirected only while no attempt for its message runs here. Otherwise
 //! somebody could get a message although its sender is told that it was returned. `drop` tells
-//! nobody, so it does not wait for a former leader, nor for an attempt that hangs or may crash the node.
+//! nobody, so it does not wait for a former leader, nor for an attempt that hangs or may crash the
+//! node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -57,7 +58,7 @@ impl Deliverer {
             _ if action.verb.is_about_recipients() => {
                 self.claim_after_attempt(replica, id, &action.verb).await?
             }
-            Verb::Hold => self.claim_briefly(replica, id).await,
+            Verb::Hold => self.claim_with_short_wait(replica, id).await,
             // Verbs that only change a date do not wait for an attempt that is running.
             _ => self.dispatcher.claims.claim(replica, id),
         };
@@ -111,22 +112,25 @@ impl Deliverer {
         context.attempt_context(message, &*routing).expiry()
     }
 
-    /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
+    /// Lists or clears the *hints* about a name, or all hints if it is empty. Hints are the facts
+    /// that this node remembers about destinations: hosts that are down, detours through other
+    /// nodes, and slowdowns.
     pub fn list_or_clear_hints(
         &self,
         name: &str,
         action: DestinationAction,
     ) -> Vec<pb::Remembered> {
-        let mut found =
+        let mut hints =
             self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, action);
-        found.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, action));
-        found.extend(self.destinations().list_or_clear_hints(name, action));
-        found
+        hints.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, action));
+        hints.extend(self.destinations().list_or_clear_hints(name, action));
+        hints
     }
 
-    /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not reported as held.
-    async fn claim_briefly(&self, replica: &Arc<Replica>, id: MessageId) -> Option<Claim> {
-        let take = async {
+    /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not
+    /// reported as held.
+    async fn claim_with_short_wait(&self, replica: &Arc<Replica>, id: MessageId) -> Option<Claim> {
+        let poll_for_claim = async {
             loop {
                 match self.dispatcher.claims.claim(replica, id) {
                     Some(claim) => return claim,
@@ -134,7 +138,7 @@ impl Deliverer {
                 }
             }
         };
-        timeout(HANG_TIME, take).await.ok()
+        timeout(HANG_TIME, poll_for_claim).await.ok()
     }
 
     /// Waits until no attempt for the message runs, and prevents new ones while the claim is held.
@@ -147,10 +151,10 @@ impl Deliverer {
     ) -> Result<Option<Claim>, OperationError> {
         let clock = &self.dispatcher.context.deps.clock;
         let suspects = &self.dispatcher.containment.suspects;
-        let begun = clock.instant();
+        let started_at = clock.instant();
         let is_drop = *verb == Verb::Drop;
         // Stays true as long as every poll has found the attempt executing.
-        let mut hangs = true;
+        let mut was_always_executing = true;
         loop {
             if let Some(claim) = self.dispatcher.claims.claim(replica, id) {
                 if !is_drop {
@@ -158,9 +162,12 @@ impl Deliverer {
                 }
                 return Ok(Some(claim));
             }
-            let waited = clock.instant().saturating_duration_since(begun);
-            hangs &= suspects.is_executing(id);
-            if is_drop && (suspects.is_suspect(id) || (hangs && waited >= HANG_TIME)) {
+            let waited = clock.instant().saturating_duration_since(started_at);
+            was_always_executing &= suspects.is_executing(id);
+            // `drop` does not wait if the message is suspected of causing a crash, or its attempt
+            // hangs.
+            if is_drop && (suspects.is_suspect(id) || (was_always_executing && waited >= HANG_TIME))
+            {
                 return Ok(None);
             }
             if waited >= OPERATE_TIMEOUT {
@@ -196,7 +203,8 @@ fn refuse_in_wrong_state(message: &QueuedMessage, verb: &Verb) -> Result<(), Ope
     }
 }
 
-/// Returns an error if a former leader is waiting for an answer that would make the result of a verb untrue.
+/// Returns an error if the verb conflicts with a *parked* recipient. A former leader has sent the
+/// message to such a recipient and still awaits the answer, so it may yet be delivered.
 fn refuse_while_parked(
     message: &QueuedMessage,
     recipients: &[u32],

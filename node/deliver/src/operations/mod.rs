@@ -1,4 +1,5 @@
-//! Changes to queued mail that no attempt makes: by operators, by their standing rules, and by content filters.
+//! Changes to queued mail that no attempt makes: by operators, by their standing rules, and by
+//! content filters.
 
 pub(crate) mod actions;
 pub(crate) mod commands;

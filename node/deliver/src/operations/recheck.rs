@@ -22,7 +22,7 @@ use tokio::{sync::watch, time::sleep};
 use crate::Deliverer;
 
 /// Pause between two rounds.
-const PERIOD: Duration = Duration::from_secs(15);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Messages that are checked at once, so that filters have time for new mail.
 const CHECKED_AT_ONCE: usize = 4;
@@ -49,15 +49,15 @@ enum RecheckResult {
     Clean(String),
     /// People have to decide.
     Suspicious(Quarantine),
-    /// A filter is still not available.
-    Later,
+    /// A filter is still not available, or the message cannot be read.
+    RetryLater,
 }
 
 impl Rechecker {
     /// Checks the waiting messages at regular intervals. Never returns.
     pub async fn run(self) {
         loop {
-            sleep(PERIOD).await;
+            sleep(RECHECK_INTERVAL).await;
             for partition in self.spool.partitions() {
                 if partition.may_deliver() {
                     self.recheck_partition(&partition).await;
@@ -79,10 +79,12 @@ impl Rechecker {
     /// Checks one message and records the result. Ends the round if a filter is not available.
     async fn recheck(&self, partition: &Partition, message: &QueuedMessage) -> ControlFlow<()> {
         let check = pin!(self.scan_message(partition, message));
+        // There is no result if the check has panicked, or is put off because the message may have
+        // caused an earlier crash.
         let Some(checked) = self.deliverer.contain(partition, message.id, check).await else {
             return ControlFlow::Continue(());
         };
-        let result = match checked {
+        let recorded = match checked {
             RecheckResult::Clean(reason) => {
                 let action =
                     QueueAction { verb: Verb::Release, by: ACTOR_IN_LOG.to_owned(), reason };
@@ -91,8 +93,8 @@ impl Rechecker {
             RecheckResult::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
                 let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
-                let result = crate::into_result(judged).map_err(|error| error.to_string());
-                if result.is_ok() {
+                let recorded = crate::into_result(judged).map_err(|error| error.to_string());
+                if recorded.is_ok() {
                     self.log.operated(&OperatorEvent {
                         id: message.id,
                         verb: Verb::Hold.past(),
@@ -102,11 +104,11 @@ impl Rechecker {
                         to: None,
                     });
                 }
-                result
+                recorded
             }
-            RecheckResult::Later => return ControlFlow::Break(()),
+            RecheckResult::RetryLater => return ControlFlow::Break(()),
         };
-        if let Err(error) = result {
+        if let Err(error) = recorded {
             // The next round tries it again.
             tracing::warn!(id = %message.id, "cannot record the result of a check: {error}");
         }
@@ -116,10 +118,10 @@ impl Rechecker {
     /// Asks the pending filters in order, and stops at the first that objects or is unavailable.
     async fn scan_message(&self, partition: &Partition, message: &QueuedMessage) -> RecheckResult {
         let configuration = Arc::clone(&self.configuration.borrow());
-        let needs = configuration.inspects_content(&message.envelope.origin.personality);
-        let filters = needs.unwrap_or_default().filters;
+        let inspection = configuration.inspects_content(&message.envelope.origin.personality);
+        let filters = inspection.unwrap_or_default().filters;
         let facts = Arc::new(self.facts_for_filters(message));
-        let mut results = Vec::new();
+        let mut explanations = Vec::new();
 
         for name in pending_filters(message) {
             let Some(filter) = filters.iter().find(|filter| filter.name == *name) else {
@@ -128,16 +130,18 @@ impl Rechecker {
             };
             let Some(filter_result) = self.ask_filter(filter, &facts, partition, message).await
             else {
-                return RecheckResult::Later;
+                return RecheckResult::RetryLater;
             };
             if matches!(filter_result.verdict, Verdict::Defer(_))
                 || filter_result.edits.iter().any(is_hold_for_recheck)
             {
-                return RecheckResult::Later;
+                return RecheckResult::RetryLater;
             }
 
-            let held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
-            if filter_result.verdict != Verdict::Accept || filter_result.found_spam || held {
+            let demands_hold =
+                filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
+            if filter_result.verdict != Verdict::Accept || filter_result.found_spam || demands_hold
+            {
                 let reason = filter_result.why;
                 let score = filter_result.score;
                 return RecheckResult::Suspicious(Quarantine {
@@ -146,9 +150,9 @@ impl Rechecker {
                     ..Quarantine::default()
                 });
             }
-            results.push(filter_result.why);
+            explanations.push(filter_result.why);
         }
-        RecheckResult::Clean(results.join("; "))
+        RecheckResult::Clean(explanations.join("; "))
     }
 
     /// Streams the message to one filter. Returns `None` if the message cannot be read now.
@@ -163,8 +167,13 @@ impl Rechecker {
         let mut body = partition.body(message);
         loop {
             match body.next().await {
-                Ok(Some(bytes)) if scan.add(&bytes).await => {}
-                Ok(_) => break,
+                Ok(Some(bytes)) => {
+                    let needs_more = scan.add(&bytes).await;
+                    if !needs_more {
+                        break;
+                    }
+                }
+                Ok(None) => break,
                 Err(error) => {
                     tracing::warn!(id = %message.id, %error, "cannot read a held message");
                     return None;

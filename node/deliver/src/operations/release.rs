@@ -1,4 +1,5 @@
-//! Releases held spam to some of its recipients. A hold concerns a whole message, so they get a copy.
+//! Releases held spam to some of its recipients. A hold concerns a whole message, so they get a
+//! copy.
 
 use std::sync::Arc;
 
@@ -19,17 +20,18 @@ use super::{
 };
 use crate::{attempt::ledger::completes, content::derived::derive, context::DeliveryContext};
 
-/// A message without the mark that we have added, which would send it to the spam folder.
+/// Reads a message without the `X-Spam` field that we have added, which would send it to the spam
+/// folder.
 struct WithoutSpamMark {
     reader: BodyReader,
-    has_begun: bool,
+    has_read_first_chunk: bool,
 }
 
 #[async_trait]
 impl BodySource for WithoutSpamMark {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         let bytes = self.reader.next().await?;
-        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        let is_first = !std::mem::replace(&mut self.has_read_first_chunk, true);
         // The fields that we have added come first, in a chunk of their own. A chunk with an empty
         // line in it is part of the original message instead.
         if is_first
@@ -50,7 +52,7 @@ pub(crate) async fn release_copy(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
-    wanted: &QueueAction,
+    action: &QueueAction,
 ) -> Result<(), OperationError> {
     let original = &message.envelope;
     let is_infected =
@@ -58,23 +60,23 @@ pub(crate) async fn release_copy(
     if is_infected || !original.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam) {
         return Err(OperationError::NotSpam);
     }
-    let open: Vec<_> = open_recipients(message, recipients).collect();
-    if open.is_empty() {
+    let released: Vec<_> = open_recipients(message, recipients).collect();
+    if released.is_empty() {
         return Err(OperationError::AlreadyReleased);
     }
 
     let id = context.deps.queues.new_id().ok_or(OperationError::NoMessageId)?;
     let mut envelope = Envelope {
-        recipients: open.iter().map(|(_, attempt)| attempt.recipient.clone()).collect(),
+        recipients: released.iter().map(|(_, entry)| entry.recipient.clone()).collect(),
         // The time in quarantine must not count against its retries.
         received: context.deps.clock.now(),
-        // The reader includes these fields.
+        // These fields become part of the content of the copy, so they must not be added again.
         prepend: Bytes::new(),
         quarantine: None,
         replaced: Vec::new(),
         ..original.clone()
     };
-    if let Verb::ReleaseCopyTo { to } = &wanted.verb {
+    if let Verb::ReleaseCopyTo { to } = &action.verb {
         for recipient in &mut envelope.recipients {
             recipient.address.clone_from(to);
         }
@@ -83,35 +85,31 @@ pub(crate) async fn release_copy(
     if let Some(provenance) = &mut envelope.provenance {
         provenance.filters = FilterVerdict::Clean;
     }
-    let mut content =
-        WithoutSpamMark { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
+    let mut content = WithoutSpamMark {
+        reader: BodyReader::new(Arc::clone(replica), message),
+        has_read_first_chunk: false,
+    };
     let copy =
         derive(replica, id, envelope, &mut content).await.map_err(OperationError::NewMessage)?;
 
     // In the original, the released recipients count as delivered.
-    let results = open.iter().map(|(number, attempt)| {
+    let results = released.iter().map(|(number, entry)| {
         let text = format!("released as {id}");
-        AddressOutcome::of_recipient(
-            *number,
-            attempt,
-            AddressStatus::Delivered,
-            text,
-            Reason::Other,
-        )
+        AddressOutcome::of_recipient(*number, entry, AddressStatus::Delivered, text, Reason::Other)
     });
     let outcome = AttemptOutcome {
         message: message.id,
         results: results.collect(),
-        finished: open.iter().map(|(number, _)| *number).collect(),
+        finished: released.iter().map(|(number, _)| *number).collect(),
         creates: vec![copy.clone()],
         ..AttemptOutcome::default()
     };
-    let completes = completes(message, &outcome);
+    let is_complete = completes(message, &outcome);
     record(replica, outcome).await?;
 
-    log_operator(context, message, recipients, wanted);
+    log_operator(context, message, recipients, action);
     context.log_created(message.id, &[copy]);
-    if completes {
+    if is_complete {
         let now = context.deps.clock.now();
         context.deps.log.completed(message.id, now.since(original.received));
     }

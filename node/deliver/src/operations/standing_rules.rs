@@ -53,15 +53,17 @@ pub(crate) fn standing_order(
 fn redirects_in_a_loop(rules: &ActiveRules, message: &QueuedMessage, now: UnixMs) -> bool {
     let mut message = message.clone();
     let mut applied = HashSet::new();
-    while let Some(Order { rule, wanted, recipients }) = standing_order(rules, &message, now) {
-        let Verb::Redirect { to } = wanted.verb else { return false };
+    while let Some(Order { rule, wanted: action, recipients }) =
+        standing_order(rules, &message, now)
+    {
+        let Verb::Redirect { to } = action.verb else { return false };
         for number in recipients {
             // A rule always leads to the same address, so meeting it twice proves a cycle.
             if !applied.insert((rule, number)) {
                 return true;
             }
-            if let Some(attempt) = message.recipients.get_mut(number as usize) {
-                attempt.recipient.address.clone_from(&to);
+            if let Some(entry) = message.recipients.get_mut(number as usize) {
+                entry.recipient.address.clone_from(&to);
             }
         }
     }
@@ -77,32 +79,32 @@ pub(crate) async fn apply_standing_rule(
 ) -> Option<AttemptEnd> {
     let rules = (context.deps.active_rules)();
     let now = context.deps.clock.now();
-    let Order { rule, mut wanted, recipients } = standing_order(&rules, message, now)?;
+    let Order { rule, wanted: mut action, recipients } = standing_order(&rules, message, now)?;
 
-    if matches!(wanted.verb, Verb::Redirect { .. }) && redirects_in_a_loop(&rules, message, now) {
+    if matches!(action.verb, Verb::Redirect { .. }) && redirects_in_a_loop(&rules, message, now) {
         warn!(id = %message.id, rule, "message held, because {IN_A_LOOP}; cancel one of them, and release it");
-        wanted.verb = Verb::Hold;
-        IN_A_LOOP.clone_into(&mut wanted.reason);
+        action.verb = Verb::Hold;
+        IN_A_LOOP.clone_into(&mut action.reason);
     }
-    if wanted.verb == Verb::Bounce && message.envelope.sender.is_empty() {
+    if action.verb == Verb::Bounce && message.envelope.sender.is_empty() {
         // A bounce has no sender who could be told.
-        wanted.verb = Verb::Drop;
+        action.verb = Verb::Drop;
     }
 
-    let result = match &wanted.verb {
+    let result = match &action.verb {
         Verb::Redirect { to } => {
             // The message stays due, so the next attempt takes the next members of a long list.
-            let first = &recipients[..recipients.len().min(REDIRECTED_RECIPIENTS_MAX)];
-            redirect(context, replica, message, first, to, &wanted).await
+            let batch = &recipients[..recipients.len().min(REDIRECTED_RECIPIENTS_MAX)];
+            redirect(context, replica, message, batch, to, &action).await
         }
         Verb::Hold => {
             let held = into_result(replica.hold(message.id, OPERATE_TIMEOUT).await);
             if held.is_ok() {
-                log_operator(context, message, &recipients, &wanted);
+                log_operator(context, message, &recipients, &action);
             }
             held
         }
-        _ => give_up(context, replica, message, &recipients, &wanted).await,
+        _ => give_up(context, replica, message, &recipients, &action).await,
     };
     match result {
         Ok(()) => Some(AttemptEnd::Done),
@@ -122,23 +124,17 @@ pub(crate) async fn wait_for_unlock(
 ) -> Option<AttemptEnd> {
     let user = &message.envelope.origin.authenticated;
     let (text, until) = context.user_lock(user)?;
-    let latest = context.deps.clock.now().plus(SUSPENDED_RETRY);
-    let next_due = until.map_or(latest, |until| until.min(latest));
+    let latest_retry = context.deps.clock.now().plus(SUSPENDED_RETRY);
+    let next_due = until.map_or(latest_retry, |until| until.min(latest_retry));
 
     let mut results = Vec::new();
-    for (recipient, attempt) in (0_u32..).zip(&message.recipients) {
-        if !attempt.is_open() {
+    for (recipient, entry) in (0_u32..).zip(&message.recipients) {
+        if !entry.is_open() {
             continue;
         }
         let verdict = AddressStatus::Deferred { next_due };
         let text = text.clone();
-        results.push(AddressOutcome::of_recipient(
-            recipient,
-            attempt,
-            verdict,
-            text,
-            Reason::Locked,
-        ));
+        results.push(AddressOutcome::of_recipient(recipient, entry, verdict, text, Reason::Locked));
     }
 
     let outcome = AttemptOutcome { message: message.id, results, ..AttemptOutcome::default() };
@@ -180,7 +176,7 @@ pub(crate) fn defer_suspended(context: &DeliveryContext, plan: &mut Plan) {
         return;
     }
     let Plan { deliveries, unsent, .. } = plan;
-    deliveries.retain_mut(|delivery| {
+    for delivery in &mut *deliveries {
         for address in std::mem::take(&mut delivery.addresses) {
             match suspension(&rules, &delivery.destination, &address, now) {
                 Some(Suspension { rule, text, until }) => {
@@ -190,6 +186,6 @@ pub(crate) fn defer_suspended(context: &DeliveryContext, plan: &mut Plan) {
                 None => delivery.addresses.push(address),
             }
         }
-        !delivery.addresses.is_empty()
-    });
+    }
+    deliveries.retain(|delivery| !delivery.addresses.is_empty());
 }

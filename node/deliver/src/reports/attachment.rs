@@ -16,20 +16,21 @@ pub(crate) fn gzip(text: &str) -> Vec<u8> {
     gzip.finish().unwrap_or_default()
 }
 
-/// Returns the body of a multipart. `file` is the media type and the name of `content`.
-pub(crate) fn parts(
+/// Returns a MIME body with two parts: `explanation` as plain text, and `content` as an attached
+/// file with the given media type and name.
+pub(crate) fn multipart_body(
     boundary: &str,
-    about: &str,
-    (kind, name): (&str, &str),
+    explanation: &str,
+    (media_type, name): (&str, &str),
     content: &[u8],
 ) -> String {
     let lines: Vec<String> =
         content.chunks(LINE_BYTES).map(|line| BASE64_STANDARD.encode(line)).collect();
     let text = HeaderBuilder::part(boundary)
         .field("Content-Type", "text/plain; charset=us-ascii")
-        .body(about);
+        .body(explanation);
     let file = HeaderBuilder::part(boundary)
-        .content(&[kind], "base64")
+        .content(&[media_type], "base64")
         .items("Content-Disposition", &["attachment;", &format!("filename=\"{name}\"")])
         .body(&format!("{}\r\n--{boundary}--\r\n", lines.join("\r\n")));
     text + file.as_str()

@@ -1,4 +1,5 @@
-//! Writes the bounces, delay warnings and reports of success that the results of an attempt require.
+//! Writes the bounces, delay warnings and reports of success that the results of an attempt
+//! require.
 //!
 //! This takes two steps, neither of which does I/O. [`AttemptContext::reports`] finds from the
 //! results who has asked for which report. Only if there are any does the caller read the message.
@@ -36,7 +37,8 @@ pub(crate) struct RequestedReport {
     kind: Kind,
     to: String,
     recipients: Vec<Reported>,
-    /// For each of them: the number of a recipient and the key of an address in the outcome.
+    /// For each of `recipients`, its index in the message and the key of its address in the
+    /// outcome.
     keys: Vec<(u32, String)>,
 }
 
@@ -59,7 +61,8 @@ pub(crate) struct NoMessageId;
 struct ReportCollector {
     /// By kind and addressee.
     reports: BTreeMap<(Kind, String), RequestedReport>,
-    /// A report names an alias once, however many of its members it is about.
+    /// The kind, addressee and recipient name of each entry so far. A report names an alias once,
+    /// however many of its members it is about.
     reported_aliases: BTreeSet<(Kind, String, String)>,
 }
 
@@ -75,18 +78,18 @@ impl ReportCollector {
         &mut self,
         kind: Kind,
         to: &str,
-        named: ReportedName<'_>,
+        name: ReportedName<'_>,
         number: u32,
         result: &AddressResult,
     ) {
-        let identity = format!("{} {}", named.address, named.orcpt);
+        let identity = format!("{} {}", name.address, name.orcpt);
         if !self.reported_aliases.insert((kind, to.to_owned(), identity)) {
             return;
         }
         let requested = self.reports.entry((kind, to.to_owned())).or_insert_with(|| {
             RequestedReport { kind, to: to.to_owned(), recipients: Vec::new(), keys: Vec::new() }
         });
-        requested.recipients.push(describe_recipient(kind, named, result));
+        requested.recipients.push(describe_recipient(kind, name, result));
         requested.keys.push((number, result.address.key.clone()));
     }
 }
@@ -102,11 +105,12 @@ fn success_kind(result: &AddressResult, is_expanded: bool) -> Option<Kind> {
     }
 }
 
-/// Describes a result to somebody who knows its address by this name.
-fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResult) -> Reported {
+/// Describes a result to somebody who knows the recipient as `name`. If the mail was forwarded from
+/// there, the addresses behind that name are concealed.
+fn describe_recipient(kind: Kind, name: ReportedName<'_>, result: &AddressResult) -> Reported {
     let reported = Reported {
-        recipient: named.address.to_owned(),
-        original: named.orcpt.to_owned(),
+        recipient: name.address.to_owned(),
+        original: name.orcpt.to_owned(),
         forwarding: Forwarding::No,
         text: result.text.clone(),
         status: result.status,
@@ -115,7 +119,7 @@ fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResul
         output: result.program_output.clone(),
     };
     let address = &result.address;
-    if kind != Kind::Expanded && AddrSpec::new(named.address).is_same(&address.rcpt.address) {
+    if kind != Kind::Expanded && AddrSpec::new(name.address).is_same(&address.rcpt.address) {
         return reported;
     }
     if kind.event() == Event::Success {
@@ -125,8 +129,9 @@ fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResul
         let output = String::new();
         return Reported { text, status, remote: None, reply: None, output, ..reported };
     }
-    let private = address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
-    let reported = reported.concealing(private);
+    let private_addresses =
+        address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
+    let reported = reported.concealing(private_addresses);
     // A loop is a fault of the alias as a whole.
     if !address.has_sibling_addresses || result.status == Status::LOOP {
         return reported;
@@ -151,7 +156,7 @@ impl AttemptContext<'_> {
         } else {
             None
         };
-        let mut collected = ReportCollector::default();
+        let mut collector = ReportCollector::default();
         for result in results {
             let address = &result.address;
             if address.return_path.is_empty() || address.is_blind {
@@ -159,10 +164,12 @@ impl AttemptContext<'_> {
                 continue;
             }
 
-            for confirmed in &address.success_recipients {
-                let Some(kind) = success_kind(result, confirmed.is_expanded) else { continue };
-                let number = confirmed.recipient;
-                collected.add(kind, sender, reported_name(message, number), number, result);
+            for success_recipient in &address.success_recipients {
+                let Some(kind) = success_kind(result, success_recipient.is_expanded) else {
+                    continue;
+                };
+                let number = success_recipient.recipient;
+                collector.add(kind, sender, reported_name(message, number), number, result);
             }
 
             let kind = match (&result.verdict, delayed) {
@@ -172,18 +179,18 @@ impl AttemptContext<'_> {
             };
             let to = &address.return_path;
             for number in address.recipients.iter().copied() {
-                let (named, notify) = if *to == sender_for(message, number) {
+                let (name, notify) = if *to == sender_for(message, number) {
                     (reported_name(message, number), notify_of(message, number))
                 } else {
                     // The owner of an alias has to know which of its members has failed.
                     (ReportedName { address: &address.rcpt.address, orcpt: "" }, "")
                 };
                 if asks(notify, kind.event()) {
-                    collected.add(kind, to, named, number, result);
+                    collector.add(kind, to, name, number, result);
                 }
             }
         }
-        collected.reports.into_values().collect()
+        collector.reports.into_values().collect()
     }
 
     /// Returns when the last of the deferred addresses will be given up.
@@ -211,13 +218,13 @@ impl AttemptContext<'_> {
         let envelope = &self.message.envelope;
         for RequestedReport { kind, to, recipients, keys } in requested {
             if kind.event() == Event::Delay {
-                // Also if the sender gets no warning: this is decided once.
+                // This is set even if no warning is sent, so that the decision is made only once.
                 outcome.warned = true;
                 if !wants_warning(&original.first_bytes) {
                     continue;
                 }
             }
-            // Any other address comes from our own policy.
+            // Only the sender can be forged. Any other addressee comes from our own policy.
             let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
             let Some(extent) = entitlement(kind.event(), envelope, path) else { continue };
             let mut returned = Returned::of(
@@ -231,6 +238,7 @@ impl AttemptContext<'_> {
             let to = untagged.unwrap_or(to);
 
             let mut keys = keys.into_iter();
+            // Too many recipients for one report are spread over several.
             for recipients in divide(&recipients) {
                 let id = new_id().ok_or(NoMessageId)?;
                 let report = Report {

@@ -1,9 +1,10 @@
-//! Reads the DMARC and TLS reports that arrive for our domains. The messages are delivered as usual.
+//! Reads the DMARC and TLS reports that arrive for our domains. The messages are delivered as
+//! usual.
 //!
-//! On the first attempt of a message to one of the `report_recipients`, its attachments are unpacked
-//! and parsed: JSON as a TLS report, and anything else as DMARC's XML. Each report is reduced to
-//! counts by *source*, which is the sending address for DMARC and the reporter for TLS. Anybody can
-//! send such mail, so all sizes are limited and the texts are sanitised.
+//! On the first attempt of a message to one of the `report_recipients`, its attachments are
+//! unpacked and parsed: JSON as a TLS report, and anything else as DMARC's XML. Each report is
+//! reduced to counts by *source*, which is the sending address for DMARC and the reporter for TLS.
+//! Anybody can send such mail, so all sizes are limited and the texts are sanitised.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -43,9 +44,9 @@ const TEXT_CHARS_MAX: usize = 100;
 /// Whether this is the first attempt of a message that may contain a report.
 pub(crate) fn may_contain_new_report(message: &QueuedMessage, routing: &dyn Routing) -> bool {
     let names = &routing.options().report_recipients;
-    for attempt in &message.recipients {
-        if attempt.attempts == 0
-            && let Some((local, _)) = AddrSpec::new(&attempt.recipient.address).parts()
+    for entry in &message.recipients {
+        if entry.attempts == 0
+            && let Some((local, _)) = AddrSpec::new(&entry.recipient.address).parts()
             && names.iter().any(|name| matches_name(local, name))
         {
             return true;
@@ -57,7 +58,7 @@ pub(crate) fn may_contain_new_report(message: &QueuedMessage, routing: &dyn Rout
 /// Whether a local part matches one of the `report_recipients`, which may end with `*`.
 fn matches_name(local: &str, name: &str) -> bool {
     match name.strip_suffix('*') {
-        Some(start) => local.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start)),
+        Some(prefix) => local.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix)),
         None => local.eq_ignore_ascii_case(name),
     }
 }
@@ -79,7 +80,7 @@ pub(crate) async fn import_dmarc_and_tls_reports(
 
     let mut body = BodyReader::new(Arc::clone(replica), message);
     let mut content = Vec::new();
-    // The delivery that follows reports a message that cannot be read.
+    // A read error is ignored here, because the delivery that follows will report it.
     while content.len() as u64 <= MESSAGE_BYTES_MAX
         && let Ok(Some(bytes)) = body.next().await
     {
@@ -95,7 +96,7 @@ pub(crate) async fn import_dmarc_and_tls_reports(
     }
     for report in reports {
         let parent = report.domain.split_once('.').map_or("", |(_, parent)| parent);
-        // Untrusted clients reach only our own domains.
+        // Strangers cannot relay, so the domain of a stranger's recipient is ours as well.
         if routing.is_own_domain(&report.domain)
             || routing.is_own_domain(parent)
             || (kind == SenderKind::Stranger && has_recipient_in(envelope, &report.domain))
@@ -128,20 +129,22 @@ fn has_recipient_in(envelope: &Envelope, domain: &str) -> bool {
 fn parse_attachments(message: &[u8]) -> Vec<pb::ReceivedReport> {
     let (header, body) = header_and_body(message);
     let mut reports = Vec::new();
-    let mut unpacked = 0;
+    // Each file is charged against `UNPACKED_BYTES_MAX`. One that cannot be unpacked counts as a
+    // file of the largest size.
+    let mut charged_bytes = 0;
     let mut is_complete = message.len() as u64 <= MESSAGE_BYTES_MAX;
     for file in files(header, body) {
-        if unpacked >= UNPACKED_BYTES_MAX || reports.len() > REPORTS_MAX {
+        if charged_bytes >= UNPACKED_BYTES_MAX || reports.len() > REPORTS_MAX {
             is_complete = false;
             break;
         }
         let Some(text) = feedback::unpack(&file) else {
-            unpacked += feedback::UNPACKED_BYTES_MAX;
+            charged_bytes += feedback::UNPACKED_BYTES_MAX;
             is_complete = false;
             continue;
         };
-        // Parsing has a cost too, which limits the number of small files.
-        unpacked += (text.len() as u64).max(UNPACKED_BYTES_MAX / FILES_MAX);
+        // The minimum charge ensures that no more than `FILES_MAX` small files are parsed.
+        charged_bytes += (text.len() as u64).max(UNPACKED_BYTES_MAX / FILES_MAX);
         if text.trim_start().starts_with('{') {
             reports.extend(parse_tls_report(&text));
         } else {
@@ -210,7 +213,8 @@ fn parse_tls_report(json: &str) -> Vec<pb::ReceivedReport> {
     for (number, policy) in elements_of(&report["policies"]).iter().enumerate() {
         let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
         let source = tls_source(&organization, policy);
-        by_domain.entry(domain).or_insert_with(|| (number, Vec::new())).1.push(source);
+        let (_, sources) = by_domain.entry(domain).or_insert_with(|| (number, Vec::new()));
+        sources.push(source);
     }
     let id = text_of(&report["report-id"]);
     let mut reports = Vec::with_capacity(by_domain.len());
@@ -260,12 +264,12 @@ fn received_report(
     kind: &str,
     domain: &str,
     id: &str,
-    all: impl Iterator<Item = pb::ReportedSource>,
+    rows: impl Iterator<Item = pb::ReportedSource>,
 ) -> pb::ReceivedReport {
     let mut by_source: BTreeMap<String, pb::ReportedSource> = BTreeMap::new();
-    for one in all {
-        let one = pb::ReportedSource { kind: kind.to_owned(), ..one };
-        add_up(by_source.entry(one.source.clone()).or_default(), &one);
+    for row in rows {
+        let row = pb::ReportedSource { kind: kind.to_owned(), ..row };
+        add_up(by_source.entry(row.source.clone()).or_default(), &row);
     }
     let sources = condense(by_source.into_values().collect(), SOURCES_MAX);
     let domain = canonical(sanitise(domain).trim_end_matches('.')).into_owned();

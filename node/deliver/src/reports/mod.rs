@@ -1,4 +1,5 @@
-//! Reports about mail: delivery status notifications, and the reports of DMARC and TLS in both directions.
+//! Reports about mail: delivery status notifications, and the reports of DMARC and TLS in both
+//! directions.
 
 pub(crate) mod attachment;
 pub mod dmarc;

@@ -8,7 +8,7 @@ use ppsw_observe::maillog::{ArrivalEvent, MailLog};
 use ppsw_spool::queue::Spool;
 use ppsw_sys::limits;
 
-/// Puts such messages into the spool of the cluster, like bounces.
+/// Queues the system's own messages in the spool of the cluster.
 #[derive(Clone)]
 pub struct OwnMail {
     pub spool: Spool,
@@ -17,19 +17,19 @@ pub struct OwnMail {
 }
 
 impl OwnMail {
-    /// Sends the message that `write` makes for an id and the current time. Returns when it is in the
-    /// spool.
+    /// Sends the message that `compose` makes for an id and the current time. Returns when it is in
+    /// the spool.
     ///
     /// # Errors
     /// The reason why it was not accepted.
     pub async fn send(
         &self,
-        write: impl FnOnce(MessageId, UnixMs) -> (Envelope, Bytes) + Send,
+        compose: impl FnOnce(MessageId, UnixMs) -> (Envelope, Bytes) + Send,
     ) -> Result<MessageId, String> {
         let begun = self.clock.instant();
         let mut incoming =
             self.spool.begin(limits::BEGIN_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let (envelope, bytes) = write(incoming.id(), self.clock.now());
+        let (envelope, bytes) = compose(incoming.id(), self.clock.now());
         incoming.write(&bytes).await.map_err(|error| error.to_string())?;
         let accepted = incoming.accept(envelope.clone(), limits::COMMIT_DEADLINE).await;
         let id = accepted.map_err(|error| error.to_string())?;

@@ -49,11 +49,11 @@ impl DmarcReporter {
             job.turn().await;
             let finished = self.results.finished(daily::today(self.clock.now()));
             let from = self.configuration.borrow().options().dmarc_report_sender.clone();
-            for of_day in finished.chunk_by(|a, b| a.0.day == b.0.day) {
+            for day_counts in finished.chunk_by(|(a, _), (b, _)| a.day == b.day) {
                 if let Some(from) = &from {
-                    self.report_day(from, of_day).await;
+                    self.report_day(from, day_counts).await;
                 }
-                self.results.forget(of_day[0].0.day);
+                self.results.forget(day_counts[0].0.day);
             }
         }
     }
@@ -61,8 +61,8 @@ impl DmarcReporter {
     /// Sends one report for each DMARC record, which covers the subdomains that inherit it.
     async fn report_day(&self, from: &str, counts: &[(Subject, u32)]) {
         let mut lookups = Vec::new();
-        for of_author in counts.chunk_by(|a, b| a.0.domain == b.0.domain) {
-            lookups.push(self.records(of_author));
+        for author_counts in counts.chunk_by(|(a, _), (b, _)| a.domain == b.domain) {
+            lookups.push(self.policy_and_records(author_counts));
         }
         let found: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).collect().await;
 
@@ -90,7 +90,10 @@ impl DmarcReporter {
     }
 
     /// Returns the policy of one author domain and the records for its report, if it wants reports.
-    async fn records(&self, counts: &[(Subject, u32)]) -> Option<(Published, Vec<Record>)> {
+    async fn policy_and_records(
+        &self,
+        counts: &[(Subject, u32)],
+    ) -> Option<(Published, Vec<Record>)> {
         let dns = Records(&*self.dns);
         let author = &counts.first()?.0.domain;
         // The domain appears in the header of the report.
@@ -129,8 +132,8 @@ impl DmarcReporter {
         Some((published, records))
     }
 
-    /// Returns the address in a URI. Another organisation must have agreed to get the reports about a
-    /// domain (RFC 9990 §4), or anybody could have them sent to a victim.
+    /// Returns the address in a URI. Another organisation must have agreed to get the reports about
+    /// a domain (RFC 9990 §4), or anybody could have them sent to a victim.
     async fn authorised_report_address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
         let (scheme, rest) = uri.split_once(':')?;
         // A size limit (`!10m`) or a query may follow the address.
@@ -140,10 +143,16 @@ impl DmarcReporter {
         }
 
         let receiver = AddrSpec::new(address).domain().to_ascii_lowercase();
+        // Relaxed (not strict) alignment means the same organisation, which needs no consent.
         if dmarc::is_aligned(&Records(&*self.dns), domain, &receiver, false).await == Ok(true) {
             return Some(address);
         }
-        let agreed = self.dns.texts(&format!("{domain}._report._dmarc.{receiver}")).await.ok()?;
-        if agreed.iter().any(|text| text.starts_with("v=DMARC1")) { Some(address) } else { None }
+        let consent_records =
+            self.dns.texts(&format!("{domain}._report._dmarc.{receiver}")).await.ok()?;
+        if consent_records.iter().any(|text| text.starts_with("v=DMARC1")) {
+            Some(address)
+        } else {
+            None
+        }
     }
 }

@@ -29,8 +29,9 @@ pub(super) struct Record {
     /// The domain in their `From` field.
     pub(super) author: String,
     pub(super) count: u32,
-    /// Whether SPF passed for a domain that is aligned with the author's. The same goes for DKIM.
+    /// Whether SPF passed for a domain that is aligned with the author's.
     pub(super) passes_spf: bool,
+    /// Whether DKIM passed for a domain that is aligned with the author's.
     pub(super) passes_dkim: bool,
     pub(super) row: Row,
 }
@@ -76,28 +77,28 @@ impl Report<'_> {
                     @if let Some(policy) = published.for_missing_subdomains { np { (policy.word()) } }
                     @if published.is_testing && published.percent > 0 { testing { "y" } }
                 }
-                @for one in &self.records {
+                @for entry in &self.records {
                     "\n"
                     record {
                         row {
-                            source_ip { (one.source) }
-                            count { (one.count) }
+                            source_ip { (entry.source) }
+                            count { (entry.count) }
                             policy_evaluated {
-                                disposition { (one.row.disposition) }
-                                dkim { (result_word(one.passes_dkim)) }
-                                spf { (result_word(one.passes_spf)) }
-                                @if one.row.is_overridden { reason { (maud::PreEscaped("<type>local_policy</type>")) } }
+                                disposition { (entry.row.disposition) }
+                                dkim { (result_word(entry.passes_dkim)) }
+                                spf { (result_word(entry.passes_spf)) }
+                                @if entry.row.is_overridden { reason { (maud::PreEscaped("<type>local_policy</type>")) } }
                             }
                         }
                         identifiers {
-                            envelope_from { @if one.row.spf[1] == "mfrom" { (one.row.spf[0]) } }
-                            header_from { (one.author) }
+                            envelope_from { @if entry.row.spf[1] == "mfrom" { (entry.row.spf[0]) } }
+                            header_from { (entry.author) }
                         }
                         auth_results {
-                            @for signature in &one.row.dkim {
+                            @for signature in &entry.row.dkim {
                                 dkim { domain { (signature[0]) } selector { (signature[1]) } result { (signature[2]) } }
                             }
-                            spf { domain { (one.row.spf[0]) } scope { (one.row.spf[1]) } result { (one.row.spf[2]) } }
+                            spf { domain { (entry.row.spf[0]) } scope { (entry.row.spf[1]) } result { (entry.row.spf[2]) } }
                         }
                     }
                 }
@@ -110,7 +111,7 @@ impl Report<'_> {
         let domain = &self.published.domain;
         let submitter = self.submitter();
         let (begin, end) = self.period();
-        let file = format!("{submitter}!{domain}!{begin}!{end}.xml.gz");
+        let file_name = format!("{submitter}!{domain}!{begin}!{end}.xml.gz");
         let boundary = format!("report-{id}");
         let subject =
             &format!("Report Domain: {domain} Submitter: {submitter} Report-ID: <{}>", self.id());
@@ -124,11 +125,12 @@ impl Report<'_> {
             .field("MIME-Version", "1.0")
             .items("Content-Type", &["multipart/mixed;", &format!("boundary=\"{boundary}\"")])
             .finish();
-        let about = format!("This is an aggregate DMARC report about mail from {domain}.\r\n");
-        text += &attachment::parts(
+        let explanation =
+            format!("This is an aggregate DMARC report about mail from {domain}.\r\n");
+        text += &attachment::multipart_body(
             &boundary,
-            &about,
-            ("application/gzip", &file),
+            &explanation,
+            ("application/gzip", &file_name),
             &attachment::gzip(&self.xml()),
         );
         (message.envelope(text.as_bytes()), Bytes::from(text))

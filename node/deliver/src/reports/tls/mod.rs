@@ -14,7 +14,8 @@ pub type TlsSessions = DailyCounts;
 
 /// The methods with which deliveries count their sessions in [`TlsSessions`].
 pub(crate) trait CountSessions {
-    /// Counts a session. `failure`: what was wrong with its TLS.
+    /// Counts a session. `dane` tells whether DANE applied to it, and `failure` is `None` if TLS
+    /// worked.
     fn count(
         &self,
         domain: &str,
@@ -40,7 +41,7 @@ impl CountSessions for TlsSessions {
         failure: Option<TlsResultType>,
         now: UnixMs,
     ) {
-        // Names appear in the header of a report.
+        // The names go into a report and its header, where other characters would be unsafe.
         if !is_plain_name(domain) || !is_plain_name(host) {
             return;
         }

@@ -47,7 +47,8 @@ impl Report<'_> {
         AddrSpec::new(self.from).parts_or(self.from).1
     }
 
-    /// Every node would give the same report the same name, so that receivers recognize a second one.
+    /// Returns the report's ID. It is the same on every node, so that receivers can recognise a
+    /// duplicate.
     fn id(&self) -> String {
         format!("{}.{}@{}", self.day, self.domain, self.submitter())
     }
@@ -145,7 +146,8 @@ impl Report<'_> {
         let submitter = self.submitter();
         let report = self.id();
         let begin = self.day * DAY_MS / 1_000;
-        let file = format!("{submitter}!{domain}!{begin}!{}.json.gz", begin + DAY_MS / 1_000 - 1);
+        let file_name =
+            format!("{submitter}!{domain}!{begin}!{}.json.gz", begin + DAY_MS / 1_000 - 1);
         let boundary = format!("report-{id}");
         let subject =
             &format!("Report Domain: {domain} Submitter: {submitter} Report-ID: <{report}>");
@@ -163,12 +165,12 @@ impl Report<'_> {
             .field("MIME-Version", "1.0")
             .items("Content-Type", &[kind, &format!("boundary=\"{boundary}\"")])
             .finish();
-        let about =
+        let explanation =
             format!("This is a report about TLS with the mail servers of {domain} (RFC 8460).\r\n");
-        text += &attachment::parts(
+        text += &attachment::multipart_body(
             &boundary,
-            &about,
-            ("application/tlsrpt+gzip", &file),
+            &explanation,
+            ("application/tlsrpt+gzip", &file_name),
             &self.compressed(),
         );
         // A report must arrive although TLS fails (RFC 8460 §5.3).
@@ -177,8 +179,8 @@ impl Report<'_> {
     }
 }
 
-/// Returns where a domain wants its reports, from the TXT records of `_smtp._tls.DOMAIN` (RFC 8460 §3).
-/// The result is empty unless exactly one of the records is a TLSRPT record.
+/// Returns where a domain wants its reports, from the TXT records of `_smtp._tls.DOMAIN` (RFC 8460
+/// §3). The result is empty unless exactly one of the records is a TLSRPT record.
 pub(super) fn report_addresses(records: &[String]) -> Vec<String> {
     let mut policies = records.iter().filter(|record| is_tlsrpt_record(record));
     let Some(record) = policies.next() else { return Vec::new() };
