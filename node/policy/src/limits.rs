@@ -46,7 +46,7 @@ pub const MESSAGES_PER_CONNECTION_MAX: u32 = 100;
 /// Maximum number of recipients of one transaction with another server.
 pub const RECIPIENTS_PER_TRANSACTION_MAX: u16 = 100;
 
-/// Characters of a foreign line that a report about it quotes.
+/// Maximum number of characters that an error message quotes from untrusted text of any kind.
 pub const DOMAIN_TEXT_SHOWN: usize = 80;
 
 // Indexes of entries have 32 bits.

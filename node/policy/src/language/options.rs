@@ -25,6 +25,7 @@ use crate::{accounts::UserPage, destinations::DestinationLimits};
 /// The options of `policy.kdl` outside of ACLs and routers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
+    /// The domain that completes an address which has none.
     pub qualify_domain: String,
     pub organisation: Organisation,
     /// The characters that begin the suffix of a local part in searches.
@@ -55,7 +56,7 @@ pub struct Options {
     pub shed_queue_over: Option<u64>,
     /// Load average, times 100.
     pub shed_load_over: Option<u32>,
-    /// Time until a majority has an entry on disk.
+    /// Time until a majority of the nodes has a log entry on disk.
     pub shed_commit_over: Option<Duration>,
     /// Minimum of free bytes in the spool.
     pub shed_space_under: Option<u64>,
@@ -88,9 +89,9 @@ pub struct Options {
     pub dkim_sign_headers: Vec<String>,
     /// Domain in which foreign senders of forwarded mail get an address of ours.
     pub srs_domain: Option<String>,
-    /// Sends reports about TLS to other domains (RFC 8460).
+    /// The sender address of reports about TLS to other domains (RFC 8460).
     pub tls_report_sender: Option<String>,
-    /// Sends aggregate DMARC reports to other domains (RFC 9990).
+    /// The sender address of aggregate DMARC reports to other domains (RFC 9990).
     pub dmarc_report_sender: Option<String>,
     /// The local parts whose mail is searched for reports, in lower case. They may end with `*`.
     pub report_recipients: Vec<String>,
@@ -98,7 +99,7 @@ pub struct Options {
     pub lists_domain: Option<String>,
     /// Whether mail for `user@[192.0.2.1]` is sent to that address.
     pub allow_domain_literals: bool,
-    /// Whether soft bounce is on for as long as this policy is in force.
+    /// Whether soft bounce, which makes permanent failures temporary, is on under this policy.
     pub soft_bounce: bool,
     /// The web pages that are offered to every user.
     pub user_pages: Vec<UserPage>,
@@ -109,7 +110,8 @@ pub struct Options {
     pub application_password_expiry: Option<Duration>,
     /// The longest lifetime of an API token, if there is a limit.
     pub api_token_expiry: Option<Duration>,
-    /// See [`Self::user_domains`].
+    /// The option `user_domains`, or empty if it is not set. [`Self::user_domains`] adds the
+    /// default.
     pub own_user_domains: Vec<String>,
 }
 
@@ -327,9 +329,10 @@ pub(crate) fn compile(
     lists: &mut OptionLists,
     compiler: &mut Compiler<'_>,
 ) {
-    let known: &[&str] = if setting.name == "recipient_delimiter" { &["everywhere"] } else { &[] };
-    setting.only(known, &mut compiler.errors);
-    warn_of_names(setting, compiler);
+    let known_properties: &[&str] =
+        if setting.name == "recipient_delimiter" { &["everywhere"] } else { &[] };
+    setting.only(known_properties, &mut compiler.errors);
+    warn_of_invalid_address_or_domain(setting, compiler);
 
     match setting.name {
         "hosts_treat_as_local" => lists.local_names = compiler.list_of(Kind::Domains, setting),
@@ -359,7 +362,7 @@ pub(crate) fn compile(
 fn compile_names(setting: &Setting<'_>, options: &mut Options, compiler: &mut Compiler<'_>) {
     match setting.name {
         "dkim_sign_headers" => {
-            options.dkim_sign_headers = signed_names(setting, &mut compiler.errors);
+            options.dkim_sign_headers = parse_fields_to_sign(setting, &mut compiler.errors);
         }
         "dovecot_auth" | "saslauthd" if options.has_login_server() => {
             let what =
@@ -416,9 +419,9 @@ fn compile_single_value(setting: &Setting<'_>, options: &mut Options, errors: &m
         ),
         "quarantine_digest" => options.quarantine_digest = flag(entry, errors),
         "received_hide_users" => options.received_hide_users = flag(entry, errors),
-        "drop_headers" => options.drop_headers = field_names(setting, entry, errors),
+        "drop_headers" => options.drop_headers = parse_fields_to_drop(setting, entry, errors),
         "submission_drop_headers" => {
-            options.submission_drop_headers = field_names(setting, entry, errors)
+            options.submission_drop_headers = parse_fields_to_drop(setting, entry, errors)
         }
         "message_size_limit" => set_if_valid(&mut options.message_size_limit, size(entry, errors)),
         "bounce_return_size_limit" => {
@@ -443,12 +446,16 @@ fn compile_single_value(setting: &Setting<'_>, options: &mut Options, errors: &m
             set_if_valid(&mut options.ignore_bounce_errors_after, duration(entry, errors));
         }
         "auto_thaw" => set_if_valid(&mut options.auto_thaw, duration(entry, errors)),
-        "lists_hold_expiry" => set_if_valid(&mut options.lists_hold_expiry, expiry(entry, errors)),
-        "application_password_expiry" => {
-            set_if_valid(&mut options.application_password_expiry, expiry(entry, errors))
+        "lists_hold_expiry" => {
+            set_if_valid(&mut options.lists_hold_expiry, parse_expiry(entry, errors))
         }
-        "api_token_expiry" => set_if_valid(&mut options.api_token_expiry, expiry(entry, errors)),
-        "hold_expiry" => set_if_valid(&mut options.hold_expiry, expiry(entry, errors)),
+        "application_password_expiry" => {
+            set_if_valid(&mut options.application_password_expiry, parse_expiry(entry, errors))
+        }
+        "api_token_expiry" => {
+            set_if_valid(&mut options.api_token_expiry, parse_expiry(entry, errors))
+        }
+        "hold_expiry" => set_if_valid(&mut options.hold_expiry, parse_expiry(entry, errors)),
         "allow_domain_literals" => options.allow_domain_literals = flag(entry, errors),
         "soft_bounce" => options.soft_bounce = flag(entry, errors),
         "organisation" => options.organisation.read_name(entry, errors),
@@ -482,7 +489,9 @@ fn compile_text(
         "recipient_delimiter" => set_recipient_delimiter(setting, entry, options, errors),
         "srs_domain" => options.srs_domain = canonical_domain(entry, errors),
         "lists_domain" => options.lists_domain = canonical_domain(entry, errors),
-        "report_recipients" => options.report_recipients = local_parts(setting, entry, errors),
+        "report_recipients" => {
+            options.report_recipients = parse_local_parts(setting, entry, errors)
+        }
         "tls_report_sender" | "dmarc_report_sender" => {
             let address = text(entry, "an address", errors);
             if address.is_some_and(|address| !is_address(address)) {
@@ -520,7 +529,7 @@ fn canonical_domain(entry: &KdlEntry, errors: &mut Errors) -> Option<String> {
 }
 
 /// Parses the local parts of `report_recipients` into lower case.
-fn local_parts(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> Vec<String> {
+fn parse_local_parts(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> Vec<String> {
     let names = text(entry, "local parts like \"postmaster dmarc*\"", errors).unwrap_or_default();
     if names.contains('@') {
         errors
@@ -544,7 +553,7 @@ fn user_page(word: &str) -> Option<UserPage> {
 }
 
 /// Checks the options that take an address or domains without being lists.
-fn warn_of_names(setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
+fn warn_of_invalid_address_or_domain(setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
     let is_address = match setting.name {
         "errors_reply_to" => true,
         "qualify_domain"
@@ -560,7 +569,11 @@ fn warn_of_names(setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
 }
 
 /// Parses the names of header fields to remove. There may be none.
-fn field_names(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> Vec<String> {
+fn parse_fields_to_drop(
+    setting: &Setting<'_>,
+    entry: &KdlEntry,
+    errors: &mut Errors,
+) -> Vec<String> {
     if entry.value().as_string() == Some("") {
         return Vec::new();
     }
@@ -571,13 +584,13 @@ fn field_names(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> 
 }
 
 /// Parses the names of header fields to sign.
-fn signed_names(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
+fn parse_fields_to_sign(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
     let expected = "the name of a header field that no later server changes, such as X-Campaign";
     let names = words(setting, expected, errors, |word| {
         // A semicolon would end the list of names in the signature.
         let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,;".contains(&byte));
-        let changes = TRANSIT_FIELDS.iter().any(|name| name.eq_ignore_ascii_case(word));
-        if is_name && !changes { Some(word.to_owned()) } else { None }
+        let changes_in_transit = TRANSIT_FIELDS.iter().any(|name| name.eq_ignore_ascii_case(word));
+        if is_name && !changes_in_transit { Some(word.to_owned()) } else { None }
     });
     if names.len() > SIGNED_NAMES_MAX {
         let what = format!("expected at most {SIGNED_NAMES_MAX} fields, found {}", names.len());
@@ -588,7 +601,7 @@ fn signed_names(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
 
 /// Parses a time or `never`. Zero is refused, because other programs take it to mean never.
 /// Returns `Some(None)` for `never`, and `None` after reporting an error.
-fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
+fn parse_expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
     if entry.value().as_string() == Some("never") {
         return Some(None);
     }

@@ -1,4 +1,8 @@
-//! The files in `tables/` that list people, and whose changes may therefore be departures.
+//! Decides which files in `tables/` list people. Somebody who is removed from such a table may have
+//! left the organisation, and then loses their account.
+//!
+//! The option `people_tables` names these tables. By default, they are the tables in which routers
+//! and rewriting rules look up recipients.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +17,7 @@ use super::{
 /// The option `people_tables`, and the facts from which its default follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeopleTables {
-    /// The words of the option if it is given, each with whether it is negated.
+    /// The tables that the option names, as `(is_negated, name)`, or `None` if it is not set.
     stated: Option<Vec<(bool, String)>>,
     /// The tables in which routers or rewriting rules look up a recipient or a local part.
     of_routers: BTreeSet<Box<str>>,
@@ -23,10 +27,12 @@ pub struct PeopleTables {
 #[derive(Debug, Default)]
 pub(crate) struct RouterReferences {
     pub(super) tables: BTreeSet<Box<str>>,
+    /// Indexes into the named lists of the policy.
     pub(super) lists: Vec<usize>,
 }
 
 impl RouterReferences {
+    /// Records a reference to a named list, if lists of its kind can contain people.
     pub(super) fn add_list(&mut self, kind: Kind, index: usize) {
         if matches!(kind, Kind::LocalParts | Kind::Addresses) {
             self.lists.push(index);
@@ -48,19 +54,22 @@ impl PeopleTables {
 
     /// Notes the tables that routers use, directly or through the named `lists`.
     pub(crate) fn add_references(&mut self, references: RouterReferences, lists: &[List]) {
-        let RouterReferences { mut tables, lists: mut waiting } = references;
+        let RouterReferences { mut tables, lists: mut pending_lists } = references;
         let mut seen = BTreeSet::new();
-        while let Some(index) = waiting.pop() {
-            let Some(list) = lists.get(index).filter(|_| seen.insert(index)) else { continue };
+        while let Some(index) = pending_lists.pop() {
+            let Some(list) = lists.get(index) else { continue };
+            if !seen.insert(index) {
+                continue;
+            }
             tables.extend(list.items.iter().flat_map(|item| item.matcher.tables()).cloned());
-            waiting.extend(list.named());
+            pending_lists.extend(list.named());
         }
         // The tables in `users/` and the aliases of domains always count.
         self.of_routers.extend(tables.into_iter().filter(|name| !name.contains('/')));
     }
 
-    /// Whether a table lists people. If the policy does not spell out its name (`is_named`), routers
-    /// may reach it by a name with placeholders.
+    /// Whether a table lists people. `is_named` says whether the policy spells out its name. If
+    /// not, the table counts by default, because routers may reach it by a name with placeholders.
     pub(crate) fn contains(&self, table: &str, is_named: bool) -> bool {
         match &self.stated {
             Some(stated) => stated.iter().any(|(is_negated, name)| !is_negated && name == table),
@@ -68,7 +77,7 @@ impl PeopleTables {
         }
     }
 
-    /// Names the tables of routers that the option has forgotten.
+    /// Reports each table that routers use, but that the option neither includes nor excludes.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let Some(stated) = &self.stated else { return Vec::new() };
         let mut problems = Vec::new();

@@ -13,7 +13,7 @@ use std::{
 use foldhash::quality::RandomState;
 use ppsw_base::units::parse_size;
 
-use super::{extensions::Extensions, template::found};
+use super::{extensions::Extensions, template::found as means_yes};
 use crate::tables::{TableError, Tables};
 
 /// The table with parameters of server and client addresses.
@@ -79,6 +79,7 @@ impl Role {
         Self::ALL.iter().find(|(role, ..)| *role == self).map_or("other", |(.., name)| name)
     }
 
+    /// Parses the `role=` of an entry, or derives the role from the ACL if there is none.
     fn of_entry(role: Option<&str>, acl: &str) -> Result<Self, ParameterError> {
         role.map_or_else(|| Ok(Self::of_acl(acl)), Self::parse)
     }
@@ -162,7 +163,7 @@ impl Personalities {
         self.servers.contains_key(&address.to_canonical())
     }
 
-    /// Whether the table or a statement names this address as one of the service.
+    /// Whether the table or a `personality` statement names this as one of our server addresses.
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {
         self.is_own(address) || self.named.contains(&address.to_canonical())
     }
@@ -174,12 +175,15 @@ impl Personalities {
 
     /// Whether an address has a parameter, and its value does not mean no.
     pub(crate) fn has_flag(&self, address: IpAddr, name: &str) -> bool {
-        self.parameter(address, name).is_some_and(|text| found(text) && !text.trim().is_empty())
+        self.parameter(address, name).is_some_and(|text| means_yes(text) && !text.trim().is_empty())
     }
 
     /// The ACLs of all personalities, each with one of the addresses that use it.
     pub(crate) fn acls(&self) -> BTreeMap<&str, IpAddr> {
-        self.servers.iter().map(|(address, p)| (p.acl.as_str(), *address)).collect()
+        self.servers
+            .iter()
+            .map(|(address, personality)| (personality.acl.as_str(), *address))
+            .collect()
     }
 
     /// Parses one entry. `key` is its IP address, and `value` holds its `name=value` parameters.

@@ -33,7 +33,7 @@ const PROBES_MAX: usize = 2_000;
 /// Maximum number of examples from the captures of one table. The most suspicious come first.
 const EXAMPLES_MAX: usize = 200;
 
-/// The number of entries of a table that stand for all those without captures.
+/// Maximum number of entries without captures that are sampled from a table.
 const ENTRIES_MAX: usize = 3;
 
 /// Maximum number of examples from one rule of a table, so that other rules get their turn.
@@ -61,7 +61,8 @@ pub(crate) struct Choice {
 }
 
 impl Choice {
-    /// Returns `None` if the written end of the name keeps it in a domain that the policy spells out.
+    /// Judges a name that contains chosen characters. Returns `None` if its written end keeps it in
+    /// a domain that the policy spells out.
     pub(crate) fn of(kind: Chosen, name: &OpenName) -> Option<Self> {
         if kind != Chosen::Program && !stranger_can_own(name) {
             return None;
@@ -147,10 +148,10 @@ impl Probe {
     /// Returns the probes that have an example in the place of an address, or of one of its parts.
     pub(crate) fn variations(&self, example: &Example) -> Vec<Self> {
         let mut probes = Vec::new();
-        for recipient in variations(self.recipient.span(), example) {
+        for recipient in address_variations(self.recipient.span(), example) {
             probes.push(Self { sender: self.sender.clone(), recipient });
         }
-        for sender in variations(self.sender.span(), example) {
+        for sender in address_variations(self.sender.span(), example) {
             probes.push(Self { sender, recipient: self.recipient.clone() });
         }
         probes
@@ -195,7 +196,7 @@ impl<'a> Prober<'a> {
     ) -> Vec<(Choice, Probe)> {
         let mut waiting = VecDeque::from([first.clone()]);
         waiting.extend(statement.examples().iter().flat_map(|it| first.variations(it)));
-        let mut visited = HashSet::new();
+        let mut visited_tables = HashSet::new();
         let mut choices = Vec::new();
         for _ in 0..PROBES_MAX {
             let Some(probe) = waiting.pop_front() else { break };
@@ -204,7 +205,7 @@ impl<'a> Prober<'a> {
             choices
                 .extend(found.filter(|(choice, probe)| !probe.is_in_chosen_domain(&choice.name)));
             for table in trial.tables {
-                if visited.insert(table.clone()) {
+                if visited_tables.insert(table.clone()) {
                     waiting.extend(
                         self.cached_keys_of(table).iter().flat_map(|it| probe.variations(it)),
                     );
@@ -215,13 +216,13 @@ impl<'a> Prober<'a> {
     }
 
     fn cached_keys_of(&mut self, table: String) -> &[Example] {
-        let at =
-            self.keys_by_table.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
-                let keys = keys_of(self.tables, &table);
-                self.keys_by_table.push((table, keys));
-                self.keys_by_table.len() - 1
-            });
-        &self.keys_by_table[at].1
+        if let Some(index) = self.keys_by_table.iter().position(|(name, _)| *name == table) {
+            return &self.keys_by_table[index].1;
+        }
+        let keys = keys_of(self.tables, &table);
+        let index = self.keys_by_table.len();
+        self.keys_by_table.push((table, keys));
+        &self.keys_by_table[index].1
     }
 }
 
@@ -254,7 +255,8 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
     // at most one key, which goes to the end, where the limit may cut it off.
     let mut harmless = Vec::new();
     for (index, rule) in tables.pattern_rules(table).iter().enumerate() {
-        if index >= ENTRIES_MAX && !rule.has_captures() || keys.len() >= EXAMPLES_MAX {
+        let is_redundant = index >= ENTRIES_MAX && !rule.has_captures();
+        if is_redundant || keys.len() >= EXAMPLES_MAX {
             continue;
         }
         let examples = matching_keys(rule);
@@ -263,8 +265,8 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
             keys.extend(suspicious.take(RULE_EXAMPLES_MAX).cloned());
         } else if harmless.len() < EXAMPLES_MAX {
             // The value may be only a part of a longer name.
-            let mut open = examples.iter().filter(|key| key.text().contains(DOMAIN));
-            harmless.extend(open.next().or_else(|| examples.first()).cloned());
+            let mut with_probe_domain = examples.iter().filter(|key| key.text().contains(DOMAIN));
+            harmless.extend(with_probe_domain.next().or_else(|| examples.first()).cloned());
         }
     }
 
@@ -286,17 +288,18 @@ pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
     // The other expressions guard the rule. If a key fails a guard, try to satisfy both
     // expressions by putting an example of the guard before or after the key.
     for (guard, _) in rule.expressions.iter().skip(1).filter(|(_, must_match)| *must_match) {
-        let ends: Vec<_> = guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
+        let guard_examples: Vec<_> =
+            guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
         keys.truncate(EXAMPLES_MAX);
         for key in keys.iter_mut().filter(|key| !guard.is_match(key.text())) {
-            let mut longer = ends
+            let mut extended_keys = guard_examples
                 .iter()
                 .take(GUARD_EXAMPLES_MAX)
                 .flat_map(|it| [it.followed_by(key), key.followed_by(it)]);
-            let both =
-                longer.find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
+            let matching_both = extended_keys
+                .find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
             // Otherwise the guard may still hold in another domain.
-            *key = both.unwrap_or_else(|| key.clone());
+            *key = matching_both.unwrap_or_else(|| key.clone());
         }
     }
     keys
@@ -308,13 +311,13 @@ fn may_choose_name(rule: &PatternRule<'_>, key: &Example) -> bool {
     let mut value = Filled::default();
     value.push_entry(&found, as_address(key).span());
     let words = value.span().split(&[' ', '\t', ',', '[', ']', ':', '<', '>']);
-    let mut names = words.flat_map(|word| [domain_of(word), after_route(word)]);
+    let mut names = words.flat_map(|word| [domain_of(word), source_route_domain(word)]);
     names.any(|name| OpenName::of(name).is_some_and(|name| stranger_can_own(&name)))
 }
 
 /// Returns the domain of a source route (`user%domain` or `domain!user@host`). A word with neither
 /// `%` nor `@` is returned whole, since it may be a host name. Otherwise the result is empty.
-fn after_route(word: Span<'_>) -> Span<'_> {
+fn source_route_domain(word: Span<'_>) -> Span<'_> {
     let (local, _) = split_address(word);
     match local.rsplit_once('%') {
         Some((_, domain)) => domain,
@@ -359,34 +362,35 @@ fn join_address(local: Span<'_>, domain: Span<'_>) -> Filled {
 }
 
 /// Returns the valid addresses that have an example in the place of the whole or of a part.
-fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
+fn address_variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
     let (local, domain) = split_address(address);
     let whole = as_address(example);
     let (new_local, new_domain) = split_address(whole.span());
 
     // First use the example as the local part.
-    let mut found = vec![join_address(new_local, domain)];
+    let mut addresses = vec![join_address(new_local, domain)];
     // The written parts of the old local part may be what an earlier pattern has asked for.
     if local.written().is_none() && !local.has_only_values() {
         let mut inserted = Filled::from(Span::from(local.written_start()));
         inserted.push_span(new_local);
         inserted.push(local.written_end(), None);
-        found.push(join_address(inserted.span(), domain));
+        addresses.push(join_address(inserted.span(), domain));
     }
 
     // Then use it as the domain if it has no `@`, and otherwise as the whole address.
     if new_local.len() == whole.span().len() {
-        found.push(join_address(local, new_local));
+        addresses.push(join_address(local, new_local));
     } else {
-        found.push(join_address(if new_local.is_empty() { local } else { new_local }, new_domain));
+        addresses
+            .push(join_address(if new_local.is_empty() { local } else { new_local }, new_domain));
     }
-    found.retain(|it| is_plain(it.shown()));
-    found
+    addresses.retain(|it| is_valid_unquoted(it.shown()));
+    addresses
 }
 
 /// Whether an address is valid without quotes. A table search would add missing quotes, and thereby
 /// lose track of which characters are chosen.
-fn is_plain(address: &str) -> bool {
+fn is_valid_unquoted(address: &str) -> bool {
     let local = AddrSpec::new(address).local();
     mailbox_fault(address).is_none() && quoted(local) == local
 }

@@ -14,9 +14,9 @@ impl RuleSet {
     /// Compiles a reference to a block.
     pub(crate) fn compile(entry: &KdlEntry, compiler: &mut Compiler<'_>) -> Option<Self> {
         let name = text(entry, "the name of a rewrite block", &mut compiler.errors)?;
-        let known = compiler.rewrite_names.iter().map(String::as_str);
-        if !known.clone().any(|known| known == name) {
-            compiler.errors.unknown(entry.span(), "rewrite block", name, known);
+        let block_names = compiler.rewrite_names.iter().map(String::as_str);
+        if !block_names.clone().any(|block| block == name) {
+            compiler.errors.unknown(entry.span(), "rewrite block", name, block_names);
         }
         Some(Self(Some(name.into())))
     }

@@ -1,4 +1,7 @@
 //! Selects connections by service, port, server address and client address.
+//!
+//! The parameter `named_lists` holds the named lists of the policy. A list item refers to one
+//! of them by its index ([`Matcher::Named`]).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -32,16 +35,16 @@ pub(crate) struct Selector {
 }
 
 impl Selector {
-    /// Adds one of [`WORDS`]. `named` are the named lists of the policy.
+    /// Compiles a setting whose name is one of [`WORDS`] into the corresponding condition.
     pub(super) fn set(
         &mut self,
         setting: &Setting<'_>,
-        named: &[List],
+        named_lists: &[List],
         compiler: &mut Compiler<'_>,
     ) {
         if setting.name == "hosts" {
             let hosts = compiler.list_of(Kind::Hosts, setting);
-            if let Some(item) = item_needing_name(&hosts, named) {
+            if let Some(item) = item_needing_name(&hosts, named_lists) {
                 let what = format!(
                     "{item:?} can never match here, because the client's name is not known yet"
                 );
@@ -73,11 +76,11 @@ impl Selector {
         }
     }
 
-    pub(super) fn matches(&self, ends: Endpoints, world: &World<'_>) -> bool {
-        let server = ends.server.ip();
-        let port = ends.server.port();
-        let client = Subject::Host(ends.client, None, Some(server));
-        self.matches_listener(Some(server), Some(port), ends.service)
+    pub(super) fn matches(&self, endpoints: Endpoints, world: &World<'_>) -> bool {
+        let server = endpoints.server.ip();
+        let port = endpoints.server.port();
+        let client = Subject::Host(endpoints.client, None, Some(server));
+        self.matches_listener(Some(server), Some(port), endpoints.service)
             && self.hosts.as_ref().is_none_or(|hosts| hosts.holds(client, world))
     }
 
@@ -94,10 +97,10 @@ impl Selector {
     }
 
     /// Whether this matches every connection that `other` matches, as far as that is obvious.
-    pub(super) fn covers(&self, other: &Self, named: &[List]) -> bool {
+    pub(super) fn covers(&self, other: &Self, named_lists: &[List]) -> bool {
         let has_all_hosts = match &self.hosts {
             Some(wide) => {
-                other.hosts.as_ref().is_some_and(|narrow| covers_hosts(wide, narrow, named))
+                other.hosts.as_ref().is_some_and(|narrow| covers_hosts(wide, narrow, named_lists))
             }
             None => true,
         };
@@ -133,9 +136,9 @@ fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
 }
 
 /// Whether one list has all hosts of another, whatever their tables contain.
-fn covers_hosts(wide: &List, narrow: &List, named: &[List]) -> bool {
-    let Some(wide) = members(wide, named) else { return false };
-    let Some(narrow) = members(narrow, named) else { return false };
+fn covers_hosts(wide: &List, narrow: &List, named_lists: &[List]) -> bool {
+    let Some(wide) = flattened_matchers(wide, named_lists) else { return false };
+    let Some(narrow) = flattened_matchers(narrow, named_lists) else { return false };
 
     let nets: Vec<IpNet> = wide
         .iter()
@@ -152,25 +155,27 @@ fn covers_hosts(wide: &List, narrow: &List, named: &[List]) -> bool {
 }
 
 /// Returns the items of a list and of the lists that it names, or `None` if any item is negated.
-fn members<'a>(list: &'a List, named: &'a [List]) -> Option<Vec<&'a Matcher>> {
-    let mut waiting = vec![list];
-    let mut seen = vec![false; named.len()];
-    let mut found = Vec::new();
-    while let Some(list) = waiting.pop() {
+fn flattened_matchers<'a>(list: &'a List, named_lists: &'a [List]) -> Option<Vec<&'a Matcher>> {
+    let mut pending_lists = vec![list];
+    let mut seen = vec![false; named_lists.len()];
+    let mut matchers = Vec::new();
+    while let Some(list) = pending_lists.pop() {
         for item in &list.items {
             if item.negated {
                 return None;
             }
             let Matcher::Named(index) = item.matcher else {
-                found.push(&item.matcher);
+                matchers.push(&item.matcher);
                 continue;
             };
-            if !std::mem::replace(seen.get_mut(index)?, true) {
-                waiting.extend(named.get(index));
+            let is_seen = seen.get_mut(index)?;
+            if !*is_seen {
+                *is_seen = true;
+                pending_lists.extend(named_lists.get(index));
             }
         }
     }
-    Some(found)
+    Some(matchers)
 }
 
 /// Parses the words in the values of a setting. There must be at least one.
@@ -181,36 +186,37 @@ pub(super) fn words<T>(
     parse: impl Fn(&str) -> Option<T>,
 ) -> Vec<T> {
     let errors_before = errors.len();
-    let mut found = Vec::new();
+    let mut parsed = Vec::new();
     for entry in &setting.values {
         let number = entry.value().as_integer().map(|number| number.to_string());
-        let all = number.as_deref().or_else(|| text(entry, expected, errors));
-        for word in all.unwrap_or_default().split_whitespace() {
+        let entry_text = number.as_deref().or_else(|| text(entry, expected, errors));
+        for word in entry_text.unwrap_or_default().split_whitespace() {
             match parse(word) {
-                Some(value) => found.push(value),
+                Some(value) => parsed.push(value),
                 None => errors.at(entry.span(), format!("expected {expected}, found {word:?}")),
             }
         }
     }
-    if found.len() > WORDS_MAX {
+    if parsed.len() > WORDS_MAX {
         errors.at(setting.span, format!("{:?} takes at most {WORDS_MAX} words", setting.name));
-    } else if found.is_empty() && errors.len() == errors_before {
+    } else if parsed.is_empty() && errors.len() == errors_before {
         errors.at(setting.span, format!("{:?} is empty; expected {expected}", setting.name));
     }
-    found
+    parsed
 }
 
 /// Returns the text of an item that needs the client's host name, if the list or one of the lists
 /// that it names has such an item.
-fn item_needing_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
-    let mut waiting = vec![list];
-    let mut seen = vec![false; named.len()];
-    while let Some(list) = waiting.pop() {
+fn item_needing_name<'a>(list: &'a List, named_lists: &'a [List]) -> Option<&'a str> {
+    let mut pending_lists = vec![list];
+    let mut seen = vec![false; named_lists.len()];
+    while let Some(list) = pending_lists.pop() {
         for item in &list.items {
             if let Matcher::Named(index) = item.matcher {
                 // A list that contains itself is reported elsewhere.
-                if seen.get_mut(index).is_some_and(|seen| !std::mem::replace(seen, true)) {
-                    waiting.extend(named.get(index));
+                if seen.get(index) == Some(&false) {
+                    seen[index] = true;
+                    pending_lists.extend(named_lists.get(index));
                 }
             } else if needs_name(item) {
                 return Some(&item.text);

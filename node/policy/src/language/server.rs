@@ -61,7 +61,7 @@ impl Server {
     /// Compiles the statements. `size_limit` is the default maximum size of messages.
     pub(crate) fn compile(
         nodes: &[&KdlNode],
-        named: &[List],
+        named_lists: &[List],
         size_limit: u64,
         compiler: &mut Compiler<'_>,
     ) -> Self {
@@ -74,9 +74,9 @@ impl Server {
         }
         for node in nodes.iter().take(STATEMENTS_MAX) {
             if node.name().value() == PERSONALITY {
-                server.add_choice(node, named, size_limit, compiler);
+                server.add_choice(node, named_lists, size_limit, compiler);
             } else {
-                let (selector, _) = parse_settings(node, &[], named, compiler);
+                let (selector, _) = parse_settings(node, &[], named_lists, compiler);
                 server.hidden.push((selector, parse_extensions(node, &mut compiler.errors)));
             }
         }
@@ -84,14 +84,15 @@ impl Server {
     }
 
     /// Returns the personality of the first statement that matches.
-    pub(super) fn choose(&self, ends: Endpoints, world: &World<'_>) -> Option<&Personality> {
-        let choice = self.choices.iter().find(|choice| choice.selector.matches(ends, world));
+    pub(super) fn choose(&self, endpoints: Endpoints, world: &World<'_>) -> Option<&Personality> {
+        let choice = self.choices.iter().find(|choice| choice.selector.matches(endpoints, world));
         choice.map(|choice| &choice.personality)
     }
 
     /// Returns the extensions that a client must not see.
-    pub(super) fn hidden_from(&self, ends: Endpoints, world: &World<'_>) -> Extensions {
-        let matching = self.hidden.iter().filter(|(selector, _)| selector.matches(ends, world));
+    pub(super) fn hidden_from(&self, endpoints: Endpoints, world: &World<'_>) -> Extensions {
+        let matching =
+            self.hidden.iter().filter(|(selector, _)| selector.matches(endpoints, world));
         matching.flat_map(|(_, extensions)| extensions.iter().copied()).collect()
     }
 
@@ -106,10 +107,11 @@ impl Server {
         public.any(|choice| choice.selector.matches_listener(server, port, service))
     }
 
-    /// Returns addresses and ports at which clients may get an ACL.
+    /// Returns addresses and ports at which clients may get an ACL. The last is [`ELSEWHERE`],
+    /// which stands for all those that no statement names.
     pub(crate) fn entrances(&self, acl: &str) -> Vec<SocketAddr> {
-        let own = self.choices.iter().filter(|choice| choice.personality.acl == acl);
-        own.flat_map(|choice| choice.selector.examples()).chain([ELSEWHERE]).collect()
+        let with_acl = self.choices.iter().filter(|choice| choice.personality.acl == acl);
+        with_acl.flat_map(|choice| choice.selector.examples()).chain([ELSEWHERE]).collect()
     }
 
     /// Returns the server addresses that the statements name. Loopback addresses are left out,
@@ -130,8 +132,8 @@ impl Server {
         })
     }
 
-    /// Whether a next hop has the name of a personality. A route may lead to another port of that
-    /// host on purpose, such as that of a message store.
+    /// Whether a next hop has the host name of one of our personalities. Only MX hosts and port 25
+    /// count, because a route may lead to another port on purpose, such as that of a message store.
     pub(crate) fn is_named(&self, host: &str, port: u16, is_mx: bool) -> bool {
         let mut public = self.choices.iter().filter(|choice| !choice.personality.is_local());
         (is_mx || port == SMTP_PORT) && public.any(|it| it.personality.name == canonical(host))
@@ -141,7 +143,7 @@ impl Server {
     fn add_choice(
         &mut self,
         node: &KdlNode,
-        named: &[List],
+        named_lists: &[List],
         size_limit: u64,
         compiler: &mut Compiler<'_>,
     ) {
@@ -151,7 +153,7 @@ impl Server {
             let known = compiler.acl_names.keys().map(String::as_str);
             compiler.errors.unknown(node.span_of_name(), "acl", acl, known);
         }
-        let (selector, settings) = parse_settings(node, &SETTINGS, named, compiler);
+        let (selector, settings) = parse_settings(node, &SETTINGS, named_lists, compiler);
         let errors = &mut compiler.errors;
         if let Some(extra) = Setting::node(node).values.get(1) {
             errors
@@ -174,7 +176,9 @@ impl Server {
         if errors.len() > errors_before {
             return;
         }
-        if let Some(earlier) = self.choices.iter().find(|it| it.selector.covers(&selector, named)) {
+        if let Some(earlier) =
+            self.choices.iter().find(|it| it.selector.covers(&selector, named_lists))
+        {
             let what = format!(
                 "this personality is never chosen, because the one in line {} takes all its clients",
                 earlier.line
@@ -224,7 +228,7 @@ fn find_setting<'s, 'a>(settings: &'s [Setting<'a>], name: &str) -> Option<&'s S
 fn parse_settings<'a>(
     node: &'a KdlNode,
     known: &[&str],
-    named: &[List],
+    named_lists: &[List],
     compiler: &mut Compiler<'_>,
 ) -> (Selector, Vec<Setting<'a>>) {
     let mut selector = Selector::default();
@@ -236,7 +240,7 @@ fn parse_settings<'a>(
         if seen.contains(&name) {
             compiler.errors.at(span, format!("{name:?} is given twice; merge the two"));
         } else if selector::WORDS.contains(&name) {
-            selector.set(&setting, named, compiler);
+            selector.set(&setting, named_lists, compiler);
         } else if known.contains(&name) {
             others.push(setting);
         } else {

@@ -75,22 +75,22 @@ impl<'a> Setting<'a> {
 
     /// The statements inside a node: first its properties, then its children.
     pub(crate) fn inner(node: &'a KdlNode, errors: &mut Errors) -> Vec<Self> {
-        let mut found: Vec<Self> = Vec::new();
+        let mut settings: Vec<Self> = Vec::new();
         for entry in node.entries() {
             let Some(name) = entry.name() else { continue };
             let span = name.span();
             let name = name.value();
-            if found.iter().any(|setting| setting.name == name) {
+            if settings.iter().any(|setting| setting.name == name) {
                 let help = "write the second one as a line of the block: { … }";
                 errors.help(span, format!("{name:?} is given twice in one line"), help);
                 continue;
             }
-            if let Some(previous) = found.last_mut()
+            if let Some(previous) = settings.last_mut()
                 && qualifies(name, previous.name)
             {
                 previous.options.push((name, entry));
             } else {
-                found.push(Self {
+                settings.push(Self {
                     name,
                     span,
                     values: vec![entry],
@@ -101,8 +101,8 @@ impl<'a> Setting<'a> {
         }
 
         let children = node.children().into_iter().flat_map(KdlDocument::nodes);
-        found.extend(children.map(Self::node));
-        found
+        settings.extend(children.map(Self::node));
+        settings
     }
 
     /// Position and text of the statement.
@@ -263,32 +263,38 @@ fn is_unquoted(entry: &KdlEntry) -> bool {
 /// Finds names and texts in the quotation marks of a word processor. KDL treats these marks as
 /// letters, so such a name matches nothing. Returns line numbers and errors.
 pub(crate) fn typographic_quotes(source: &str) -> Vec<(usize, String)> {
-    let mut found = Vec::new();
+    let mut faults = Vec::new();
     if source.is_ascii() {
-        return found;
+        return faults;
     }
-    let Ok(text) = shallow(source) else { return found };
-    let Ok(document) = KdlDocument::parse_v2(&text) else { return found };
+    // `shallow` refuses blocks that are nested too deeply for the parser.
+    let Ok(text) = shallow(source) else { return faults };
+    let Ok(document) = KdlDocument::parse_v2(&text) else { return faults };
 
-    let mut waiting = vec![&document];
-    while let Some(document) = waiting.pop() {
+    let mut pending_blocks = vec![&document];
+    while let Some(document) = pending_blocks.pop() {
         for node in document.nodes() {
-            waiting.extend(node.children());
-            let texts = node.entries().iter().filter(|entry| is_unquoted(entry));
-            let texts = texts.filter_map(|entry| Some((entry.value().as_string()?, entry.span())));
-            let names = node.entries().iter().filter_map(KdlEntry::name).chain([node.name()]);
-            let names = names.map(|name| (name.value(), name.span()));
-            for (text, span) in texts.chain(names) {
+            pending_blocks.extend(node.children());
+            for (text, span) in unquoted_texts_and_names(node) {
                 let Some(c) = files::typographic_quote(text) else { continue };
                 let before = source.get(..span.offset()).unwrap_or(source);
                 let what =
                     format!("{text} has {c} in it; write texts in plain quotation marks: \"…\"");
-                found.push((before.matches('\n').count() + 1, what));
+                faults.push((before.matches('\n').count() + 1, what));
             }
         }
     }
-    found.sort_unstable();
-    found
+    faults.sort_unstable();
+    faults
+}
+
+/// Returns the unquoted string values of a node, the names of its properties, and its own name.
+fn unquoted_texts_and_names(node: &KdlNode) -> impl Iterator<Item = (&str, SourceSpan)> {
+    let texts = node.entries().iter().filter(|entry| is_unquoted(entry));
+    let texts = texts.filter_map(|entry| Some((entry.value().as_string()?, entry.span())));
+    let names = node.entries().iter().filter_map(KdlEntry::name).chain([node.name()]);
+    let names = names.map(|name| (name.value(), name.span()));
+    texts.chain(names)
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(crate) fn reads_local_part(text: &Template) -> bool {
     text.uses(Placeholder::LocalPart) || text.uses(Placeholder::Address)
 }
 
-/// The same facts, except that the recipient lacks its suffix.
+/// Wraps [`Facts`] so that `{local_part}` and `{address}` lack the recipient's suffix.
 struct WithoutSuffix<'a> {
     facts: &'a dyn Facts,
     delimiters: &'a str,
@@ -58,14 +58,14 @@ struct WithoutSuffix<'a> {
 impl Facts for WithoutSuffix<'_> {
     fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str> {
         let whole = self.facts.placeholder(placeholder);
-        let short = match placeholder {
+        let stripped = match placeholder {
             Placeholder::LocalPart => without_suffix(&whole, self.delimiters),
             Placeholder::Address => AddrSpec::new(&whole).parts().and_then(|(local, domain)| {
                 Some(format!("{}@{domain}", without_suffix(local, self.delimiters)?))
             }),
             _ => None,
         };
-        short.map_or(whole, Cow::Owned)
+        stripped.map_or(whole, Cow::Owned)
     }
 
     fn variable(&self, name: &str) -> Option<&Filled> {

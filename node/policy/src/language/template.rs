@@ -26,7 +26,8 @@ const POLICY_TEXT_BYTES_MAX: usize = 2_048;
 /// Maximum length of the name of a variable, parameter or setting.
 const NAME_BYTES_MAX: usize = 64;
 
-/// A text with placeholders that stands for an `M`. A plain text is for people and for comparisons.
+/// A text with placeholders that is parsed as an `M` once it is filled in. With the default,
+/// `String`, it stays plain text for messages and comparisons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template<M = String> {
     pieces: Box<[Piece]>,
@@ -298,12 +299,12 @@ impl Template {
     /// Fills in the placeholders, unless one is empty because it is not known yet. Tables and variables
     /// count as unknown.
     pub(crate) fn fill_known(&self, facts: &dyn Facts) -> Option<String> {
-        let known = self.pieces.iter().all(|piece| match piece {
+        let are_all_known = self.pieces.iter().all(|piece| match piece {
             Piece::Text(_) => true,
             Piece::Placeholder(placeholder) => !facts.placeholder(*placeholder).is_empty(),
             _ => false,
         });
-        if known { self.fill(facts) } else { None }
+        if are_all_known { self.fill(facts) } else { None }
     }
 
     /// Fills in the placeholders of a text for people. Omits missing values, replaces control
@@ -333,6 +334,7 @@ impl Template {
 }
 
 impl<M> Template<M> {
+    /// Fills in all pieces, with the values marked. Returns `None` if a piece is missing.
     fn filled(&self, facts: &dyn Facts) -> Option<Filled> {
         let mut out = Filled::default();
         for piece in &self.pieces {
@@ -345,17 +347,19 @@ impl<M> Template<M> {
     /// the text off at [`POLICY_TEXT_BYTES_MAX`].
     fn fill_bounded(&self, facts: &dyn Facts) -> Filled {
         let mut out = Filled::default();
-        let mut room = POLICY_TEXT_BYTES_MAX;
+        let mut bytes_left = POLICY_TEXT_BYTES_MAX;
         for piece in &self.pieces {
             let mut part = Filled::default();
+            // A missing piece leaves `part` empty, so the result needs no check.
             piece.fill(facts, &mut part);
-            // Only the reason may have several lines.
-            let has_lines =
+            // Only literal text and `{reason}` may have several lines.
+            let keeps_line_breaks =
                 matches!(piece, Piece::Text(_) | Piece::Placeholder(Placeholder::Reason));
             for run in part.span().runs() {
-                let text = if has_lines { run.text.into() } else { run.text.replace('\n', " ") };
-                let text = bounded_to(&text, room);
-                room -= text.len();
+                let text =
+                    if keeps_line_breaks { run.text.into() } else { run.text.replace('\n', " ") };
+                let text = bounded_to(&text, bytes_left);
+                bytes_left -= text.len();
                 out.push(&text, run.origin);
             }
         }
@@ -382,13 +386,13 @@ impl<M> Template<M> {
 
     /// The highest wildcard number in the template.
     pub(crate) fn wildcards(&self) -> Option<usize> {
-        let each = self.pieces.iter().filter_map(|piece| match piece {
+        let numbers = self.pieces.iter().filter_map(|piece| match piece {
             Piece::Wildcard(number) => Some(*number),
             Piece::Table { table, key } => table.wildcards().max(key.wildcards()),
             Piece::Search { key, .. } => key.wildcards(),
             _ => None,
         });
-        each.max()
+        numbers.max()
     }
 
     pub(crate) fn pieces(&self) -> &[Piece] {
@@ -474,11 +478,11 @@ impl<M> Template<M> {
         let mut uses = Vec::new();
         for piece in &self.pieces {
             if let Piece::Table { table, key } = piece {
-                let how = match &*key.pieces {
+                let key_kind = match &*key.pieces {
                     [Piece::Placeholder(placeholder)] => Key::Placeholder(*placeholder),
                     _ => Key::Other,
                 };
-                uses.extend(table.literal().map(|name| (name, how)));
+                uses.extend(table.literal().map(|name| (name, key_kind)));
                 uses.extend(table.table_uses());
                 uses.extend(key.table_uses());
             } else if let Piece::Search { search, key } = piece {
@@ -589,9 +593,9 @@ impl<'t> Parser<'t> {
             }
 
             // Outside placeholders, `{{` and `}}` stand for literal braces.
-            let doubled = end.is_none() && self.rest.starts_with(c);
+            let is_doubled = end.is_none() && self.rest.starts_with(c);
             match c {
-                '{' | '}' if doubled => {
+                '{' | '}' if is_doubled => {
                     self.rest = &self.rest[1..];
                     text.push(c);
                 }

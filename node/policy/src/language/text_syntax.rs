@@ -33,9 +33,9 @@ const EXIM_VARIABLES: [(&str, &str); 20] = [
     ("dnslist_text", "text"),
 ];
 
-/// Says how to write a variable of Exim that a text contains. `is_name` is set if the text becomes
-/// an address or a key, where any word after a dollar sign is suspicious.
-pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
+/// Says how to write a variable of Exim that a text contains. If the text becomes an address or a
+/// key, any word after a dollar sign is suspicious.
+pub(super) fn exim_variable(text: &str, is_address_or_key: bool) -> Option<String> {
     for (at, _) in text.match_indices('$') {
         let rest = &text[at + 1..];
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
@@ -44,12 +44,12 @@ pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
             Some((_, ours)) => {
                 return Some(format!("${name} is no variable here; write {{{ours}}}"));
             }
-            None if is_name && name.parse::<u8>().is_ok() => {
+            None if is_address_or_key && name.parse::<u8>().is_ok() => {
                 return Some(format!(
                     "${name} is no variable here; a rewriting rule has {{{name}}}"
                 ));
             }
-            None if is_name && !name.is_empty() => {
+            None if is_address_or_key && !name.is_empty() => {
                 return Some(format!("${name} is no variable here; write a placeholder in braces"));
             }
             None => {}
@@ -61,13 +61,13 @@ pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
 /// Runs the checks that apply to every template: for dollar signs, for spaces around the key of a
 /// lookup, and for lookups in list tables.
 pub(super) fn fault(template: &Template, scope: Scope, tables: &Tables) -> Option<String> {
-    if let Some(fault) = dollar_sign(template, scope == Scope::Rewrite) {
+    if let Some(fault) = dollar_sign_fault(template, scope == Scope::Rewrite) {
         return Some(fault);
     }
 
     for piece in template.all_pieces() {
         let (Piece::Table { key, .. } | Piece::Search { key, .. }) = piece else { continue };
-        if let Some(fault) = dollar_sign(key, true) {
+        if let Some(fault) = dollar_sign_fault(key, /* is_address_or_key */ true) {
             return Some(fault);
         }
         let sample = sample(key);
@@ -89,12 +89,12 @@ pub(super) fn list_table(name: &str) -> String {
     )
 }
 
-/// Finds `$name` and `${name}` in a template. For `is_name`, see [`exim_variable`].
-fn dollar_sign(template: &Template, is_name: bool) -> Option<String> {
+/// Finds `$name` and `${name}` in a template. For `is_address_or_key`, see [`exim_variable`].
+fn dollar_sign_fault(template: &Template, is_address_or_key: bool) -> Option<String> {
     let pieces = template.pieces();
     for (at, piece) in pieces.iter().enumerate() {
         let Piece::Text(text) = piece else { continue };
-        if let Some(fault) = exim_variable(text, is_name) {
+        if let Some(fault) = exim_variable(text, is_address_or_key) {
             return Some(fault);
         }
         let is_before_placeholder =
@@ -110,7 +110,7 @@ fn dollar_sign(template: &Template, is_name: bool) -> Option<String> {
 
 /// Describes what is wrong with a template that gives one address.
 pub(crate) fn address_fault(template: &Template) -> Option<String> {
-    if let Some(fault) = dollar_sign(template, true) {
+    if let Some(fault) = dollar_sign_fault(template, /* is_address_or_key */ true) {
         return Some(fault);
     }
     let sample = sample(template);
@@ -142,7 +142,7 @@ pub(crate) fn redirection_fault(template: &Template) -> Option<String> {
     if sample.contains([',', '\n', '<'])
         || template.literal().is_some_and(|it| !it.contains(['$', '%']))
     {
-        return dollar_sign(template, true);
+        return dollar_sign_fault(template, /* is_address_or_key */ true);
     }
     address_fault(template)
 }

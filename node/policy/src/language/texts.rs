@@ -24,6 +24,10 @@ const TEXT_BYTES_MAX: usize = 32 * 1024;
 /// Maximum size of a bounce's wording. The bounces for a long list are all in memory at once.
 const WORDING_BYTES_MAX: usize = 4 * 1024;
 
+/// Maximum size of the subject of a bounce or a delay warning.
+const SUBJECT_BYTES_MAX: usize = 500;
+
+/// The compiled `text`, `bounce_text` and `delay_warning_text` statements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Texts {
     named: BTreeMap<String, Text>,
@@ -112,7 +116,8 @@ impl Texts {
 fn wording(setting: &Setting<'_>, errors: &mut Errors) -> Option<Wording> {
     setting.only(&["subject"], errors);
     let subject = setting.option("subject").and_then(|entry| text(entry, "a subject", errors));
-    if subject.is_some_and(|subject| subject.trim().is_empty() || subject.len() > 500) {
+    if subject.is_some_and(|subject| subject.trim().is_empty() || subject.len() > SUBJECT_BYTES_MAX)
+    {
         errors.at(setting.span, "expected a subject of 1 to 500 bytes");
     }
     let text = checked_text(setting, WORDING_BYTES_MAX, errors)?;

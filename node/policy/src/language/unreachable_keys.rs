@@ -1,4 +1,5 @@
-//! Warns about entries of tables that a lookup cannot reach, although `dead_keys` lets them pass.
+//! Warns about entries of tables that a lookup cannot reach. Keys that [`super::dead_keys`]
+//! already reports as errors are skipped.
 //!
 //! While the policy is compiled, each place that reads a table is noted as a [`Lookup`], with the
 //! kind of text that it asks about. Each key is then compared with the lookups of its table. It is
@@ -68,11 +69,11 @@ impl TableUses {
     pub(crate) fn unreachable_keys(&self, tables: &Tables) -> Vec<TableError> {
         let mut names: Vec<&str> = tables.names().filter(|name| *name != "addrparams").collect();
         names.sort_unstable();
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         for name in names {
             let lookups: Vec<&Lookup> =
                 self.lookups.iter().filter(|it| it.table.matches(name)).collect();
-            if lookups.is_empty() || found.len() >= CONFIGURATION_ERRORS_MAX {
+            if lookups.is_empty() || warnings.len() >= CONFIGURATION_ERRORS_MAX {
                 continue;
             }
             let file = if name.contains('/') { name.to_owned() } else { format!("tables/{name}") };
@@ -81,9 +82,13 @@ impl TableUses {
                 Some((line, key_fault(name, key, &lookups).or_else(|| value_fault(value))?))
             });
             let faults = faults.chain(pattern_faults(tables, name, &lookups)).take(REPORTED_MAX);
-            found.extend(faults.map(|(line, what)| TableError { file: file.clone(), line, what }));
+            warnings.extend(faults.map(|(line, what)| TableError {
+                file: file.clone(),
+                line,
+                what,
+            }));
         }
-        found
+        warnings
     }
 }
 
@@ -124,7 +129,7 @@ fn pattern_of(template: &Template) -> Glob {
     let mut pattern = String::new();
     for piece in template.pieces() {
         match piece {
-            Piece::Text(text) => pattern.push_str(&comparable(text)),
+            Piece::Text(text) => pattern.push_str(&glob_literal(text)),
             _ => pattern.push('*'),
         }
     }
@@ -132,7 +137,7 @@ fn pattern_of(template: &Template) -> Glob {
 }
 
 /// Folds the case of a text, and hides its stars from [`Glob`].
-fn comparable(key: &str) -> String {
+fn glob_literal(key: &str) -> String {
     key.to_lowercase().replace('*', "\0")
 }
 
@@ -152,7 +157,7 @@ const fn kind_of(placeholder: Placeholder) -> Option<Kind> {
 fn reaches(lookup: &Lookup, key: &str) -> bool {
     match &lookup.shape {
         Some((pattern, has_star)) => {
-            pattern.matches(&comparable(key)) && (*has_star || !key.contains('*'))
+            pattern.matches(&glob_literal(key)) && (*has_star || !key.contains('*'))
         }
         None => lookup.usage.finds(Form::of(key)),
     }
@@ -181,7 +186,10 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
     // The key is unreachable only if its syntax suits none of the lookups.
     let mut fault = None;
     for lookup in reaching {
-        fault = Some(syntax_fault(key, form, lookup)?);
+        fault = syntax_fault(key, form, lookup);
+        if fault.is_none() {
+            break;
+        }
     }
     fault
 }
@@ -223,7 +231,7 @@ fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
 fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
     let name = match form {
         Form::Word if kind == Kind::LocalParts => {
-            return if key.contains('*') { Some(no_wildcard(key)) } else { None };
+            return if key.contains('*') { Some(no_wildcard_warning(key)) } else { None };
         }
         // A search for an address also tries its local part.
         Form::Word
@@ -236,7 +244,9 @@ fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
         Form::Word => key,
         Form::Dotted | Form::Wildcard => key.trim_start_matches('*').trim_start_matches('.'),
         Form::Address | Form::CatchAll if key.starts_with('!') => key,
-        Form::Address | Form::CatchAll if key.contains("*@") => return Some(no_wildcard(key)),
+        Form::Address | Form::CatchAll if key.contains("*@") => {
+            return Some(no_wildcard_warning(key));
+        }
         Form::Address | Form::CatchAll => AddrSpec::new(key).domain(),
         _ => return None,
     };
@@ -246,7 +256,7 @@ fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
         ));
     }
     if name.contains('*') {
-        return Some(no_wildcard(key));
+        return Some(no_wildcard_warning(key));
     }
     if item_syntax::is_valid(Kind::Domains, name) {
         return None;
@@ -256,7 +266,7 @@ fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
     ))
 }
 
-fn no_wildcard(key: &str) -> String {
+fn no_wildcard_warning(key: &str) -> String {
     format!("{key:?} never matches: * is no wildcard here; use a table in patterns/")
 }
 
@@ -266,6 +276,7 @@ fn may_ask_about(lookups: &[&Lookup], kinds: &[Kind]) -> bool {
 }
 
 /// Finds the rules of a pattern table that match no text of the kinds that it is asked about.
+/// Returns the line number and the warning for each.
 fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usize, String)> {
     let sees_addresses = may_ask_about(lookups, &[Kind::Addresses, Kind::LocalParts]);
     let sees_names = may_ask_about(lookups, &[Kind::Domains, Kind::Hosts, Kind::LocalParts]);
@@ -277,12 +288,13 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
     let null_sender = if are_all_searches { NULL_SENDER } else { "" };
 
     let mut faults = Vec::new();
-    let is_for_names = lookups.iter().any(|lookup| lookup.subject.is_some());
+    let has_known_subject = lookups.iter().any(|lookup| lookup.subject.is_some());
     for rule in tables.pattern_rules(name) {
-        let mut expressions = rule.expressions.iter().filter(|_| is_for_names);
+        let mut expressions = rule.expressions.iter().filter(|_| has_known_subject);
         if let Some(fault) = expressions.find_map(|(it, _)| item_syntax::loose_dot(it)) {
             faults.push((rule.line, format!("{}: {fault}", rule.text)));
         }
+        // The flag is `true` for an expression that must match, and `false` for a negated one.
         let remedy = match rule.expressions.first() {
             None if net(rule.text).is_some() && !sees_hosts => Form::Net.remedy(),
             Some((expression, true)) if !sees_addresses && needs_at_sign(expression) => {
@@ -327,7 +339,8 @@ fn matches_within_address(expression: &Expression, example: &str) -> bool {
 /// Describes a variable of another mail server in a value, where it would become part of an address.
 fn value_fault(value: &str) -> Option<String> {
     let has_macro = value.split([' ', ',']).any(is_address_with_macro);
-    let has_variable = text_syntax::exim_variable(value, false).is_some();
+    let is_address_or_key = false;
+    let has_variable = text_syntax::exim_variable(value, is_address_or_key).is_some();
     let what = "a value has no variables; use a router with placeholders, or a table in patterns/";
     if has_macro || has_variable { Some(format!("{value:?}: {what}")) } else { None }
 }

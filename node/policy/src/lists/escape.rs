@@ -13,9 +13,9 @@ pub(super) fn escaped(text: &str) -> String {
     for (at, c) in text.char_indices() {
         let before = &text[..at];
         let after = &text[at + c.len_utf8()..];
-        let is_lost = match c {
+        let needs_escape = match c {
             '\\' => after.starts_with('n') || after.starts_with("u{"),
-            // It would begin a comment.
+            // A `#` that stands alone as a word would begin a comment.
             '#' => {
                 before.chars().next_back().is_none_or(char::is_whitespace)
                     && after.chars().next().is_none_or(char::is_whitespace)
@@ -25,7 +25,7 @@ pub(super) fn escaped(text: &str) -> String {
         };
         if c == '\n' {
             value.push_str("\\n");
-        } else if is_lost {
+        } else if needs_escape {
             // Writing to a `String` cannot fail.
             let _ = write!(value, "{}", c.escape_unicode());
         } else {
@@ -35,10 +35,11 @@ pub(super) fn escaped(text: &str) -> String {
     value
 }
 
+/// Restores the text that [`escaped`] has encoded.
 pub(super) fn unescaped(mut value: &str) -> String {
     let mut text = String::with_capacity(value.len());
     while let Some((before, after)) = value.split_once('\\') {
-        let (c, rest) = escape(after).unwrap_or(('\\', after));
+        let (c, rest) = parse_escape(after).unwrap_or(('\\', after));
         text.push_str(before);
         text.push(c);
         value = rest;
@@ -47,7 +48,7 @@ pub(super) fn unescaped(mut value: &str) -> String {
 }
 
 /// Reads the text after a backslash. Returns the character that it stands for, and the rest.
-fn escape(text: &str) -> Option<(char, &str)> {
+fn parse_escape(text: &str) -> Option<(char, &str)> {
     if let Some(rest) = text.strip_prefix('n') {
         return Some(('\n', rest));
     }

@@ -1,4 +1,5 @@
-//! The names, settings and bans of mailing lists. They are defined here because a push checks them.
+//! The names, settings and bans of mailing lists. They are defined here because they are checked
+//! whenever a configuration is pushed to the cluster.
 
 mod escape;
 pub(crate) mod names;
@@ -51,15 +52,20 @@ impl List<'_> {
 #[must_use]
 pub fn ban(line: &str) -> Option<String> {
     let line = line.trim();
-    let named = line.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
-    let line = named.map_or(line, |(_, address)| address);
+    let name_and_address = line.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
+    let line = name_and_address.map_or(line, |(_, address)| address);
     let line = ["*@", "@", "*."].iter().find_map(|mark| line.strip_prefix(mark)).unwrap_or(line);
 
     let address = AddrSpec::new(line);
     match address.parts() {
         Some((local, domain)) => {
-            let is_one = !local.is_empty() && !local.contains([' ', '\t', ',', ';', '*']);
-            if is_one && is_domain(&canonical(domain)) { Some(address.key()) } else { None }
+            let is_single_mailbox =
+                !local.is_empty() && !local.contains([' ', '\t', ',', ';', '*']);
+            if is_single_mailbox && is_domain(&canonical(domain)) {
+                Some(address.key())
+            } else {
+                None
+            }
         }
         None => Some(canonical(line).into_owned()).filter(|domain| is_domain(domain)),
     }

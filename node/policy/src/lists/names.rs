@@ -38,12 +38,19 @@ pub fn clash(name: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
              managers of other lists; rename it"
         ));
     }
-    // No name contains `+`, so the patterns with a key match no list.
+    // No name contains `+`, so the suffixes that end with `+*` match no list.
     let mut suffixes = [OUTGOING].into_iter().chain(PEOPLE).chain(COMMANDS);
     suffixes.find_map(|suffix| {
+        // Two lists clash if `long` is `short` plus the suffix. `name` may be either of them.
         let (short, long) = match name.strip_suffix(suffix).filter(|short| exists(short)) {
             Some(short) => (short, name.to_owned()),
-            None => (name, Some(format!("{name}{suffix}")).filter(|long| exists(long))?),
+            None => {
+                let long = format!("{name}{suffix}");
+                if !exists(&long) {
+                    return None;
+                }
+                (name, long)
+            }
         };
         Some(format!(
             "the name of the list {long} is an address of the list {short}; rename one of them"

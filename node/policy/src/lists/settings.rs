@@ -118,6 +118,7 @@ pub enum AutomaticPosts {
     Allow,
 }
 
+/// The settings of one mailing list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     pub posting: Posting,
@@ -154,13 +155,16 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Each choice for `replies`, with its keyword and its description for managers.
     pub const REPLIES: [(bool, &str, &str); 2] =
         [(false, "author", "The author"), (true, "list", "The list")];
+    /// Each choice for `automatic`, with its keyword and its description for managers.
     pub const AUTOMATIC: [(AutomaticPosts, &str, &str); 3] = [
         (AutomaticPosts::Reports, "reports", "Hold only those that look like automatic replies"),
         (AutomaticPosts::Hold, "hold", "Hold them for a moderator"),
         (AutomaticPosts::Allow, "allow", "Treat them like other posts"),
     ];
+    /// Each choice for `notices`, with its keyword and its description for managers.
     pub const NOTICES: [(bool, &str, &str); 2] = [
         (true, "batched", "An hourly summary when many posts are held"),
         (false, "each", "One notification for each held post"),
@@ -183,6 +187,7 @@ impl Settings {
         Self::read(tables, table).1
     }
 
+    /// Returns the settings that a table defines, and the entries that are invalid or ambiguous.
     fn read(tables: &Tables, table: &str) -> (Self, Vec<InvalidSetting>) {
         let mut settings = Self::default();
         let mut invalid = Vec::new();
@@ -213,11 +218,11 @@ impl Settings {
         // Earlier versions have stored longer texts, so these limits do not apply to reading.
         let characters = value.trim().chars().count();
         match key {
-            "description" => at_most(DESCRIPTION_CHARS_MAX, characters, "characters")?,
-            "prefix" => at_most(PREFIX_CHARS_MAX, characters, "characters")?,
+            "description" => check_length(DESCRIPTION_CHARS_MAX, characters, "characters")?,
+            "prefix" => check_length(PREFIX_CHARS_MAX, characters, "characters")?,
             "footer" => {
                 let longest = value.lines().map(str::len).max().unwrap_or_default();
-                at_most(FOOTER_LINE_BYTES_MAX, longest, "bytes on each line")?;
+                check_length(FOOTER_LINE_BYTES_MAX, longest, "bytes on each line")?;
             }
             _ => {}
         }
@@ -227,7 +232,7 @@ impl Settings {
     /// Parses and stores a value, without the stricter limits of [`Self::set`].
     fn assign(&mut self, key: &str, typed: &str) -> Result<(), SettingError> {
         let typed = typed.replace("\r\n", "\n").replace('\r', "\n");
-        at_most(TEXT_BYTES_MAX, typed.len(), "bytes")?;
+        check_length(TEXT_BYTES_MAX, typed.len(), "bytes")?;
         let value = typed.trim();
         match key {
             "posting" => self.posting = parse_keyword(Posting::ALL, value)?,
@@ -273,28 +278,28 @@ fn single_line(value: &str) -> Result<String, SettingError> {
     }
 }
 
-const fn at_most(max: usize, found: usize, unit: &'static str) -> Result<(), SettingError> {
+const fn check_length(max: usize, found: usize, unit: &'static str) -> Result<(), SettingError> {
     if found > max { Err(SettingError::TooLong { max, found, unit }) } else { Ok(()) }
 }
 
-/// Parses a keyword, ignoring case. Each row of `all` has a choice, its keyword and a description.
+/// Parses a keyword, ignoring case. Each row has a choice, its keyword and a description.
 fn parse_keyword<T: Copy, const N: usize>(
-    all: [(T, &'static str, &str); N],
+    choices: [(T, &'static str, &str); N],
     value: &str,
 ) -> Result<T, SettingError> {
-    let found = all.iter().find(|(_, word, _)| word.eq_ignore_ascii_case(value));
+    let found = choices.iter().find(|(_, word, _)| word.eq_ignore_ascii_case(value));
     found.map(|(meaning, ..)| *meaning).ok_or_else(|| SettingError::UnknownWord {
-        expected: all.map(|(_, word, _)| word).to_vec(),
+        expected: choices.map(|(_, word, _)| word).to_vec(),
         found: value.to_owned(),
     })
 }
 
 /// Returns the keyword of a choice. This is the inverse of [`parse_keyword`].
 fn keyword_of<T: PartialEq, const N: usize>(
-    all: [(T, &'static str, &str); N],
+    choices: [(T, &'static str, &str); N],
     value: T,
 ) -> &'static str {
-    all.into_iter().find(|(meaning, ..)| *meaning == value).map_or("", |(_, word, _)| word)
+    choices.into_iter().find(|(meaning, ..)| *meaning == value).map_or("", |(_, word, _)| word)
 }
 
 #[cfg(test)]

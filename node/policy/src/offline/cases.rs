@@ -33,6 +33,7 @@ const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));
 /// The sender of a case that names none.
 const SENDER: &str = "sender@assumed.example";
 
+/// The statements that describe the client and its message.
 const FACTS: [&str; 16] = [
     "client",
     "client-name",
@@ -86,24 +87,25 @@ impl Cases {
         let mut errors = Errors::new(file, source);
         let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
 
-        let plain = Envelope { sender: SENDER.to_owned(), ..Envelope::new(Client::new(STRANGER)) };
-        let mut found = Self::default();
-        let mut defaults = plain.clone();
+        let built_in_defaults =
+            Envelope { sender: SENDER.to_owned(), ..Envelope::new(Client::new(STRANGER)) };
+        let mut parsed = Self::default();
+        let mut defaults = built_in_defaults.clone();
         for node in document.nodes() {
             let errors = &mut errors;
             match node.name().value() {
                 "dns" => {
                     for setting in Setting::inner(node, errors) {
-                        add_records(&setting, &mut found.zone, errors);
+                        add_records(&setting, &mut parsed.zone, errors);
                     }
                 }
                 "defaults" => {
-                    defaults = plain.clone();
+                    defaults = built_in_defaults.clone();
                     for setting in Setting::inner(node, errors) {
                         apply_fact(&setting, &mut defaults, &[], errors);
                     }
                 }
-                "test" => found.cases.extend(parse_case(node, defaults.clone(), errors)),
+                "test" => parsed.cases.extend(parse_case(node, defaults.clone(), errors)),
                 other => {
                     errors.unknown(
                         node.name().span(),
@@ -114,7 +116,7 @@ impl Cases {
                 }
             }
         }
-        if errors.is_empty() { Ok(found) } else { Err(errors.into_found()) }
+        if errors.is_empty() { Ok(parsed) } else { Err(errors.into_found()) }
     }
 }
 
@@ -141,8 +143,10 @@ fn parse_case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Op
         verdict = Some(ExpectedVerdict::Accept);
     }
 
+    if errors.len() > errors_before {
+        return None;
+    }
     let mistake = match &verdict {
-        _ if errors.len() > errors_before => return None,
         _ if envelope.recipients.is_empty() => {
             "expected a recipient, as in to=\"anna@example.org\""
         }
@@ -161,6 +165,7 @@ fn parse_case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Op
 
 /// Applies a statement about the client or its message. `others` are further words that are valid
 /// in its place, and are only used to suggest a correction for an unknown word.
+/// Mistakes go to `errors`, so the caller can ignore the result, which only serves `?`.
 fn apply_fact(
     setting: &Setting<'_>,
     envelope: &mut Envelope,
@@ -199,9 +204,9 @@ fn apply_fact(
                 errors
                     .at(setting.span, "expected a field with its name, such as \"Subject: text\"");
             }
-            field
-                .lines()
-                .for_each(|line| envelope.content.bytes.extend([line, "\r\n"].concat().bytes()));
+            for line in field.lines() {
+                envelope.content.bytes.extend([line, "\r\n"].concat().bytes());
+            }
         }
         _ => assume_check_result(setting, envelope, others, errors)?,
     }
@@ -255,11 +260,11 @@ fn parse_refusal(setting: &Setting<'_>, class: Class, errors: &mut Errors) -> Ex
     let given = setting.values.iter().copied().map(value_as_text).collect::<Vec<_>>().join(" ");
     let codes = Codes::parse(&given).filter(|codes| codes.class() == Some(class));
     if codes.is_none() && !given.is_empty() {
-        let first = class as u8;
+        let digit = class as u8;
         errors.at(
             setting.span,
             format!(
-                "expected codes such as \"{first}50\" or \"{first}50 {first}.7.1\", found {given:?}"
+                "expected codes such as \"{digit}50\" or \"{digit}50 {digit}.7.1\", found {given:?}"
             ),
         );
     }
@@ -268,7 +273,7 @@ fn parse_refusal(setting: &Setting<'_>, class: Class, errors: &mut Errors) -> Ex
     ExpectedVerdict::Refuse {
         class,
         codes: codes.unwrap_or_default(),
-        text: option(setting, "text", errors),
+        text: text_option(setting, "text", errors),
         stage,
     }
 }
@@ -280,14 +285,15 @@ fn parse_target(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedTa
     Some(ExpectedTarget {
         address: without_brackets(setting.text("an address", errors)?),
         bounces,
-        host: option(setting, "host", errors),
-        router: option(setting, "router", errors),
-        transport: option(setting, "transport", errors),
-        sender: option(setting, "sender", errors).as_deref().map(without_brackets),
+        host: text_option(setting, "host", errors),
+        router: text_option(setting, "router", errors),
+        transport: text_option(setting, "transport", errors),
+        sender: text_option(setting, "sender", errors).as_deref().map(without_brackets),
     })
 }
 
 /// Adds a statement of the block `dns` to a zone.
+/// Mistakes go to `errors`, so the caller can ignore the result, which only serves `?`.
 fn add_records(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
     setting.only(&[], errors);
     // `owner` is the name or address that owns the records, and `values` has one value per record.
@@ -344,7 +350,7 @@ fn value_as_text(entry: &KdlEntry) -> String {
     entry.value().as_string().map_or_else(|| entry.value().to_string(), str::to_owned)
 }
 
-fn option(setting: &Setting<'_>, name: &str, errors: &mut Errors) -> Option<String> {
+fn text_option(setting: &Setting<'_>, name: &str, errors: &mut Errors) -> Option<String> {
     text(setting.option(name)?, "a text", errors).map(str::to_owned)
 }
 

@@ -51,29 +51,32 @@ pub async fn changed_targets(
     let before = route_recipients(old.routes(), &dns, context, recipients).await;
     let after = route_recipients(new.routes(), &dns, context, recipients).await;
     let mut changed = Vec::new();
-    for (before, mut after) in before.into_iter().zip(after) {
-        if before.iter().all(|target| matches!(target.result, RouteResult::Fail(_))) {
+    for (old_targets, mut new_targets) in before.into_iter().zip(after) {
+        if old_targets.iter().all(|target| matches!(target.result, RouteResult::Fail(_))) {
             continue;
         }
-        let before: HashMap<_, _> = before.into_iter().map(|it| (it.key(), it.result)).collect();
-        after.retain(|it| before.get(&it.key()).is_none_or(|old| differs(old, &it.result)));
-        changed.extend(after);
+        let old_results: HashMap<_, _> =
+            old_targets.into_iter().map(|it| (it.key(), it.result)).collect();
+        new_targets.retain(|it| {
+            old_results.get(&it.key()).is_none_or(|old| may_harm_mail(old, &it.result))
+        });
+        changed.extend(new_targets);
     }
     changed
 }
 
 /// Whether a result has changed in a way that could harm mail. A former failure cannot get worse.
-fn differs(old: &RouteResult, new: &RouteResult) -> bool {
+fn may_harm_mail(old: &RouteResult, new: &RouteResult) -> bool {
     match (old, new) {
         (RouteResult::Fail(_), _) => false,
-        (RouteResult::Deliver(old), RouteResult::Deliver(new)) => !is_same_way(old, new),
+        (RouteResult::Deliver(old), RouteResult::Deliver(new)) => !connects_identically(old, new),
         _ => std::mem::discriminant(old) != std::mem::discriminant(new),
     }
 }
 
 /// Whether two destinations contact the same server in the same way. A renamed router or another
 /// limit does not change the server's answer.
-fn is_same_way(old: &Destination, new: &Destination) -> bool {
+fn connects_identically(old: &Destination, new: &Destination) -> bool {
     old.protocol == new.protocol
         && hosts(old) == hosts(new)
         && old.program.as_ref().map(|it| &it.words) == new.program.as_ref().map(|it| &it.words)

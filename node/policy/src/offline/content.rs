@@ -39,16 +39,16 @@ impl OfflineChecks {
         header: Vec<u8>,
         needs: &ContentNeeds,
     ) -> Self {
-        let (original, body) = header_and_body(&content.bytes);
-        let begin = needs.part_reader().unwrap_or(MimeScan::new);
-        let mut scan = begin(original);
+        let (original_header, body) = header_and_body(&content.bytes);
+        let new_scan = needs.part_reader().unwrap_or(MimeScan::new);
+        let mut scan = new_scan(original_header);
         scan.add(body);
-        let end = HeaderScan::default().end(&content.bytes);
+        let header_end = HeaderScan::default().end(&content.bytes);
         Self {
             trace,
             header,
-            is_header_broken: end.is_some_and(|end| end.separator_missing),
-            authors: Authors::of(original),
+            is_header_broken: header_end.is_some_and(|end| end.separator_missing),
+            authors: Authors::of(original_header),
             is_bounce,
             parts: scan.finish(),
             results: content.results.clone(),
@@ -61,7 +61,7 @@ impl Checks for OfflineChecks {
     async fn finding(&self, check: Check) -> Finding {
         let given = self.results.iter().find(|(known, _)| *known == check);
         let words: &[&str] = match given.map_or("pass", |(_, word)| word) {
-            // A policy of the domain applies only to mail that fails.
+            // The DMARC policy of a domain applies only to mail that fails.
             "quarantine" => &["fail", "quarantine"],
             "reject" => &["fail", "reject"],
             word => {

@@ -47,8 +47,8 @@ impl Expectation {
         // Check the verdict first. Routing matters only for mail that is rightly accepted or held.
         let mut failures = Vec::new();
         for (address, recipient) in given.iter().zip(&outcome.recipients) {
-            if !self.verdict.holds(recipient) {
-                let actual = fate(recipient);
+            if !self.verdict.is_met_by(recipient) {
+                let actual = describe_fate(recipient);
                 failures
                     .push(format!("expected {} for {address}, but it is {actual}", self.verdict));
             }
@@ -61,27 +61,28 @@ impl Expectation {
 
         // Each expected address must be reached, and at least once in the expected way.
         for wanted in &self.targets {
-            let mut found = outcome.targets().filter(|target| wanted.names(target)).peekable();
+            let mut found =
+                outcome.targets().filter(|target| wanted.has_address_of(target)).peekable();
             match found.peek().copied() {
                 None => {
                     failures.push(format!("expected {wanted}, but nothing leads to this address"))
                 }
-                Some(_) if found.any(|target| wanted.holds(target, outcome)) => {}
-                Some(target) => {
-                    failures.push(format!("expected {wanted}, but {}", details(target, outcome)))
-                }
+                Some(_) if found.any(|target| wanted.is_met_by(target, outcome)) => {}
+                Some(target) => failures
+                    .push(format!("expected {wanted}, but {}", describe_routing(target, outcome))),
             }
         }
 
         // Conversely, report the final addresses that the case does not expect.
         for target in outcome.targets() {
-            let is_fine = match self.targets.as_slice() {
+            let is_expected = match self.targets.as_slice() {
                 [] => matches!(target.result, RouteResult::Deliver(_)),
                 targets => {
-                    is_discarded(target) || targets.iter().any(|wanted| wanted.names(target))
+                    is_discarded(target)
+                        || targets.iter().any(|wanted| wanted.has_address_of(target))
                 }
             };
-            if !is_fine {
+            if !is_expected {
                 failures.push(format!("not expected: {} {}", target.address, describe(target)));
             }
         }
@@ -90,14 +91,15 @@ impl Expectation {
 }
 
 impl ExpectedVerdict {
-    fn holds(&self, recipient: &Recipient) -> bool {
+    fn is_met_by(&self, recipient: &Recipient) -> bool {
         match (self, &recipient.fate) {
             (Self::Refuse { class, codes, text, stage }, Fate::Refused(at, reply)) => {
                 let summary = reply.summary();
-                let given = Codes::split(&summary).map(|(codes, _)| codes).unwrap_or_default();
+                let actual_codes =
+                    Codes::split(&summary).map(|(codes, _)| codes).unwrap_or_default();
                 // `or` fills in the codes that the case omits, so only stated ones can differ.
                 reply.code() / 100 == *class as u16
-                    && codes.or(given) == given
+                    && codes.or(actual_codes) == actual_codes
                     && text.as_ref().is_none_or(|text| summary.contains(text))
                     && stage.is_none_or(|stage| stage == *at)
             }
@@ -116,19 +118,19 @@ fn is_dropped(recipient: &Recipient) -> bool {
 }
 
 impl ExpectedTarget {
-    fn names(&self, target: &Target) -> bool {
+    fn has_address_of(&self, target: &Target) -> bool {
         AddrSpec::new(&target.address).is_spelled_like(&self.address)
     }
 
     /// Whether a target with this address is routed as expected.
-    fn holds(&self, target: &Target, outcome: &SimulationResult) -> bool {
+    fn is_met_by(&self, target: &Target, outcome: &SimulationResult) -> bool {
         match &target.result {
             RouteResult::Fail(_) => self.bounces,
             RouteResult::Deliver(to) if !self.bounces && !is_discarded(target) => {
                 self.host.as_ref().is_none_or(|host| leads_to(to, target, host))
-                    && fits(self.router.as_deref(), &to.router)
-                    && fits(self.transport.as_deref(), &to.transport)
-                    && fits(
+                    && matches_if_stated(self.router.as_deref(), &to.router)
+                    && matches_if_stated(self.transport.as_deref(), &to.transport)
+                    && matches_if_stated(
                         self.sender.as_deref(),
                         target.errors_to.as_ref().unwrap_or(&outcome.sender),
                     )
@@ -138,7 +140,7 @@ impl ExpectedTarget {
     }
 }
 
-fn fits(wanted: Option<&str>, actual: &str) -> bool {
+fn matches_if_stated(wanted: Option<&str>, actual: &str) -> bool {
     wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(actual))
 }
 
@@ -152,15 +154,16 @@ fn leads_to(to: &Destination, target: &Target, wanted: &str) -> bool {
 fn route_names(host: &Host, target: &Target) -> Vec<String> {
     let mut names = vec![host.name.clone(), format!("{}:{}", host.name, host.port)];
     if host.mx {
-        let own = AddrSpec::new(&target.address).domain();
-        let domain = assumed_mx(host).or(host.demands.gateway.as_deref()).unwrap_or(own);
+        let recipient_domain = AddrSpec::new(&target.address).domain();
+        let domain =
+            assumed_mx(host).or(host.demands.gateway.as_deref()).unwrap_or(recipient_domain);
         names.push(format!("{domain}/mx"));
     }
     names
 }
 
 /// Describes what has happened to a recipient, in words that can follow "but it is".
-fn fate(recipient: &Recipient) -> String {
+fn describe_fate(recipient: &Recipient) -> String {
     let what = match (&recipient.fate, &recipient.held) {
         (Fate::Refused(stage, reply), _) => {
             format!("refused in {} with \"{}\"", stage.name(), reply.summary())
@@ -174,7 +177,7 @@ fn fate(recipient: &Recipient) -> String {
 }
 
 /// Describes how a target was routed, in a clause that can follow "but".
-fn details(target: &Target, outcome: &SimulationResult) -> String {
+fn describe_routing(target: &Target, outcome: &SimulationResult) -> String {
     let RouteResult::Deliver(to) = &target.result else {
         return format!("it {}", describe(target));
     };
@@ -192,10 +195,19 @@ impl std::fmt::Display for ExpectedVerdict {
             Self::Refuse { class, codes, text, stage } => (class, codes, text, stage),
         };
         f.write_str(if *class == Class::Never { "reject" } else { "defer" })?;
-        codes.reply.iter().try_for_each(|code| write!(f, " {code}"))?;
-        codes.enhanced.iter().try_for_each(|code| write!(f, " {}", code.as_str()))?;
-        text.iter().try_for_each(|text| write!(f, " text={text:?}"))?;
-        stage.iter().try_for_each(|stage| write!(f, " stage={:?}", stage.name()))
+        if let Some(code) = &codes.reply {
+            write!(f, " {code}")?;
+        }
+        if let Some(code) = &codes.enhanced {
+            write!(f, " {}", code.as_str())?;
+        }
+        if let Some(text) = text {
+            write!(f, " text={text:?}")?;
+        }
+        if let Some(stage) = stage {
+            write!(f, " stage={:?}", stage.name())?;
+        }
+        Ok(())
     }
 }
 

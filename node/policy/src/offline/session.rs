@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The id of every message.
-const ID: MessageId = MessageId { second: 0, counter: 0, node: 0 };
+const MESSAGE_ID: MessageId = MessageId { second: 0, counter: 0, node: 0 };
 
 /// A session of one client.
 #[derive(Debug)]
@@ -144,6 +144,7 @@ impl<'a> Session<'a> {
                 greeted.map(|()| Reply::plain(250, "Hello")).map_err(Refusal::Policy)
             }
             Command::StartTls => {
+                // `Some(())` stands in for the TLS acceptor of a real server.
                 self.dialogue.may_start_tls(in_transaction, Some(()))?;
                 let reply = Dialogue::start_tls(self).await.map_err(Refusal::Policy)?;
                 self.dialogue.connection.tls = Some("assumed".to_owned());
@@ -205,7 +206,7 @@ impl<'a> Session<'a> {
         };
 
         // Each group of recipients gets its own reply: success, unless its part was refused.
-        let mut replies = vec![MailTransaction::stored(ID); mail.groups.count()];
+        let mut replies = vec![MailTransaction::stored(MESSAGE_ID); mail.groups.count()];
         for part in &parts {
             if let Err(refusal) = &part.fate {
                 part.groups.iter().for_each(|group| replies[*group] = refusal.clone());
@@ -214,7 +215,8 @@ impl<'a> Session<'a> {
         mail.final_replies(parts.len(), &replies)
     }
 
-    /// Ends the transaction, and returns it with its parts unless it is refused as a whole.
+    /// Ends the transaction, and returns it unless it is refused as a whole. Each [`Part`] holds
+    /// the groups of recipients for which the rules have reached the same result.
     pub(super) async fn finish(
         &mut self,
         content: &Content,
@@ -241,7 +243,7 @@ impl<'a> Session<'a> {
     ) -> Result<Vec<Part>, ExceededLimit> {
         let host_name = self.dialogue.personality.name.clone();
         let now = SystemClock.now();
-        let (editor, needs) = mail.begin_content(self, ID, &host_name, now).await;
+        let (editor, needs) = mail.begin_content(self, MESSAGE_ID, &host_name, now).await;
 
         if size > self.dialogue.personality.size_limit {
             return Err(ExceededLimit::Size);
@@ -258,8 +260,14 @@ impl<'a> Session<'a> {
         // The body is scanned only if the rules need the content.
         let checks = needs.map(|needs| {
             let origin = mail.origin(&self.dialogue);
-            let trace =
-                mail.trace(&self.dialogue, self.configuration, &origin, &host_name, ID, now);
+            let trace = mail.trace(
+                &self.dialogue,
+                self.configuration,
+                &origin,
+                &host_name,
+                MESSAGE_ID,
+                now,
+            );
             let is_bounce = mail.facts.sender.is_empty();
             Arc::new(OfflineChecks::new(content, is_bounce, trace, header.take_fields(), &needs))
                 as _
@@ -278,7 +286,7 @@ impl<'a> Session<'a> {
     /// so that a made-up one cannot hide an acceptance by its syntax.
     pub(crate) async fn admits(mut self, helo: &str, sender: &str, recipient: &str) -> bool {
         if Dialogue::connect(&mut self).await.is_err()
-            || Dialogue::hello(&mut self, helo, true).await.is_err()
+            || Dialogue::hello(&mut self, helo, /* EHLO */ true).await.is_err()
         {
             return false;
         }
@@ -286,7 +294,8 @@ impl<'a> Session<'a> {
         let smtputf8 = !sender.is_ascii() || !recipient.is_ascii();
         let parameters = MailParameters { smtputf8, ..MailParameters::default() };
         let sender = Path::Mailbox(sender.to_owned());
-        let begun = MailTransaction::begin(&mut self, false, sender, parameters).await;
+        let begun =
+            MailTransaction::begin(&mut self, /* in_transaction */ false, sender, parameters).await;
         let Ok((mut mail, _)) = begun else { return false };
         let recipient = Path::Mailbox(recipient.to_owned());
         let added = mail.add_recipient(&mut self, recipient, RcptParameters::default()).await;

@@ -44,6 +44,11 @@ const ANY_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 254));
 /// Stands for a HELO name that is not known. Rules have no reason to refuse it, or to trust it.
 const ANY_HELO: &str = "client.assumed.example";
 
+/// [`Guesses`] tells the questions about one fact apart by a number, which is 0 if there is only
+/// one. [`Unknown::Service`] has two questions.
+const SERVICE_QUESTION: usize = 0;
+const PORT_QUESTION: usize = 1;
+
 /// A client. The parts that are `None` get defaults, or are guessed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
@@ -212,9 +217,11 @@ impl Simulator {
             verification_error: None,
         });
 
-        let given = self.dns.zone.records.names(client.address).await.unwrap_or_default();
+        let reverse_dns_names =
+            self.dns.zone.records.names(client.address).await.unwrap_or_default();
         let mut connection = Connection::new(SocketAddr::new(client.address, 0), server, service);
-        connection.client_name = client.name.clone().or_else(|| given.into_iter().next());
+        connection.client_name =
+            client.name.clone().or_else(|| reverse_dns_names.into_iter().next());
         connection.authenticated.clone_from(&client.user);
         connection.tls = if tls { Some("assumed".to_owned()) } else { None };
         connection.certificate = certificate;
@@ -233,7 +240,10 @@ impl Simulator {
                     Some(_) => [Service::Submission, Service::Submissions, Service::Smtp],
                     None => [Service::Smtp, Service::Submission, Service::Submissions],
                 };
-                self.guesses().choose(Unknown::Service, 0, &all).copied().unwrap_or(Service::Smtp)
+                self.guesses()
+                    .choose(Unknown::Service, SERVICE_QUESTION, &all)
+                    .copied()
+                    .unwrap_or(Service::Smtp)
             }
         }
     }
@@ -247,7 +257,7 @@ impl Simulator {
         };
         let others = self.ports.iter().copied().filter(|port| *port != usual);
         let all: Vec<u16> = [usual].into_iter().chain(others).collect();
-        self.guesses().choose(Unknown::Service, 1, &all).copied().unwrap_or(usual)
+        self.guesses().choose(Unknown::Service, PORT_QUESTION, &all).copied().unwrap_or(usual)
     }
 
     /// Returns what a node would do with an envelope. Like a real client, this sends the message
@@ -257,18 +267,19 @@ impl Simulator {
         let mut results = BTreeMap::new();
         loop {
             let all = 0..envelope.recipients.len();
-            let waiting: Vec<usize> = all.filter(|at| !results.contains_key(at)).collect();
-            if waiting.is_empty() {
+            let undecided_indexes: Vec<usize> =
+                all.filter(|at| !results.contains_key(at)).collect();
+            if undecided_indexes.is_empty() {
                 simulation.recipients = results.into_values().collect();
                 return simulation;
             }
             let addresses: Vec<&str> =
-                waiting.iter().map(|at| &*envelope.recipients[*at]).collect();
-            let found = self.run_transaction(envelope, &addresses, &mut simulation).await;
-            for (number, recipient) in found.into_iter().enumerate() {
+                undecided_indexes.iter().map(|at| &*envelope.recipients[*at]).collect();
+            let outcomes = self.run_transaction(envelope, &addresses, &mut simulation).await;
+            for (position, recipient) in outcomes.into_iter().enumerate() {
                 // The result of the first recipient is final, so the loop ends.
-                if number == 0 || !recipient.is_postponed() {
-                    results.insert(waiting[number], recipient);
+                if position == 0 || !recipient.is_postponed() {
+                    results.insert(undecided_indexes[position], recipient);
                 }
             }
         }
@@ -304,9 +315,11 @@ impl Simulator {
             }
         };
 
-        let all = std::mem::take(&mut mail.recipients);
+        // A part holds the groups of recipients for which the rules have reached the same result.
+        // The transaction is narrowed to the recipients of each part in turn.
+        let all_recipients = std::mem::take(&mut mail.recipients);
         for Part { fate, groups, .. } in parts {
-            mail.recipients = mail.groups.members(&all, &groups);
+            mail.recipients = mail.groups.members(&all_recipients, &groups);
             let mut members = Vec::new();
             for (recipient, group) in accepted.iter_mut().zip(mail.groups.of_each()) {
                 if group.is_some_and(|group| groups.contains(&group)) {
@@ -361,7 +374,8 @@ impl Simulator {
     ) -> Option<TriedRouter> {
         let routes = self.configuration.routes();
         let context = simulation.context();
-        let (_, steps) = route::explain(routes, self.dns(), &context, address, false).await;
+        let (_, steps) =
+            route::explain(routes, self.dns(), &context, address, /* verify */ false).await;
         steps.into_iter().next()?.routers.into_iter().find(|router| router.decides)
     }
 
@@ -396,6 +410,8 @@ impl Simulator {
             member.held = disposition.quarantine.as_ref().map(|held| held.reason.clone());
             member.fate = self.route(simulation, &member.address).await;
         }
+
+        // The remaining recipients were added by rules.
         for to in &mail.recipients {
             if !members.iter().any(|member| member.address == to.address) {
                 let fate = self.route(simulation, &to.address).await;
@@ -428,7 +444,7 @@ impl SimulationResult {
 }
 
 impl Recipient {
-    /// A recipient that is neither refused nor routed later has been discarded.
+    /// Creates a recipient that counts as discarded until it is refused or routed.
     fn new(address: &str) -> Self {
         Self { address: address.to_owned(), fate: Fate::Discarded, rule: None, held: None }
     }
@@ -473,14 +489,15 @@ async fn send_envelope(
     let line = mail_command(session, envelope, recipients);
     expect_success(Stage::Mail, session.command(&line).await.0)?;
     for recipient in recipients {
-        let (reply, last) = session.command(&format!("RCPT TO:<{}>", recipient.address)).await;
+        let (reply, closing_reply) =
+            session.command(&format!("RCPT TO:<{}>", recipient.address)).await;
         recipient.rule = session.rule.take().or_else(|| session.discarding_rule.clone());
         if reply.is_error() {
             recipient.refuse(Stage::Rcpt, &reply);
         }
-        let last = last.unwrap_or(reply);
-        if last.closes() {
-            return Err((Stage::Rcpt, last));
+        let last_reply = closing_reply.unwrap_or(reply);
+        if last_reply.closes() {
+            return Err((Stage::Rcpt, last_reply));
         }
     }
     expect_success(Stage::Predata, session.command("DATA").await.0)
@@ -522,7 +539,9 @@ impl Callouts for GuessedCallouts {
 
     async fn ask_service(&self, service: &PolicyService, _: &str) -> ServiceAnswer {
         let all = ["", "REJECT guessed", "DEFER guessed", "OK", "HOLD", "DISCARD"];
-        match self.0.choose(Unknown::PolicyService, std::ptr::from_ref(service).addr(), &all) {
+        // The service's address in memory identifies the question, so each gets its own guess.
+        let subject = std::ptr::from_ref(service).addr();
+        match self.0.choose(Unknown::PolicyService, subject, &all) {
             None | Some(&"") => ServiceAnswer::NotAsked,
             Some(action) => ServiceAnswer::Action((*action).to_owned()),
         }

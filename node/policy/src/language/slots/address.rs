@@ -20,16 +20,17 @@ pub(crate) struct NewAddress {
     /// written, and may be invalid.
     pub(crate) local: String,
     pub(crate) domain: Option<String>,
-    /// A value that is not from the recipient has put a route into the local part.
+    /// Whether a value that is not from the recipient has put a source route, such as `user%host`
+    /// or `host!user`, into the local part.
     pub(crate) adds_route: bool,
     /// The domain and the route in the local part, as far as they contain values.
     pub(crate) open_names: Vec<OpenName>,
 }
 
 impl NewAddress {
-    /// Returns the address. If it has no domain, it gets `qualify`.
-    pub(crate) fn text(&self, qualify: &str) -> String {
-        [&self.local, "@", self.domain.as_deref().unwrap_or(qualify)].concat()
+    /// Returns the address. If it has no domain, it gets `default_domain`.
+    pub(crate) fn text(&self, default_domain: &str) -> String {
+        [&self.local, "@", self.domain.as_deref().unwrap_or(default_domain)].concat()
     }
 
     /// Returns the address as it is, perhaps without a domain.
@@ -48,7 +49,7 @@ impl NewAddress {
             return Ok(Self::of_text(written));
         }
 
-        let (local, domain) = match separator(text) {
+        let (local, domain) = match domain_separator(text) {
             Some(at) => {
                 let (local, domain) = text.around(at, '@');
                 (local, Some(domain))
@@ -57,16 +58,16 @@ impl NewAddress {
             None => (text, None),
         };
 
-        let mut new = Self { local: local_part(local)?, ..Self::default() };
-        new.adds_route = local.values().any(|value| {
+        let mut new_address = Self { local: local_part(local)?, ..Self::default() };
+        new_address.adds_route = local.values().any(|value| {
             value.text.contains(ROUTE_MARKS) && value.origin.is_some_and(|it| !it.is_recipient)
         });
-        new.open_names.extend(written_route(local).and_then(OpenName::of));
+        new_address.open_names.extend(written_route(local).and_then(OpenName::of));
         if let Some(domain) = domain {
-            new.domain = Some(Domain::read(domain)?.0);
-            new.open_names.extend(OpenName::of(domain));
+            new_address.domain = Some(Domain::read(domain)?.0);
+            new_address.open_names.extend(OpenName::of(domain));
         }
-        Ok(new)
+        Ok(new_address)
     }
 
     fn of_text(text: &str) -> Self {
@@ -81,19 +82,19 @@ impl NewAddress {
         if mailbox_fault(address).is_some() {
             return Err(Misfit::new(address, "an address"));
         }
-        let new = Self::of_text(address);
+        let new_address = Self::of_text(address);
         let name = OpenName::ending_with(AddrSpec::new(address).domain(), text.written_end());
-        Ok(Self { adds_route: has_route(address), open_names: vec![name], ..new })
+        Ok(Self { adds_route: has_route(address), open_names: vec![name], ..new_address })
     }
 }
 
 impl Meaning for NewAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
-        let new = Self::of_parts(text)?;
-        if new.local.is_empty() && !text.is_empty() && text.written().is_none() {
+        let new_address = Self::of_parts(text)?;
+        if new_address.local.is_empty() && !text.is_empty() && text.written().is_none() {
             return Err(Misfit::new(text.shown(), "an address, because it has no local part"));
         }
-        Ok(new)
+        Ok(new_address)
     }
 }
 
@@ -108,7 +109,7 @@ pub(crate) enum OneAddress {
 impl OneAddress {
     pub(crate) fn valid(self) -> Option<NewAddress> {
         match self {
-            Self::Valid(new) => Some(new),
+            Self::Valid(new_address) => Some(new_address),
             Self::Invalid(_) => None,
         }
     }
@@ -118,26 +119,26 @@ impl Meaning for OneAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         // Unquoted special characters in the written local part are the administrator's mistake.
         let text = text.trim();
-        let end_of_local = separator(text).unwrap_or(text.len());
+        let end_of_local = domain_separator(text).unwrap_or(text.len());
         let mut unquoted = text.unquoted_chars().take_while(|(at, _)| *at < end_of_local);
         if text.is_empty() || unquoted.any(|(_, c)| has_specials(c.encode_utf8(&mut [0; 4]))) {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
 
-        let new = NewAddress::read(text)?;
-        if new.domain.is_none() {
+        let new_address = NewAddress::read(text)?;
+        if new_address.domain.is_none() {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
 
         // Decide whether a fault is due to the written text (`Invalid`) or to a value (`Misfit`).
         // `written_domain` includes the `@`, so a dummy local part makes it an address.
-        let address = new.text("");
+        let address = new_address.text("");
         let written_domain = text.slice(end_of_local..text.len()).written();
-        let is_wrong_anyway =
+        let is_written_domain_invalid =
             written_domain.is_some_and(|domain| mailbox_fault(&format!("x{domain}")).is_some());
         match mailbox_fault(&address) {
-            None => Ok(Self::Valid(new)),
-            Some(_) if is_wrong_anyway || text.written().is_some() => {
+            None => Ok(Self::Valid(new_address)),
+            Some(_) if is_written_domain_invalid || text.written().is_some() => {
                 Ok(Self::Invalid(text.shown().to_owned()))
             }
             Some(_) => Err(Misfit::new(&address, "an address, because it is too long")),
@@ -152,7 +153,7 @@ pub(crate) fn bracketed(text: Span<'_>) -> Option<Span<'_>> {
 }
 
 /// Finds the `@` before the domain.
-fn separator(text: Span<'_>) -> Option<usize> {
+fn domain_separator(text: Span<'_>) -> Option<usize> {
     let (at, _) = text.unquoted_chars().filter(|(_, c)| *c == '@').last()?;
     Some(at)
 }
@@ -169,24 +170,28 @@ fn local_part(text: Span<'_>) -> Result<String, Misfit> {
         return Ok(written.to_owned());
     }
 
-    let inner = text.strip_prefix("\"").and_then(|rest| rest.strip_suffix("\""));
-    let mut meaning = String::new();
-    for run in inner.unwrap_or(text).runs().filter(|run| !run.is(Role::Quoting)) {
+    let inside_quotes = text.strip_prefix("\"").and_then(|rest| rest.strip_suffix("\""));
+    let mut unquoted_local = String::new();
+    for run in inside_quotes.unwrap_or(text).runs().filter(|run| !run.is(Role::Quoting)) {
         // Written text between quotes may contain backslash escapes, which `unquoted` resolves.
-        if run.origin.is_none() && inner.is_some() {
-            meaning.push_str(&unquoted(&format!("\"{}\"", run.text)));
+        if run.origin.is_none() && inside_quotes.is_some() {
+            unquoted_local.push_str(&unquoted(&format!("\"{}\"", run.text)));
         } else {
-            meaning.push_str(run.text);
+            unquoted_local.push_str(run.text);
         }
     }
-    if meaning.contains(char::is_control) {
-        return Err(Misfit::new(&meaning, "a local part"));
+    if unquoted_local.contains(char::is_control) {
+        return Err(Misfit::new(&unquoted_local, "a local part"));
     }
 
     // An address like `a..b@docomo.ne.jp` keeps its spelling, although the standard would quote it.
-    let had_quotes = inner.is_some() || text.values().any(|value| value.is(Role::Quoting));
-    let is_bare = !had_quotes && !has_specials(&meaning);
-    Ok(if is_bare || meaning.is_empty() { meaning } else { quoted(&meaning).into_owned() })
+    let had_quotes = inside_quotes.is_some() || text.values().any(|value| value.is(Role::Quoting));
+    let is_bare = !had_quotes && !has_specials(&unquoted_local);
+    Ok(if is_bare || unquoted_local.is_empty() {
+        unquoted_local
+    } else {
+        quoted(&unquoted_local).into_owned()
+    })
 }
 
 /// Returns the domain to which a written `%` or `!` in a local part leads.

@@ -1,5 +1,8 @@
 //! Reads the words of a command. A value from the client must not be able to leave the directory
 //! that the administrator has written, or to become an option.
+//!
+//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
+//! else was *written* by the administrator.
 
 use super::{Meaning, Misfit, OpenName};
 use crate::language::filled::Span;
@@ -8,6 +11,7 @@ use crate::language::filled::Span;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProgramPath {
     pub(crate) path: String,
+    /// The path, split after its last value, or `None` if no value contributes to it.
     pub(crate) open_name: Option<OpenName>,
 }
 
@@ -29,13 +33,15 @@ pub(crate) struct Operand(pub(crate) String);
 impl Meaning for Operand {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         // An argument with a written slash is a path, which a value must not leave.
-        if let Some((before, _)) = text.split_once(&['/']) {
-            if before.written().is_none() && before.shown().split('/').next() == Some("") {
-                return Err(Misfit::new(before.shown(), "the start of a relative path"));
+        if let Some((first_component, _)) = text.split_once(&['/']) {
+            if first_component.written().is_none()
+                && first_component.shown().split('/').next() == Some("")
+            {
+                return Err(Misfit::new(first_component.shown(), "the start of a relative path"));
             }
-            // A slash is harmless here, and SRS addresses and mail folders have some.
+            // A value may contain slashes, as SRS addresses and mail folders do, but no `..` part.
             if let Some(name) =
-                names_with_values(text).find(|it| it.split('/').any(|it| it == ".."))
+                names_with_values(text).find(|name| name.split('/').any(|part| part == ".."))
             {
                 return Err(Misfit::new(name, "a part of a path"));
             }
@@ -50,8 +56,8 @@ pub(crate) struct Argument(pub(crate) String);
 
 impl Meaning for Argument {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
-        let hyphens = text.len() - text.shown().trim_start_matches('-').len();
-        if text.values().any(|value| value.start < hyphens && !value.text.is_empty()) {
+        let leading_hyphens = text.len() - text.shown().trim_start_matches('-').len();
+        if text.values().any(|value| value.start < leading_hyphens && !value.text.is_empty()) {
             return Err(Misfit::new(text.shown(), "an argument, because it would be an option"));
         }
         Ok(Self(Operand::read(text)?.0))

@@ -1,5 +1,9 @@
 //! The things that a template can stand for, and the values that fit their slots.
 //!
+//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
+//! else was *written* by the administrator.
+//! The place of a value in the text is its *slot*.
+//!
 //! Each type reads a [`Span`]. The written text decides how many addresses, hosts or arguments there
 //! are, and what each of them is. A value only ever fills the slot in which it stands.
 
@@ -21,6 +25,7 @@ use crate::limits;
 
 /// Something that a template can stand for.
 pub(crate) trait Meaning: Sized {
+    /// Parses a filled-in template, and fails if a value does not fit its slot.
     fn read(text: Span<'_>) -> Result<Self, Misfit>;
 }
 

@@ -49,8 +49,8 @@ impl Meaning for DnsKey {
 /// Checks that the values in the word for one host add nothing but labels, or the digits of a port.
 pub(crate) fn check_host(word: Span<'_>) -> Result<(), Misfit> {
     for value in word.values().filter(|value| !value.is(Role::Quoting)) {
-        let fits =
-            value.text.chars().all(is_of_name) || value.is(Role::Domain) && is_ip(value.text);
+        let fits = value.text.chars().all(is_host_name_char)
+            || value.is(Role::Domain) && is_ip(value.text);
         let has_empty_label =
             value.text.contains("..") || value.start == 0 && value.text.starts_with('.');
         if !fits || has_empty_label {
@@ -65,7 +65,7 @@ fn is_ip(text: &str) -> bool {
     is_literal(text) || is_literal(&format!("[{text}]")) || text.parse::<IpAddr>().is_ok()
 }
 
-fn is_of_name(c: char) -> bool {
+fn is_host_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') || !c.is_ascii()
 }
 

@@ -1,4 +1,7 @@
 //! The names of tables that are made from values.
+//!
+//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
+//! else was *written* by the administrator.
 
 use ppsw_mail::canonical_path;
 
@@ -12,10 +15,9 @@ pub(crate) struct TableName(pub(crate) String);
 impl Meaning for TableName {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         let name = text.shown();
-        let chooses_file = text.written().is_none() && !text.written_end().contains('/');
-        if text.values().any(|value| value.text.contains('/'))
-            || chooses_file && folded(&canonical_path(name)) == PASSWORDS
-        {
+        let value_chooses_file = text.written().is_none() && !text.written_end().contains('/');
+        let value_has_slash = text.values().any(|value| value.text.contains('/'));
+        if value_has_slash || (value_chooses_file && folded(&canonical_path(name)) == PASSWORDS) {
             return Err(Misfit::new(name, "the name of a table"));
         }
         Ok(Self(name.to_owned()))

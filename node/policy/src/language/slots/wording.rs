@@ -1,28 +1,34 @@
 //! The texts of refusals, which may begin with their codes.
+//!
+//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
+//! else was *written* by the administrator.
 
 use ppsw_mail::{message::Status, smtp::codes::Codes};
 
 use super::{Meaning, Misfit};
 use crate::language::filled::{Role, Span};
 
-/// The text of a refusal. A value in a written text cannot choose its codes: if it looks like a code in
-/// that place, it is in quotation marks.
+/// The text of a refusal, such as `550 5.7.1 Go away`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wording(pub(crate) String);
 
 impl Wording {
+    /// Checks the codes at the start of the text. The first that comes from a value is put in
+    /// quotation marks, so that a client cannot choose the codes. The answer of a filter, a DNS
+    /// list or another server ([`Role::Answer`]) keeps its codes.
     pub(crate) fn of(text: Span<'_>) -> Self {
         let whole = text.shown();
-        // A value that stands alone fills the slot of the whole text, with its codes.
-        let mut rest = if text.has_only_values() { "" } else { whole.trim_start() };
-        while Codes::split(rest).is_some() || Status::split(rest).0.is_some() {
-            let start = whole.len() - rest.len();
-            let (code, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
+        // A text that consists only of values may bring its own codes, so nothing is checked.
+        let mut unchecked = if text.has_only_values() { "" } else { whole.trim_start() };
+        while Codes::split(unchecked).is_some() || Status::split(unchecked).0.is_some() {
+            let start = whole.len() - unchecked.len();
+            let (code, after) =
+                unchecked.split_at(unchecked.find(char::is_whitespace).unwrap_or(unchecked.len()));
             let mut values = text.slice(start..start + 1).values();
             if values.any(|value| !value.text.is_empty() && !value.is(Role::Answer)) {
                 return Self(format!("{}\"{code}\"{after}", &whole[..start]));
             }
-            rest = after.trim_start();
+            unchecked = after.trim_start();
         }
         Self(whole.to_owned())
     }
