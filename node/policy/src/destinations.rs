@@ -10,8 +10,9 @@ use crate::{
 
 const SMTP_PORT: u16 = 25;
 
-/// The connections that the large providers tolerate. They publish no rates, which depend on the
-/// sender's reputation, so these are learned. docs/reference/routing.md lists them too.
+/// The name and MX host patterns of each large provider, and the number of connections that it
+/// tolerates. They publish no rates, which depend on the sender's reputation, so these are learned.
+/// docs/reference/routing.md lists them too.
 const PROVIDERS: [(&str, &str, u32); 7] = [
     ("google", "*.google.com *.googlemail.com", 20),
     ("outlook", "*.olc.protection.outlook.com", 10),
@@ -22,6 +23,7 @@ const PROVIDERS: [(&str, &str, u32); 7] = [
     ("orange", "*.orange.fr", 2),
 ];
 
+/// The built-in rules. A statement with the same name replaces one.
 pub(crate) static DEFAULTS: LazyLock<[DestinationRule; PROVIDERS.len()]> = LazyLock::new(|| {
     PROVIDERS.map(|(name, hosts, connections)| DestinationRule {
         name: name.to_owned(),
@@ -50,18 +52,20 @@ pub struct DestinationRule {
 
 impl DestinationLimits {
     /// Returns the name of the queue in which a delivery waits, which is the same on all nodes, and
-    /// the rule for it. Mail for our own domains (`is_own`) has its own queue, unless a statement
+    /// the rule for it. Mail for our own domains (`is_own_domain`) has its own queue, unless a statement
     /// of the policy applies.
     #[must_use]
     pub fn of<'a>(
         &'a self,
-        to: &'a Destination,
-        is_own: bool,
+        destination: &'a Destination,
+        is_own_domain: bool,
     ) -> (Cow<'a, str>, Option<&'a DestinationRule>) {
-        let Some(host) = to.best_host() else {
-            return (format!("transport {}", to.transport).into(), None);
+        let Some(host) = destination.best_host() else {
+            return (format!("transport {}", destination.transport).into(), None);
         };
-        if let Some(rule) = self.0.iter().find(|rule| rule.applies(&host.name, &to.transport)) {
+        if let Some(rule) =
+            self.0.iter().find(|rule| rule.applies(&host.name, &destination.transport))
+        {
             let name = if rule.hosts.is_empty() {
                 format!("{} ({})", host_and_port(host), rule.name).into()
             } else {
@@ -71,10 +75,10 @@ impl DestinationLimits {
         }
 
         let mut defaults = DEFAULTS.iter().filter(|default| !self.defines(&default.name));
-        let rule = defaults.find(|rule| rule.applies(&host.name, &to.transport));
+        let rule = defaults.find(|rule| rule.applies(&host.name, &destination.transport));
         let mut name = rule.map_or_else(|| host_and_port(host), |rule| Cow::Borrowed(&*rule.name));
         // LMTP carries no outgoing mail, so it needs no second queue.
-        if is_own && to.protocol == Protocol::Smtp {
+        if is_own_domain && destination.protocol == Protocol::Smtp {
             name = [&name, " (own domains)"].concat().into();
         }
         (name, rule)
@@ -87,10 +91,12 @@ impl DestinationLimits {
     /// Whether a reply from `host` may affect the whole queue of a destination. Not all of its hosts
     /// qualify, because anybody can list a provider's host as their first MX and their own behind it.
     #[must_use]
-    pub fn speaks_for_queue(&self, to: &Destination, host: &str) -> bool {
-        let rule = self.of(to, false).1.filter(|rule| !rule.hosts.is_empty());
-        to.best_host().is_some_and(|best| best.name == host)
-            || rule.is_some_and(|rule| rule.applies(host, &to.transport))
+    pub fn speaks_for_queue(&self, destination: &Destination, host: &str) -> bool {
+        let is_own_domain = false;
+        let (_, rule) = self.of(destination, is_own_domain);
+        let rule = rule.filter(|rule| !rule.hosts.is_empty());
+        destination.best_host().is_some_and(|best| best.name == host)
+            || rule.is_some_and(|rule| rule.applies(host, &destination.transport))
     }
 }
 
@@ -105,8 +111,8 @@ impl DestinationRule {
 /// Matches a host name against a pattern that may begin with `*`, ignoring case.
 fn matches_host(pattern: &str, host: &[u8]) -> bool {
     match pattern.strip_prefix('*') {
-        Some(end) => {
-            host[host.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end.as_bytes())
+        Some(suffix) => {
+            host[host.len().saturating_sub(suffix.len())..].eq_ignore_ascii_case(suffix.as_bytes())
         }
         None => host.eq_ignore_ascii_case(pattern.as_bytes()),
     }

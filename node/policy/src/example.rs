@@ -108,19 +108,19 @@ fn user_table(accounts: &[(String, String)], value: impl Fn(&str, &str) -> Strin
     text
 }
 
-/// The addresses of each node, and those that a load balancer would own.
+/// Returns the table `addrparams`, with the addresses of each node and of a load balancer.
 fn addrparams(nodes: u16) -> String {
-    const KINDS: [&str; 3] = [
+    const PERSONALITIES: [&str; 3] = [
         "name=mx.cam.ac.uk acl=mx",
         "name=ppsw.cam.ac.uk acl=smart",
         "name=smtp.hermes.cam.ac.uk acl=submit domain=hermes.cam.ac.uk msgsizelim=25M",
     ];
     let mut text = "# Parameters of our addresses.\n".to_owned();
-    // The first kind gets 127.10.0.11 at the load balancer, and 127.10.N.1 at node N.
-    for (index, kind) in KINDS.iter().enumerate() {
-        let _ = writeln!(text, "127.10.0.{} {kind}", index + 11);
+    // The first personality gets 127.10.0.11 at the load balancer, and 127.10.N.1 at node N.
+    for (index, personality) in PERSONALITIES.iter().enumerate() {
+        let _ = writeln!(text, "127.10.0.{} {personality}", index + 11);
         for node in 1..=nodes {
-            let _ = writeln!(text, "127.10.{node}.{} {kind}", index + 1);
+            let _ = writeln!(text, "127.10.{node}.{} {personality}", index + 1);
         }
     }
     text
@@ -151,7 +151,7 @@ fn policy(smtp_port: u16, filters: &[(&str, &str)]) -> io::Result<String> {
             block.set_children(inner);
         }
     }
-    each_node(&mut document, &mut |node| adapt_node(node, smtp_port, filters));
+    visit_nodes(&mut document, &mut |node| adapt_node(node, smtp_port, filters));
     Ok(without_missing_filters(document.to_string(), filters))
 }
 
@@ -180,7 +180,7 @@ fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
                 }
             }
             (_, Some("dnslists")) => {
-                let lists = entry.value().as_string().map(dns_lists).unwrap_or_default();
+                let lists = entry.value().as_string().map(replacement_dns_list).unwrap_or_default();
                 set_value(entry, KdlValue::String(lists));
             }
             _ => {}
@@ -192,12 +192,12 @@ fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
 /// KDL's `/-`, so that people still see how to use them.
 fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String {
     let has_scores = filters.iter().any(|(kind, _)| SPAM_FILTER_KINDS.contains(kind));
-    for (is_possible, start) in [
+    for (has_needed_filter, start) in [
         (!filters.is_empty(), "filters {"),
         (!filters.is_empty(), "require passes=\"virus spam\""),
         (has_scores, "deny    score-over="),
     ] {
-        if !is_possible {
+        if !has_needed_filter {
             text = text.replace(start, &format!("/- {start}"));
         }
     }
@@ -221,19 +221,19 @@ fn running_filters(names: &str, filters: &[(&str, &str)]) -> String {
     kinds.join(" ")
 }
 
-/// Replaces a DNS list. Lists of names keep their subject.
-fn dns_lists(lists: &str) -> String {
+/// Returns [`DNS_LIST`] in place of `lists`. The name to look up, which follows a `/`, is kept.
+fn replacement_dns_list(lists: &str) -> String {
     match lists.split_once('/') {
         Some((_, subject)) => format!("{DNS_LIST}/{subject}"),
         None => DNS_LIST.to_owned(),
     }
 }
 
-fn each_node(document: &mut KdlDocument, change: &mut dyn FnMut(&mut KdlNode)) {
+fn visit_nodes(document: &mut KdlDocument, change: &mut dyn FnMut(&mut KdlNode)) {
     for node in document.nodes_mut() {
         change(node);
         if let Some(children) = node.children_mut() {
-            each_node(children, change);
+            visit_nodes(children, change);
         }
     }
 }

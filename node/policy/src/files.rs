@@ -65,35 +65,36 @@ pub fn read_tree_with(
     dir: &Path,
     convert: &mut dyn FnMut(&str, Vec<u8>) -> Vec<u8>,
 ) -> Result<BTreeMap<String, Vec<u8>>, Vec<FileError>> {
-    let mut tree = Tree { files: BTreeMap::new(), errors: Vec::new(), convert };
-    tree.directory(dir, "", 0);
-    if tree.errors.is_empty() { Ok(tree.files) } else { Err(tree.errors) }
+    let mut reader = TreeReader { files: BTreeMap::new(), errors: Vec::new(), convert };
+    reader.add_directory(dir, "", 0);
+    if reader.errors.is_empty() { Ok(reader.files) } else { Err(reader.errors) }
 }
 
 /// Collects the files and errors during a walk through the configuration directory.
-struct Tree<'a> {
+struct TreeReader<'a> {
     files: BTreeMap<String, Vec<u8>>,
     errors: Vec<FileError>,
     convert: &'a mut dyn FnMut(&str, Vec<u8>) -> Vec<u8>,
 }
 
-impl Tree<'_> {
+impl TreeReader<'_> {
     /// Reads a directory recursively. `prefix` is its relative path with a final `/`, or empty.
-    fn directory(&mut self, dir: &Path, prefix: &str, depth: usize) {
+    fn add_directory(&mut self, dir: &Path, prefix: &str, depth: usize) {
         let entries = match fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(entries) => entries,
-            Err(e) => return self.error(dir, format!("cannot be listed: {e}")),
+            Err(e) => return self.add_error(dir, format!("cannot be listed: {e}")),
         };
         for entry in entries {
             let path = entry.path();
             let Ok(name) = entry.file_name().into_string() else {
-                self.error(&path, "its name is not UTF-8; rename it".to_owned());
+                self.add_error(&path, "its name is not UTF-8; rename it".to_owned());
                 continue;
             };
             if name.starts_with('.') || name.ends_with('~') || (depth == 0 && name == TESTS) {
                 continue;
             }
-            // The directory of a domain may have capital letters in its name.
+            // Below the top, only files are ignored: a directory such as `README.example` may be
+            // that of a domain.
             if repository::is_ignored(&name, depth == 0) && (depth == 0 || !path.is_dir()) {
                 continue;
             }
@@ -101,35 +102,36 @@ impl Tree<'_> {
             // `entry.file_type()` would not follow symbolic links.
             match fs::metadata(&path) {
                 Ok(meta) if meta.is_dir() && depth >= CONFIGURATION_DEPTH_MAX => {
-                    self.error(&path, "directories are nested too deeply here".to_owned());
+                    self.add_error(&path, "directories are nested too deeply here".to_owned());
                 }
                 Ok(meta) if meta.is_dir() => {
-                    self.directory(&path, &format!("{key}/"), depth + 1);
+                    self.add_directory(&path, &format!("{key}/"), depth + 1);
                 }
                 Ok(_) => match read(&path, limits::TABLE_BYTES_MAX) {
-                    Ok(content) => self.file(&path, &key, content),
-                    Err(e) => self.error(&path, format!("cannot be read: {e}")),
+                    Ok(content) => self.add_file(&path, &key, content),
+                    Err(e) => self.add_error(&path, format!("cannot be read: {e}")),
                 },
-                Err(e) => self.error(&path, format!("cannot be read: {e}")),
+                Err(e) => self.add_error(&path, format!("cannot be read: {e}")),
             }
         }
     }
 
-    fn file(&mut self, path: &Path, key: &str, content: Vec<u8>) {
+    /// Converts the content of a file, and stores it under `key`, its relative path.
+    fn add_file(&mut self, path: &Path, key: &str, content: Vec<u8>) {
         let key = canonical_path(key);
         let content = match as_utf8((self.convert)(&key, content)) {
             Ok(content) => content,
-            Err(error) => return self.error(path, error.to_string()),
+            Err(error) => return self.add_error(path, error.to_string()),
         };
         if self.files.insert(key.to_string(), content).is_some() {
-            self.error(
+            self.add_error(
                 path,
                 format!("{key} appears twice, under two spellings of one domain; remove one"),
             );
         }
     }
 
-    fn error(&mut self, path: &Path, what: String) {
+    fn add_error(&mut self, path: &Path, what: String) {
         self.errors.push(FileError { path: path.to_owned(), what });
     }
 }

@@ -1,4 +1,7 @@
 //! Checks files for content that loads, but that mail delivery cannot use.
+//!
+//! Such a *fault* causes new files to be refused. In files that are already stored, it is only
+//! logged, so that they stay usable.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -25,8 +28,9 @@ pub fn faults(dir: &Path) -> Vec<TableError> {
 #[must_use]
 pub fn faults_of(files: &BTreeMap<String, Vec<u8>>) -> Vec<TableError> {
     let Ok(configuration) = Configuration::from_files(files) else { return Vec::new() };
-    let policy = files.get(POLICY).map(|text| configuration.routes().policy_faults(text));
-    let mut faults = policy.unwrap_or_default();
+    let policy_faults = files.get(POLICY).map(|text| configuration.routes().policy_faults(text));
+    let mut faults = policy_faults.unwrap_or_default();
+    // The closures select the files to check by their paths.
     faults.extend(configuration.routes().faults(&|_| true));
     faults.extend(configuration.action_faults(&|_| true));
     faults

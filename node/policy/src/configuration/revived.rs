@@ -1,4 +1,5 @@
-//! Lists the access that another configuration gives, and this one does not.
+//! Lists the access that a rollback would *revive*: the passwords, rights and relay networks that
+//! an earlier configuration has, and the current one does not.
 
 use std::{collections::HashSet, net::IpAddr};
 
@@ -7,80 +8,88 @@ use ipnet::IpNet;
 use super::{Configuration, grants::grants_in};
 use crate::{accounts::PASSWORDS, acl::relay::networks::networks_of};
 
-/// The networks of one personality for which a session is simulated. Changed ones come first.
+/// Maximum number of networks per personality for which a session is simulated. Networks that have
+/// changed are tried first.
 const NETWORKS_MAX: usize = 2_000;
 
 impl Configuration {
     /// Describes each password, right and relay network that a rollback to `earlier` brings back.
     pub async fn revived_by(&self, earlier: &Self) -> Vec<String> {
-        let mut items = self.revived_networks(earlier).await;
-        items.extend(self.revived_rights(earlier));
-        items.extend(self.revived_passwords(earlier));
-        items
+        let mut descriptions = self.revived_networks(earlier).await;
+        descriptions.extend(self.revived_rights(earlier));
+        descriptions.extend(self.revived_passwords(earlier));
+        descriptions
     }
 
     fn revived_passwords(&self, earlier: &Self) -> Vec<String> {
-        let mut items = Vec::new();
+        let mut descriptions = Vec::new();
         for (user, hash, _) in earlier.tables().entries(PASSWORDS) {
             match self.tables().get(PASSWORDS, user) {
+                // A disabled password gives no access.
                 _ if hash.starts_with(['*', '!']) => {}
-                Some(present) if present == hash => {}
-                Some(_) => items.push(format!("an earlier password of {user}")),
-                None => items.push(format!("the removed password of {user}")),
+                Some(current_hash) if current_hash == hash => {}
+                Some(_) => descriptions.push(format!("an earlier password of {user}")),
+                None => descriptions.push(format!("the removed password of {user}")),
             }
         }
-        items.sort();
-        items
+        descriptions.sort();
+        descriptions
     }
 
     fn revived_rights(&self, earlier: &Self) -> Vec<String> {
-        let mut items = Vec::new();
-        let now = self.tables();
-        let then = earlier.tables();
-        for table in then.names().filter(|table| !then.shares(now, table)) {
-            let present: HashSet<_> = grants_in(now, table).into_iter().collect();
-            for grant in grants_in(then, table) {
+        let mut descriptions = Vec::new();
+        let current_tables = self.tables();
+        let earlier_tables = earlier.tables();
+        for table in
+            earlier_tables.names().filter(|table| !earlier_tables.shares(current_tables, table))
+        {
+            let current_grants: HashSet<_> = grants_in(current_tables, table).into_iter().collect();
+            for grant in grants_in(earlier_tables, table) {
                 let (name, _) = grant;
-                if !present.contains(&grant)
-                    || grants_more(then.get(table, name), now.get(table, name))
+                if !current_grants.contains(&grant)
+                    || grants_more(earlier_tables.get(table, name), current_tables.get(table, name))
                 {
-                    items.push(format!("the rights of {name} in {table}"));
+                    descriptions.push(format!("the rights of {name} in {table}"));
                 }
             }
         }
-        items.sort();
-        items.dedup();
-        items
+        descriptions.sort();
+        descriptions.dedup();
+        descriptions
     }
 
     async fn revived_networks(&self, earlier: &Self) -> Vec<String> {
-        let mut items = Vec::new();
+        let mut descriptions = Vec::new();
         for personality in earlier.personality_names() {
-            let now = self.networks(&personality);
-            let then = earlier.networks(&personality);
+            let current_networks = self.networks(&personality);
+            let earlier_networks = earlier.networks(&personality);
             // An exception that disappears opens its network too.
-            let mut changed: Vec<&IpNet> = then.symmetric_difference(&now).collect();
+            let mut changed: Vec<&IpNet> =
+                earlier_networks.symmetric_difference(&current_networks).collect();
             changed.sort();
             if changed.len() > NETWORKS_MAX {
                 let count = changed.len() - NETWORKS_MAX;
-                items.push(format!("perhaps relaying for {count} networks that were not checked"));
+                descriptions
+                    .push(format!("perhaps relaying for {count} networks that were not checked"));
             }
-            for network in changed.into_iter().chain(then.intersection(&now)).take(NETWORKS_MAX) {
+            let unchanged = earlier_networks.intersection(&current_networks);
+            for network in changed.into_iter().chain(unchanged).take(NETWORKS_MAX) {
                 if self.is_opened_by(earlier, &personality, *network).await {
-                    items.push(format!("relaying for {network}"));
+                    descriptions.push(format!("relaying for {network}"));
                 }
             }
         }
-        items.sort();
-        items.dedup();
-        items
+        descriptions.sort();
+        descriptions.dedup();
+        descriptions
     }
 
     fn networks(&self, personality: &str) -> HashSet<IpNet> {
         networks_of(self.acls(), personality).into_iter().map(|it| it.net).collect()
     }
 
-    /// Tries both ends of a network, because one of them may be in a narrower network that stays.
+    /// Whether `earlier` relays for a network, and this configuration does not. Its first and last
+    /// addresses are both tried, because one may be in a narrower network that still relays.
     async fn is_opened_by(&self, earlier: &Self, personality: &str, network: IpNet) -> bool {
         for client in [network.network(), network.broadcast()] {
             if earlier.relays_through(personality, client).await
@@ -105,9 +114,9 @@ impl Configuration {
 /// Whether the value of an entry has a word that another one lacks, such as an address or a role.
 fn grants_more(value: Option<&str>, other: Option<&str>) -> bool {
     let separators = [',', ' ', '\t'];
-    let known: HashSet<&str> = other.unwrap_or_default().split(separators).collect();
+    let other_words: HashSet<&str> = other.unwrap_or_default().split(separators).collect();
     let mut words = value.unwrap_or_default().split(separators);
-    words.any(|word| !word.is_empty() && !known.contains(word))
+    words.any(|word| !word.is_empty() && !other_words.contains(word))
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
-//! Which addresses of a node offer a service. Where the configuration lacks one, the fault is ours,
-//! so clients are told to try again.
+//! Decides which addresses of a node offer a service. Where the configuration lacks one, the fault
+//! is ours, so clients are told to try again.
+//!
+//! A *personality* is the name and ACL with which the node answers a connection. A connection
+//! without one gets the ACL `local`, which may admit only the node's own machine.
 
 use std::{
     collections::BTreeSet,
@@ -24,6 +27,7 @@ impl Configuration {
     /// node runs before the first push.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
+        // The one ACL is the built-in `local`.
         !self.defines_local && self.acls.len() == 1 && self.routing.routers.is_empty()
     }
 
@@ -37,28 +41,35 @@ impl Configuration {
     /// meant for them too. An address or port that is `None` is known only for each connection.
     #[must_use]
     pub fn serves_at(&self, server: Option<IpAddr>, port: Option<u16>, service: Service) -> bool {
-        let table = &self.definitions.personalities;
-        server.map_or_else(|| table.all().next().is_some(), |server| table.is_own(server))
+        let personalities = &self.definitions.personalities;
+        let is_in_addrparams = server.map_or_else(
+            || personalities.all().next().is_some(),
+            |server| personalities.is_own(server),
+        );
+        is_in_addrparams
             || self.definitions.server.serves(server, port, service)
-            || self.local_hosts().is_none()
+            || self.local_acl_restrictions().is_none()
     }
 
-    /// Returns the server addresses and the ports by which personalities are selected, beginning
-    /// with the address for strangers. `other` stands for all addresses that the policy does not name.
-    pub(crate) fn example_listeners(&self, other: IpAddr) -> (Vec<IpAddr>, Vec<u16>) {
+    /// Returns the server addresses and the ports by which personalities are selected. Mail
+    /// exchangers come first, and loopback addresses last. `unnamed_address` stands for all
+    /// addresses that the policy does not name.
+    pub(crate) fn example_listeners(&self, unnamed_address: IpAddr) -> (Vec<IpAddr>, Vec<u16>) {
         let Definitions { personalities, server, .. } = &self.definitions;
         let mut servers: Vec<IpAddr> = personalities.acls().into_values().collect();
-        if server.serves(Some(other), None, Service::Smtp) {
-            servers.push(other);
+        if server.serves(Some(unnamed_address), None, Service::Smtp) {
+            servers.push(unnamed_address);
         }
 
-        let named: BTreeSet<SocketAddr> =
+        let named_listeners: BTreeSet<SocketAddr> =
             self.personality_names().iter().flat_map(|acl| server.entrances(acl)).collect();
-        let addresses: BTreeSet<IpAddr> = named.iter().map(SocketAddr::ip).collect();
+        let addresses: BTreeSet<IpAddr> = named_listeners.iter().map(SocketAddr::ip).collect();
         servers.extend(addresses.into_iter().filter(|address| !address.is_unspecified()));
-        servers.sort_by_key(|server| (server.is_loopback(), !self.is_mx_for(other, *server)));
+        servers.sort_by_key(|server| {
+            (server.is_loopback(), !self.is_mx_for(unnamed_address, *server))
+        });
 
-        let ports: BTreeSet<u16> = named.iter().map(SocketAddr::port).collect();
+        let ports: BTreeSet<u16> = named_listeners.iter().map(SocketAddr::port).collect();
         (servers, ports.into_iter().filter(|port| *port != 0).collect())
     }
 
@@ -77,14 +88,15 @@ impl Configuration {
             return None;
         }
         let client = Subject::Host(connection.client.ip(), None, Some(connection.server.ip()));
-        if self.local_hosts()?.iter().any(|list| self.definitions.holds(list, client)) {
+        if self.local_acl_restrictions()?.iter().any(|list| self.definitions.holds(list, client)) {
             return None;
         }
         Some("No service is configured at this address, please try later")
     }
 
-    /// The hosts that the ACL `local` admits, if that is only the machine itself.
-    fn local_hosts(&self) -> Option<Vec<&List>> {
+    /// Returns the host lists that restrict the ACL `local` to the machine itself, or `None` if it
+    /// is not restricted in this way.
+    fn local_acl_restrictions(&self) -> Option<Vec<&List>> {
         localhost_only_lists(self.acls().get(LOCAL)?, &self.definitions.lists)
     }
 }

@@ -37,10 +37,10 @@ use crate::{
 const EXAMPLES_OF_TABLE_MAX: usize = 4;
 
 /// Addresses that `policy check` tries for each personality.
-const EXAMPLES_MAX: usize = 64;
+const EXAMPLE_HOSTS_MAX: usize = 64;
 
 /// Names in certificates that `policy check` tries.
-const CERTIFICATES_MAX: usize = 8;
+const CERTIFICATE_NAMES_MAX: usize = 8;
 
 /// The reason why the author's domain signs a message, or does not. See [`Self::signs`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +124,7 @@ impl Configuration {
             None => {}
         }
         let acl = &self.definitions.personality(connection.ends()).acl;
-        if let Some(refusal) = self.unsigned_personality(acl) {
+        if let Some(refusal) = self.reason_acl_is_unsigned(acl) {
             return refusal;
         }
 
@@ -144,7 +144,7 @@ impl Configuration {
         given_sender: &str,
     ) -> Signing {
         let verifier = self.simulated_verifier();
-        let mut first = None;
+        let mut first_reason = None;
         for author in transaction.authors.addresses() {
             let domain = AddrSpec::new(author).canonical_domain();
             let reason = match user.owns(author, &verifier).await {
@@ -156,9 +156,9 @@ impl Configuration {
                 }
                 None => return Signing::NotUsersAddress,
             };
-            first.get_or_insert(reason);
+            first_reason.get_or_insert(reason);
         }
-        first.unwrap_or(Signing::NoClearAuthor)
+        first_reason.unwrap_or(Signing::NoClearAuthor)
     }
 
     /// Whether `dkim_relay_domains` lets relay hosts have the mail of this author signed.
@@ -167,8 +167,8 @@ impl Configuration {
         self.definitions.holds(list, Subject::Domain(&AddrSpec::new(author).canonical_domain()))
     }
 
-    /// Decides like [`Self::signing`] about a message whose envelope has no provenance, because an
-    /// older version has accepted it from a client.
+    /// Decides like [`Self::signing`] about a message that an older version has queued without
+    /// recording the kind of its sender. The client's connection is rebuilt from the envelope.
     pub async fn signing_of_queued(
         &self,
         envelope: &Envelope,
@@ -206,7 +206,7 @@ impl Configuration {
     pub async fn signing_summary(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for acl in &self.personality_names() {
-            let mut line = match self.unsigned_personality(acl) {
+            let mut line = match self.reason_acl_is_unsigned(acl) {
                 Some(reason) => format!("ACL {acl:?}: no mail is signed, because {reason}."),
                 None => {
                     let hosts = self.clause_about_relay_hosts(acl).await;
@@ -249,7 +249,7 @@ impl Configuration {
     }
 
     /// Returns the reason why mail through an ACL is not signed, whoever sends it.
-    fn unsigned_personality(&self, acl: &str) -> Option<Signing> {
+    fn reason_acl_is_unsigned(&self, acl: &str) -> Option<Signing> {
         match &self.options().dkim_personalities {
             Some(names) if names.iter().any(|name| name == acl) => None,
             Some(_) => Some(Signing::OtherPersonality),
@@ -271,7 +271,7 @@ impl Configuration {
                 _ => {}
             }
         }
-        names.truncate(CERTIFICATES_MAX);
+        names.truncate(CERTIFICATE_NAMES_MAX);
         for name in names {
             if let Some(host) = self.example_relay_host(acl, Some(name.as_str())).await {
                 return Some(format!("{host} with a certificate for {name}"));
@@ -280,32 +280,38 @@ impl Configuration {
         None
     }
 
-    /// Tries the addresses that an ACL and its personalities name, until one is that of a relay host.
-    /// With `certified`, it must need a certificate for this name to be one.
-    async fn example_relay_host(&self, acl: &str, certified: Option<&str>) -> Option<IpAddr> {
+    /// Returns the first relay host among the addresses that an ACL and its personalities name.
+    /// With `certificate_name`, the host must be able to relay only with a certificate for that
+    /// name.
+    async fn example_relay_host(
+        &self,
+        acl: &str,
+        certificate_name: Option<&str>,
+    ) -> Option<IpAddr> {
         let mut clients = Vec::new();
         let choices = self.definitions.server.choices.iter().filter(|it| it.personality.acl == acl);
         for list in choices.filter_map(|choice| choice.selector.hosts.as_ref()) {
-            self.add_hosts(list, &mut clients);
+            self.add_example_hosts(list, &mut clients);
         }
         clients.extend(self.accepted_clients());
         for list in evaluate::host_lists(self.acls(), acl) {
-            self.add_hosts(list, &mut clients);
+            self.add_example_hosts(list, &mut clients);
         }
-        if certified.is_some() {
+        if certificate_name.is_some() {
             clients.extend(STRANGERS);
         }
 
         for client in clients {
-            for plain in self.connections_to(acl, client) {
-                let mut connection = plain.clone();
-                if let Some(name) = certified {
+            for without_certificate in self.connections_to(acl, client) {
+                let mut connection = without_certificate.clone();
+                if let Some(name) = certificate_name {
                     let names = vec![name.to_owned()];
                     connection.tls = Some(CIPHER.to_owned());
                     connection.certificate = Some(ClientCertificate { names, ..<_>::default() });
                 }
                 if self.becomes_relay_host(connection).await
-                    && (certified.is_none() || !self.becomes_relay_host(plain).await)
+                    && (certificate_name.is_none()
+                        || !self.becomes_relay_host(without_certificate).await)
                 {
                     return Some(client);
                 }
@@ -327,9 +333,9 @@ impl Configuration {
     }
 
     /// Adds example addresses for the items of a list of hosts.
-    fn add_hosts(&self, list: &List, hosts: &mut Vec<IpAddr>) {
+    fn add_example_hosts(&self, list: &List, hosts: &mut Vec<IpAddr>) {
         for item in &list.items {
-            if hosts.len() >= EXAMPLES_MAX {
+            if hosts.len() >= EXAMPLE_HOSTS_MAX {
                 return;
             }
             match &item.matcher {
@@ -344,7 +350,7 @@ impl Configuration {
                 // The recursion ends: lists that contain themselves do not compile.
                 Matcher::Named(index) => {
                     if let Some(list) = self.definitions.lists.get(*index) {
-                        self.add_hosts(list, hosts);
+                        self.add_example_hosts(list, hosts);
                     }
                 }
                 Matcher::Glob(_)

@@ -1,4 +1,5 @@
-//! A simulated world, for finding out what the rules would say.
+//! Stand-ins for the DNS, callouts and load metrics, with which the rules can be run without a real
+//! session. The *stranger* is a made-up client that the policy knows nothing about.
 
 use std::{
     net::{IpAddr, Ipv4Addr},

@@ -40,13 +40,14 @@ pub enum SiteLimit {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpamLimits {
     pub scoring: Scoring,
+    /// The limit for marking a message with a header or a prefix to its subject.
     pub junk: SiteLimit,
     pub hold: SiteLimit,
     pub reject: SiteLimit,
 }
 
 impl Configuration {
-    /// Returns the limits for an address. Rules that have further conditions are left out.
+    /// Returns the limits for an address. Only rules that test nothing but the score count.
     pub async fn spam_limits(&self, address: &str) -> SpamLimits {
         let mut limits = SpamLimits::default();
         let Some((acl, mut connection)) = self.connection_from_internet() else { return limits };
@@ -69,11 +70,12 @@ impl Configuration {
 
         // Simulate `RCPT` to get the recipient's settings, and take the lowest threshold that the
         // rules have for each action.
-        let world = permissive_context(connection.client.ip());
-        let decision = self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &world).await;
+        let eval_context = permissive_context(connection.client.ip());
+        let decision =
+            self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &eval_context).await;
         for rule in evaluate::reachable_rules(self.acls(), acl, Stage::Data) {
             if let Some(score) = threshold(rule, &decision.recipient_settings)
-                && let Some(limit) = limits.set_by(rule)
+                && let Some(limit) = limits.limit_for_action_of(rule)
             {
                 *limit = SiteLimit::Over(score).min(*limit);
             }
@@ -84,7 +86,7 @@ impl Configuration {
 
 impl SpamLimits {
     /// Returns the limit for the action that a rule takes.
-    fn set_by(&mut self, rule: &Rule) -> Option<&mut SiteLimit> {
+    fn limit_for_action_of(&mut self, rule: &Rule) -> Option<&mut SiteLimit> {
         if matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Discard) {
             Some(&mut self.reject)
         } else if rule.steps.iter().any(|step| matches!(step, Step::Hold(_))) {
@@ -107,11 +109,15 @@ fn threshold(rule: &Rule, settings: &Settings) -> Option<i32> {
         Step::Test(test) => Some(test),
         _ => None,
     });
-    let only = tests.next().filter(|test| !test.negated && tests.next().is_none())?;
-    match &only.condition {
+    let test = tests.next()?;
+    if test.negated || tests.next().is_some() {
+        return None;
+    }
+    match &test.condition {
         Condition::ScoreOver(ScoreLimit::Fixed(score), _) => Some(*score),
         Condition::ScoreOver(ScoreLimit::Text(text), _) => {
-            hundredths(settings.by_name.get(text.setting()?)?.parse().ok()?)
+            let points = settings.by_name.get(text.setting()?)?;
+            hundredths(points.parse().ok()?)
         }
         _ => None,
     }

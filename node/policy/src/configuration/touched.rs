@@ -15,9 +15,10 @@ use crate::{
     },
 };
 
-/// The most added keys or changed aliases of one table that are all examined. Routing more would
-/// delay the push, so beyond this number only those with a [`Past`] count. A table that gains so
-/// many keys is being filled, and is not a list of cancelled users.
+/// Maximum number of added keys or changed aliases of one table that are all examined. Routing more
+/// would delay the push, so beyond this number an added key needs a stored record, and an alias
+/// must pass the [`AliasFilter`]. A table that gains so many keys is being filled, and is not a
+/// list of cancelled users.
 const EXAMINED_KEYS_MAX: usize = 20_000;
 
 /// The two sides of a change.
@@ -39,10 +40,12 @@ impl Change<'_> {
         }
 
         // Collect the added, changed and removed keys. Bulk changes of aliases are set aside in
-        // `many_aliases`, and filtered afterwards.
+        // `bulk_aliases`, and filtered afterwards.
         let mut addresses = BTreeSet::new();
-        let mut many_aliases = Vec::new();
+        let mut bulk_aliases = Vec::new();
         for table in tables {
+            // Skip tables that cannot list people. Only a domain's aliases imply a domain for their
+            // keys.
             let domain = match *table.split('/').collect::<Vec<_>>().as_slice() {
                 ["domains", domain, "aliases"] => Some(domain),
                 ["users", _] => None,
@@ -54,10 +57,12 @@ impl Change<'_> {
             }
             let changed: Vec<_> = old
                 .entries(table)
-                .filter(|(key, to, _)| new.get(table, key) != Some(*to))
+                .filter(|(key, value, _)| new.get(table, key) != Some(*value))
                 .collect();
-            if changed.len() > EXAMINED_KEYS_MAX && (domain.is_some() || self.has_aliases(table)) {
-                many_aliases.extend(changed.into_iter().map(|(key, to, _)| (key, to, domain)));
+            if changed.len() > EXAMINED_KEYS_MAX && (domain.is_some() || self.is_alias_table(table))
+            {
+                bulk_aliases
+                    .extend(changed.into_iter().map(|(key, value, _)| (key, value, domain)));
                 continue;
             }
             for (key, ..) in changed {
@@ -65,9 +70,11 @@ impl Change<'_> {
             }
         }
 
-        if !many_aliases.is_empty() {
-            let past = Past::new(self.before, &addresses);
-            for (key, _, domain) in many_aliases.iter().filter(|(key, to, _)| past.has(key, to)) {
+        if !bulk_aliases.is_empty() {
+            let alias_filter = AliasFilter::new(self.before, &addresses);
+            for (key, _, domain) in
+                bulk_aliases.iter().filter(|(key, value, _)| alias_filter.selects(key, value))
+            {
                 addresses.extend(self.addresses_of(key, *domain));
             }
         }
@@ -101,7 +108,7 @@ impl Change<'_> {
     }
 
     /// Whether a router has taken the values of a table as new addresses.
-    fn has_aliases(self, table: &str) -> bool {
+    fn is_alias_table(self, table: &str) -> bool {
         self.before.routing.routers.iter().any(|router| match &router.action {
             Action::Redirect { to: To::Text(to), .. } => is_value_in(to.pieces(), table),
             Action::Aliases(mapping) => mapping.search.tables.iter().any(|name| **name == *table),
@@ -109,27 +116,31 @@ impl Change<'_> {
         })
     }
 
-    /// Returns the address of a key, and its namesakes, whose ids may depend on it.
+    /// Returns the address of a key. For a user, this is the same local part in every user domain,
+    /// because the account ids of these namesakes may depend on each other.
     fn addresses_of(self, key: &str, domain: Option<&str>) -> Vec<String> {
         let (local, domain) = AddrSpec::new(key).parts_or(domain.unwrap_or_default());
-        let both = [self.before.routes(), self.after.routes()];
-        if domain.is_empty() || both.iter().any(|routes| routes.is_user_domain(domain)) {
-            let all: BTreeSet<_> = both.iter().flat_map(|routes| routes.namesakes(local)).collect();
-            return all.into_iter().collect();
+        let routes_of_both_sides = [self.before.routes(), self.after.routes()];
+        if domain.is_empty()
+            || routes_of_both_sides.iter().any(|routes| routes.is_user_domain(domain))
+        {
+            let addresses: BTreeSet<_> =
+                routes_of_both_sides.iter().flat_map(|routes| routes.namesakes(local)).collect();
+            return addresses.into_iter().collect();
         }
         vec![format!("{local}@{domain}")]
     }
 }
 
 /// The local parts that make an alias worth examining.
-struct Past {
+struct AliasFilter {
     /// The names that have a login, a right, a record or a history.
     names: HashSet<String>,
     /// The people who have left, or may be leaving. Their queued mail must not follow a catch-all.
     leavers: HashSet<String>,
 }
 
-impl Past {
+impl AliasFilter {
     fn new(configuration: &Configuration, touched: &BTreeSet<String>) -> Self {
         let tables = configuration.tables();
         let mut names = HashSet::new();
@@ -149,7 +160,7 @@ impl Past {
     }
 
     /// Whether an alias is one of the known names, or has a leaver among its targets.
-    fn has(&self, alias: &str, targets: &str) -> bool {
+    fn selects(&self, alias: &str, targets: &str) -> bool {
         self.names.contains(&local_part(alias))
             || items(targets).into_iter().any(|item| match item {
                 Item::Address(target) => self.leavers.contains(&local_part(target)),

@@ -41,6 +41,7 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> SenderKind {
+        // A rule has withdrawn all trust from this message with `control="external"`.
         if connection.is_external {
             return SenderKind::Stranger;
         }
@@ -48,11 +49,14 @@ impl Configuration {
             return SenderKind::User;
         }
         // The simulations are boxed, so that the future of every command does not grow.
-        connection.is_relay_host = connection.is_relay_host
-            || Box::pin(self.is_relay_host(connection, sender, eval_context)).await;
+        if !connection.is_relay_host {
+            connection.is_relay_host =
+                Box::pin(self.is_relay_host(connection, sender, eval_context)).await;
+        }
         let is_trusted = connection.is_relay_host
             || connection.dkim_signing == Some(DkimSwitch::OnForNamedClient)
-            || Box::pin(self.is_admitted(connection, sender, recipient, eval_context)).await;
+            || Box::pin(self.is_admitted_as_own_host(connection, sender, recipient, eval_context))
+                .await;
         if is_trusted { SenderKind::RelayHost } else { SenderKind::Stranger }
     }
 
@@ -72,17 +76,20 @@ impl Configuration {
         // Simulate a new transaction, first to a foreign domain and then to our postmaster.
         let postmaster = &format!("postmaster@{}", self.options().qualify_domain);
         let sender = sender.unwrap_or(postmaster);
-        let fresh = &mut connection.clone();
-        fresh.forget_message();
-        let is_inside = is_private(client);
-        if !self.accepts(Stage::Mail, fresh, sender, "", eval_context).await && !is_inside {
+        let simulated = &mut connection.clone();
+        simulated.forget_message();
+        let is_private_client = is_private(client);
+        if !self.accepts(Stage::Mail, simulated, sender, "", eval_context).await
+            && !is_private_client
+        {
             return false;
         }
-        if self.is_relay_host(fresh, sender, eval_context).await {
-            return is_inside || self.relays_outright_for(fresh, sender, eval_context).await;
+        if self.is_relay_host(simulated, sender, eval_context).await {
+            return is_private_client
+                || self.relays_outright_for(simulated, sender, eval_context).await;
         }
-        self.accepts(Stage::Rcpt, fresh, sender, postmaster, eval_context).await
-            && self.is_admitted(fresh, sender, postmaster, eval_context).await
+        self.accepts(Stage::Rcpt, simulated, sender, postmaster, eval_context).await
+            && self.is_admitted_as_own_host(simulated, sender, postmaster, eval_context).await
     }
 
     /// Whether the rules would let the client write to a foreign domain.
@@ -92,6 +99,7 @@ impl Configuration {
         sender: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
+        // Rules can change the connection, so they get a copy.
         self.accepts(Stage::Rcpt, &mut connection.clone(), sender, FOREIGN_ADDRESS, eval_context)
             .await
     }
@@ -104,9 +112,9 @@ impl Configuration {
         sender: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
-        let mut after = connection.clone();
-        self.accepts(Stage::Rcpt, &mut after, sender, FOREIGN_ADDRESS, eval_context).await
-            && after.variables == connection.variables
+        let mut after_rcpt = connection.clone();
+        self.accepts(Stage::Rcpt, &mut after_rcpt, sender, FOREIGN_ADDRESS, eval_context).await
+            && after_rcpt.variables == connection.variables
     }
 
     /// Whether the rules relay for the client because of who it is. If they relay for everybody who
@@ -136,7 +144,7 @@ impl Configuration {
 
     /// Whether the client uses a service for the site's own hosts that admits it for this recipient,
     /// and not others. Printers that may write only to the site's domains are such clients.
-    async fn is_admitted(
+    async fn is_admitted_as_own_host(
         &self,
         connection: &Connection,
         sender: &str,
@@ -174,8 +182,8 @@ impl Configuration {
     ) -> bool {
         // A stranger counts as accepted only if an address outside its network is accepted too,
         // because the policy might happen to trust the network of the made-up address.
-        'clients: for first in STRANGERS {
-            for client in [first, address_outside_network_of(first)] {
+        'clients: for made_up_address in STRANGERS {
+            for client in [made_up_address, address_outside_network_of(made_up_address)] {
                 let mut stranger = stranger_like(original, client);
                 for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
                     if !self.accepts(stage, &mut stranger, sender, recipient, eval_context).await {

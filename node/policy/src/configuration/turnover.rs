@@ -5,6 +5,10 @@
 //! still lasts has an `until_ms` of 0. An alias has no holder, but gets a [`Handover`] when it leads
 //! to somebody else.
 //!
+//! A mailbox is *listed* if a table names it. Its *standing*, or *presence*, says whether it has a
+//! login, a routed address and a mail store. A period is *pending* while a rollback replaces one
+//! holder by another.
+//!
 //! A *grant* is a table entry that gives a right to a name, such as an API token. The grants that a
 //! predecessor has left behind are recorded as *void*, so that a newcomer does not inherit them.
 //!
@@ -53,16 +57,16 @@ impl Configuration {
         if edited.is_empty() {
             addresses.extend(History::all(self.tables()).map(|(address, _)| address));
         }
-        let named = edited.iter().flat_map(|table| grants_in(after.tables(), table));
-        addresses.extend(named.map(|(name, _)| grantee(after.routes(), name)));
+        let edited_grants = edited.iter().flat_map(|table| grants_in(after.tables(), table));
+        addresses.extend(edited_grants.map(|(name, _)| grantee(after.routes(), name)));
 
         let mut entries = Vec::new();
         for address in &addresses {
-            let old = History::of(self.tables(), address);
-            let mut new = old.clone();
-            turnover.update(address, &mut new, touched.contains(address));
-            if new != old {
-                entries.push(new.table_line(address));
+            let old_history = History::of(self.tables(), address);
+            let mut new_history = old_history.clone();
+            turnover.update(address, &mut new_history, touched.contains(address));
+            if new_history != old_history {
+                entries.push(new_history.table_line(address));
             }
         }
         entries
@@ -94,7 +98,9 @@ impl Turnover<'_> {
         if let Some(last) = history.periods.last_mut()
             && (last.since_ms == now_ms || last.is_pending && last.since_ms > now_ms)
         {
-            last.is_pending &= cause != Cause::RolledBack;
+            if cause == Cause::RolledBack {
+                last.is_pending = false;
+            }
             return;
         }
         if cause == Cause::RolledBack {
@@ -124,10 +130,10 @@ impl Turnover<'_> {
             match new.filter(|new| after.still_has(new, before.standing(old))) {
                 Some(new) if is_touched => {
                     self.record_password_loss(history, address, &id);
-                    self.stay(history, old, id, &new);
+                    self.record_stay(history, old, id, &new);
                 }
-                Some(new) => self.stay(history, old, id, &new),
-                None if is_touched => self.leave(history, old, id),
+                Some(new) => self.record_stay(history, old, id, &new),
+                None if is_touched => self.record_departure(history, old, id),
                 None => {}
             }
             return;
@@ -135,7 +141,7 @@ impl Turnover<'_> {
 
         // Nobody has held the address as their main one.
         if is_touched && old.is_none() {
-            self.hand_over(address, history);
+            self.record_handover(address, history);
         }
         if let Some(new) = new {
             self.fill_vacancy(history, old.as_ref(), &new, is_touched);
@@ -160,7 +166,7 @@ impl Turnover<'_> {
             // Version 0.5.0 recorded a departure for a lost password, although the mailbox stayed.
             let inherits_mail =
                 was_listed && history.periods.last().is_some_and(Period::may_have_lost_password);
-            self.arrive(history, new);
+            self.record_arrival(history, new);
             if let Some(last) = history.periods.last_mut() {
                 last.inherits_mail = inherits_mail && last.is_of_new_person();
             }
@@ -185,12 +191,18 @@ impl Turnover<'_> {
         history.lost_passwords.retain(|lost| lost.digest != digest);
         let is_lost = self.after.routes().login_entry(address).is_none();
         if is_lost && !self.after.options().has_login_server() {
-            self.end_credentials(history, address, id, digest);
+            self.tie_credentials_to_lost_password(history, address, id, digest);
         }
     }
 
     /// Ties a person's tokens and application passwords to the lost password with this digest.
-    fn end_credentials(&self, history: &mut History, address: &str, id: &str, digest: String) {
+    fn tie_credentials_to_lost_password(
+        &self,
+        history: &mut History,
+        address: &str,
+        id: &str,
+        digest: String,
+    ) {
         let mut credentials = self.old_grants(address);
         credentials.retain(|grant| is_token(grant));
         let record = Account::of_record(id).record(self.before.tables()).unwrap_or_default();
@@ -204,18 +216,19 @@ impl Turnover<'_> {
     }
 
     /// Handles a mailbox that exists on both sides. A rollback may still give it an earlier holder.
-    fn stay(&self, history: &mut History, old: &Mailbox, id: String, new: &Mailbox) {
+    fn record_stay(&self, history: &mut History, old: &Mailbox, id: String, new: &Mailbox) {
         if let Some(earlier) =
             self.holder_at_rollback_target(history).filter(|earlier| *earlier != id)
         {
-            self.leave(history, old, id);
+            self.record_departure(history, old, id);
             let period = Period { is_pending: true, ..self.new_period(history, new, earlier) };
             history.begin_period(&new.address, period);
             return;
         }
         let revived = self.revived_grants(history, &new.address, &id);
         let Some(last) = history.periods.last_mut() else {
-            // A namesake comes or goes, which must not change whose record this is.
+            // The default id changes when the same local part appears in another user domain, or
+            // disappears from it. Store the present id, so that the person keeps their record.
             if self.after.routes().first_id(new) != id {
                 history.periods.push(Period { id, ..Period::default() });
             }
@@ -225,13 +238,14 @@ impl Turnover<'_> {
         if self.moment.cause == Cause::Push {
             last.until_ms = 0;
         }
-        // An entry that was removed, and is added again, means the present owner.
+        // A void grant that has been removed is forgotten, so that it applies to the present holder
+        // if it is added again.
         last.void_grants.retain(|grant| self.old_grants(&new.address).contains(grant));
         last.void_grants.extend(revived);
     }
 
     /// Ends the period of the person `id`, and records what is needed to recognize their return.
-    fn leave(&self, history: &mut History, old: &Mailbox, id: String) {
+    fn record_departure(&self, history: &mut History, old: &Mailbox, id: String) {
         let routes = self.before.routes();
         let standing = routes.standing(old);
         let mut held = self.old_grants(&old.address);
@@ -265,20 +279,20 @@ impl Turnover<'_> {
     }
 
     /// Begins a period for the holder of a new mailbox, who may be a returning person.
-    fn arrive(&self, history: &mut History, new: &Mailbox) {
+    fn record_arrival(&self, history: &mut History, new: &Mailbox) {
         // A change that has failed may have announced a new person, who never came.
         history.periods.pop_if(|last| {
             last.until_ms == 0
                 && last.is_of_new_person()
                 && !Account::of_record(&last.id).has_record(self.before.tables())
         });
-        let mut moved = None;
-        if let Some((id, former)) = self.moved_here(new) {
-            history.inherit_lost_passwords(self.before.routes().lost_passwords(&former));
-            moved = Some(id);
+        let mut moved_holder = None;
+        if let Some((id, former_address)) = self.holder_moving_to(new) {
+            history.inherit_lost_passwords(self.before.routes().lost_passwords(&former_address));
+            moved_holder = Some(id);
         }
         if history.periods.is_empty() {
-            if let Some(id) = moved {
+            if let Some(id) = moved_holder {
                 let presence = self.after.routes().standing(new);
                 history.periods.push(Period { id, presence, ..Period::default() });
                 return;
@@ -292,8 +306,8 @@ impl Turnover<'_> {
         }
 
         // If nothing identifies a returning person, the empty id stands for a new one.
-        let known = self.holder_at_rollback_target(history).or(moved);
-        let id = known.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
+        let known_holder = self.holder_at_rollback_target(history).or(moved_holder);
+        let id = known_holder.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
         let period = self.new_period(history, new, id);
         history.begin_period(&new.address, period);
     }
@@ -304,8 +318,9 @@ impl Turnover<'_> {
             .inherited_grants
             .get_or_init(|| Grants::new(self.before.tables(), self.after.routes()));
         let mut void_grants = inherited_grants.held_by(&new.address);
-        let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
-        let held_grants = own.map(|own| own.held_grants.clone()).unwrap_or_default();
+        let own_period = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
+        let held_grants =
+            own_period.map(|own_period| own_period.held_grants.clone()).unwrap_or_default();
         void_grants.retain(|grant| !held_grants.contains(grant));
         void_grants.extend(self.revived_grants(history, &new.address, &id));
         Period {
@@ -322,19 +337,21 @@ impl Turnover<'_> {
     /// Returns the grants of other people that a rollback brings back.
     fn revived_grants(&self, history: &History, address: &str, id: &str) -> Vec<String> {
         let is_rollback = matches!(self.moment.cause, Cause::Rollback { .. });
-        let others = history.periods.iter().filter(|it| it.id != id || id == NOBODY);
+        let periods_of_others = history.periods.iter().filter(|it| it.id != id || id == NOBODY);
         let grants_of_others: BTreeSet<&String> =
-            others.flat_map(|it| it.held_grants.iter().chain(&it.void_grants)).collect();
+            periods_of_others.flat_map(|it| it.held_grants.iter().chain(&it.void_grants)).collect();
         if !is_rollback || grants_of_others.is_empty() {
             return Vec::new();
         }
-        let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
-        let old = self.old_grants(address);
+        let own_period = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
+        let old_grants = self.old_grants(address);
         let new_grants =
             self.new_grants.get_or_init(|| Grants::new(self.after.tables(), self.after.routes()));
         let mut grants = new_grants.held_by(address);
-        grants.retain(|grant| grants_of_others.contains(grant) && !old.contains(grant));
-        grants.retain(|grant| own.is_none_or(|own| !own.held_grants.contains(grant)));
+        grants.retain(|grant| grants_of_others.contains(grant) && !old_grants.contains(grant));
+        grants.retain(|grant| {
+            own_period.is_none_or(|own_period| !own_period.held_grants.contains(grant))
+        });
         grants
     }
 
@@ -350,14 +367,15 @@ impl Turnover<'_> {
         let Cause::Rollback { pushed_ms } = self.moment.cause else { return None };
         // A rollback that takes away the new name of a rename gives the person their old one back.
         if let Some(renamed) = history.period_ended_by_rename(self.before.tables())
-            && let Some(new) = &renamed.moved_to
+            && let Some(new_address) = &renamed.moved_to
             && renamed.contains(pushed_ms)
-            && self.before.routes().present_address(&renamed.id, new).as_ref() == Some(new)
-            && self.after.routes().own_mailbox(new).is_none()
+            && self.before.routes().present_address(&renamed.id, new_address).as_ref()
+                == Some(new_address)
+            && self.after.routes().own_mailbox(new_address).is_none()
         {
             return Some(renamed.id.clone());
         }
-        // After a change that no rollback undoes, the version means the person of that change.
+        // A period that survives rollbacks counts even if it began after the target was pushed.
         let mut periods = history.periods.iter();
         let period = periods.rfind(|it| it.since_ms <= pushed_ms || it.survives_rollback)?;
         let applies = pushed_ms < period.since_ms || period.contains(pushed_ms);
@@ -380,7 +398,7 @@ impl Turnover<'_> {
 
     /// Returns the person whose mailbox moves here from another domain, and the address that
     /// becomes their alias.
-    fn moved_here(&self, new: &Mailbox) -> Option<(String, String)> {
+    fn holder_moving_to(&self, new: &Mailbox) -> Option<(String, String)> {
         let before = self.before.routes();
         before.namesakes(new.local()).iter().filter(|it| **it != new.address).find_map(|address| {
             let id = before.holder(&before.own_mailbox(address)?)?;
@@ -390,13 +408,13 @@ impl Turnover<'_> {
     }
 
     /// Notes that an alias no longer leads to the same person, whose mail the next one must not see.
-    fn hand_over(&self, address: &str, history: &mut History) {
+    fn record_handover(&self, address: &str, history: &mut History) {
         let before = self.before.routes();
         let after = self.after.routes();
         let shows_mail = self.before.offers(UserPage::Mail) || self.before.offers(UserPage::Spam);
         let may_be_login = before.is_user_domain(AddrSpec::new(address).domain());
-        let has_past = before.is_routed(address) || !history.handovers.is_empty();
-        if !has_past {
+        let has_been_in_use = before.is_routed(address) || !history.handovers.is_empty();
+        if !has_been_in_use {
             return;
         }
         let old = before.mailbox(address);
@@ -404,11 +422,12 @@ impl Turnover<'_> {
             return;
         }
         let new = after.mailbox(address);
-        let is_same = old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
+        let has_same_mailbox =
+            old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
         let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);
         let goes_to_new_account = may_be_login
             && new.is_some_and(|new| new.address != address && self.is_newly_listed(&new));
-        if (!is_same && (before.is_routed(address) || goes_to_new_account)) || is_deleted {
+        if (!has_same_mailbox && (before.is_routed(address) || goes_to_new_account)) || is_deleted {
             let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
             history.hand_over(Handover { id, at_ms: self.moment.now_ms, goes_to_new_account });
         }

@@ -76,6 +76,8 @@ impl Verifier for RouteVerifier<'_> {
         }
     }
 
+    /// Whether routing the address reaches or passes through `mailbox`. Extra copies that routers
+    /// make with `unseen` do not count.
     async fn leads_to(&self, request: &Request<'_>, mailbox: &str) -> bool {
         let context = MessageContext { personality: request.personality, ..<_>::default() };
         // Only the redirections matter, so no host is looked up.
@@ -99,6 +101,8 @@ impl Verifier for RouteVerifier<'_> {
         self.routes.may_use(user, grant)
     }
 
+    /// Returns the domain of the address if a DNS router applies to it, unless an earlier router
+    /// fails the whole domain.
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String> {
         let address = self.address_to_verify(request);
         let domain = AddrSpec::new(&address).domain();
@@ -186,10 +190,11 @@ impl RouteVerifier<'_> {
         address: &str,
         place: AddressPlace,
     ) -> Option<String> {
-        let set = reached.destination.client.changes.as_ref()?.rewriting.as_ref()?;
-        Some(self.routes.rewrites.apply_set(set, self.routes.definitions, address, place)?.new)
+        let rule_set = reached.destination.client.changes.as_ref()?.rewriting.as_ref()?;
+        Some(self.routes.rewrites.apply_set(rule_set, self.routes.definitions, address, place)?.new)
     }
 
+    /// Asks the next hop that routing has found, `reached`, whether it accepts the address.
     async fn call_out(
         &self,
         request: &Request<'_>,
@@ -213,8 +218,9 @@ impl RouteVerifier<'_> {
         let address = address.as_deref().unwrap_or(&reached.address);
 
         let calls_back = request.is_sender;
-        let question = CalloutRequest { address, destination, reverse_path, calls_back, options };
-        match self.callouts.ask(question).await {
+        let callout_request =
+            CalloutRequest { address, destination, reverse_path, calls_back, options };
+        match self.callouts.ask(callout_request).await {
             Answer::Yes => Verification::Yes,
             Answer::No(why) => Verification::No { why, by_host: true },
             Answer::Later(_) if options.defer_ok => Verification::Yes,

@@ -26,14 +26,14 @@ impl FixedDns {
     /// Adds an MX record.
     #[must_use]
     pub fn with_mx(mut self, domain: &str, preference: u16, host: &str) -> Self {
-        self.records(domain).mx.push(Mx { preference, host: host.to_owned() });
+        self.get_or_insert_records(domain).mx.push(Mx { preference, host: host.to_owned() });
         self
     }
 
     /// Adds an address record.
     #[must_use]
     pub fn with_address(mut self, host: &str, address: IpAddr) -> Self {
-        self.records(host).addresses.push(address);
+        self.get_or_insert_records(host).addresses.push(address);
         self
     }
 
@@ -53,38 +53,38 @@ impl FixedDns {
     /// Adds a TXT record.
     #[must_use]
     pub fn with_text(mut self, name: &str, text: &str) -> Self {
-        self.records(name).texts.push(text.to_owned());
+        self.get_or_insert_records(name).texts.push(text.to_owned());
         self
     }
 
     /// Makes all queries for this name fail temporarily (SERVFAIL).
     #[must_use]
     pub fn broken(mut self, name: &str) -> Self {
-        self.records(name).broken = true;
+        self.get_or_insert_records(name).broken = true;
         self
     }
 
     /// Makes the name exist without any records.
     #[must_use]
     pub fn empty(mut self, name: &str) -> Self {
-        self.records(name);
+        self.get_or_insert_records(name);
         self
     }
 
-    fn records(&mut self, name: &str) -> &mut Records {
+    fn get_or_insert_records(&mut self, name: &str) -> &mut Records {
         self.names.entry(name.to_ascii_lowercase()).or_default()
     }
 
     fn answer<T: Clone>(
         &self,
         name: &str,
-        part: impl Fn(&Records) -> &Vec<T>,
+        select_type: impl Fn(&Records) -> &Vec<T>,
     ) -> Result<Vec<T>, DnsError> {
         let records = self.names.get(&name.to_ascii_lowercase()).ok_or(DnsError::NoName)?;
         if records.broken {
             return Err(DnsError::Temporary("SERVFAIL".to_owned()));
         }
-        let found = part(records);
+        let found = select_type(records);
         if found.is_empty() { Err(DnsError::NoRecord) } else { Ok(found.clone()) }
     }
 }

@@ -28,12 +28,12 @@ where
     {
         return vec![work(only).await];
     }
-    let numbered = stream::iter(items.enumerate()).map(|(number, item)| {
-        let work = work(item);
-        async move { (number, work.await) }
+    let indexed = stream::iter(items.enumerate()).map(|(index, item)| {
+        let future = work(item);
+        async move { (index, future.await) }
     });
-    let mut results: Vec<_> = numbered.buffer_unordered(limit).collect().await;
-    results.sort_unstable_by_key(|(number, _)| *number);
+    let mut results: Vec<_> = indexed.buffer_unordered(limit).collect().await;
+    results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
 }
 
@@ -69,7 +69,7 @@ pub struct Tlsa {
 }
 
 impl fmt::Display for Tlsa {
-    /// As in a zone file.
+    /// Writes the record as in a zone file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {} ", self.usage, self.selector, self.matching)?;
         HEXLOWER.encode_write(&self.data, f)
@@ -81,7 +81,7 @@ impl fmt::Display for Tlsa {
 pub struct Dane {
     /// The TLSA base domain: the name of the host, or the target of its aliases.
     pub base: String,
-    /// Empty: DANE does not apply.
+    /// If there are no records, DANE does not apply.
     pub records: Vec<Tlsa>,
     /// Domains whose signed MX records lead to the host. Delivery adds them.
     pub domains: Vec<String>,

@@ -15,21 +15,21 @@ const ANSWERS: &str = include_str!("answers.txt");
 
 /// Creates an evaluation context for a node with this queue length.
 #[must_use]
-pub fn eval_context(queue: u64) -> EvaluationContext {
+pub fn eval_context(queue_length: u64) -> EvaluationContext {
     EvaluationContext {
         dns: Arc::new(dns()),
-        facts: Arc::new(Node { queue }),
-        callouts: Arc::new(Hosts),
+        facts: Arc::new(BusyNode { queue_length }),
+        callouts: Arc::new(FixedCallouts),
         rates: Rates::default().into(),
         clients: Clients::default(),
     }
 }
 
 /// Answers callouts from [`ANSWERS`].
-struct Hosts;
+struct FixedCallouts;
 
 #[async_trait]
-impl Callouts for Hosts {
+impl Callouts for FixedCallouts {
     async fn ask(&self, question: CalloutRequest<'_>) -> Answer {
         let mut answers = ANSWERS.lines().filter_map(|line| line.split_once(' '));
         let Some((_, text)) = answers.find(|(address, _)| *address == question.address) else {
@@ -44,16 +44,17 @@ impl Callouts for Hosts {
 }
 
 /// A node with a high load average.
-struct Node {
-    queue: u64,
+struct BusyNode {
+    queue_length: u64,
 }
 
-impl LoadMetrics for Node {
+impl LoadMetrics for BusyNode {
     fn queue_length(&self) -> u64 {
-        self.queue
+        self.queue_length
     }
 
     fn load(&self) -> Option<u32> {
+        // The load average is given in hundredths.
         Some(750)
     }
 }

@@ -2,7 +2,7 @@
 //! directory can be the root of one. None of these paths is valid for a table.
 
 /// Beginnings of names that are ignored in every directory. Names of tables have no capital letters.
-const EVERYWHERE: [&str; 15] = [
+const STEMS_EVERYWHERE: [&str; 15] = [
     "README",
     "Readme",
     "LICENSE",
@@ -28,7 +28,7 @@ const EXTENSIONS_AT_TOP: [&str; 6] = ["adoc", "md", "rst", "sh", "yaml", "yml"];
 
 /// Whether a file or directory is ignored. `is_at_top` is set if it is next to `policy.kdl`.
 pub(super) fn is_ignored(name: &str, is_at_top: bool) -> bool {
-    if EVERYWHERE.iter().any(|stem| has_stem(name, stem)) {
+    if STEMS_EVERYWHERE.iter().any(|stem| has_stem(name, stem)) {
         return true;
     }
     if !is_at_top {

@@ -26,6 +26,7 @@ pub struct EncodingError {
 /// # Errors
 /// Refuses other encodings. Several may fit, and a wrong guess would change names.
 pub fn text(content: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
+    // The byte order mark, if there is one, tells the encoding.
     let text = match content {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err(EncodingError {
@@ -33,10 +34,10 @@ pub fn text(content: &[u8]) -> Result<Cow<'_, str>, EncodingError> {
                 what: "this is UTF-32; save the file as UTF-8".into(),
             });
         }
-        [0xff, 0xfe, rest @ ..] => Cow::Owned(utf16(rest, u16::from_le_bytes)?),
-        [0xfe, 0xff, rest @ ..] => Cow::Owned(utf16(rest, u16::from_be_bytes)?),
-        [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(utf8(rest)?),
-        _ => Cow::Borrowed(utf8(content)?),
+        [0xff, 0xfe, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_le_bytes)?),
+        [0xfe, 0xff, rest @ ..] => Cow::Owned(decode_utf16(rest, u16::from_be_bytes)?),
+        [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(decode_utf8(rest)?),
+        _ => Cow::Borrowed(decode_utf8(content)?),
     };
     let text = if has_invisible(&text) {
         Cow::Owned(text.chars().filter(|c| !is_invisible(*c)).collect())
@@ -68,26 +69,27 @@ fn has_invisible(text: &str) -> bool {
 /// Like [`text`], for owned content. Valid content is not copied.
 pub fn as_utf8(content: Vec<u8>) -> Result<Vec<u8>, EncodingError> {
     let text = text(&content)?;
+    // Borrowed text is shorter than the content if a byte order mark has been removed.
     if matches!(&text, Cow::Borrowed(text) if text.len() == content.len()) {
         return Ok(content);
     }
     Ok(text.into_owned().into_bytes())
 }
 
-fn utf8(content: &[u8]) -> Result<&str, EncodingError> {
+fn decode_utf8(content: &[u8]) -> Result<&str, EncodingError> {
     std::str::from_utf8(content).map_err(|error| {
         if memchr(0, content).is_some() {
             let what = "this looks like UTF-16 without its byte order mark; save the file as UTF-8";
             return EncodingError { line: 1, what: what.to_owned() };
         }
-        let (good, bad) = content.split_at(error.valid_up_to());
-        let line = memchr_iter(b'\n', good).count() + 1;
+        let (valid, invalid) = content.split_at(error.valid_up_to());
+        let line = memchr_iter(b'\n', valid).count() + 1;
         let mut what = "not UTF-8".to_owned();
-        if let Some(byte) = bad.first() {
-            let before = String::from_utf8_lossy(good);
-            let before = before.rsplit('\n').next().unwrap_or_default();
-            let skipped = before.chars().count().saturating_sub(SHOWN_CHARS);
-            let before: String = before.chars().skip(skipped).collect();
+        if let Some(byte) = invalid.first() {
+            let valid_text = String::from_utf8_lossy(valid);
+            let last_line = valid_text.rsplit('\n').next().unwrap_or_default();
+            let skipped = last_line.chars().count().saturating_sub(SHOWN_CHARS);
+            let before: String = last_line.chars().skip(skipped).collect();
             // Writing to a `String` cannot fail.
             let _ = write!(what, ": the byte {byte:#04x} follows {before:?}");
             if let Some(c) = windows_1252(*byte) {
@@ -106,10 +108,10 @@ fn windows_1252(byte: u8) -> Option<char> {
     if c.is_control() { None } else { Some(c) }
 }
 
-fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
+fn decode_utf16(content: &[u8], code_unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
     let (pairs, rest) = content.as_chunks::<2>();
     let mut text = String::with_capacity(content.len() / 2);
-    for c in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
+    for c in char::decode_utf16(pairs.iter().map(|pair| code_unit(*pair))) {
         text.push(c.map_err(|_| error_after(&text, "this is damaged UTF-16"))?);
     }
     if rest.is_empty() {

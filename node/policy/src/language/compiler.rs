@@ -1,5 +1,8 @@
 //! Compiles the lists, tables and templates that statements refer to. Names are resolved here, so
 //! that nothing is looked up by name at run time.
+//!
+//! Faults are collected in [`Errors`], so a method that returns `None` has already reported why. A
+//! *doubt* lets the policy load but fails `policy check`, and a *warning* is only shown.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -37,7 +40,7 @@ pub(crate) struct Compiler<'t> {
     pub(crate) table_uses: TableUses,
     /// Collects the tables and lists that routers and rewriting rules use, while they are compiled.
     pub(crate) of_routers: Option<RouterReferences>,
-    /// Some template contains `{text}`.
+    /// Whether some template contains `{text}`, the TXT record of a DNS list.
     pub(crate) uses_dns_text: bool,
     /// Set while the items of `authenticated` are compiled.
     pub(crate) is_list_of_logins: bool,
@@ -125,7 +128,7 @@ impl<'t> Compiler<'t> {
                         continue;
                     };
                     let (negated, name) = negation(word);
-                    let matcher = self.reference(kind, name, entry.span());
+                    let matcher = self.resolve_list_name(kind, name, entry.span());
                     let text = format!("{}+{name}", if negated { "!" } else { "" });
                     items.extend(matcher.map(|matcher| Item::new(&text, matcher)));
                 }
@@ -164,18 +167,18 @@ impl<'t> Compiler<'t> {
         let partial = child.option("partial").is_some_and(|entry| flag(entry, &mut self.errors));
         let (negated, name) = negation(name);
         let span = child.values.first().map_or(child.span, |entry| entry.span());
-        let shown = format!("{}table {name}", if negated { "!" } else { "" });
+        let item_text = format!("{}table {name}", if negated { "!" } else { "" });
 
         if child.option("search").is_some() || self.tables.is_patterns(name) {
             if partial {
                 self.errors.at(child.span, "partial is only for a map without search=; remove it");
             }
             let order = self.item_search_order(kind, child)?;
-            let search = self.existing_tables(order, name, span)?;
+            let search = self.search_of_existing_tables(order, name, span)?;
             for table in &search.tables {
                 self.table_uses.add_list(table, kind, Use::Search(order));
             }
-            return Some(Item::new(&shown, Matcher::Search(search)));
+            return Some(Item::new(&item_text, Matcher::Search(search)));
         }
 
         self.use_table(Use::List { kind, partial }, name, span)?;
@@ -187,7 +190,7 @@ impl<'t> Compiler<'t> {
             let what = format!("table {name:?} has keys that are neither addresses nor networks");
             self.errors.help(child.span, what, "to match host names too, add search=\"host\"");
         }
-        Some(Item::new(&shown, Matcher::Table { name: name.into(), partial }))
+        Some(Item::new(&item_text, Matcher::Table { name: name.into(), partial }))
     }
 
     /// Returns the order in the option `search` of a table item, if it suits the kind of list.
@@ -219,14 +222,20 @@ impl<'t> Compiler<'t> {
 
     /// Compiles a search of the tables with these names, which must exist.
     pub(crate) fn search(&mut self, order: Order, names: &str, span: SourceSpan) -> Option<Search> {
-        let search = self.existing_tables(order, names, span)?;
+        let search = self.search_of_existing_tables(order, names, span)?;
         for table in &search.tables {
             self.table_uses.add_search(table, order);
         }
         Some(search)
     }
 
-    fn existing_tables(&mut self, order: Order, names: &str, span: SourceSpan) -> Option<Search> {
+    /// Builds a search, and reports tables that are missing or cannot be searched.
+    fn search_of_existing_tables(
+        &mut self,
+        order: Order,
+        names: &str,
+        span: SourceSpan,
+    ) -> Option<Search> {
         let search = Search::new(order, names);
         if search.tables.is_empty() {
             self.errors.at(span, "expected the names of tables, separated by spaces");
@@ -265,7 +274,7 @@ impl<'t> Compiler<'t> {
         }
     }
 
-    /// Reports a table that does not exist.
+    /// Checks that a table exists. Otherwise, reports an error and returns `None`.
     pub(crate) fn table(&mut self, name: &str, span: SourceSpan) -> Option<()> {
         if self.tables.has(name) {
             return Some(());
@@ -290,24 +299,24 @@ impl<'t> Compiler<'t> {
     /// Compiles items that are separated by blanks. An empty text is the empty item: `senders=""`
     /// matches the sender of a bounce.
     pub(crate) fn words(&mut self, kind: Kind, entry: &KdlEntry, items: &mut Vec<Item>) {
-        let Some(all) = text(entry, "a list", &mut self.errors) else { return };
-        if all.trim().is_empty() {
+        let Some(list_text) = text(entry, "a list", &mut self.errors) else { return };
+        if list_text.trim().is_empty() {
             items.push(Item::new("", Matcher::Glob(NamePattern::new(""))));
             if kind == Kind::Hosts {
                 let what = "an empty item matches no client; for this machine, write \"@[]\"";
                 self.errors.warn(entry.span(), what.to_owned());
             }
         }
-        let mut words = all.split_whitespace().peekable();
+        let mut words = list_text.split_whitespace().peekable();
         while let Some(word) = words.next() {
-            let (_, plain) = negation(word);
+            let (_, without_negation) = negation(word);
             // A final `!` in an address list is valid: it negates the empty sender of a bounce.
-            if plain.is_empty() && (words.peek().is_some() || kind != Kind::Addresses) {
+            if without_negation.is_empty() && (words.peek().is_some() || kind != Kind::Addresses) {
                 self.errors.warn(entry.span(), item_syntax::lone_negation(words.peek().copied()));
             }
-            let matcher = match plain.strip_prefix('+') {
-                Some(name) => self.reference(kind, name, entry.span()),
-                None => self.literal(kind, plain, entry),
+            let matcher = match without_negation.strip_prefix('+') {
+                Some(name) => self.resolve_list_name(kind, name, entry.span()),
+                None => self.literal_matcher(kind, without_negation, entry),
             };
             items.extend(matcher.map(|matcher| Item::new(word, matcher)));
         }
@@ -315,12 +324,12 @@ impl<'t> Compiler<'t> {
 
     /// Returns an item that refers to a named list.
     pub(crate) fn named(&mut self, kind: Kind, name: &str, span: SourceSpan) -> Option<Item> {
-        let matcher = self.reference(kind, name, span)?;
+        let matcher = self.resolve_list_name(kind, name, span)?;
         Some(Item::new(&format!("+{name}"), matcher))
     }
 
     /// Resolves the name of a list, or reports that there is no such list.
-    fn reference(&mut self, kind: Kind, name: &str, span: SourceSpan) -> Option<Matcher> {
+    fn resolve_list_name(&mut self, kind: Kind, name: &str, span: SourceSpan) -> Option<Matcher> {
         if let Some(index) = self.list_names.get(&(kind, name.to_owned())) {
             if let Some(references) = &mut self.of_routers {
                 references.add_list(kind, *index);
@@ -330,16 +339,17 @@ impl<'t> Compiler<'t> {
         let known: Vec<&str> = self
             .list_names
             .keys()
-            .filter(|(k, _)| *k == kind)
+            .filter(|(list_kind, _)| *list_kind == kind)
             .map(|(_, name)| name.as_str())
             .collect();
-        let word = LISTS.iter().find(|(_, k)| *k == kind).map_or("list", |(word, _)| word);
+        let word =
+            LISTS.iter().find(|(_, list_kind)| *list_kind == kind).map_or("list", |(word, _)| word);
         self.errors.unknown(span, &format!("list of {word}"), name, known);
         None
     }
 
     /// Compiles an item that is written out: an expression, a template, a network or a pattern.
-    fn literal(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
+    fn literal_matcher(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
         if word.starts_with('^') {
             match Expression::new(word) {
                 Ok(expression) => {
@@ -372,8 +382,8 @@ impl<'t> Compiler<'t> {
             return Some(Matcher::Glob(NamePattern::new(word)));
         }
 
-        let is_known = word == "@[]" || word.starts_with('^') || net(word).is_some();
-        if !is_known && let Some(what) = dead_items::fault(kind, word) {
+        let has_special_syntax = word == "@[]" || word.starts_with('^') || net(word).is_some();
+        if !has_special_syntax && let Some(what) = dead_items::fault(kind, word) {
             self.errors.doubt(entry.span(), what);
         } else if !word.is_empty()
             && let Some(what) = item_syntax::fault(kind, word)
@@ -432,12 +442,12 @@ impl<'t> Compiler<'t> {
                 self.uses_dns_text |= template.uses(Placeholder::DnsText);
                 Some(template)
             }
-            Err(bad) => {
-                match &bad.unknown {
+            Err(error) => {
+                match &error.unknown {
                     Some((word, known)) => {
                         self.errors.unknown(span, "placeholder", word, known.iter().copied());
                     }
-                    None => self.errors.at(span, bad.what),
+                    None => self.errors.at(span, error.what),
                 }
                 None
             }
@@ -461,7 +471,8 @@ impl<'t> Compiler<'t> {
                     self.errors.at(node.span_of_name(), "this list names itself");
                     break;
                 }
-                if !std::mem::replace(&mut seen[index], true) {
+                if !seen[index] {
+                    seen[index] = true;
                     waiting.extend(lists[index].named());
                 }
             }
@@ -469,7 +480,7 @@ impl<'t> Compiler<'t> {
     }
 }
 
-/// Splits off the `!` of a negated item.
+/// Returns whether an item is negated, and its text without the `!`.
 pub(crate) fn negation(word: &str) -> (bool, &str) {
     word.strip_prefix('!').map_or((false, word), |word| (true, word.trim_start()))
 }

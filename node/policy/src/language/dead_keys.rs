@@ -34,15 +34,16 @@ impl TableUses {
         self.by_table.contains_key(table)
     }
 
-    /// Reports the keys `*.DOMAIN` that add the domain itself to a list.
+    /// Reports each key `*.DOMAIN` that makes a list match `DOMAIN` itself, although no other key
+    /// covers that domain. The author may have meant only its subdomains.
     pub(crate) fn wide_wildcards(&self, tables: &Tables) -> Vec<TableError> {
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         for (name, uses) in &self.by_table {
             if !uses.iter().any(|usage| matches!(usage, Use::List { partial: true, .. })) {
                 continue;
             }
             let file = if name.contains('/') { name.to_string() } else { format!("tables/{name}") };
-            let wide = tables.entries(name).filter_map(|(key, _, line)| {
+            let table_warnings = tables.entries(name).filter_map(|(key, _, line)| {
                 let domain = key.strip_prefix("*.")?;
                 let (_, parent) = domain.split_once('.')?;
                 let is_listed = tables.get(name, domain).is_some()
@@ -56,12 +57,12 @@ impl TableUses {
                 );
                 Some(TableError { file: file.clone(), line, what })
             });
-            found.extend(wide.take(REPORTED_MAX));
+            warnings.extend(table_warnings.take(REPORTED_MAX));
         }
-        found
+        warnings
     }
 
-    /// Whether [`Self::problems`] reports a key.
+    /// Whether a key is dead, so that [`Self::problems`] reports it.
     pub(super) fn is_error(&self, table: &str, key: &str) -> bool {
         let uses = self.by_table.get(table).filter(|_| are_all_uses_known(table));
         uses.is_some_and(|uses| !uses.iter().any(|usage| usage.finds(Form::of(key))))
@@ -71,12 +72,13 @@ impl TableUses {
     pub(crate) fn problems(&self, tables: &Tables) -> Vec<Problem> {
         let mut problems = Vec::new();
         for (name, uses) in self.by_table.iter().filter(|(name, _)| are_all_uses_known(name)) {
-            let dead = tables.entries(name).filter(|(key, ..)| self.is_error(name, key));
-            let dead = dead.map(|(key, _, line)| {
+            let dead_entries = tables.entries(name).filter(|(key, ..)| self.is_error(name, key));
+            let dead_key_faults = dead_entries.map(|(key, _, line)| {
                 (line, format!("{key:?} never matches: {}", Form::of(key).remedy()))
             });
-            let found = dead.take(REPORTED_MAX).chain(ignored_action(tables, name, uses));
-            problems.extend(found.map(|(line, what)| {
+            let faults =
+                dead_key_faults.take(REPORTED_MAX).chain(ignored_action(tables, name, uses));
+            problems.extend(faults.map(|(line, what)| {
                 let file = format!("tables/{name}");
                 let problem = Problem::plain(format!("{file}:{line}: {what}"));
                 Problem { file: Some(file), line: Some(line), ..problem }

@@ -29,17 +29,18 @@ pub(crate) struct Definitions {
     pub(crate) lists: Arc<[List]>,
     /// Set before the configuration is used for mail.
     pub(crate) return_paths: OnceLock<ReturnPaths>,
-    /// See [`crate::Configuration::await_tables`].
+    /// The tables that their sources have not filled yet.
     pub(crate) awaited_tables: OnceLock<Vec<String>>,
-    /// See [`crate::Configuration::takes_scram`].
+    /// Caches whether users can log in with SCRAM-SHA-256.
     pub(crate) takes_scram: OnceLock<bool>,
-    /// See [`Self::has_records`].
+    /// Caches whether anything is stored about users.
     pub(crate) has_records: OnceLock<bool>,
     /// The ACL `local` admits no other client than the node's own machine.
     pub(crate) local_is_private: bool,
     /// Some rule uses the TXT record of a DNS list.
     pub(crate) uses_dns_text: bool,
-    /// See [`crate::Configuration::scram_decoy`].
+    /// Caches the models for made-up SCRAM credentials, which hide that a user does not exist. See
+    /// [`crate::Configuration::scram_decoy`].
     pub(crate) scram_models: Arc<OnceLock<Models>>,
 }
 
@@ -105,8 +106,8 @@ impl Definitions {
         list.holds(subject, &self.world(&NoFacts(&self.tables)))
     }
 
-    /// Whether a list that grants something contains the client. If its name is not available, that
-    /// must not depend on the name.
+    /// Whether a list that grants something contains the client. If the client's name is not
+    /// available, the list must contain the client whatever its name is.
     pub(crate) fn grants(&self, list: &List, client: Subject<'_>, lacks_client_name: bool) -> bool {
         if !lacks_client_name {
             return self.holds(list, client);
@@ -134,7 +135,7 @@ impl Definitions {
             || self.tables.has(&["domains/", domain, "/aliases"].concat())
     }
 
-    /// See [`crate::Configuration::knows_domain`].
+    /// Whether a domain is hosted, or is in a list that does not match foreign domains too.
     pub(crate) fn knows_domain(&self, domain: &str) -> bool {
         let mut lists = self.lists.iter().chain([&self.option_lists.own_domains]);
         // A list that also contains a reserved domain matches too much to say anything.

@@ -50,17 +50,18 @@ pub struct Problem {
 
 impl Problem {
     pub fn of_report(report: &miette::Report) -> Self {
-        let known = report.downcast_ref::<PolicyError>();
+        let policy_error = report.downcast_ref::<PolicyError>();
         Self {
-            file: known.map(|error| error.file.clone()),
-            line: known.map(|error| error.line),
-            column: known.map(|error| error.column),
-            what: known.map_or_else(|| report.to_string(), |error| error.what.clone()),
-            help: known.and_then(|error| error.help.clone()),
+            file: policy_error.map(|error| error.file.clone()),
+            line: policy_error.map(|error| error.line),
+            column: policy_error.map(|error| error.column),
+            what: policy_error.map_or_else(|| report.to_string(), |error| error.what.clone()),
+            help: policy_error.and_then(|error| error.help.clone()),
             report: format!("{report:?}"),
         }
     }
 
+    /// Creates a problem that has no position.
     pub(crate) fn plain(what: String) -> Self {
         Self { file: None, line: None, column: None, report: what.clone(), what, help: None }
     }
@@ -114,7 +115,7 @@ impl Errors {
     /// fails because of it.
     pub(crate) fn doubt(&mut self, span: SourceSpan, what: String) {
         if self.doubts.len() < limits::CONFIGURATION_ERRORS_MAX {
-            let error = self.locate(span, what, None);
+            let error = self.error_with_position(span, what, None);
             self.doubts.push(error);
         }
     }
@@ -179,11 +180,16 @@ impl Errors {
         if self.errors.len() >= limits::CONFIGURATION_ERRORS_MAX {
             return;
         }
-        let error = self.locate(span, what, help);
+        let error = self.error_with_position(span, what, help);
         self.errors.push(error);
     }
 
-    fn locate(&self, span: SourceSpan, what: String, help: Option<String>) -> PolicyError {
+    fn error_with_position(
+        &self,
+        span: SourceSpan,
+        what: String,
+        help: Option<String>,
+    ) -> PolicyError {
         let (line, column) = self.line_and_column(span);
         PolicyError {
             file: self.file.clone(),

@@ -3,7 +3,7 @@
 
 use super::{
     diagnostic::Errors,
-    nesting::{LINE_ENDS, comment, string_length},
+    nesting::{LINE_ENDS, block_comment_body, string_length},
 };
 
 const HELP: &str = "write a regular expression as a raw string, as in #\"^mx\\.example$\"#, \
@@ -17,13 +17,18 @@ pub(crate) fn check(source: &str, errors: &mut Errors) {
         let rest = &source[at..];
         let length = match rest.as_bytes() {
             [b'/', b'/', ..] => rest.find(LINE_ENDS).unwrap_or(rest.len()),
-            [b'/', b'*', ..] => (comment(&rest[2..]).len() + 4).min(rest.len()),
+            [b'/', b'*', ..] => {
+                (block_comment_body(&rest[2..]).len() + "/**/".len()).min(rest.len())
+            }
             [b'/', ..] => 1,
             _ => string_length(rest),
         };
         // Without its closing quote, the beginnings and ends of all later strings are confused.
-        if rest.starts_with('"') && !check_string(&rest[..length], at, errors) {
-            return;
+        if rest.starts_with('"') {
+            let is_closed = check_string(&rest[..length], at, errors);
+            if !is_closed {
+                return;
+            }
         }
         at += length;
     }
@@ -51,6 +56,7 @@ fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
             Some('b') => backspace = backspace.or(Some(at)),
             Some('u') if string[at..].starts_with("\\u{") => {}
             Some('\\' | 'f' | 'n' | 'r' | 's' | 't') | None => {}
+            // A backslash escapes all the white space after it, including line ends.
             Some(c) if c.is_whitespace() => {
                 while characters.next_if(|(_, c)| c.is_whitespace()).is_some() {}
             }
@@ -58,6 +64,7 @@ fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
         }
     }
 
+    // Report at most one fault. An escaped quote is one only if the string does not end.
     if let Some((at, c)) = invalid_escape.or_else(|| escaped_quote.filter(|_| !is_closed)) {
         let what = match c {
             '"' => {

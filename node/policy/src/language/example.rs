@@ -26,13 +26,13 @@ const FILLERS: [&str; 5] =
 const TOP_LEVELS: [&str; 2] = ["com", "de"];
 
 /// The length of a long example for a repeated class, because rules often refuse short texts.
-const LONG_BYTES: usize = 24;
+const LONG_EXAMPLE_BYTES: usize = 24;
 
 /// Maximum number of examples for one regular expression, before its open ends are filled.
 const ALTERNATIVES_MAX: usize = 256;
 
 /// A class with at most this many characters counts as a list of alternatives.
-const SMALL_CLASS: usize = 4;
+const SMALL_CLASS_CHARS_MAX: usize = 4;
 
 /// No name or address is longer than this.
 const EXAMPLE_BYTES_MAX: usize = 512;
@@ -55,7 +55,7 @@ pub(crate) struct Example {
     chosen: Vec<bool>,
     /// The position of the last character that stands for a lone `.` of a regular expression.
     loose_dot: Option<usize>,
-    /// It stands for other texts too.
+    /// Whether the example represents other matching texts besides itself.
     has_variants: bool,
 }
 
@@ -117,7 +117,7 @@ impl Example {
         Self { text: self.text.to_ascii_uppercase(), ..self.clone() }
     }
 
-    /// Returns the end that all texts share for which the example stands.
+    /// Returns the text after the last chosen byte, such as `.example.org` for `*.example.org`.
     pub(crate) fn fixed_end(&self) -> &str {
         let start = self.chosen.iter().rposition(|chosen| *chosen).map_or(0, |last| last + 1);
         &self.text[start..]
@@ -128,6 +128,7 @@ impl Example {
     pub(crate) fn is_foreign(&self) -> bool {
         let domain = self.domain();
         let fixed_bytes = self.fixed_end().trim_end_matches('.').len();
+        // An address literal is foreign if the client chooses any part of it.
         if domain.starts_with('[') {
             return fixed_bytes < domain.len();
         }
@@ -201,12 +202,12 @@ impl Example {
         let mut is_complete = true;
         let mut examples = Vec::new();
         // An expression without anchors also matches inside of longer texts.
-        let before = Self::chosen(FILLERS[0]);
-        let after = Self::chosen(".relay-test.example");
+        let prefix = Self::chosen(FILLERS[0]);
+        let suffix = Self::chosen(".relay-test.example");
         for example in alternatives(&tree, &mut is_complete) {
-            let extended = before.followed_by(&example);
+            let prefixed = prefix.followed_by(&example);
             let mut longer =
-                vec![example.followed_by(&after), extended.followed_by(&after), extended];
+                vec![example.followed_by(&suffix), prefixed.followed_by(&suffix), prefixed];
             if example.text.ends_with('.') {
                 longer.push(example.followed_by(&Self::chosen(FILLERS[1])));
             }
@@ -234,7 +235,7 @@ fn registered_name_len(domain: &str) -> Option<usize> {
         Some(psl::Type::Icann) => suffix.as_bytes().len(),
         // Providers list their own domains here, and the mail of those is theirs.
         Some(psl::Type::Private) => top_level.len(),
-        // It stands for the public top-level domains in examples (RFC 2606).
+        // `.example` stands for the public top-level domains in documentation (RFC 2606).
         None if top_level == "example" => top_level.len(),
         None => return None,
     };
@@ -306,7 +307,7 @@ fn contains(class: &Class, byte: u8) -> bool {
 
 /// Returns examples for a class that occurs once.
 fn class_examples(characters: &[char]) -> Vec<Example> {
-    if characters.len() <= SMALL_CLASS {
+    if characters.len() <= SMALL_CLASS_CHARS_MAX {
         return characters.iter().map(|c| Example::fixed(&c.to_string())).collect();
     }
     // A lone `.` between the labels of a name is nearly always meant as a dot.
@@ -319,18 +320,18 @@ fn class_examples(characters: &[char]) -> Vec<Example> {
 
 /// Returns the first and the last letter or digit of a class, or else of all its characters.
 fn typical_characters(characters: &[char]) -> Vec<char> {
-    let mut plain: Vec<char> =
+    let mut candidates: Vec<char> =
         characters.iter().copied().filter(char::is_ascii_alphanumeric).collect();
-    if plain.is_empty() {
-        plain = characters.to_vec();
+    if candidates.is_empty() {
+        candidates = characters.to_vec();
     }
-    plain.last().into_iter().chain(plain.first()).copied().collect()
+    candidates.last().into_iter().chain(candidates.first()).copied().collect()
 }
 
 /// Returns examples for a repetition. A large class, as in `[a-z]+`, gives words that the client
 /// chooses. Anything else is repeated as few times as possible, but also once if it is optional.
 fn repetition_examples(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
-    let times = (repetition.min as usize).clamp(1, EXAMPLE_BYTES_MAX);
+    let min_count = (repetition.min as usize).clamp(1, EXAMPLE_BYTES_MAX);
     let max = repetition.max.map_or(usize::MAX, |max| max as usize);
     let mut examples = Vec::new();
     if repetition.min == 0 {
@@ -338,25 +339,25 @@ fn repetition_examples(repetition: &Repetition, is_complete: &mut bool) -> Vec<E
     }
     if let HirKind::Class(class) = repetition.sub.kind()
         && let characters = characters(class)
-        && characters.len() > SMALL_CLASS
+        && characters.len() > SMALL_CLASS_CHARS_MAX
         && max > 1
     {
         for word in FILLERS.into_iter().take(2).chain(TOP_LEVELS) {
-            let has_length = (times..=max).contains(&word.len());
+            let has_length = (min_count..=max).contains(&word.len());
             if has_length && word.chars().all(|c| characters.contains(&c)) {
                 examples.push(Example::chosen(word));
             }
         }
-        let lengths = [times, LONG_BYTES.min(max).max(times)];
+        let lengths = [min_count, LONG_EXAMPLE_BYTES.min(max).max(min_count)];
         for (character, length) in typical_characters(&characters).into_iter().zip(lengths) {
             examples.push(Example::chosen(&character.to_string().repeat(length)));
         }
         return examples;
     }
-    for once in alternatives(&repetition.sub, is_complete) {
-        let copies = std::iter::repeat_n(&once, times);
-        let all = copies.fold(Example::default(), |all, copy| all.followed_by(copy));
-        examples.push(Example { has_variants: all.has_variants || max > 1, ..all });
+    for single in alternatives(&repetition.sub, is_complete) {
+        let copies = std::iter::repeat_n(&single, min_count);
+        let repeated = copies.fold(Example::default(), |repeated, copy| repeated.followed_by(copy));
+        examples.push(Example { has_variants: repeated.has_variants || max > 1, ..repeated });
     }
     examples
 }

@@ -37,7 +37,7 @@ impl Extension {
     ];
 }
 
-/// A set of extensions.
+/// A set of extensions, with one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extensions(u16);
 

@@ -15,7 +15,7 @@ use ppsw_mail::AddrSpec;
 
 use crate::tables::TableMatch;
 
-/// The part that a value has played where it came from.
+/// The meaning that a value had in the text from which it was taken, such as an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     /// Characters of a local part.
@@ -30,7 +30,7 @@ pub(crate) enum Role {
     Other,
 }
 
-/// The facts about a value.
+/// Describes where a value comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) role: Role,
@@ -83,7 +83,7 @@ impl Filled {
         filled
     }
 
-    /// Appends a value, or without an origin a written text.
+    /// Appends a text. It is a value if it has an origin, and counts as written otherwise.
     pub(crate) fn push(&mut self, text: &str, origin: Option<Origin>) {
         if self.text.capacity() == 0 && !text.is_empty() {
             self.text.reserve(text.len().max(INITIAL_CAPACITY));
@@ -107,21 +107,21 @@ impl Filled {
 
     /// Appends a local part that may be in quotation marks. The role of `origin` is ignored.
     pub(crate) fn push_local_part(&mut self, local: &str, origin: Origin) {
-        let data = Some(origin.with_role(Role::Local));
-        let quoting = Some(origin.with_role(Role::Quoting));
+        let content_origin = Some(origin.with_role(Role::Local));
+        let quoting_origin = Some(origin.with_role(Role::Quoting));
         let Some(mut rest) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
-            return self.push(local, data);
+            return self.push(local, content_origin);
         };
-        self.push("\"", quoting);
+        self.push("\"", quoting_origin);
         while let Some((before, after)) = rest.split_once('\\') {
             let (escaped, after) = after.split_at(after.chars().next().map_or(0, char::len_utf8));
-            self.push(before, data);
-            self.push("\\", quoting);
-            self.push(escaped, data);
+            self.push(before, content_origin);
+            self.push("\\", quoting_origin);
+            self.push(escaped, content_origin);
             rest = after;
         }
-        self.push(rest, data);
-        self.push("\"", quoting);
+        self.push(rest, content_origin);
+        self.push("\"", quoting_origin);
     }
 
     pub(crate) fn push_span(&mut self, span: Span<'_>) {
@@ -131,19 +131,19 @@ impl Filled {
     }
 
     /// Appends the value of a table entry. Each capture keeps the roles that it had in `key`.
-    pub(crate) fn push_entry(&mut self, found: &TableMatch<'_>, key: Span<'_>) {
-        let mut end = 0;
-        for capture in &found.captures {
-            self.push(&found.value[end..capture.start], None);
-            end = capture.start + capture.in_key.len();
-            let text = &found.value[capture.start..end];
+    pub(crate) fn push_entry(&mut self, entry: &TableMatch<'_>, key: Span<'_>) {
+        let mut copied_until = 0;
+        for capture in &entry.captures {
+            self.push(&entry.value[copied_until..capture.start], None);
+            copied_until = capture.start + capture.in_key.len();
+            let text = &entry.value[capture.start..copied_until];
             if !text.is_empty() && key.text.get(capture.in_key.clone()) == Some(text) {
                 self.push_span(key.slice(capture.in_key.clone()));
             } else {
                 self.push(text, Some(Origin::OTHER));
             }
         }
-        self.push(&found.value[end..], None);
+        self.push(&entry.value[copied_until..], None);
     }
 
     /// Keeps the first `length` bytes.
@@ -344,7 +344,7 @@ impl<'a> Span<'a> {
         self.slice(start.unwrap_or_default()..end)
     }
 
-    /// Removes a written prefix, in any case.
+    /// Removes a written prefix, ignoring ASCII case.
     pub(crate) fn strip_prefix(self, prefix: &str) -> Option<Self> {
         let start = self.written_start().get(..prefix.len())?;
         if !start.eq_ignore_ascii_case(prefix) {
@@ -396,7 +396,9 @@ impl<'a> Span<'a> {
         chars.filter(move |(_, c)| {
             let was_escaped = is_escaped;
             is_escaped = *c == '\\' && !was_escaped;
-            is_quoted ^= *c == '"' && !was_escaped;
+            if *c == '"' && !was_escaped {
+                is_quoted = !is_quoted;
+            }
             !is_quoted && !was_escaped && *c != '"'
         })
     }

@@ -17,13 +17,13 @@ const PRIVATE_NETWORKS: [&str; 3] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0
 /// Describes what is wrong with an item that has no placeholder and is no regular expression.
 pub(crate) fn fault(kind: Kind, word: &str) -> Option<String> {
     if is_valid(kind, word) {
-        return too_wide(word);
+        return too_wide_network_fault(word);
     }
     Some(format!("{word:?} never matches: {}", remedy(kind, word)))
 }
 
 /// Describes a network that reaches beyond the private one which it contains.
-fn too_wide(word: &str) -> Option<String> {
+fn too_wide_network_fault(word: &str) -> Option<String> {
     let network = word.parse::<IpNet>().ok().filter(|network| network.prefix_len() > 1)?;
     let mut private = PRIVATE_NETWORKS.iter().filter_map(|it| it.parse::<IpNet>().ok());
     let inner = private.find(|it| network.contains(it) && network.trunc() != *it)?;
@@ -71,21 +71,21 @@ pub(super) fn is_valid(kind: Kind, word: &str) -> bool {
         Kind::LocalParts => is_local_pattern(word),
         Kind::Addresses => match AddrSpec::new(word).parts() {
             Some((local, domain)) => is_local_pattern(local) && is_domain_pattern(domain),
-            // It stands for a domain, and a single label is far more likely to be meant as a user.
+            // A word without `@` is a domain, but a single label was probably meant as a user.
             None => is_domain_pattern(word) && (word.contains(['.', '*']) || word == "localhost"),
         },
     }
 }
 
 /// Whether a pattern only looks for odd characters, as `*%*` does.
-fn is_trap(word: &str) -> bool {
+fn is_punctuation_pattern(word: &str) -> bool {
     word.contains('*') && !word.contains(char::is_alphanumeric) && !word.starts_with(".*")
 }
 
 fn is_domain_pattern(word: &str) -> bool {
     let name = word.strip_suffix('.').unwrap_or(word).replace('*', "x");
     let is_literal_pattern = word.starts_with('[') && word.contains('*');
-    is_domain(&name) || is_literal(word) || is_literal_pattern || is_trap(word)
+    is_domain(&name) || is_literal(word) || is_literal_pattern || is_punctuation_pattern(word)
 }
 
 fn is_host_pattern(word: &str) -> bool {
@@ -102,10 +102,10 @@ fn is_network(word: &str) -> bool {
 
 fn is_local_pattern(word: &str) -> bool {
     // Logins may contain `@`. The other characters are valid, but come from other syntaxes.
-    let is_borrowed =
+    let has_foreign_syntax =
         word.starts_with(['!', '/', '$']) || word.starts_with(".*") || word.contains('|');
     let is_local_part = mailbox_fault(&format!("{}@x", word.replace('@', "x"))).is_none();
-    is_local_part && !is_borrowed || is_trap(word)
+    is_local_part && !has_foreign_syntax || is_punctuation_pattern(word)
 }
 
 /// Guesses what the author of an invalid item meant, and says how to write that.
@@ -129,7 +129,7 @@ fn remedy(kind: Kind, word: &str) -> String {
         return format!("write the IPv4 form, {}", mapped.to_canonical());
     }
 
-    if let Some(items) = separated(kind, word) {
+    if let Some(items) = rejoin_with_spaces(kind, word) {
         return match items.as_str() {
             "" if kind == Kind::Addresses => {
                 "separate items by spaces; the null sender is an empty text, as in senders=\"\""
@@ -164,8 +164,9 @@ fn remedy(kind: Kind, word: &str) -> String {
     }
 }
 
-/// Returns the items of a word in which other characters than spaces separate them.
-fn separated(kind: Kind, word: &str) -> Option<String> {
+/// Turns a word such as `a:b` into `a b`, if it consists of valid items that are separated by
+/// colons, semicolons or commas.
+fn rejoin_with_spaces(kind: Kind, word: &str) -> Option<String> {
     let items =
         word.trim_start_matches("<;").split([':', ';', ',']).filter(|item| !item.is_empty());
     let items: Vec<&str> = items.collect();

@@ -85,7 +85,8 @@ pub(crate) enum Matcher {
 pub(crate) enum Subject<'a> {
     Domain(&'a str),
     LocalPart(&'a str),
-    /// A local part that an item may also match without its suffix, and the delimiters of that.
+    /// A local part such as `anna+news`, and the characters that can begin its suffix. An item may
+    /// match it with or without the suffix.
     Subaddress(&'a str, &'a str),
     Address(&'a str),
     /// Address and name of a host, and our address that it is connected to.
@@ -102,8 +103,8 @@ pub(crate) struct World<'a> {
 }
 
 impl List {
-    /// Whether the list contains the subject. If no item matches, the result is the opposite of the
-    /// last item: true if that is negated.
+    /// Whether the list contains the subject. If no item matches, it does so only if the last item
+    /// is negated: `!a.example` alone contains every other domain.
     pub(crate) fn holds(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         for item in &self.items {
             if item.matcher.matches(subject, world) {
@@ -116,20 +117,20 @@ impl List {
 
     /// Whether the list contains a host whose name is not known, or `None` if the name matters.
     pub(crate) fn holds_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
-        let mut result = self.items.last().is_some_and(|item| item.negated);
+        let mut is_contained = self.items.last().is_some_and(|item| item.negated);
         // The results of the earlier items that may match, depending on the name.
-        let mut possible = Vec::new();
+        let mut name_dependent_results = Vec::new();
         for item in &self.items {
             match item.matcher.matches_for_any_name(host, world) {
                 Some(true) => {
-                    result = !item.negated;
+                    is_contained = !item.negated;
                     break;
                 }
                 Some(false) => {}
-                None => possible.push(!item.negated),
+                None => name_dependent_results.push(!item.negated),
             }
         }
-        if possible.contains(&!result) { None } else { Some(result) }
+        if name_dependent_results.contains(&!is_contained) { None } else { Some(is_contained) }
     }
 
     /// Returns the item that decides. If it refers to another list, also returns the deciding item
@@ -210,6 +211,7 @@ impl Matcher {
     /// Whether a local part or address that matches is named, and not only part of a pattern.
     fn names_exactly(&self, key: &str, tables: &Tables) -> bool {
         match self {
+            // A pattern with only one part has no star.
             Self::Glob(glob) | Self::Address(glob, _) => glob.folded.parts().len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
             // A search reports its entry itself.
@@ -285,17 +287,18 @@ impl Matcher {
                 world.lists.get(*index).is_some_and(|list| list.holds(subject, world))
             }
             Self::Table { name, partial } => in_table(name, *partial, subject, world.tables),
-            Self::Search(tables) => match subject {
+            Self::Search(search) => match subject {
                 Subject::Domain(key)
                 | Subject::LocalPart(key)
                 | Subject::Subaddress(key, _)
-                | Subject::Address(key) => search_in(world, tables, key),
+                | Subject::Address(key) => search_finds(world, search, key),
                 Subject::Host(address, name, _) => {
-                    name.is_some_and(|name| search_in(world, tables, name))
-                        || search_in(world, tables, &address.to_canonical().to_string())
+                    name.is_some_and(|name| search_finds(world, search, name))
+                        || search_finds(world, search, &address.to_canonical().to_string())
                 }
             },
             Self::Expression(expression) => expression_matches(expression, subject),
+            // The table `origin` marks a domain that the help desk has created.
             Self::Created(glob) => matches!(subject, Subject::Domain(text)
                 if glob.matches_domain(text)
                     && world.tables.has(&format!("domains/{}/{ORIGIN}", canonical(text)))),
@@ -339,7 +342,7 @@ fn template_matches(template: &Template, subject: Subject<'_>, world: &World<'_>
     }
 }
 
-fn search_in(world: &World<'_>, search: &Search, key: &str) -> bool {
+fn search_finds(world: &World<'_>, search: &Search, key: &str) -> bool {
     world.tables.search_with(search, key, lookup_reporter(world.facts)).is_some()
 }
 

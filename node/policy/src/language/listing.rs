@@ -21,8 +21,8 @@ pub fn has_route(address: &str) -> bool {
 /// domain, or a pattern, does not count.
 #[derive(Debug, Default)]
 pub(crate) struct Listing {
-    whole: AtomicBool,
-    mailbox: AtomicBool,
+    found_whole: AtomicBool,
+    found_without_affix: AtomicBool,
 }
 
 impl Listing {
@@ -30,19 +30,19 @@ impl Listing {
     /// router has removed a prefix or suffix from `local`.
     pub(crate) fn note(&self, key: &str, local: &str, domain: &str, has_affix: bool) {
         if is_same_local_part(key, local) || is_same_address(key, local, domain) {
-            let found = if has_affix { &self.mailbox } else { &self.whole };
+            let found = if has_affix { &self.found_without_affix } else { &self.found_whole };
             found.store(true, Ordering::Relaxed);
         }
     }
 
     /// Whether the recipient is listed with its whole local part.
     pub(crate) fn is_whole(&self) -> bool {
-        self.whole.load(Ordering::Relaxed)
+        self.found_whole.load(Ordering::Relaxed)
     }
 
     /// Whether the recipient is listed without its prefix or suffix.
     pub(crate) fn is_mailbox(&self) -> bool {
-        self.mailbox.load(Ordering::Relaxed)
+        self.found_without_affix.load(Ordering::Relaxed)
     }
 }
 

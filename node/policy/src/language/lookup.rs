@@ -87,6 +87,7 @@ impl Form {
 pub(crate) enum Use {
     /// The key is this placeholder.
     Key(Placeholder),
+    /// The table is an item of a list. With `partial`, the keys `*.DOMAIN` and `*` are wildcards.
     List {
         kind: Kind,
         partial: bool,
@@ -150,7 +151,7 @@ pub(super) struct Lookup {
     pub(super) subject: Option<Kind>,
     /// For a key that is put together: its pattern, and whether a literal star is part of it.
     pub(super) shape: Option<(Glob, bool)>,
-    /// It only asks whether there is an entry.
+    /// Whether the lookup only asks if there is an entry, and ignores its value.
     pub(super) is_list: bool,
 }
 

@@ -16,7 +16,7 @@ use crate::tables::Search;
 #[derive(Debug)]
 pub(crate) struct Mapping {
     pub(crate) search: Search,
-    /// Add the suffix of an address to the new ones, if the key lacks it.
+    /// Whether a suffix such as `+news` is added to the new addresses, if the key lacks it.
     pub(crate) keeps_suffix: bool,
 }
 
@@ -41,17 +41,18 @@ impl Mapping {
         if let Some(text) = failure(value.span().trim()) {
             return Some(Ok(Mapped::Fail(Wording::of(text))));
         }
-        let plain = unquoted(AddrSpec::new(address.shown()).local());
+        let local_part = unquoted(AddrSpec::new(address.shown()).local());
         let suffix = hit.suffix.as_deref().unwrap_or_default();
-        let user = plain.strip_suffix(suffix).unwrap_or(&plain);
-        let suffix = if self.keeps_suffix { suffix } else { "" };
-        let addresses = targets(value.span()).into_iter().map(|it| completed(it, user, suffix));
+        let user = local_part.strip_suffix(suffix).unwrap_or(&local_part);
+        let kept_suffix = if self.keeps_suffix { suffix } else { "" };
+        let addresses =
+            targets(value.span()).into_iter().map(|it| complete_target(it, user, kept_suffix));
         Some(addresses.collect::<Result<_, _>>().map(Mapped::Addresses))
     }
 }
 
 /// Reads a target, in which `@DOMAIN` stands for the same user, and adds the suffix.
-fn completed(target: Span<'_>, user: &str, suffix: &str) -> Result<NewAddress, Misfit> {
+fn complete_target(target: Span<'_>, user: &str, suffix: &str) -> Result<NewAddress, Misfit> {
     let mut new = NewAddress::of_parts(target)?;
     let local = if new.local.is_empty() { user.into() } else { unquoted(&new.local) };
     new.local = quoted(&[&*local, suffix].concat()).into_owned();
@@ -65,13 +66,13 @@ pub(crate) fn failure(value: Span<'_>) -> Option<Span<'_>> {
 
 /// Splits a value at commas and blanks. Of `Name <address>`, only the address remains.
 pub(crate) fn targets(value: Span<'_>) -> Vec<Span<'_>> {
-    let mut found = Vec::new();
+    let mut addresses = Vec::new();
     for part in value.split_outside_quotes(|c| c == ',') {
         match bracketed(part.trim()) {
-            Some(address) => found.push(address),
-            None => found.extend(part.split_outside_quotes(char::is_whitespace)),
+            Some(address) => addresses.push(address),
+            None => addresses.extend(part.split_outside_quotes(char::is_whitespace)),
         }
     }
-    found.retain(|target| !target.is_empty());
-    found
+    addresses.retain(|target| !target.is_empty());
+    addresses
 }

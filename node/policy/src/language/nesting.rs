@@ -23,7 +23,7 @@ pub(crate) fn shallow(source: &str) -> Result<Cow<'_, str>, usize> {
     while let Some(next) = source[at..].find(['{', '}', '"', '#', '/']) {
         at += next;
         let rest = &source[at..];
-        at += match rest.as_bytes() {
+        let token_length = match rest.as_bytes() {
             [b'{', ..] if depth == BLOCKS_MAX => return Err(at),
             [b'{', ..] => {
                 depth += 1;
@@ -35,20 +35,21 @@ pub(crate) fn shallow(source: &str) -> Result<Cow<'_, str>, usize> {
             }
             [b'/', b'/', ..] => rest.find(LINE_ENDS).unwrap_or(rest.len()),
             [b'/', b'*', ..] => {
-                let inner = comment(&rest[2..]);
-                let blank = inner.replace(['*', '/'], " ");
-                safe.to_mut().replace_range(at + 2..at + 2 + inner.len(), &blank);
-                (inner.len() + 4).min(rest.len())
+                let body = block_comment_body(&rest[2..]);
+                let blanked_body = body.replace(['*', '/'], " ");
+                safe.to_mut().replace_range(at + 2..at + 2 + body.len(), &blanked_body);
+                (body.len() + "/**/".len()).min(rest.len())
             }
             [b'/', ..] => 1,
             _ => string_length(rest),
         };
+        at += token_length;
     }
     Ok(safe)
 }
 
-/// Returns the text up to the end of a comment that has begun. Comments can be nested.
-pub(super) fn comment(text: &str) -> &str {
+/// Takes the text after a `/*`, and returns it up to the matching `*/`. Comments can be nested.
+pub(super) fn block_comment_body(text: &str) -> &str {
     let mut depth = 1_usize;
     let mut at = 0;
     while let Some(pair) = text.as_bytes().get(at..at + 2) {
@@ -75,12 +76,13 @@ pub(super) fn string_length(text: &str) -> usize {
         return hashes.len();
     };
 
-    let end = format!("{quotes}{hashes}");
+    let closing_delimiter = format!("{quotes}{hashes}");
     let mut at = hashes.len() + quotes.len();
     while let Some(rest @ [first, ..]) = text.as_bytes().get(at..) {
-        if rest.starts_with(end.as_bytes()) {
-            return at + end.len();
+        if rest.starts_with(closing_delimiter.as_bytes()) {
+            return at + closing_delimiter.len();
         }
+        // A backslash escapes the next byte, except in a raw string.
         at += if *first == b'\\' && hashes.is_empty() { 2 } else { 1 };
     }
     text.len()
