@@ -29,8 +29,9 @@ pub enum Ownership {
 pub(crate) struct User<'a> {
     definitions: &'a Definitions,
     name: &'a str,
-    /// In canonical form.
+    /// The user's own address, in canonical form.
     address: String,
+    /// The name of the ACL of the personality that serves the connection.
     personality: &'a str,
     /// The addresses in `From` that the policy has rewritten.
     rewritten: &'a [Rewriting],
@@ -62,14 +63,14 @@ impl<'a> User<'a> {
 
     /// Returns the reason why the user may write as `author`, if there is one. An address that the
     /// policy has made from one of theirs is theirs too.
-    pub(crate) async fn owns(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
+    pub(crate) async fn owns(&self, author: &str, verifier: &dyn Verifier) -> Option<Ownership> {
         let change = self.rewritten.iter().find(|change| change.new.eq_ignore_ascii_case(author));
         if let Some(change) = change
-            && let Some(ownership) = self.owns_as_given(&change.old, routes).await
+            && let Some(ownership) = self.owns_as_given(&change.old, verifier).await
         {
             return Some(ownership);
         }
-        self.owns_as_given(author, routes).await
+        self.owns_as_given(author, verifier).await
     }
 
     /// Whether the user names themselves in `Sender`, and passes on the message of somebody at another
@@ -77,23 +78,25 @@ impl<'a> User<'a> {
     pub(crate) async fn acts_for_outsider(
         &self,
         transaction: &Transaction,
-        routes: &dyn Verifier,
+        verifier: &dyn Verifier,
     ) -> bool {
+        // The agent is the address in the `Sender` field.
         let [agent] = transaction.agents.addresses() else { return false };
-        let own = [agent, &self.address, &transaction.sender];
-        let own = own.map(|address| AddrSpec::new(address).canonical_domain());
+        let own_addresses = [agent, &self.address, &transaction.sender];
+        let own_domains = own_addresses.map(|address| AddrSpec::new(address).canonical_domain());
         for domain in transaction.authors.domains() {
             let domain = canonical(domain);
-            let is_aligned = own.iter().any(|own| organisation(own) == organisation(&domain));
-            if is_aligned || self.is_of_site(&domain) {
+            let is_aligned =
+                own_domains.iter().any(|own| organisation(own) == organisation(&domain));
+            if is_aligned || self.is_site_domain(&domain) {
                 return false;
             }
         }
-        transaction.agents.form() == FromForm::Valid && self.owns(agent, routes).await.is_some()
+        transaction.agents.form() == FromForm::Valid && self.owns(agent, verifier).await.is_some()
     }
 
     /// Whether the policy knows a domain, or one of its parents.
-    fn is_of_site(&self, domain: &str) -> bool {
+    fn is_site_domain(&self, domain: &str) -> bool {
         let parents = domain.match_indices('.').map(|(dot, _)| &domain[dot + 1..]);
         let mut names = [domain].into_iter().chain(parents);
         names.any(|name| self.definitions.knows_domain(name))
@@ -101,7 +104,7 @@ impl<'a> User<'a> {
 
     /// Like [`Self::owns`], but without regard to rewriting. The address is tried with and without
     /// its `+` extension.
-    async fn owns_as_given(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
+    async fn owns_as_given(&self, author: &str, verifier: &dyn Verifier) -> Option<Ownership> {
         let author = canonical_address(author);
         let (local, domain) = AddrSpec::new(&author).parts()?;
         let local = unquoted(local);
@@ -115,7 +118,7 @@ impl<'a> User<'a> {
         if forms.iter().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
             return Some(Ownership::Own);
         }
-        if forms.iter().any(|form| self.is_granted(form)) && routes.may_use(self.name, SEND_AS) {
+        if forms.iter().any(|form| self.is_granted(form)) && verifier.may_use(self.name, SEND_AS) {
             return Some(Ownership::Granted);
         }
         for &address in forms {
@@ -126,13 +129,13 @@ impl<'a> User<'a> {
                 user: "",
                 personality: self.personality,
             };
-            if routes.leads_to(&request, &self.address).await {
+            if verifier.leads_to(&request, &self.address).await {
                 return Some(Ownership::Alias);
             }
         }
 
         // Only the routers know the suffixes of this site.
-        let owner = routes.owner_of(&author)?;
+        let owner = verifier.owner_of(&author)?;
         if owner.address().eq_ignore_ascii_case(&self.address) {
             Some(Ownership::Own)
         } else {
@@ -145,9 +148,12 @@ impl<'a> User<'a> {
         let Some(line) = self.definitions.tables.get(SEND_AS, self.name) else { return false };
         let Some((local, domain)) = AddrSpec::new(author).parts() else { return false };
         for item in line.split([',', ' ', '\t']) {
-            let Some((locals, domains)) = AddrSpec::new(item).parts() else { continue };
-            if (locals.is_empty() || NamePattern::new(locals).matches(&local.to_lowercase()))
-                && NamePattern::new(domains).matches_domain(domain)
+            let Some((local_pattern, domain_pattern)) = AddrSpec::new(item).parts() else {
+                continue;
+            };
+            if (local_pattern.is_empty()
+                || NamePattern::new(local_pattern).matches(&local.to_lowercase()))
+                && NamePattern::new(domain_pattern).matches_domain(domain)
             {
                 return true;
             }

@@ -56,8 +56,10 @@ pub(crate) enum Selector<'a> {
 pub(crate) fn of_acl<'a>(acls: Acls<'a>, name: &str) -> Vec<Barrier<'a>> {
     let Some(Body::Stages(stages)) = acls.get(name).map(|acl| &acl.body) else { return Vec::new() };
     let mut walk = Walk::default();
+    // A refusal by the stage itself always works against the recipient.
+    let refusal_closes = true;
     for rule in stages.get(&Stage::Rcpt).into_iter().flatten() {
-        walk.visit_rule(rule, true);
+        walk.visit_rule(rule, refusal_closes);
     }
 
     // Visit each subroutine at most once for each polarity.
@@ -120,6 +122,7 @@ impl<'a> Walk<'a> {
         self.calls.extend(called.map(|acl| Call { acl: *acl, refusal_closes }));
     }
 
+    /// Collects the barriers and calls of a condition. See [`Barrier`] for the two flags.
     fn visit_test(&mut self, rule: &'a Rule, test: &'a Test, closing_result: bool, refuses: bool) {
         let closing_result = if test.negated { !closing_result } else { closing_result };
         let selector = match &test.condition {

@@ -21,7 +21,7 @@ const CALLOUT_WORDS: [&str; 8] = [
 ];
 
 /// Default timeout for each command of a callout, as in Exim.
-const CALLOUT_TIME: Duration = Duration::from_secs(30);
+const DEFAULT_COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The options that a rule gives for a callout (`callout="…"`).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Default for CalloutOptions {
             defer_ok: false,
             no_cache: false,
             random: false,
-            command_timeout: CALLOUT_TIME,
+            command_timeout: DEFAULT_COMMAND_TIMEOUT,
             connect_timeout: None,
             maxwait: None,
         }
@@ -77,7 +77,7 @@ pub(super) fn compile(
     let words = text(entry, "options of the callout", &mut compiler.errors)?;
     let mut options = CalloutOptions::default();
     for word in words.split_whitespace() {
-        callout_word(word, &mut options, entry.span(), compiler);
+        apply_option(word, &mut options, entry.span(), compiler);
     }
     if is_for_sender && options.reverse_path == ReversePath::Sender {
         let what = "sender callouts always use <>, because two servers could otherwise call each other in a loop";
@@ -87,7 +87,7 @@ pub(super) fn compile(
 }
 
 /// Sets one option of a callout.
-fn callout_word(
+fn apply_option(
     word: &str,
     options: &mut CalloutOptions,
     span: miette::SourceSpan,

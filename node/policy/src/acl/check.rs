@@ -34,22 +34,22 @@ pub struct Finding {
 impl Finding {
     /// Returns the result of DMARC if `From` itself is at fault, which takes no DNS to find out.
     ///
-    /// `claimed` returns the keywords of the strictest DMARC result among the domains that the
-    /// field names, with the most specific keyword last. A failure there is added to `permerror`,
-    /// so that rules which test only for `reject` still refuse a forgery.
+    /// `strictest_result` returns the keywords of the strictest DMARC result among the domains
+    /// that the field names, with the most specific keyword last. A failure there is added to
+    /// `permerror`, so that rules which test only for `reject` still refuse a forgery.
     #[must_use]
     pub fn of_faulty_authors(
         authors: &Authors,
         is_bounce: bool,
-        claimed: impl FnOnce() -> &'static [&'static str],
+        strictest_result: impl FnOnce() -> &'static [&'static str],
     ) -> Option<Self> {
-        let (why, claimed) = match authors.form() {
+        let (why, strictest_keyword) = match authors.form() {
             FromForm::Missing | FromForm::Valid | FromForm::Repeated => return None,
             // Old servers write `From: MAILER-DAEMON` or `<>` in their bounces.
             FromForm::Unreadable if is_bounce && authors.first_domain().is_none() => return None,
             FromForm::Unreadable => (
                 "The From field does not contain a valid address (RFC 5322 3.6.2)",
-                claimed().last(),
+                strictest_result().last(),
             ),
             // One of the authors that were not checked may ask for rejection.
             FromForm::Excessive => {
@@ -57,7 +57,7 @@ impl Finding {
             }
         };
 
-        let words: &[&str] = match claimed {
+        let words: &[&str] = match strictest_keyword {
             Some(&"reject") => &["permerror", "fail", "reject"],
             Some(&"quarantine") => &["permerror", "fail", "quarantine"],
             Some(&"temperror") => &["permerror", "temperror"],
@@ -106,6 +106,7 @@ impl Default for FilterResult {
 /// Checks of one message. Each runs when a rule first needs it.
 #[async_trait]
 pub trait Checks: Debug + Send + Sync {
+    /// Returns the result of SPF, DKIM or DMARC.
     async fn finding(&self, check: Check) -> Finding;
     /// Returns the texts of all fields with this name.
     fn fields(&self, name: &str) -> Vec<String>;
@@ -117,6 +118,7 @@ pub trait Checks: Debug + Send + Sync {
     fn raw_header(&self) -> (&[u8], &[u8]) {
         (&[], &[])
     }
+    /// Returns the MIME structure of the message.
     fn parts(&self) -> &Parts;
     /// Returns what a filter thinks of the message. `edits` are the changes that rules and filters
     /// have made before.

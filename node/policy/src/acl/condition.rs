@@ -1,8 +1,9 @@
 //! Conditions of rules: their types, their declarations, and the keywords that compile to them.
 //!
 //! [`compile`] looks a keyword up in [`KEYWORDS`], and calls the function that turns its value into
-//! a [`Test`]: a [`Condition`] that may be negated. The [`Declaration`] of a condition lists the
-//! facts of the session that it reads, so that a policy can be analysed without running it.
+//! a [`Test`]: a [`Condition`] and a flag that negates it, which is the first argument of
+//! `Test::new`. The [`Declaration`] of a condition lists the facts of the session that it reads, so
+//! that a policy can be analysed without running it.
 //!
 //! A new condition needs a variant, a declaration and a keyword here, and its evaluation and
 //! explanation in `evaluate/conditions.rs`. Everything else reads the declaration.
@@ -88,6 +89,7 @@ pub(crate) enum Condition {
     },
     /// The client's entry in `addrparams` has this parameter, and its value is not `no` or similar.
     ClientParameter(Box<str>),
+    /// Like `ClientParameter`, for the address that the client has connected to.
     ServerParameter(Box<str>),
     HeloIsAddress,
     HeloEquals(Template),
@@ -219,18 +221,18 @@ fn declare_dns_lists(lists: &[DnsList]) -> Declaration<'_> {
 }
 
 impl Condition {
-    /// Declares what the condition depends on. `named` are the named lists of the policy.
-    pub(crate) fn declaration<'a>(&'a self, named: &'a [List]) -> Declaration<'a> {
+    /// Declares what the condition depends on. `named_lists` are the named lists of the policy.
+    pub(crate) fn declaration<'a>(&'a self, named_lists: &'a [List]) -> Declaration<'a> {
         use Fact::{
             Certificate, Client, Content, Helo, History, Recipient, RecipientCount, ReverseDns,
             Sender, Server, Size, Tls, User,
         };
         use ResultSource::{Asks, Combines, NeedsLogin, Plain};
         match self {
-            Self::InList(member, list) => {
-                let items = list.all_items(named).into_iter();
+            Self::InList(subject, list) => {
+                let items = list.all_items(named_lists).into_iter();
                 let templates = items.filter_map(|item| item.matcher.template()).collect();
-                Declaration { direct_facts: member.facts(), templates, nature: Plain }
+                Declaration { direct_facts: subject.facts(), templates, nature: Plain }
             }
             Self::Matches(text, _) | Self::Lookup(text) | Self::HasLines(text) => {
                 declare(Plain, &[], vec![text])
@@ -304,10 +306,10 @@ pub(crate) enum Verify {
 }
 
 /// Compiles the value of a keyword. It reports an error if it returns `None`.
-type Compile = fn(&Setting<'_>, &mut Compiler<'_>) -> Option<Test>;
+type CompileFn = fn(&Setting<'_>, &mut Compiler<'_>) -> Option<Test>;
 
 /// The keywords of conditions, with the options that they take.
-const KEYWORDS: &[(&str, &[&str], Compile)] = &[
+const KEYWORDS: &[(&str, &[&str], CompileFn)] = &[
     ("hosts", &[], |s, c| compile_in_list(ListSubject::Client, s, c)),
     ("senders", &[], |s, c| compile_in_list(ListSubject::Sender, s, c)),
     ("sender-domains", &[], |s, c| compile_in_list(ListSubject::SenderDomain, s, c)),
@@ -365,7 +367,7 @@ pub(crate) fn keywords() -> impl Iterator<Item = &'static str> {
 /// Longest time that a delivery may have to wait. Some servers try again only after hours.
 const GREYLIST_TIME_MAX: Duration = Duration::from_secs(86_400);
 
-const VERIFY: [(&str, Verify); 5] = [
+const VERIFY_SUBJECTS: [(&str, Verify); 5] = [
     ("sender", Verify::Sender),
     ("recipient", Verify::Recipient),
     ("helo", Verify::Helo),
@@ -440,18 +442,19 @@ fn compile_group(
 }
 
 fn compile_in_list(
-    member: ListSubject,
+    subject: ListSubject,
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<Test> {
-    compiler.is_list_of_logins = member == ListSubject::User;
-    let list = compiler.list_of(member.kind(), setting);
+    // Logins and local parts share one kind of list, so this flag tells them apart.
+    compiler.is_list_of_logins = subject == ListSubject::User;
+    let list = compiler.list_of(subject.kind(), setting);
     compiler.is_list_of_logins = false;
 
-    if member == ListSubject::LocalPart {
+    if subject == ListSubject::LocalPart {
         warn_about_whole_addresses(&list, setting, compiler);
     }
-    Some(Test::new(false, Condition::InList(member, list)))
+    Some(Test::new(false, Condition::InList(subject, list)))
 }
 
 /// Warns about patterns for whole addresses. Only the condition can tell that they are a mistake,
@@ -478,7 +481,7 @@ fn compile_boolean(
     Some(Test::new(!setting.flag(&mut compiler.errors), condition))
 }
 
-/// Returns the text of a setting, and whether a `!` negates it.
+/// Returns whether a leading `!` negates a setting, and the text without it.
 fn negatable_text<'a>(
     setting: &Setting<'a>,
     compiler: &mut Compiler<'_>,
@@ -486,15 +489,16 @@ fn negatable_text<'a>(
     setting.text("a text", &mut compiler.errors).map(split_negation)
 }
 
-/// Compiles a negatable template, and warns if `fault` finds something wrong with it.
+/// Compiles a template, and reports the warning that `find_warning` returns for it. The flag in the
+/// result says whether a leading `!` negates the condition.
 fn compile_template(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
-    fault: impl FnOnce(&Template) -> Option<String>,
+    find_warning: impl FnOnce(&Template) -> Option<String>,
 ) -> Option<(bool, Template)> {
     let (negated, text) = negatable_text(setting, compiler)?;
     let template = compiler.template(setting.span, text, Scope::Rule)?;
-    compiler.warn(setting.span, text, fault(&template));
+    compiler.warn(setting.span, text, find_warning(&template));
     Some((negated, template))
 }
 
@@ -593,7 +597,8 @@ fn compile_passes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
 
 fn compile_malware(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let negated = !setting.flag(&mut compiler.errors);
-    let filters = filter::of_kind(setting, true, compiler)?;
+    let finds_malware = true;
+    let filters = filter::of_kind(setting, finds_malware, compiler)?;
     Some(Test::new(negated, Condition::Malware(filters)))
 }
 
@@ -603,7 +608,8 @@ fn compile_score_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opt
         Some(text) => ScoreLimit::Text(compiler.template(entry.span(), text, Scope::Rule)?),
         None => ScoreLimit::Fixed(score(entry, &mut compiler.errors)?),
     };
-    let filters = filter::of_kind(setting, false, compiler)?;
+    let finds_malware = false;
+    let filters = filter::of_kind(setting, finds_malware, compiler)?;
     Some(Test::new(false, Condition::ScoreOver(limit, filters)))
 }
 
@@ -628,8 +634,13 @@ fn compile_rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opti
 fn compile_verify(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let word = setting.text("what to verify", &mut compiler.errors)?;
     let (negated, word) = split_negation(word);
-    let Some((_, verify)) = VERIFY.iter().find(|(name, _)| *name == word) else {
-        compiler.errors.unknown(setting.span, "verification", word, VERIFY.map(|(n, _)| n));
+    let Some((_, verify)) = VERIFY_SUBJECTS.iter().find(|(name, _)| *name == word) else {
+        compiler.errors.unknown(
+            setting.span,
+            "verification",
+            word,
+            VERIFY_SUBJECTS.map(|(n, _)| n),
+        );
         return None;
     };
     let mut options = None;
@@ -751,7 +762,7 @@ fn compile_variable(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Optio
 /// The words that `verify` accepts.
 #[cfg(test)]
 pub(crate) fn verify_words() -> impl Iterator<Item = &'static str> {
-    VERIFY.into_iter().map(|(word, _)| word)
+    VERIFY_SUBJECTS.into_iter().map(|(word, _)| word)
 }
 
 /// Collects the indexes of the ACLs that a condition calls.

@@ -59,7 +59,8 @@ pub struct Connection {
     /// Variables or settings come from rules that might not have run if the client's name were
     /// known. `evaluate/client_name.rs` explains how rules run without that name.
     pub has_speculative_state: bool,
-    /// A rule has done without the name only because the client may still log in.
+    /// A rule has run without the client's host name only because the client may still log in. If
+    /// it has not done so by `MAIL`, that command is deferred.
     pub must_still_authenticate: bool,
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
@@ -78,7 +79,8 @@ pub struct Connection {
     pub certificate: Option<ClientCertificate>,
     /// The assumptions about unknown facts. Only an offline evaluation has them.
     pub guesses: Option<Arc<Guesses>>,
-    /// The variables that `warn` rules might have set otherwise if the name were known.
+    /// The variables that `warn` rules might have set differently if the client's host name were
+    /// known.
     pub variables_without_name: Vec<Box<str>>,
     /// Variables that rules have set.
     pub variables: Variables,
@@ -86,7 +88,7 @@ pub struct Connection {
     pub queue_length: Option<u64>,
     /// The client has turned out to be a relay host, so the rules need not be asked again.
     pub is_relay_host: bool,
-    /// Set by a rule, for the current message.
+    /// Whether a rule has switched DKIM signing on or off for the current message.
     pub dkim_signing: Option<DkimSwitch>,
     /// Set by `control="external"`, for the current message.
     pub is_external: bool,
@@ -94,6 +96,7 @@ pub struct Connection {
     pub unverified: Option<Unverified>,
     /// The actions that `check` rules have left for later stages.
     pub pending_actions: Pending,
+    /// The tolerances that rules have withdrawn from this connection.
     pub strictness: Strictness,
 }
 

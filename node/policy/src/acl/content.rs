@@ -17,8 +17,8 @@ use crate::{
 /// A condition on the content of a message.
 #[derive(Debug)]
 pub(crate) enum Content {
-    /// A field with this name is there, and its text matches. `single`: there is no other field with
-    /// this name, so a sender cannot have added the one that matches.
+    /// A field with this name exists, and its text matches. If `single` is set, it must be the only
+    /// field with this name, so that a sender cannot have added the one that matches.
     Header { name: Box<str>, text: Option<Regex>, single: bool },
     /// The name of an attached file or the type of a part matches.
     Attachments(Vec<NamePattern>),
@@ -37,29 +37,30 @@ impl Content {
 pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     match setting.name {
         "header" | "single-header" => compile_header(setting, compiler),
-        "attachments" => {
-            let errors = &mut compiler.errors;
-            let words = setting.text("names or types such as \"*.exe\"", errors)?;
-            let (negated, words) = split_negation(words);
-            let globs: Vec<NamePattern> = words.split_whitespace().map(NamePattern::new).collect();
-            for word in words.split_whitespace() {
-                if word.contains([':', ',', ';'])
-                    || word.starts_with(['.', '!']) && !word.contains('*')
-                {
-                    let what = "expected patterns like *.exe, separated by spaces only";
-                    errors.warn(setting.span, format!("{word:?}: {what}"));
-                }
-            }
-            if globs.is_empty() {
-                errors.at(setting.span, "expected names or types such as \"*.exe\"");
-            }
-            Some(Test::new(negated, Condition::Content(Content::Attachments(globs))))
-        }
+        "attachments" => compile_attachments(setting, compiler),
+        // Only `broken-mime` is left.
         _ => {
             let negated = !setting.flag(&mut compiler.errors);
             Some(Test::new(negated, Condition::Content(Content::BrokenMime)))
         }
     }
+}
+
+fn compile_attachments(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let errors = &mut compiler.errors;
+    let words = setting.text("names or types such as \"*.exe\"", errors)?;
+    let (negated, words) = split_negation(words);
+    let globs: Vec<NamePattern> = words.split_whitespace().map(NamePattern::new).collect();
+    for word in words.split_whitespace() {
+        if word.contains([':', ',', ';']) || word.starts_with(['.', '!']) && !word.contains('*') {
+            let what = "expected patterns like *.exe, separated by spaces only";
+            errors.warn(setting.span, format!("{word:?}: {what}"));
+        }
+    }
+    if globs.is_empty() {
+        errors.at(setting.span, "expected names or types such as \"*.exe\"");
+    }
+    Some(Test::new(negated, Condition::Content(Content::Attachments(globs))))
 }
 
 fn compile_header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {

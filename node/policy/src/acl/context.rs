@@ -21,8 +21,11 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) dns: &'a dyn Dns,
+    /// The current load of this node.
     pub(crate) facts: &'a dyn LoadMetrics,
+    /// The counters of rate limits.
     pub(crate) rates: &'a Rates,
+    /// The reputations of clients, and the greylist.
     pub(crate) clients: &'a Clients,
     pub(crate) verifier: &'a dyn Verifier,
     /// Set if the caller wants to know whether the rules find the recipient in a table or list.
@@ -101,7 +104,8 @@ pub(crate) trait Verifier: Send + Sync {
     fn owner_of(&self, name: &str) -> Option<Account>;
     /// Returns the personal settings of the account that gets the mail for an address.
     fn record_at(&self, address: &str) -> Option<Record>;
-    /// Whether an entry for a user in a table of rights is meant for the present owner of the name.
+    /// Whether the entry for `user` in the table `grant`, such as `users/send_as`, is meant for the
+    /// person who has that user name now.
     fn may_use(&self, user: &str, grant: &str) -> bool;
     /// Sends a complete request to a policy service.
     async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer;

@@ -9,22 +9,20 @@ use crate::language::diagnostic::Errors;
 
 /// Reports ACLs that call themselves, and calls of ACLs that have stages.
 pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
-    let mut reported = vec![false; acls.len()];
+    let mut in_reported_cycle = vec![false; acls.len()];
     for (start, acl) in acls.iter().enumerate() {
         // The caller of each ACL on a path from `start`.
         let mut callers: Vec<Option<usize>> = vec![None; acls.len()];
-        let mut waiting: Vec<(usize, usize)> =
+        // The calls that remain to be followed, each as the indexes of its caller and its callee.
+        let mut pending_calls: Vec<(usize, usize)> =
             called_acls(acl).into_iter().map(|i| (start, i)).collect();
-        while let Some((caller, index)) = waiting.pop() {
+        while let Some((caller, index)) = pending_calls.pop() {
             if index == start {
-                if !reported[start] {
+                if !in_reported_cycle[start] {
                     let cycle = call_path(caller, start, &callers);
-                    let names = cycle.iter().chain([&start]).map(|i| acls[*i].name.as_str());
-                    let names = names.collect::<Vec<_>>().join(" → ");
-                    let help = format!("remove one of these calls: {names}");
-                    errors.help(acl.span, "this acl calls itself", &help);
+                    report_cycle(acls, start, &cycle, errors);
                     for index in cycle {
-                        reported[index] = true;
+                        in_reported_cycle[index] = true;
                     }
                 }
                 break;
@@ -40,40 +38,50 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
                     );
                     errors.at(acl.span, what);
                 }
-                waiting.extend(called_acls(called).into_iter().map(|i| (index, i)));
+                pending_calls.extend(called_acls(called).into_iter().map(|i| (index, i)));
             }
         }
     }
 }
 
+/// Reports that the ACL `start` calls itself through `cycle`, which begins with `start`.
+fn report_cycle(acls: &[Acl], start: usize, cycle: &[usize], errors: &mut Errors) {
+    let names = cycle.iter().chain([&start]).map(|i| acls[*i].name.as_str());
+    let names = names.collect::<Vec<_>>().join(" → ");
+    let help = format!("remove one of these calls: {names}");
+    errors.help(acls[start].span, "this acl calls itself", &help);
+}
+
 /// Returns the path from `start` to `last`, without duplicates.
 fn call_path(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
     let mut path = vec![last];
-    let mut at = last;
-    while at != start {
-        let Some(caller) = callers[at] else { break };
-        at = caller;
-        path.push(at);
+    let mut current = last;
+    while current != start {
+        let Some(caller) = callers[current] else { break };
+        current = caller;
+        path.push(current);
     }
     path.reverse();
     path
 }
 
+/// Returns the indexes of the ACLs that an ACL calls in its conditions and fixed actions.
 fn called_acls(acl: &Acl) -> Vec<usize> {
     let rules = acl.rules();
-    let mut found = Vec::new();
+    let mut callees = Vec::new();
     for step in rules.iter().flat_map(|rule| &rule.steps) {
         if let Step::Test(test) = step {
-            condition::collect_called_acls(test, &mut found);
+            condition::collect_called_acls(test, &mut callees);
         }
     }
-    // An ACL may search a table that names it, for another key than the one that led to it.
+    // Calls from tables are left out. An ACL may search a table that names it without looping,
+    // because it may look up another key than the one that led to it.
     for rule in rules {
         if let Some(check) = &rule.check
             && matches!(check.source, Source::Action(_))
         {
-            found.extend(&check.called_acls);
+            callees.extend(&check.called_acls);
         }
     }
-    found
+    callees
 }

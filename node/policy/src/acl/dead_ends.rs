@@ -18,14 +18,15 @@ use super::{
 };
 use crate::{files::POLICY, limits, tables::TableError};
 
-/// Returns a warning for each such stage of the ACLs with these names.
+/// Returns a warning for each stage that is a dead end, in the ACLs with these names.
 pub(crate) fn warnings(acls: Acls<'_>, names: &[String]) -> Vec<TableError> {
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for name in names {
         let Some(Body::Stages(stages)) = acls.get(name).map(|acl| &acl.body) else { continue };
         for (stage, rules) in stages.iter().filter(|(stage, _)| stage.can_refuse()) {
             let Some(last) = rules.last() else { continue };
-            let mut search = DeadEndSearch { acls, stage: *stage, subroutines: HashMap::new() };
+            let mut search =
+                DeadEndSearch { acls, stage: *stage, is_dead_by_index: HashMap::new() };
             let Some(dead_end) = search.dead_end(rules, 0) else { continue };
             let (rule, place) = match dead_end {
                 DeadEnd::LastRule => (last, "the stage".to_owned()),
@@ -36,14 +37,14 @@ pub(crate) fn warnings(acls: Acls<'_>, names: &[String]) -> Vec<TableError> {
                  {place} with `accept`, or with `deny` if that is intended",
                 stage.name()
             );
-            found.push(TableError {
+            warnings.push(TableError {
                 file: POLICY.to_owned(),
                 line: rule.place.line as usize,
                 what,
             });
         }
     }
-    found
+    warnings
 }
 
 /// The reason why a list of rules can never accept.
@@ -58,7 +59,7 @@ struct DeadEndSearch<'a> {
     acls: Acls<'a>,
     stage: Stage,
     /// Whether each subroutine that has been examined is a dead end.
-    subroutines: HashMap<usize, bool>,
+    is_dead_by_index: HashMap<usize, bool>,
 }
 
 impl<'a> DeadEndSearch<'a> {
@@ -117,12 +118,12 @@ impl<'a> DeadEndSearch<'a> {
     }
 
     fn is_dead_subroutine(&mut self, index: usize, depth: usize) -> bool {
-        if let Some(is_dead) = self.subroutines.get(&index) {
+        if let Some(is_dead) = self.is_dead_by_index.get(&index) {
             return *is_dead;
         }
         let Body::Rules(rules) = &self.acls.list[index].body else { return false };
         let is_dead = depth <= limits::POLICY_DEPTH_MAX && self.dead_end(rules, depth).is_some();
-        self.subroutines.insert(index, is_dead);
+        self.is_dead_by_index.insert(index, is_dead);
         is_dead
     }
 }

@@ -62,7 +62,8 @@ pub struct Decision {
     pub pipelining_off: bool,
     /// Text of the rule that accepted the connection. It is added to the banner.
     pub banner: Option<String>,
-    /// The counts that may be refunded if the recipient or the message is not accepted.
+    /// The events that were counted against rate limits, and that may be refunded if the recipient
+    /// or the message is not accepted.
     pub rate_charges: Vec<Charge>,
     /// Lines for the log.
     pub log: Vec<String>,

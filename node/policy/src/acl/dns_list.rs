@@ -101,8 +101,8 @@ impl AnswerFilter {
         let is_listing = answer.is_loopback() && !refusals::is_refusal(answer);
         match self {
             Self::All => is_listing,
-            Self::Are(named) => named.contains(&answer),
-            Self::AreNot(named) => is_listing && !named.contains(&answer),
+            Self::Are(addresses) => addresses.contains(&answer),
+            Self::AreNot(addresses) => is_listing && !addresses.contains(&answer),
             Self::Pattern(parts) => parts
                 .iter()
                 .zip(answer.octets())
@@ -142,27 +142,27 @@ pub(crate) fn compile(
         }
     }
 
-    let mut found = Vec::new();
+    let mut lists = Vec::new();
     for entry in &setting.values {
         let words = text(entry, "names of DNS lists", &mut compiler.errors)?;
         for word in words.split_whitespace() {
-            found.push(compile_list(word, entry, compiler)?);
+            lists.push(compile_list(word, entry, compiler)?);
         }
     }
 
-    if found.is_empty() || found.len() > DNS_LISTS_MAX {
+    if lists.is_empty() || lists.len() > DNS_LISTS_MAX {
         let max = DNS_LISTS_MAX;
         compiler.errors.at(setting.span, format!("expected 1 to {max} DNS lists"));
     }
-    Some((found, threshold))
+    Some((lists, threshold))
 }
 
 /// Compiles one word of `entry`, which has the form `ZONE[FILTER][/SUBJECT][*WEIGHT]`.
 fn compile_list(word: &str, entry: &kdl::KdlEntry, compiler: &mut Compiler<'_>) -> Option<DnsList> {
     // Take the word apart from its end: the weight, the subject, and then the filter.
     let (word, weight) = split_weight(word);
-    let (head, subject) = match word.split_once('/') {
-        Some((head, subject)) => (head, Some(subject)),
+    let (zone_and_filter, subject) = match word.split_once('/') {
+        Some((zone_and_filter, subject)) => (zone_and_filter, Some(subject)),
         None => (word, None),
     };
     let subject = match subject {
@@ -171,8 +171,8 @@ fn compile_list(word: &str, entry: &kdl::KdlEntry, compiler: &mut Compiler<'_>) 
         None => Subject::Client,
     };
 
-    let end = head.find(['=', '!', '&']).unwrap_or(head.len());
-    let (zone, filter) = head.split_at(end);
+    let end = zone_and_filter.find(['=', '!', '&']).unwrap_or(zone_and_filter.len());
+    let (zone, filter) = zone_and_filter.split_at(end);
     if zone.contains('*') {
         let what = format!("expected a weight like *2 or *-1, but found {zone:?}");
         compiler.errors.doubt(entry.span(), what);
@@ -202,7 +202,7 @@ fn compile_filter(
     span: miette::SourceSpan,
     compiler: &mut Compiler<'_>,
 ) -> AnswerFilter {
-    const KINDS: [(&str, MakeFilter); 3] =
+    const OPERATORS: [(&str, MakeFilter); 3] =
         [("!=", AnswerFilter::AreNot), ("=", AnswerFilter::Are), ("&", AnswerFilter::Bits)];
     if text.is_empty() {
         return AnswerFilter::All;
@@ -214,17 +214,19 @@ fn compile_filter(
         return filter;
     }
 
-    let known = KINDS.iter().find_map(|(sign, kind)| Some((text.strip_prefix(sign)?, kind)));
-    let Some((addresses, kind)) = known else {
+    let parsed = OPERATORS
+        .iter()
+        .find_map(|(sign, make_filter)| Some((text.strip_prefix(sign)?, make_filter)));
+    let Some((address_list, make_filter)) = parsed else {
         compiler.errors.at(span, format!("{text:?}: expected =, != or &, and IPv4 addresses"));
         return AnswerFilter::All;
     };
-    let mut named = Vec::new();
-    for address in addresses.split(',') {
+    let mut addresses = Vec::new();
+    for address in address_list.split(',') {
         match address.parse() {
-            Ok(address) => named.push(address),
+            Ok(address) => addresses.push(address),
             Err(_) => compiler.errors.at(span, format!("{address:?} is not an IPv4 address")),
         }
     }
-    kind(named)
+    make_filter(addresses)
 }

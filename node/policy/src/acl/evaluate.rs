@@ -154,7 +154,9 @@ pub(crate) async fn run(
     context: Context<'_>,
 ) -> Decision {
     let personality = acls.definitions.personality(connection.ends());
-    decide(acls, personality, stage, connection, transaction, context, None).await.0
+    let (decision, _notes) =
+        decide(acls, personality, stage, connection, transaction, context, None).await;
+    decision
 }
 
 /// Like [`run`], but also reports each rule that was tried.
@@ -189,12 +191,13 @@ async fn decide(
         // Loading the policy refuses such personalities. If one gets here, nothing is accepted.
         Some(Body::Rules(_)) | None => return (default_refusal(), notes),
     };
-    let is_personal = accounts::may_apply(acls, personality, stage, connection, transaction);
+    let has_user_choices = accounts::may_apply(acls, personality, stage, connection, transaction);
+    // Earlier rules did without the client's host name because it might log in, but it has not.
     let must_still_authenticate = connection.must_still_authenticate
         && stage == Stage::Mail
         && connection.authenticated.is_none();
-    let has_work = rules.is_some() || is_personal || must_still_authenticate;
-    if let Some(decision) = calls::without_rules(stage, has_work, &mut connection.pending_actions) {
+    let has_work = rules.is_some() || has_user_choices || must_still_authenticate;
+    if let Some(decision) = calls::begin_stage(stage, has_work, &mut connection.pending_actions) {
         return (decision, notes);
     }
 
@@ -204,17 +207,18 @@ async fn decide(
     };
     evaluation.resume_pending_actions();
     // Boxed, so that other mail does not pay for the size of these futures.
-    if is_personal && stage == Stage::Data {
+    if has_user_choices && stage == Stage::Data {
         evaluation.is_accepted_sender = Box::pin(evaluation.accepts_sender()).await;
     }
     let verdict = match rules {
         _ if must_still_authenticate => Some(evaluation.defer_for_client_name()),
         Some(rules) => evaluation.evaluate_rules(rules).await,
+        // A stage without rules accepts, except that recipients need a rule that accepts them.
         None if stage == Stage::Rcpt => None,
         None => Some(Verdict::Accept),
     };
     let mut verdict = evaluation.stage_verdict(verdict);
-    if is_personal && verdict == Verdict::Accept && !context.is_simulation {
+    if has_user_choices && verdict == Verdict::Accept && !context.is_simulation {
         verdict = Box::pin(evaluation.personal_verdict()).await;
     }
 
@@ -231,7 +235,8 @@ async fn decide(
     (decision, evaluation.explanation_notes)
 }
 
-/// Whether a rule has a condition on the client that fails, or on the envelope if there is one.
+/// Whether a rule cannot match, because one of its conditions already fails for this client, or for
+/// `envelope` if that is given.
 pub(crate) fn excludes(
     acls: Acls<'_>,
     rule: &Rule,
@@ -240,9 +245,10 @@ pub(crate) fn excludes(
     context: Context<'_>,
 ) -> bool {
     let personality = acls.definitions.personality(connection.ends());
+    // An `Evaluation` needs a mutable connection, although nothing is changed here.
     let mut connection = connection.clone();
-    let none = Transaction::default();
-    let transaction = envelope.unwrap_or(&none);
+    let empty_transaction = Transaction::default();
+    let transaction = envelope.unwrap_or(&empty_transaction);
     let evaluation =
         Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
     for step in &rule.steps {
@@ -264,8 +270,8 @@ pub(crate) fn excludes(
 /// Whether a test reads no variable, and nothing that the client has yet to choose.
 fn has_fixed_result(acls: Acls<'_>, test: &Test, has_envelope: bool) -> bool {
     let declaration = test.condition.declaration(&acls.definitions.lists);
-    let mut chosen = declaration.facts().iter().filter(|fact| fact.is_chosen());
-    chosen.all(|fact| has_envelope && matches!(fact, Fact::Sender | Fact::Recipient))
+    let mut client_chosen_facts = declaration.facts().iter().filter(|fact| fact.is_chosen());
+    client_chosen_facts.all(|fact| has_envelope && matches!(fact, Fact::Sender | Fact::Recipient))
         && declaration.templates.iter().all(|text| text.variables().next().is_none())
 }
 
@@ -310,7 +316,7 @@ impl Evaluation<'_> {
     fn evaluate_rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
         async move {
             for rule in rules {
-                let noted = self.begin_note();
+                let outer_notes = self.begin_note();
                 let was_in_warn_rule = self.is_in_warn_rule;
                 self.is_in_warn_rule |= rule.verb == Verb::Warn;
                 let verdict = if self.lacks_client_name() {
@@ -320,8 +326,8 @@ impl Evaluation<'_> {
                     self.evaluate_rule(rule).await
                 };
                 self.is_in_warn_rule = was_in_warn_rule;
-                self.end_rule(rule);
-                self.note_rule(noted, rule, verdict.as_ref());
+                self.track_no_name_assumption(rule);
+                self.note_rule(outer_notes, rule, verdict.as_ref());
                 self.record_rule(rule, verdict.as_ref());
                 if verdict.is_some() {
                     return verdict;
@@ -336,7 +342,7 @@ impl Evaluation<'_> {
     async fn evaluate_rule(&mut self, rule: &Rule) -> Option<Verdict> {
         self.reason = None;
         self.codes = Codes::default();
-        self.check_state.hangs_up = false;
+        self.check_state.closes_connection = false;
 
         // After `endpass`, a condition that fails refuses the command.
         let mut endpass = false;
@@ -410,7 +416,7 @@ impl Evaluation<'_> {
                 let key = RateKey::of_value(value, self);
                 let value = value.fill_variable(self);
                 self.connection.variables.set(name.to_string(), value, key);
-                self.note_stored();
+                self.mark_state_if_speculative();
             }
             Step::Log(text) => {
                 let text = text.fill_reply(self);
@@ -418,7 +424,7 @@ impl Evaluation<'_> {
                     self.decision.log.push(text);
                 }
             }
-            // With the name, this rule might not have matched.
+            // The rule has run without the client's host name, and might not have matched with it.
             Step::LockUser(_) if self.check_state.waiver.is_used => {}
             Step::LockUser(reason) => self.decision.lock_user = Some(reason.fill_reply(self)),
             Step::Delay(delay) => {
@@ -454,7 +460,7 @@ impl Evaluation<'_> {
             }
             Step::Settings(text) => {
                 self.decision.recipient_settings = text.lenient_value(self).unwrap_or_default();
-                self.note_stored();
+                self.mark_state_if_speculative();
             }
             Step::Control(control) => self.apply_control(rule, step, control),
         }
@@ -492,13 +498,14 @@ impl Evaluation<'_> {
 
     fn evaluate_test<'b>(&'b mut self, test: &'b Test) -> BoxFuture<'b, Truth> {
         async move {
-            let noted = self.begin_note();
+            let outer_notes = self.begin_note();
+            // An offline evaluation has to guess the facts that it does not know.
             let truth = match self.guessed_fact(test) {
                 Some(fact) => Box::pin(self.guess(&test.condition, fact)).await,
                 None => self.evaluate_condition(&test.condition).await,
             };
             let truth = if test.negated { truth.negated() } else { truth };
-            self.note_condition(noted, test, truth);
+            self.note_condition(outer_notes, test, truth);
             truth
         }
         .boxed()
@@ -519,7 +526,7 @@ impl Evaluation<'_> {
     }
 
     /// Whether the table `addrparams` switches on a flag for an address.
-    fn parameter_of(&self, address: IpAddr, name: &str) -> bool {
+    fn address_has_flag(&self, address: IpAddr, name: &str) -> bool {
         self.acls.definitions.personalities.has_flag(address, name)
     }
 

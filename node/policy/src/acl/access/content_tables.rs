@@ -15,25 +15,32 @@ use crate::{
 pub(super) const WORDS: [&str; 4] =
     ["header-checks", "mime-header-checks", "nested-header-checks", "body-checks"];
 
-/// The tables for each of Postfix's classes of content. `None`: the class is not checked.
+/// The tables for each of Postfix's classes of content. A class with `None` is not checked.
 #[derive(Debug)]
 pub(crate) struct ContentTables {
+    /// The tables for the message's own header.
     pub(crate) primary: Option<Search>,
-    /// For the headers of parts, and for the MIME fields of all other headers.
+    /// The tables for the headers of parts, and for the MIME fields of all other headers.
     pub(crate) mime: Option<Search>,
+    /// The tables for the headers of attached messages.
     pub(crate) nested: Option<Search>,
+    /// The tables for the lines of the body.
     pub(crate) body: Option<Search>,
     /// Whether any header within the body is checked.
     part_headers: bool,
 }
 
 impl ContentTables {
+    /// Compiles the settings in [`WORDS`]. MIME and nested headers use the tables of
+    /// `header-checks`, unless they have a setting of their own.
     pub(super) fn compile(settings: &[&Setting<'_>], compiler: &mut Compiler<'_>) -> Self {
         let mut part_headers = true;
+        // Each result is `None` if the setting is absent, and `Some(None)` if an empty value
+        // switches its class off.
         let [primary, mime, nested, body] = WORDS.map(|word| {
-            let mut named = settings.iter().filter(|setting| setting.name == word);
-            let setting = named.next()?;
-            if let Some(second) = named.next() {
+            let mut occurrences = settings.iter().filter(|setting| setting.name == word);
+            let setting = occurrences.next()?;
+            if let Some(second) = occurrences.next() {
                 compiler.errors.at(second.span, format!("{word:?} is given twice; merge the two"));
             }
             let is_primary = word == "header-checks";
@@ -55,11 +62,13 @@ impl ContentTables {
         }
     }
 
+    /// Whether anything after the message's own header is checked.
     pub(crate) const fn reads_parts(&self) -> bool {
         self.body.is_some() || self.part_headers && (self.mime.is_some() || self.nested.is_some())
     }
 
-    /// Returns the tables for a field or line of a section, or else of the message's own header.
+    /// Returns the tables for the field or line `text`. `section` is `None` for a field of the
+    /// message's own header.
     pub(crate) fn tables_for(&self, section: Option<Section>, text: &[u8]) -> Option<&Search> {
         match section {
             Some(Section::Body) => self.body.as_ref(),

@@ -22,11 +22,13 @@ pub struct Pending {
     instance: Option<u64>,
 }
 
+/// The postponed actions of one connection or one message.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) edits: Vec<Edit>,
     /// See [`Decision::unchecked_routes`].
     pub(crate) unchecked_routes: Vec<String>,
+    /// The message will be accepted, but not delivered.
     pub(crate) discards: bool,
     /// The reply to recipients that the rules accept (`DEFER_IF_PERMIT`).
     pub(crate) deferral: Option<Refusal>,
@@ -38,7 +40,7 @@ impl Actions {
     pub(crate) fn note_route(&mut self, address: &str) {
         let edits = &self.edits;
         self.unchecked_routes
-            .retain(|known| known != address && edits.iter().any(|it| it.adds(known)));
+            .retain(|earlier| earlier != address && edits.iter().any(|edit| edit.adds(earlier)));
         self.unchecked_routes.push(address.to_owned());
     }
 }
@@ -58,10 +60,12 @@ impl Pending {
         self.current().is_some_and(|actions| !actions.edits.is_empty())
     }
 
+    /// Returns the actions for the current message.
     pub(crate) fn current(&self) -> Option<&Actions> {
         self.for_message.as_deref()
     }
 
+    /// Drops the actions of the current message, and keeps those of the connection.
     pub(crate) fn forget_message(&mut self) {
         self.for_message.clone_from(&self.for_connection);
         self.instance = None;
@@ -89,8 +93,8 @@ impl Pending {
 /// dropped, and the message is held instead.
 pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
     match edit {
-        Edit::Redirect(_) => edits.retain(|known| !is_redirect(known)),
-        Edit::Label(_) => edits.retain(|known| !matches!(known, Edit::Label(_))),
+        Edit::Redirect(_) => edits.retain(|earlier| !is_redirect(earlier)),
+        Edit::Label(_) => edits.retain(|earlier| !matches!(earlier, Edit::Label(_))),
         // A redirection also replaces the recipients of copies.
         Edit::AddRecipient(_) if edits.iter().any(is_redirect) => return,
         _ if edits.contains(edit) => return,

@@ -99,18 +99,18 @@ pub(crate) fn dns_list(text: &str) -> Option<(&str, AnswerFilter)> {
 
 /// Whether a HELO name is a host name, an address literal or a bare IP address.
 pub(crate) fn is_valid_helo(name: &str) -> bool {
-    let bare = without_root(name);
+    let bare = without_trailing_dot(name);
     domain_literal(name).is_some() || is_host_name(bare) || bare.parse::<IpAddr>().is_ok()
 }
 
 /// Whether a name is a host name with at least two labels.
 pub(crate) fn is_fqdn(name: &str) -> bool {
-    let name = without_root(name);
+    let name = without_trailing_dot(name);
     let name = if name.is_ascii() { name.into() } else { canonical(name) };
     is_host_name(&name) && name.contains('.')
 }
 
-fn without_root(name: &str) -> &str {
+fn without_trailing_dot(name: &str) -> &str {
     name.strip_suffix('.').unwrap_or(name)
 }
 

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The defaults of Postfix's `smtpd_policy_service_timeout` and `smtpd_policy_service_default_action`.
-const TIMEOUT: Duration = Duration::from_secs(100);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(100);
 const DEFAULT_ACTION: &str = "451 4.3.5 Server configuration problem";
 
 /// Longest time for a policy service. All rules for one command may take 285 seconds.
@@ -93,7 +93,8 @@ impl Key {
     }
 }
 
-/// The senders that `sender-logins` refuses unless they belong to the user.
+/// The senders that `sender-logins` refuses unless they belong to the logged-in user. A sender is
+/// *listed* if the tables name an owner for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SenderLoginCheck {
     /// All senders of users, and the listed senders of other clients.
@@ -106,6 +107,7 @@ pub(crate) enum SenderLoginCheck {
     Unauthenticated,
 }
 
+/// The values of the option `mismatch` of `sender-logins`.
 const MISMATCHES: [(&str, SenderLoginCheck); 4] = [
     ("any", SenderLoginCheck::Any),
     ("known", SenderLoginCheck::Known),
@@ -155,9 +157,10 @@ pub(crate) fn compile(
     }
 
     // A rule has exactly one source, except that header and body checks can be combined.
-    let (switches, sources): (Vec<_>, Vec<_>) =
+    let (warn_only_settings, sources): (Vec<_>, Vec<_>) =
         settings.iter().partition(|setting| setting.name == WARN_ONLY);
-    let warns_only = switches.last().is_some_and(|switch| switch.flag(&mut compiler.errors));
+    let warns_only =
+        warn_only_settings.last().is_some_and(|switch| switch.flag(&mut compiler.errors));
     let is_content = sources.iter().all(|setting| content_tables::WORDS.contains(&setting.name));
     if sources.is_empty() || sources.len() > 1 && !is_content {
         let what = format!("a check rule needs one source of actions, but has {}", sources.len());
@@ -230,7 +233,7 @@ fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
         _ => {
             setting.only(&[], &mut compiler.errors);
             let entry = setting.value("an action", &mut compiler.errors)?;
-            check_action(entry, compiler).map(|text| Source::Action(text.into()))
+            validate_action(entry, compiler).map(|text| Source::Action(text.into()))
         }
     }
 }
@@ -276,8 +279,8 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
     setting.only(&["timeout", "default-action", "context"], &mut compiler.errors);
     let server = setting.text("HOST:PORT or the path of a socket", &mut compiler.errors)?;
     // Postfix's form `inet:HOST:PORT` would pass for the name of a host.
-    let plain = server.strip_prefix("inet:").or_else(|| server.strip_prefix("unix:"));
-    let server = match check_server(plain.unwrap_or(server)) {
+    let without_scheme = server.strip_prefix("inet:").or_else(|| server.strip_prefix("unix:"));
+    let server = match check_server(without_scheme.unwrap_or(server)) {
         Ok(server) => server,
         Err(what) => {
             compiler.errors.at(setting.span, what);
@@ -285,7 +288,7 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
         }
     };
 
-    let mut timeout = TIMEOUT;
+    let mut timeout = DEFAULT_TIMEOUT;
     if let Some(entry) = setting.option("timeout") {
         timeout = duration(entry, &mut compiler.errors)?;
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
@@ -294,7 +297,7 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
         }
     }
     let default_action = match setting.option("default-action") {
-        Some(entry) => check_action(entry, compiler)?,
+        Some(entry) => validate_action(entry, compiler)?,
         None => DEFAULT_ACTION,
     };
     let context = match setting.option("context") {
@@ -307,7 +310,7 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
 }
 
 /// Checks an action that is written in the policy.
-fn check_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<&'a str> {
+fn validate_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<&'a str> {
     let written = text(entry, "an action", &mut compiler.errors)?;
     match Action::parse(written) {
         Ok(Action::Restrictions(list)) => {
@@ -398,32 +401,32 @@ fn missing_helo(stage: Stage) -> Option<&'static str> {
 /// Returns the indexes of the ACLs that a source's actions name. The answers of a policy service
 /// are not known in advance, so only its default action counts.
 fn called_acls(source: &Source, compiler: &Compiler<'_>) -> Vec<usize> {
-    let mut found = BTreeSet::new();
+    let mut acl_indexes = BTreeSet::new();
     match source {
         Source::Table(_, search) => {
             for table in &search.tables {
                 for (_, action, _) in compiler.tables.values(table) {
-                    collect_named_acls(action, compiler, &mut found);
+                    collect_named_acls(action, compiler, &mut acl_indexes);
                 }
             }
         }
-        Source::Action(action) => collect_named_acls(action, compiler, &mut found),
+        Source::Action(action) => collect_named_acls(action, compiler, &mut acl_indexes),
         Source::Service(service) => {
-            collect_named_acls(&service.default_action, compiler, &mut found);
+            collect_named_acls(&service.default_action, compiler, &mut acl_indexes);
         }
         Source::SenderLogins(..) | Source::Content(_) | Source::MilterFields(_) => {}
     }
-    found.into_iter().collect()
+    acl_indexes.into_iter().collect()
 }
 
 /// Collects the indexes of the ACLs that an action names as restriction classes.
-fn collect_named_acls(action: &str, compiler: &Compiler<'_>, found: &mut BTreeSet<usize>) {
+fn collect_named_acls(action: &str, compiler: &Compiler<'_>, acl_indexes: &mut BTreeSet<usize>) {
     let Ok(Action::Restrictions(list)) = Action::parse(action) else { return };
     for name in item_names(list) {
         if Restriction::named(name).is_none()
             && let Some(index) = compiler.acl_names.get(name)
         {
-            found.insert(*index);
+            acl_indexes.insert(*index);
         }
     }
 }

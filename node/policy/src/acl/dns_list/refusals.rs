@@ -10,13 +10,13 @@ use std::{
 use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
 
 /// Each list is reported once in this period.
-const PERIOD: Duration = Duration::from_secs(3_600);
+const REPORT_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Maximum number of lists that are remembered, more than a policy uses. Further lists are not
 /// reported.
 const LISTS_MAX: usize = 256;
 
-static NOTED: Mutex<LastReports> = Mutex::new(LastReports(BTreeMap::new()));
+static LAST_REPORTS: Mutex<LastReports> = Mutex::new(LastReports(BTreeMap::new()));
 
 /// Maps each list to the time of its last report.
 struct LastReports(BTreeMap<Box<str>, Instant>);
@@ -30,7 +30,7 @@ pub(super) const fn is_refusal(answer: Ipv4Addr) -> bool {
 /// Counts and logs a refusal, unless the list was reported recently.
 pub(super) fn report_refusal(list: &str, answer: Ipv4Addr) {
     let now = SystemClock.instant();
-    if !NOTED.locked().is_due(list, now) {
+    if !LAST_REPORTS.locked().claim_report(list, now) {
         return;
     }
     metrics::counter!("ppsw_dns_list_refusals_total").increment(1);
@@ -43,8 +43,8 @@ pub(super) fn report_refusal(list: &str, answer: Ipv4Addr) {
 }
 
 impl LastReports {
-    /// Whether a refusal of this list must be reported now.
-    fn is_due(&mut self, list: &str, now: Instant) -> bool {
+    /// Returns whether a refusal of this list must be reported now, and if so records the time.
+    fn claim_report(&mut self, list: &str, now: Instant) -> bool {
         if self.0.get(list).is_some_and(|reported| was_reported_recently(*reported, now)) {
             return false;
         }
@@ -60,7 +60,7 @@ impl LastReports {
 }
 
 fn was_reported_recently(reported: Instant, now: Instant) -> bool {
-    now.saturating_duration_since(reported) < PERIOD
+    now.saturating_duration_since(reported) < REPORT_INTERVAL
 }
 
 #[cfg(test)]
@@ -69,19 +69,22 @@ mod tests {
 
     #[test]
     fn lists_are_reported_hourly_and_their_number_is_bounded() {
-        let mut noted = LastReports(BTreeMap::new());
+        let mut reports = LastReports(BTreeMap::new());
         let start = SystemClock.instant();
-        assert!(noted.is_due("a.example", start));
-        assert!(noted.is_due("b.example", start));
-        assert!(!noted.is_due("a.example", start + PERIOD - Duration::from_secs(1)));
-        assert!(noted.is_due("a.example", start + PERIOD));
-        assert!(!noted.is_due("a.example", start + PERIOD));
+        assert!(reports.claim_report("a.example", start));
+        assert!(reports.claim_report("b.example", start));
+        assert!(
+            !reports.claim_report("a.example", start + REPORT_INTERVAL - Duration::from_secs(1))
+        );
+        assert!(reports.claim_report("a.example", start + REPORT_INTERVAL));
+        assert!(!reports.claim_report("a.example", start + REPORT_INTERVAL));
 
         let lists: Vec<String> = (0..2 * LISTS_MAX).map(|n| format!("{n}.example")).collect();
-        let due = lists.iter().filter(|list| noted.is_due(list, start + PERIOD)).count();
+        let due =
+            lists.iter().filter(|list| reports.claim_report(list, start + REPORT_INTERVAL)).count();
         // The entry of b.example has expired, so its space is free.
-        assert_eq!((due, noted.0.len()), (LISTS_MAX - 1, LISTS_MAX));
-        assert!(noted.is_due("b.example", start + 2 * PERIOD));
-        assert_eq!(noted.0.len(), 1);
+        assert_eq!((due, reports.0.len()), (LISTS_MAX - 1, LISTS_MAX));
+        assert!(reports.claim_report("b.example", start + 2 * REPORT_INTERVAL));
+        assert_eq!(reports.0.len(), 1);
     }
 }

@@ -33,8 +33,8 @@ use crate::{
 /// Stands for the name of a client that has none.
 pub(super) const UNKNOWN: &str = "unknown";
 
-/// Returns the entry for the first key that has one. `lacks_client_name`: the keys are those of a client
-/// whose name is not available.
+/// Returns the entry for the first key that has one. `lacks_client_name` is set if the keys
+/// describe a client whose host name the DNS has failed to give.
 fn find_entry<'t>(
     tables: &'t Tables,
     search: &'t Search,
@@ -46,7 +46,7 @@ fn find_entry<'t>(
         // An entry for clients without a name must not admit one whose name was not checked.
         if lacks_client_name
             && key == UNKNOWN
-            && matches!(Action::parse(value_of(&hit, Key::Client).span()), Ok(Action::Permit))
+            && matches!(Action::parse(expanded_value(&hit, Key::Client).span()), Ok(Action::Permit))
         {
             continue;
         }
@@ -55,14 +55,15 @@ fn find_entry<'t>(
     None
 }
 
-/// Whether a user is in a list of logins. A capture is one login, whatever it contains.
-fn is_among(user: &str, owners: Span<'_>) -> bool {
+/// Whether a user is in a list of logins. Text that a pattern has captured counts as one login,
+/// even if it contains separators.
+fn is_among_owners(user: &str, owners: Span<'_>) -> bool {
     owners.split(&LIST_SEPARATORS).any(|owner| folded(owner.shown()) == folded(user))
 }
 
 /// Returns the value of an entry, with the captures of its pattern filled in. `key` determines
 /// whether they are treated as parts of a mail address.
-fn value_of(hit: &Hit<'_>, key: Key) -> Filled {
+fn expanded_value(hit: &Hit<'_>, key: Key) -> Filled {
     let looked_up_text = match key {
         _ if hit.found.captures.is_empty() => Filled::default(),
         // Even a recipient counts as `OTHER`: it is checked for routes in its local part, but an
@@ -122,6 +123,7 @@ impl Evaluation<'_> {
         key: Key,
         search: &Search,
     ) -> Option<Verdict> {
+        // An offline evaluation may not know the key, and then guesses the action.
         if let Some(action) = self.guessed_action(rule, key, search) {
             return self.apply_action(rule, action.as_str().into(), key).await;
         }
@@ -143,7 +145,7 @@ impl Evaluation<'_> {
             format!("{table}, line {}: {} {}", found.line, found.key, found.value)
         });
 
-        let action = value_of(&hit, key);
+        let action = expanded_value(&hit, key);
         match self.apply_action(rule, action.span(), key).await {
             Some(Verdict::Accept) if !key.may_permit() => {
                 let why = format!("{table}, line {} must not accept", found.line);
@@ -215,7 +217,7 @@ impl Evaluation<'_> {
         };
 
         let hosts = hosts.into_iter().filter(|host| !host.is_empty()).take(limits::MX_HOSTS_MAX);
-        let with_addresses = hosts.map(|host| async move {
+        let lookups = hosts.map(|host| async move {
             let addresses = dns.addresses(&host).await.unwrap_or_default();
             let addresses = addresses.iter().take(limits::HOST_ADDRESSES_MAX);
             let mut keys = Vec::with_capacity(1 + addresses.len());
@@ -223,8 +225,8 @@ impl Evaluation<'_> {
             keys.extend(addresses.map(IpAddr::to_string));
             keys
         });
-        let with_addresses: Vec<_> = with_addresses.collect();
-        futures::future::join_all(with_addresses).await.concat()
+        let lookups: Vec<_> = lookups.collect();
+        futures::future::join_all(lookups).await.concat()
     }
 
     /// Refuses a sender that does not belong to the user.
@@ -232,20 +234,20 @@ impl Evaluation<'_> {
         &mut self,
         rule: &Rule,
         search: &Search,
-        which: SenderLoginCheck,
+        login_check: SenderLoginCheck,
     ) -> Option<Verdict> {
         let sender =
             self.envelope_address(EnvelopeRole::Sender).filter(|sender| !sender.is_empty())?;
         let hit = self.acls.definitions.tables.search(search, sender);
-        let owners = hit.map(|hit| value_of(&hit, Key::Address(EnvelopeRole::Sender)));
-        let why = match (self.connection.authenticated.as_deref(), owners, which) {
+        let owners = hit.map(|hit| expanded_value(&hit, Key::Address(EnvelopeRole::Sender)));
+        let why = match (self.connection.authenticated.as_deref(), owners, login_check) {
             // The sender needs no login, or this kind of check does not cover the case.
             (None, None, _)
             | (None, _, SenderLoginCheck::Authenticated)
             | (Some(_), _, SenderLoginCheck::Unauthenticated)
             | (Some(_), None, SenderLoginCheck::Known) => return None,
             (None, Some(_), _) => "not logged in".to_owned(),
-            (Some(user), Some(owners), _) if is_among(user, owners.span()) => return None,
+            (Some(user), Some(owners), _) if is_among_owners(user, owners.span()) => return None,
             (Some(user), ..) => format!("not owned by user {user}"),
         };
         let text = self.postfix_rejection_text(Key::Address(EnvelopeRole::Sender), &why);

@@ -38,14 +38,14 @@ use crate::{
 /// The field by which mail stores recognize spam.
 const SPAM_FIELD: &str = "X-Spam";
 
-const NOT_FROM_SENDER: &str = "The recipient does not accept mail from this sender";
+const SENDER_BLOCKED: &str = "The recipient does not accept mail from this sender";
 
 const REFUSED: Enhanced = Enhanced::new("5.7.1");
 const REFUSED_LATER: Enhanced = Enhanced::new("4.7.1");
 
 /// The built-in rules in words, for explanations and the log.
-const BY_PASSWORD: &str = "apply the limits of the application password";
-const BY_RECIPIENT: &str = "apply the choices on the recipient's spam page";
+const PASSWORD_RULE: &str = "apply the limits of the application password";
+const RECIPIENT_RULE: &str = "apply the choices on the recipient's spam page";
 
 /// Whether a user's choices may concern this command.
 pub(super) fn may_apply(
@@ -96,14 +96,14 @@ impl Evaluation<'_> {
         if let Some(password) = self.connection.application_password.clone()
             && let Some(verdict) = self.check_password_limits(&password).await
         {
-            return self.override_verdict(BY_PASSWORD, verdict);
+            return self.override_verdict(PASSWORD_RULE, verdict);
         }
         let refusal = match self.stage {
             Stage::Rcpt => self.load_choices(),
             _ => self.judge_message(),
         };
         match refusal {
-            Some(text) => self.override_verdict(BY_RECIPIENT, Verdict::Deny(text.to_owned())),
+            Some(text) => self.override_verdict(RECIPIENT_RULE, Verdict::Deny(text.to_owned())),
             None => Verdict::Accept,
         }
     }
@@ -122,6 +122,8 @@ impl Evaluation<'_> {
 
         let is_over = match password.rate() {
             Some(rate) => {
+                // The leading NUL keeps this counter apart from those named after a client or a
+                // user.
                 let key = format!("\0password {}", password.id());
                 self.charge(rate, &key).await != RateOutcome::Within
             }
@@ -155,9 +157,9 @@ impl Evaluation<'_> {
     /// Whether a password may use an address in `From`, as it is now or as it was before rewriting.
     fn password_allows_author(&self, password: &ApplicationPassword, author: &str) -> bool {
         let rewritten = &self.transaction.rewritten_authors;
-        let change = rewritten.iter().find(|it| it.new.eq_ignore_ascii_case(author));
+        let change = rewritten.iter().find(|change| change.new.eq_ignore_ascii_case(author));
         self.password_allows_sender(password, author)
-            || change.is_some_and(|it| self.password_allows_sender(password, &it.old))
+            || change.is_some_and(|change| self.password_allows_sender(password, &change.old))
     }
 
     /// Whether a password may send as an address. A subaddress of a permitted address counts only
@@ -186,7 +188,7 @@ impl Evaluation<'_> {
         }
         let choices = self.context.verifier.record_at(self.transaction.recipient.as_deref()?)?.spam;
         if choices.refuses(&self.transaction.sender) {
-            return Some(NOT_FROM_SENDER);
+            return Some(SENDER_BLOCKED);
         }
         if choices != SpamChoices::default() {
             self.decision.recipient_settings.choose(choices);
@@ -200,7 +202,7 @@ impl Evaluation<'_> {
         let transaction = self.transaction;
         let choices = transaction.settings.choices.as_deref()?;
         if transaction.authors.addresses().iter().any(|author| choices.refuses(author)) {
-            return Some(NOT_FROM_SENDER);
+            return Some(SENDER_BLOCKED);
         }
 
         let score = self.score?;
@@ -242,15 +244,15 @@ impl Evaluation<'_> {
             self.transaction;
         let Some(choices) = &settings.choices else { return false };
         let Some(checks) = checks else { return false };
-        let by_author = authors.form() == FromForm::Valid
+        let accepts_authors = authors.form() == FromForm::Valid
             && authors.addresses().iter().all(|author| choices.accepts(author));
-        if !by_author && !choices.accepts(sender) {
+        if !accepts_authors && !choices.accepts(sender) {
             return false;
         }
 
         // A DMARC pass proves the author. Otherwise, neither DMARC nor SPF may raise a doubt.
         let dmarc = checks.finding(Check::Dmarc).await.result_keywords;
-        if dmarc.contains(&"pass") && by_author {
+        if dmarc.contains(&"pass") && accepts_authors {
             return true;
         }
         let spf = checks.finding(Check::Spf).await.result_keywords;

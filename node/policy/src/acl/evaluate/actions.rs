@@ -53,38 +53,39 @@ fn blind_copy(address: String) -> Edit {
 }
 
 impl Evaluation<'_> {
-    /// Carries out an action. `about` is the fact that has led to it. `None`: the next rule runs.
+    /// Carries out an action. `subject` is the fact that has led to it, such as the sender, and is
+    /// named in replies and in the log.
     pub(super) async fn apply_action(
         &mut self,
         rule: &Rule,
         action: Span<'_>,
-        about: Key,
+        subject: Key,
     ) -> Option<Verdict> {
         match Action::parse(action) {
             Ok(Action::Permit) => Some(Verdict::Accept),
             Ok(Action::Dunno) => None,
             Ok(Action::Reject(wording)) => {
-                let refusal = self.action_refusal(about, 554, wording, "Access denied");
+                let refusal = self.action_refusal(subject, 554, wording, "Access denied");
                 self.reject(rule, refusal.with(rule.codes))
             }
             Ok(Action::Defer(wording)) => {
-                let refusal = self.action_refusal(about, 450, wording, "Access denied");
+                let refusal = self.action_refusal(subject, 450, wording, "Access denied");
                 self.reject(rule, refusal)
             }
             Ok(Action::Reply(code, wording)) => {
-                let refusal = self.action_refusal(about, code, wording, "Access denied");
+                let refusal = self.action_refusal(subject, code, wording, "Access denied");
                 self.reject(rule, refusal)
             }
             Ok(Action::DeferIfPermit(wording)) => {
-                let refusal = self.action_refusal(about, 450, wording, "Service unavailable");
+                let refusal = self.action_refusal(subject, 450, wording, "Service unavailable");
                 self.defer_if_permit(refusal)
             }
             Ok(Action::DeferIfReject(wording)) => {
-                let refusal = self.action_refusal(about, 450, wording, "Service unavailable");
+                let refusal = self.action_refusal(subject, 450, wording, "Service unavailable");
                 self.defer_if_reject(refusal)
             }
             Ok(Action::Effect(effect)) => {
-                let (name, kind) = self.describe_subject(about);
+                let (name, kind) = self.describe_subject(subject);
                 self.apply_effect(effect, &format!("{kind} <{name}>"))
             }
             Ok(Action::Prepend(field)) => {
@@ -93,7 +94,7 @@ impl Evaluation<'_> {
                 self.schedule_edit(&Edit::AddField { name, value });
                 None
             }
-            Ok(Action::Restrictions(list)) => self.apply_restrictions(rule, list, about).await,
+            Ok(Action::Restrictions(list)) => self.apply_restrictions(rule, list, subject).await,
             Err(bad) => Some(self.defer_as_misconfigured(&bad.to_string())),
         }
     }
@@ -101,22 +102,27 @@ impl Evaluation<'_> {
     /// Returns the refusal that an action orders. `default` is its text if the action has none.
     fn action_refusal(
         &self,
-        about: Key,
+        subject: Key,
         reply: u16,
         wording: RefusalText<'_>,
         default: &str,
     ) -> Refusal {
         let codes = Codes { reply: None, enhanced: wording.status };
-        let text = self.postfix_rejection_text(about, wording.or(default));
+        let text = self.postfix_rejection_text(subject, wording.or(default));
         Refusal::new(reply, "5.7.1", text).with(codes)
     }
 
     /// Runs a list of built-in restrictions and ACLs in order, until one of them gives a verdict.
-    async fn apply_restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
+    async fn apply_restrictions(
+        &mut self,
+        rule: &Rule,
+        list: &str,
+        subject: Key,
+    ) -> Option<Verdict> {
         for (name, argument) in list_items(list) {
             let verdict = match (Restriction::named(name), self.acls.get(name)) {
                 (Some(restriction), _) => {
-                    self.apply_restriction(rule, restriction, argument, about).await
+                    self.apply_restriction(rule, restriction, argument, subject).await
                 }
                 (None, Some(acl)) => self.run_restriction_class(acl).await,
                 (None, None) => {
@@ -200,7 +206,9 @@ impl Evaluation<'_> {
         if self.stage == Stage::Data {
             self.decision.unchecked_routes.push(address.to_owned());
         } else {
-            self.connection.pending_actions.record(self.stage, |it| it.note_route(address));
+            self.connection
+                .pending_actions
+                .record(self.stage, |actions| actions.note_route(address));
         }
     }
 
@@ -211,14 +219,16 @@ impl Evaluation<'_> {
         } else {
             self.connection
                 .pending_actions
-                .record(self.stage, |later| add_edit(&mut later.edits, edit));
+                .record(self.stage, |actions| add_edit(&mut actions.edits, edit));
         }
     }
 
-    /// Refuses, with the rule's message if it has one. `None`: the refusal is only logged.
+    /// Refuses, with the rule's message if it has one. Under `warn-only`, it only logs the refusal
+    /// and returns `None`.
     pub(super) fn reject(&mut self, rule: &Rule, mut refusal: Refusal) -> Option<Verdict> {
         refusal.text = bounded(&refusal.text.replace('\n', " "));
         if let Some(message) = &rule.message {
+            // The rule's message can quote the original text as `{reason}`.
             self.reason = Some(std::mem::take(&mut refusal.text));
             let text = message.fill_reply(self);
             let (codes, text) =
@@ -274,15 +284,15 @@ impl Evaluation<'_> {
     }
 
     /// Words a refusal as Postfix does, because programs that read logs and bounces know that form.
-    pub(super) fn postfix_rejection_text(&self, about: Key, text: &str) -> String {
-        let (name, kind) = self.describe_subject(about);
+    pub(super) fn postfix_rejection_text(&self, subject: Key, text: &str) -> String {
+        let (name, kind) = self.describe_subject(subject);
         bounded(&format!("<{name}>: {kind} rejected: {text}"))
     }
 
     /// Returns the value of a fact, and the label that Postfix gives it in replies.
-    fn describe_subject(&self, about: Key) -> (String, &'static str) {
+    fn describe_subject(&self, subject: Key) -> (String, &'static str) {
         let connection = &*self.connection;
-        match about {
+        match subject {
             Key::Client | Key::ReverseClient => {
                 let name = connection.client_name.as_deref().unwrap_or("unknown");
                 (format!("{name}[{}]", connection.client.ip().to_canonical()), "Client host")

@@ -19,11 +19,14 @@ impl Evaluation<'_> {
         self.transaction.authors.addresses().first().map_or("", String::as_str)
     }
 
+    /// Evaluates `author-is-user`, and records the reason if it fails. With `on_behalf`, an author
+    /// at another site is allowed if the `Sender` field names the user.
     pub(super) async fn author_is_user(&mut self, on_behalf: bool) -> Truth {
-        self.reason = self.foreign_author(on_behalf).await;
+        self.reason = self.author_mismatch_reason(on_behalf).await;
         Truth::of(self.reason.is_none())
     }
 
+    /// Evaluates `sender-is-user`, and records the reason if it fails.
     pub(super) async fn sender_is_user(&mut self) -> Truth {
         let sender = &self.transaction.sender;
         self.reason = match User::of(self.acls.definitions, self.connection, self.transaction) {
@@ -39,7 +42,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns the reason why `From` is not the user's, as a sentence for the client.
-    async fn foreign_author(&self, on_behalf: bool) -> Option<String> {
+    async fn author_mismatch_reason(&self, on_behalf: bool) -> Option<String> {
         let Some(user) = User::of(self.acls.definitions, self.connection, self.transaction) else {
             return Some("The client has not logged in".to_owned());
         };
@@ -63,13 +66,14 @@ impl Evaluation<'_> {
 
     /// Applies `control="dkim on"` or `"dkim off"`, which is `step` of `rule`.
     pub(super) fn switch_dkim(&mut self, rule: &Rule, step: &Step, on: bool) {
-        let mut before = rule.steps.iter().take_while(|other| !std::ptr::eq(*other, step));
-        let is_named =
-            before.any(|step| matches!(step, Step::Test(test) if self.names_client(test)));
-        let was_named = self.connection.dkim_signing == Some(DkimSwitch::OnForNamedClient);
+        let mut earlier_steps = rule.steps.iter().take_while(|other| !std::ptr::eq(*other, step));
+        let is_client_identified = earlier_steps
+            .any(|step| matches!(step, Step::Test(test) if self.identifies_client(test)));
+        let was_client_identified =
+            self.connection.dkim_signing == Some(DkimSwitch::OnForNamedClient);
         self.connection.dkim_signing = if !on {
             Some(DkimSwitch::Off)
-        } else if is_named || was_named {
+        } else if is_client_identified || was_client_identified {
             Some(DkimSwitch::OnForNamedClient)
         } else {
             Some(DkimSwitch::On)
@@ -77,12 +81,13 @@ impl Evaluation<'_> {
     }
 
     /// Whether a condition holds only for clients that the policy knows.
-    fn names_client(&self, test: &Test) -> bool {
+    fn identifies_client(&self, test: &Test) -> bool {
         if test.negated {
             return false;
         }
         match &test.condition {
             Condition::InList(ListSubject::Client, list) => {
+                // A list that contains one of these sample addresses admits unknown clients too.
                 !STRANGERS.iter().any(|ip| self.is_in_list(list, Subject::Host(*ip, None, None)))
             }
             Condition::InList(ListSubject::Certificate, _)

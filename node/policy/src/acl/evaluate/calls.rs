@@ -41,13 +41,14 @@ pub(super) struct CheckState {
     pub(super) is_speculative: bool,
     /// The current `warn` rule has assumed that the client has no name.
     pub(super) warns_without_name: bool,
+    /// Tracks whether the rule may run without the name, because the client is the site's own.
     pub(super) waiver: ClientNameWaiver,
-    /// A speculative rule wanted to take the message from a recipient, so the command is deferred.
+    /// A speculative rule wanted to discard or redirect the message, so the command is deferred.
     pub(super) is_withheld: bool,
     /// The message is discarded, so no further rule runs.
     pub(super) discards: bool,
     /// A refusal closes the connection.
-    pub(super) hangs_up: bool,
+    pub(super) closes_connection: bool,
     /// Refusals are only logged.
     pub(super) warns_only: bool,
     /// The number of header fields and lines that were looked up.
@@ -56,24 +57,23 @@ pub(super) struct CheckState {
     call_count: u32,
 }
 
-/// Returns the decision of a stage that needs no evaluation, because it has no rules or the message
-/// is already being discarded. Returns `None` if the stage has to be evaluated.
-pub(super) fn without_rules(
-    stage: Stage,
-    has_rules: bool,
-    pending: &mut Pending,
-) -> Option<Decision> {
+/// Resets the pending actions at `MAIL`, and returns the decision if the stage needs no evaluation,
+/// because it has no work or the message is already being discarded. `has_work` says whether any
+/// rules or built-in checks apply.
+pub(super) fn begin_stage(stage: Stage, has_work: bool, pending: &mut Pending) -> Option<Decision> {
     if stage == Stage::Mail {
         // An earlier `MAIL` may have been refused after it had ordered something.
         pending.forget_message();
     }
     let actions = pending.current();
-    if (Stage::Mail..=Stage::Data).contains(&stage) && actions.is_some_and(|all| all.discards) {
+    if (Stage::Mail..=Stage::Data).contains(&stage)
+        && actions.is_some_and(|actions| actions.discards)
+    {
         return Some(Decision { verdict: Verdict::Discard, ..Decision::default() });
     }
 
     // A stage without rules accepts. Only recipients need a rule that accepts them.
-    if has_rules || stage == Stage::Rcpt {
+    if has_work || stage == Stage::Rcpt {
         return None;
     }
     let mut decision = Decision::default();
@@ -101,9 +101,9 @@ impl Evaluation<'_> {
 
     /// Returns the verdict of the stage, given that of its rules.
     pub(super) fn stage_verdict(&mut self, verdict: Option<Verdict>) -> Verdict {
-        match self.end_rules(verdict) {
+        match self.acl_verdict(verdict) {
             _ if self.check_state.is_withheld => self.defer_for_client_name(),
-            Verdict::Deny(text) if self.check_state.hangs_up => Verdict::Drop(text),
+            Verdict::Deny(text) if self.check_state.closes_connection => Verdict::Drop(text),
             verdict @ (Verdict::Accept | Verdict::Discard) => {
                 let Some(deferral) = self.check_state.defer_if_permit.take() else {
                     return verdict;
@@ -123,7 +123,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns the verdict of an ACL, given that of its rules. If none has decided, it refuses.
-    fn end_rules(&mut self, verdict: Option<Verdict>) -> Verdict {
+    fn acl_verdict(&mut self, verdict: Option<Verdict>) -> Verdict {
         let verdict = match verdict {
             Some(verdict) => verdict,
             None => {
@@ -148,7 +148,7 @@ impl Evaluation<'_> {
     pub(super) fn verdict_of_refusal(&mut self, refusal: Refusal) -> Verdict {
         self.codes = refusal.codes();
         // The connection is closed after a 521 reply (RFC 7504 §3).
-        self.check_state.hangs_up = refusal.reply == 521;
+        self.check_state.closes_connection = refusal.reply == 521;
         match refusal.class() {
             Class::Later => Verdict::Defer(refusal.text),
             Class::Never => Verdict::Deny(refusal.text),
@@ -172,7 +172,7 @@ impl Evaluation<'_> {
         self.depth += 1;
         let verdict = self.evaluate_rules(rules).await;
         self.depth -= 1;
-        let verdict = self.end_rules(verdict);
+        let verdict = self.acl_verdict(verdict);
         self.check_state.defer_if_reject = outer_deferral;
         self.check_state.is_speculative = was_speculative;
         let needs_name = std::mem::replace(&mut self.check_state.needs_name, outer_needs_name);
@@ -205,7 +205,7 @@ impl Evaluation<'_> {
                 Truth::No
             }
             Verdict::Drop(text) => {
-                self.check_state.hangs_up = true;
+                self.check_state.closes_connection = true;
                 self.reason = Some(text);
                 Truth::No
             }
@@ -247,13 +247,13 @@ impl Evaluation<'_> {
             );
         }
 
-        let noted = self.begin_note();
+        let outer_notes = self.begin_note();
         self.depth += 1;
         let verdict = self.evaluate_rules(rules).await;
         self.depth -= 1;
 
         // An explanation shows the call as a condition of the calling rule.
-        if let Some(mut outer) = noted {
+        if let Some(mut outer) = outer_notes {
             let (answer, why) = match &verdict {
                 Some(verdict) => ("yes", format!("its verdict is {}", verdict.name())),
                 None => ("no", "no rule decides".to_owned()),

@@ -28,7 +28,7 @@ use crate::{
 const NAME_UNAVAILABLE: &str = "Your host name cannot be looked up now, please try later";
 
 /// Whether a step may be left out when its `accept` rule is skipped.
-fn is_harmless(step: &Step) -> bool {
+fn is_skippable(step: &Step) -> bool {
     matches!(step, Step::Test(_) | Step::Log(_) | Step::Control(_))
 }
 
@@ -38,7 +38,7 @@ impl Evaluation<'_> {
         self.connection.lacks_client_name()
     }
 
-    /// Whether a list contains the client. `None`: that depends on a name that is not known.
+    /// Whether a list contains the client. Returns `None` if that depends on its unavailable name.
     pub(super) fn list_contains_client(&self, list: &List) -> Option<bool> {
         if self.lacks_client_name() {
             list.holds_for_any_name(self.client_subject(), &self.template_context())
@@ -88,21 +88,21 @@ impl Evaluation<'_> {
     }
 
     /// Notes what a rule has done on the assumption that the client has no name.
-    pub(super) fn end_rule(&mut self, rule: &Rule) {
+    pub(super) fn track_no_name_assumption(&mut self, rule: &Rule) {
         if !self.check_state.warns_without_name {
             return;
         }
 
         // A variable that stays unset for lack of the name misleads later rules too.
         if rule.steps.iter().any(|step| matches!(step, Step::Set(..) | Step::Settings(_))) {
-            self.note_stored();
+            self.mark_state_if_speculative();
         }
         for step in &rule.steps {
-            let known = &mut self.connection.variables_without_name;
+            let affected_variables = &mut self.connection.variables_without_name;
             if let Step::Set(name, _) = step
-                && !known.contains(name)
+                && !affected_variables.contains(name)
             {
-                known.push(name.clone());
+                affected_variables.push(name.clone());
             }
         }
 
@@ -119,8 +119,10 @@ impl Evaluation<'_> {
     pub(super) async fn verdict_without_name(&mut self, rule: &Rule) -> Option<Verdict> {
         self.begin_speculation();
         // A later rule may accept the client too, and then its name does not matter.
+        // A rule with other modifiers than `log` and `control` is skipped only if the client gets
+        // the waiver (`is_tolerated`) and the rule does not withdraw it (`is_strict`).
         let is_skipped = rule.verb == Verb::Accept
-            && (rule.steps.iter().all(is_harmless)
+            && (rule.steps.iter().all(is_skippable)
                 || !is_strict(rule) && self.is_tolerated().await);
         if is_skipped { None } else { Some(self.defer_for_client_name()) }
     }
@@ -131,8 +133,9 @@ impl Evaluation<'_> {
         self.check_state.is_speculative = true;
     }
 
-    /// Notes that a rule has stored something for later ones, which are then as speculative as it is.
-    pub(super) const fn note_stored(&mut self) {
+    /// Call this when a rule stores a variable or setting. If the rule is speculative, the
+    /// connection is marked, so that later rules are speculative too.
+    pub(super) const fn mark_state_if_speculative(&mut self) {
         self.connection.has_speculative_state = self.is_speculative();
     }
 

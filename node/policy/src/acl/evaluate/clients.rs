@@ -1,4 +1,4 @@
-//! Conditions on what is known about the client.
+//! Evaluates `reputation` and `greylist`, which depend on the client's earlier behaviour.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ impl Evaluation<'_> {
         self.context.clients.reputation(client, domain, SystemClock.now())
     }
 
-    /// Whether the recipient's message has to wait. That of a client with a good reputation does
-    /// not.
-    pub(super) fn greylist(&mut self, time: Duration) -> Truth {
+    /// Records this delivery attempt, and returns whether it must still be deferred. Authenticated
+    /// clients and those with a good reputation are exempt.
+    pub(super) fn greylist(&mut self, required_wait: Duration) -> Truth {
         self.codes = Codes::default();
         if let Some(user) = &self.connection.authenticated {
             self.reason = Some(format!("{user} is authenticated"));
@@ -33,14 +33,15 @@ impl Evaluation<'_> {
         let client = (self.connection.client.ip(), self.connection.client_name.as_deref());
         let clients = self.context.clients;
         let sender = &self.transaction.sender;
-        let wait = clients.wait(client, sender, recipient, time, SystemClock.now());
-        self.reason = Some(match wait {
-            Some(wait) => {
-                format!("Greylisted, try again in {} s", wait.as_millis().div_ceil(1_000))
+        let remaining_wait =
+            clients.wait(client, sender, recipient, required_wait, SystemClock.now());
+        self.reason = Some(match remaining_wait {
+            Some(remaining_wait) => {
+                format!("Greylisted, try again in {} s", remaining_wait.as_millis().div_ceil(1_000))
             }
             None => "it has waited before".to_owned(),
         });
-        Truth::of(wait.is_some())
+        Truth::of(remaining_wait.is_some())
     }
 }
 
@@ -78,18 +79,17 @@ mod tests {
         let stranger = check("192.0.2.1", None).await;
         assert_eq!(stranger.verdict, Verdict::Defer("Greylisted, try again in 300 s".to_owned()));
         assert_eq!(check("192.0.2.1", Some("anna")).await.verdict, Verdict::Accept);
-        for (client, act) in
+        for (client, event) in
             [("198.51.100.1", ClientEvent::Accepted), ("203.0.113.1", ClientEvent::Spam)]
         {
-            let count = |_| {
+            for _ in 0..5 {
                 eval_context.clients.count(
                     client.parse().unwrap(),
                     "x.example",
-                    act,
+                    event,
                     SystemClock.now(),
-                )
-            };
-            (0..5).for_each(count);
+                );
+            }
         }
         assert_eq!(check("198.51.100.1", None).await.verdict, Verdict::Accept);
         let Verdict::Deny(why) = check("203.0.113.1", None).await.verdict else { panic!() };

@@ -73,11 +73,11 @@ impl Evaluation<'_> {
                 }
                 truth
             }
-            Condition::QueueOver(n) => {
+            Condition::QueueOver(limit) => {
                 let facts = &self.context.facts;
                 let waiting =
                     self.connection.queue_length.get_or_insert_with(|| facts.queue_length());
-                Truth::of(*waiting > *n)
+                Truth::of(*waiting > *limit)
             }
             Condition::RateOver(rate, key) => self.rate_over(*rate, key).await,
             Condition::Reputation(words) => {
@@ -142,17 +142,21 @@ impl Evaluation<'_> {
         let connection = &*self.connection;
         let helo = connection.helo.as_deref().unwrap_or("");
         match condition {
-            Condition::InList(member, list) => {
-                self.any_subject(*member, |subject| self.is_in_list(list, subject))
+            Condition::InList(list_subject, list) => {
+                self.any_subject(*list_subject, |subject| self.is_in_list(list, subject))
             }
             Condition::Service(services) => services.contains(&connection.service),
             Condition::Encrypted => connection.tls.is_some(),
-            Condition::LoadOver(n) => self.context.facts.load().is_some_and(|load| load > *n),
-            Condition::SizeOver(n) => {
-                let size = self.transaction.size.or(self.transaction.size_declared);
-                size.is_some_and(|size| size > *n)
+            Condition::LoadOver(limit) => {
+                self.context.facts.load().is_some_and(|load| load > *limit)
             }
-            Condition::RecipientsOver(n) => self.transaction.recipients_accepted as u64 > *n,
+            Condition::SizeOver(limit) => {
+                let size = self.transaction.size.or(self.transaction.size_declared);
+                size.is_some_and(|size| size > *limit)
+            }
+            Condition::RecipientsOver(limit) => {
+                self.transaction.recipients_accepted as u64 > *limit
+            }
             Condition::Lookup(template) => {
                 self.acls.definitions.look_up(template, self).is_some_and(|text| found(&text))
             }
@@ -161,14 +165,14 @@ impl Evaluation<'_> {
                 self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
             }
             Condition::Variable { name, value, .. } => {
-                let known = connection.variables.get(name).unwrap_or_default();
+                let current_value = connection.variables.get(name).unwrap_or_default();
                 match value {
-                    Some(value) => value.fill_reply(self) == known,
-                    None => !known.is_empty(),
+                    Some(value) => value.fill_reply(self) == current_value,
+                    None => !current_value.is_empty(),
                 }
             }
-            Condition::ClientParameter(name) => self.parameter_of(connection.client.ip(), name),
-            Condition::ServerParameter(name) => self.parameter_of(connection.server.ip(), name),
+            Condition::ClientParameter(name) => self.address_has_flag(connection.client.ip(), name),
+            Condition::ServerParameter(name) => self.address_has_flag(connection.server.ip(), name),
             Condition::HeloIsAddress => helo.parse::<IpAddr>().is_ok(),
             Condition::HeloEquals(template) => {
                 let Some(text) = template.fill(self) else { return false };
@@ -197,37 +201,49 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Calls `has` with each value that the session has for `member`, until it returns true.
-    /// There may be several values, such as the names in a certificate, or none at all.
-    fn any_subject(&self, member: ListSubject, mut has: impl FnMut(Subject<'_>) -> bool) -> bool {
+    /// Calls `predicate` with each value that the session has for `list_subject`, until it returns
+    /// true. There may be several values, such as the names in a certificate, or none at all.
+    fn any_subject(
+        &self,
+        list_subject: ListSubject,
+        mut predicate: impl FnMut(Subject<'_>) -> bool,
+    ) -> bool {
         let connection = &*self.connection;
         let sender = &self.transaction.sender;
-        match member {
-            ListSubject::Client => has(self.client_subject()),
-            ListSubject::Helo => has(Subject::Domain(connection.helo.as_deref().unwrap_or(""))),
+        match list_subject {
+            ListSubject::Client => predicate(self.client_subject()),
+            ListSubject::Helo => {
+                predicate(Subject::Domain(connection.helo.as_deref().unwrap_or("")))
+            }
             ListSubject::User => {
-                connection.authenticated.as_deref().map(Subject::LocalPart).is_some_and(has)
+                connection.authenticated.as_deref().map(Subject::LocalPart).is_some_and(predicate)
             }
             ListSubject::Certificate => {
                 let Some(certificate) = connection.verified_certificate() else { return false };
-                certificate.names.iter().any(|name| has(Subject::Domain(name)))
+                certificate.names.iter().any(|name| predicate(Subject::Domain(name)))
             }
-            ListSubject::Sender => has(Subject::Address(sender)),
-            ListSubject::SenderDomain => has(Subject::Domain(AddrSpec::new(sender).domain())),
-            ListSubject::Domain => self.recipient().is_some_and(|(_, it)| has(Subject::Domain(it))),
-            ListSubject::LocalPart => self
-                .recipient()
-                .is_some_and(|(it, _)| has(self.acls.definitions.recipient_subject(it))),
+            ListSubject::Sender => predicate(Subject::Address(sender)),
+            ListSubject::SenderDomain => predicate(Subject::Domain(AddrSpec::new(sender).domain())),
+            ListSubject::Domain => {
+                self.recipient().is_some_and(|(_, domain)| predicate(Subject::Domain(domain)))
+            }
+            ListSubject::LocalPart => self.recipient().is_some_and(|(local, _)| {
+                predicate(self.acls.definitions.recipient_subject(local))
+            }),
             ListSubject::Author => {
                 let mut authors = self.transaction.authors.addresses().iter();
-                authors.any(|author| has(Subject::Address(author)))
+                authors.any(|author| predicate(Subject::Address(author)))
             }
         }
     }
 
     /// Whether one item of a list matches.
-    pub(in crate::acl) fn matches_item(&self, member: ListSubject, matcher: &Matcher) -> bool {
-        self.any_subject(member, |subject| matcher.matches(subject, &self.template_context()))
+    pub(in crate::acl) fn matches_item(
+        &self,
+        list_subject: ListSubject,
+        matcher: &Matcher,
+    ) -> bool {
+        self.any_subject(list_subject, |subject| matcher.matches(subject, &self.template_context()))
     }
 
     /// Describes the facts behind the result of a condition.
@@ -236,7 +252,7 @@ impl Evaluation<'_> {
         let client = connection.client.ip().to_canonical();
         let helo = connection.helo.as_deref().unwrap_or("");
         match condition {
-            Condition::InList(member, list) => self.explain_list_match(*member, list),
+            Condition::InList(list_subject, list) => self.explain_list_match(*list_subject, list),
             Condition::Service(_) => match connection.service {
                 Service::Smtp => "smtp".to_owned(),
                 Service::Submission => "submission".to_owned(),
@@ -286,6 +302,7 @@ impl Evaluation<'_> {
             }
             Condition::HeloIsAddress => format!("the name is {helo:?}"),
             Condition::HeloEquals(template) => {
+                // The second half of the sentence is removed if both names are the same.
                 format!("the name is {helo:?}, not {:?}", template.fill(self).unwrap_or_default())
                     .replace(&format!(", not {helo:?}"), "")
             }
@@ -318,10 +335,10 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Describes why a list does or does not contain a member of the session.
-    fn explain_list_match(&self, member: ListSubject, list: &List) -> String {
+    /// Describes why a list does or does not contain a fact of the session, such as the sender.
+    fn explain_list_match(&self, list_subject: ListSubject, list: &List) -> String {
         let connection = &*self.connection;
-        if member == ListSubject::User {
+        if list_subject == ListSubject::User {
             return match &connection.authenticated {
                 Some(user) => format!("the user is {user}"),
                 None => "nobody authenticated".to_owned(),
@@ -329,27 +346,29 @@ impl Evaluation<'_> {
         }
 
         // The closure always returns false, so that every subject is described.
-        let mut places = Vec::new();
-        self.any_subject(member, |subject| {
+        let mut descriptions = Vec::new();
+        self.any_subject(list_subject, |subject| {
             let shown = match subject {
                 Subject::Host(client, name, _) => {
                     let missing =
                         if connection.is_name_unavailable { "DNS failure" } else { "no name" };
                     format!("{} ({})", client.to_canonical(), name.unwrap_or(missing))
                 }
-                Subject::Address(sender) if member == ListSubject::Sender => format!("<{sender}>"),
+                Subject::Address(sender) if list_subject == ListSubject::Sender => {
+                    format!("<{sender}>")
+                }
                 Subject::Address(text)
                 | Subject::Domain(text)
                 | Subject::LocalPart(text)
                 | Subject::Subaddress(text, _) => text.to_owned(),
             };
-            places.push(self.describe_matching_item(list, subject, &shown));
+            descriptions.push(self.describe_matching_item(list, subject, &shown));
             false
         });
-        if member == ListSubject::Certificate && places.is_empty() {
+        if list_subject == ListSubject::Certificate && descriptions.is_empty() {
             return self.describe_certificate();
         }
-        places.join("; ")
+        descriptions.join("; ")
     }
 
     /// Describes the item of a list that matched.

@@ -13,14 +13,15 @@ use crate::acl::{
 };
 
 impl Evaluation<'_> {
-    /// Returns the action that a service orders, or its default action. `None`: it was not asked.
+    /// Returns the action that a service orders, or its default action if it fails. Returns `None`
+    /// if the service was not asked, as in a simulation.
     pub(super) async fn ask_service(&mut self, service: &PolicyService) -> Option<String> {
         let answer = if self.context.is_simulation {
             ServiceAnswer::NotAsked
         } else {
             let instance = self.connection.pending_actions.instance();
             let reverse_name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
-            let request = self.attributes(service, instance, &reverse_name);
+            let request = self.build_request(service, instance, &reverse_name);
             self.context.verifier.ask_service(service, &request).await
         };
         let server = &service.server;
@@ -42,7 +43,8 @@ impl Evaluation<'_> {
     }
 
     /// Returns a complete request. Attributes that are not known are sent empty, as Postfix does.
-    fn attributes(&self, service: &PolicyService, instance: u64, reverse_name: &str) -> String {
+    /// `instance` is an id that all requests about the same message share.
+    fn build_request(&self, service: &PolicyService, instance: u64, reverse_name: &str) -> String {
         let connection = &*self.connection;
         let transaction = self.transaction;
         let state = match self.stage {
@@ -57,7 +59,8 @@ impl Evaluation<'_> {
             Stage::Data => "END-OF-MESSAGE",
             Stage::Quit | Stage::NotQuit => "QUIT",
         };
-        let count = if self.stage > Stage::Rcpt { transaction.recipients_accepted } else { 0 };
+        let recipient_count =
+            if self.stage > Stage::Rcpt { transaction.recipients_accepted } else { 0 };
         let size = transaction.size.or(transaction.size_declared).unwrap_or(0);
         let tls = connection.tls.as_deref().unwrap_or_default();
         let (version, cipher) = tls.split_once(':').unwrap_or((tls, ""));
@@ -67,7 +70,9 @@ impl Evaluation<'_> {
             _ => "256",
         };
         let certificate = connection.verified_certificate();
-        let subject = certificate.and_then(|own| own.names.first()).map_or("", String::as_str);
+        let subject = certificate
+            .and_then(|certificate| certificate.names.first())
+            .map_or("", String::as_str);
         let user = connection.authenticated.as_deref();
         let sasl_method =
             if user.is_some() { connection.mechanism.unwrap_or("EXTERNAL") } else { "" };
@@ -85,7 +90,7 @@ impl Evaluation<'_> {
             ("helo_name", connection.helo.as_deref().unwrap_or_default()),
             ("sender", &transaction.sender),
             ("recipient", self.envelope_address(EnvelopeRole::Recipient).unwrap_or_default()),
-            ("recipient_count", &count.to_string()),
+            ("recipient_count", &recipient_count.to_string()),
             ("queue_id", &transaction.id.map(|id| id.to_string()).unwrap_or_default()),
             ("instance", &format!("{instance:x}")),
             ("size", &size.to_string()),

@@ -61,8 +61,9 @@ impl Evaluation<'_> {
 
         // Check our own `Received` field (`trace`), and then the header as it arrived.
         let (trace, header) = checks.raw_header();
-        let mut changes = HashMap::new();
-        let mut ended = None;
+        let mut replacements = HashMap::new();
+        // This is `Some(None)` if an action such as `PASS` ends the checks without a verdict.
+        let mut early_result = None;
         'headers: for (is_trace, header) in [(true, trace), (false, header)] {
             for field in fields(header) {
                 let Some(search) = tables.tables_for(None, field.bytes) else { continue };
@@ -70,19 +71,19 @@ impl Evaluation<'_> {
                     ItemOutcome::Keep => {}
                     ItemOutcome::Change(new) if is_trace => self.add_edit(Edit::ReplaceTrace(new)),
                     ItemOutcome::Change(new) => {
-                        changes.insert(field.bytes.to_vec(), new);
+                        replacements.insert(field.bytes.to_vec(), new);
                     }
                     ItemOutcome::End(verdict) => {
-                        ended = Some(verdict);
+                        early_result = Some(verdict);
                         break 'headers;
                     }
                 }
             }
         }
-        if !changes.is_empty() {
-            self.add_edit(Edit::ChangeFields(FieldChange::Exact(changes)));
+        if !replacements.is_empty() {
+            self.add_edit(Edit::ChangeFields(FieldChange::Exact(replacements)));
         }
-        if let Some(verdict) = ended {
+        if let Some(verdict) = early_result {
             return verdict;
         }
 
@@ -115,14 +116,14 @@ impl Evaluation<'_> {
         rule: &Rule,
         search: &Search,
     ) -> Option<Verdict> {
-        let written: Vec<_> = self.decision.edits.iter().filter_map(written_field).collect();
-        let mut changes = HashMap::new();
+        let written_fields: Vec<_> = self.decision.edits.iter().filter_map(written_field).collect();
+        let mut replacements = HashMap::new();
         let mut verdict = None;
-        for field in written {
+        for field in written_fields {
             match self.check_item(rule, search, LookupItem::Field(&field)).await {
                 ItemOutcome::Keep => {}
                 ItemOutcome::Change(new) => {
-                    changes.insert(field, new);
+                    replacements.insert(field, new);
                 }
                 ItemOutcome::End(end) => {
                     verdict = end;
@@ -133,7 +134,7 @@ impl Evaluation<'_> {
 
         // These fields exist only as pending edits, so a change replaces the edit.
         for edit in std::mem::take(&mut self.decision.edits) {
-            match written_field(&edit).and_then(|field| changes.get(&field)) {
+            match written_field(&edit).and_then(|field| replacements.get(&field)) {
                 Some(new) => self.decision.edits.extend(replacement_edits(&edit, new)),
                 None => self.decision.edits.push(edit),
             }
@@ -166,6 +167,7 @@ impl Evaluation<'_> {
         self.act_on_item(rule, action.span(), item, &key)
     }
 
+    /// Carries out the action for one field or line. `key` is its text, which the log quotes.
     fn act_on_item(
         &mut self,
         rule: &Rule,
@@ -195,6 +197,7 @@ impl Evaluation<'_> {
                 }
             }
             Ok(HeaderAction::Effect(effect)) => match self.apply_effect(effect, &cause) {
+                // A redirection ends the checks, although it gives no verdict.
                 None if !matches!(effect, Effect::Redirect(_)) => ItemOutcome::Keep,
                 verdict => ItemOutcome::End(verdict),
             },
@@ -204,7 +207,8 @@ impl Evaluation<'_> {
                 }
                 change.replacement(bytes).map_or(ItemOutcome::Keep, ItemOutcome::Change)
             }
-            // The text of the message is part of the action, so a retry would fail in the same way.
+            // The message is not deferred: its own text may be part of the action, so a retry would
+            // fail in the same way.
             Err(bad) => {
                 self.log(&format!("invalid action for {cause}: {bad}"));
                 ItemOutcome::Keep
