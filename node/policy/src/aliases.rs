@@ -56,6 +56,7 @@ struct Alias {
 pub struct Duplicate {
     pub alias: String,
     pub line: usize,
+    /// The line that first defined the alias.
     pub first: usize,
 }
 
@@ -122,8 +123,8 @@ impl Aliases {
         if text.is_empty() {
             return Ok(());
         }
-        if let Some(odd) = files::control(text) {
-            return Err(LineError { line, what: files::control_character(odd) });
+        if let Some(character) = files::control(text) {
+            return Err(LineError { line, what: files::control_character(character) });
         }
         let Some((alias, list)) = text.split_once(':') else {
             let what = format!("expected `alias: address` on one line, found {}", shown(text));
@@ -151,9 +152,9 @@ impl Aliases {
                 self.duplicates.push(Duplicate { alias: known.key().clone(), line, first });
                 known.into_mut()
             }
-            Entry::Vacant(free) => {
-                let bytes = free.key().len() + ": ".len();
-                free.insert(Alias { addresses: Vec::new(), line, bytes })
+            Entry::Vacant(vacant) => {
+                let bytes = vacant.key().len() + ": ".len();
+                vacant.insert(Alias { addresses: Vec::new(), line, bytes })
             }
         };
         entry.add_addresses(addresses, line)
@@ -212,9 +213,9 @@ pub fn addresses_of(value: &str) -> impl Iterator<Item = &str> {
 
 /// Quotes a text from outside, on one line and with limited length.
 pub fn shown(text: &str) -> String {
-    let cut: String = text.chars().take(limits::DOMAIN_TEXT_SHOWN).collect();
-    let more = if cut.len() < text.len() { "…" } else { "" };
-    format!("{cut:?}{more}")
+    let truncated: String = text.chars().take(limits::DOMAIN_TEXT_SHOWN).collect();
+    let ellipsis = if truncated.len() < text.len() { "…" } else { "" };
+    format!("{truncated:?}{ellipsis}")
 }
 
 /// Checks an alias, which is the part of an address before the `@`, and converts it to lower case.
@@ -239,6 +240,7 @@ fn alias_fault(text: &str) -> Option<String> {
     } else if text.contains('"') || files::typographic_quote(text).is_some() {
         "quotation marks are not allowed"
     } else {
+        // The syntax check needs a whole address, so add a dummy domain.
         return mailbox_fault(&format!("{text}@alias.invalid"));
     };
     Some(fault.to_owned())
@@ -271,7 +273,8 @@ fn address_fault(text: &str) -> Option<String> {
     } else if !text.contains('@') {
         "add the @ and the domain"
     } else {
-        return mailbox_fault(text).or_else(|| Item::Address(text).fault(false));
+        let allow_fail = false;
+        return mailbox_fault(text).or_else(|| Item::Address(text).fault(allow_fail));
     };
     Some(fault.to_owned())
 }
@@ -443,7 +446,7 @@ mod tests {
             }
         }
 
-        /// The same for texts that are almost valid.
+        /// Texts that are almost valid give aliases that a node can load, or errors.
         #[test]
         fn any_text_is_aliases_or_errors(text in "([a-z#:@,. \t\"|/<>*\r\n]|é){0,80}") {
             match Aliases::parse(text.as_bytes()) {

@@ -1,4 +1,6 @@
 //! Finds conditions that read a fact which their stage lacks, or a variable that no rule sets.
+//!
+//! A fact is a property of the SMTP session, such as the sender, which is unknown before `MAIL`.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -19,12 +21,12 @@ pub(crate) fn warnings(acls: Acls<'_>) -> Vec<TableError> {
             variables.insert(&**name);
         }
     }
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for rule in all_rules {
         let Some(stages) = stages.get(&std::ptr::from_ref(rule)) else { continue };
         let mut faults = Vec::new();
         for test in rule.all_tests() {
-            faults.extend(stage_problem(test, stages, &variables, acls));
+            faults.extend(condition_warning(test, stages, &variables, acls));
         }
         for step in &rule.steps {
             if let Step::Set(name, value) = step
@@ -35,10 +37,10 @@ pub(crate) fn warnings(acls: Acls<'_>) -> Vec<TableError> {
         }
         let line = rule.place.line as usize;
         for what in faults {
-            found.push(TableError { file: POLICY.to_owned(), line, what });
+            warnings.push(TableError { file: POLICY.to_owned(), line, what });
         }
     }
-    found
+    warnings
 }
 
 /// Returns the stages in which each rule may run. A subroutine runs in those of its callers.
@@ -54,7 +56,9 @@ fn stages_of_rules(acls: Acls<'_>) -> HashMap<*const Rule, Vec<Stage>> {
     stages
 }
 
-fn stage_problem(
+/// Warns if a condition needs a fact that none of `stages` has, or reads a variable that is not
+/// among the `variables` that rules set.
+fn condition_warning(
     test: &Test,
     stages: &[Stage],
     variables: &BTreeSet<&str>,
@@ -64,8 +68,8 @@ fn stage_problem(
     if let Some(fact) = declaration.facts().iter().find(|fact| is_missing(*fact, stages)) {
         return Some(missing_fact_warning(&test.text, fact));
     }
-    let mut read = declaration.templates.iter().flat_map(|text| text.variables());
-    let unset = read.find(|name| !variables.contains(name))?;
+    let mut read_variables = declaration.templates.iter().flat_map(|text| text.variables());
+    let unset = read_variables.find(|name| !variables.contains(name))?;
     Some(format!(
         "{} reads the variable {unset:?}, which is always empty; set it in an earlier rule, or correct its name",
         test.text

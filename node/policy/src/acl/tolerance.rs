@@ -5,6 +5,7 @@
 pub enum Tolerance {
     /// `MAIL` needs no greeting.
     Helo,
+    /// A line may end with a bare CR or LF.
     LineEnds,
     /// The client need not wait for replies.
     Sync,

@@ -17,14 +17,17 @@ struct Variable {
 }
 
 impl Variables {
+    /// Returns a variable as plain text, for display and comparisons.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|variable| variable.text.shown())
     }
 
+    /// Returns a variable as a text that knows which of its parts were filled in.
     pub(super) fn value(&self, name: &str) -> Option<&Filled> {
         self.0.get(name).map(|variable| &variable.text)
     }
 
+    /// Returns the key under which a rate limit counts if it refers to this variable.
     pub(super) fn key(&self, name: &str) -> Option<&RateKey> {
         self.0.get(name).map(|variable| &variable.key)
     }

@@ -7,7 +7,7 @@ use ppsw_base::UnixMs;
 pub enum ClientEvent {
     /// It sent a message that was accepted.
     Accepted,
-    /// It sent something that a rule refused for good, other than the following.
+    /// A rule refused its mail permanently, for a reason that has no variant of its own.
     Refused,
     Spam,
     Infected,
@@ -37,7 +37,7 @@ const PERIODS: usize = 3;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct History([Window; PERIODS]);
 
-/// Numbers that describe a [`History`], to keep it in a file.
+/// The length of a flattened [`History`]. Each window has an interval and two sets of counts.
 const HISTORY_NUMBERS: usize = PERIODS * (1 + 2 * CLIENT_EVENTS);
 
 /// A sliding window, kept as the counts of the current interval and of the one before. Its sum is an
@@ -45,12 +45,13 @@ const HISTORY_NUMBERS: usize = PERIODS * (1 + 2 * CLIENT_EVENTS);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Window {
     /// The number of the current interval since 1970.
-    number: u32,
-    before: Counts,
-    now: Counts,
+    interval: u32,
+    previous: Counts,
+    current: Counts,
 }
 
 impl ClientEvent {
+    /// Returns counts that consist of this one event.
     pub(super) fn count(self) -> Counts {
         let mut counts = Counts::default();
         counts.0[self as usize] = 1;
@@ -101,7 +102,7 @@ impl Period {
     }
 
     /// Returns the number of whole periods since 1970, which identifies the current interval.
-    fn number(self, now: UnixMs) -> u32 {
+    fn interval_at(self, now: UnixMs) -> u32 {
         u32::try_from(now.0 / self.ms()).unwrap_or(u32::MAX)
     }
 }
@@ -109,8 +110,8 @@ impl Period {
 impl History {
     pub(super) fn add(&mut self, counts: Counts, now: UnixMs) {
         for (window, period) in self.0.iter_mut().zip(Period::ALL) {
-            window.advance(period.number(now));
-            window.now.add(counts);
+            window.advance(period.interval_at(now));
+            window.current.add(counts);
         }
     }
 
@@ -118,29 +119,29 @@ impl History {
     /// same events, so the larger number counts, not the sum.
     pub(super) fn merge(&mut self, other: Self) {
         for (window, mut other) in self.0.iter_mut().zip(other.0) {
-            window.advance(other.number);
-            other.advance(window.number);
-            window.before.combine(other.before, u32::max);
-            window.now.combine(other.now, u32::max);
+            window.advance(other.interval);
+            other.advance(window.interval);
+            window.previous.combine(other.previous, u32::max);
+            window.current.combine(other.current, u32::max);
         }
     }
 
     /// Takes back events that were added a moment ago.
     pub(super) fn subtract(&mut self, counts: Counts) {
-        self.0.iter_mut().for_each(|window| window.now.combine(counts, u32::saturating_sub));
+        self.0.iter_mut().for_each(|window| window.current.combine(counts, u32::saturating_sub));
     }
 
     /// Returns the events of the last hour, day or month.
     #[must_use]
     pub fn counts(&self, period: Period, now: UnixMs) -> Counts {
         let mut window = self.0[period as usize];
-        window.advance(period.number(now));
+        window.advance(period.interval_at(now));
         let length = period.ms();
         let elapsed = now.0 % length;
 
         // Add the share of the previous interval that the window still covers, rounded to nearest.
-        let mut sum = window.now;
-        sum.add(Counts(window.before.0.map(|number| {
+        let mut sum = window.current;
+        sum.add(Counts(window.previous.0.map(|number| {
             let part = (u64::from(number) * (length - elapsed) + length / 2) / length;
             u32::try_from(part).unwrap_or(u32::MAX)
         })));
@@ -152,9 +153,9 @@ impl History {
     pub fn to_numbers(&self) -> Vec<u32> {
         let mut numbers = Vec::with_capacity(HISTORY_NUMBERS);
         for window in &self.0 {
-            numbers.push(window.number);
-            numbers.extend(window.before.0);
-            numbers.extend(window.now.0);
+            numbers.push(window.interval);
+            numbers.extend(window.previous.0);
+            numbers.extend(window.current.0);
         }
         numbers
     }
@@ -167,27 +168,27 @@ impl History {
         }
         let mut history = Self::default();
         for (window, numbers) in history.0.iter_mut().zip(numbers.chunks(1 + 2 * CLIENT_EVENTS)) {
-            let (number, counts) = numbers.split_first()?;
-            let (before, now) = counts.split_at_checked(CLIENT_EVENTS)?;
-            window.number = *number;
-            window.before = Counts(before.try_into().ok()?);
-            window.now = Counts(now.try_into().ok()?);
+            let (interval, counts) = numbers.split_first()?;
+            let (previous, current) = counts.split_at_checked(CLIENT_EVENTS)?;
+            window.interval = *interval;
+            window.previous = Counts(previous.try_into().ok()?);
+            window.current = Counts(current.try_into().ok()?);
         }
         Some(history)
     }
 }
 
 impl Window {
-    /// Begins a new interval if the last one has ended. Clocks of nodes differ, so `number` may also
-    /// be a little behind.
-    fn advance(&mut self, number: u32) {
-        match number.saturating_sub(self.number) {
+    /// Begins a new interval if the last one has ended. The clocks of nodes differ, so `interval`
+    /// may also be a little behind.
+    fn advance(&mut self, interval: u32) {
+        match interval.saturating_sub(self.interval) {
             0 => return,
-            1 => self.before = self.now,
-            _ => self.before = Counts::default(),
+            1 => self.previous = self.current,
+            _ => self.previous = Counts::default(),
         }
-        self.number = number;
-        self.now = Counts::default();
+        self.interval = interval;
+        self.current = Counts::default();
     }
 }
 

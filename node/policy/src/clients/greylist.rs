@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::reputation::network_of;
 use crate::sweep::sweep_before_growth;
 
-/// Deliveries that are remembered, in about 20 MB. While there are so many, new ones do not wait.
+/// Maximum number of remembered deliveries (about 20 MB). At this limit, new ones pass at once.
 pub(super) const TRIES_MAX: usize = 300_000;
 
 /// How long a client may take to try again: mail servers give up after four or five days.
@@ -48,7 +48,7 @@ pub(super) struct Greylist {
     /// The changes that have not been sent to the other nodes yet.
     pending: Vec<(TryId, GreylistEntry)>,
     /// The last time that a full table was searched for expired entries.
-    swept: UnixMs,
+    last_sweep: UnixMs,
 }
 
 /// Identifies a delivery. Large senders try again from another address, so the client is known by
@@ -82,43 +82,43 @@ impl GreylistEntry {
 }
 
 impl Greylist {
-    /// Records an attempt. Returns what remains of the waiting `time`, or `None` if it may pass.
-    pub(super) fn wait(&mut self, id: TryId, time: Duration, now: UnixMs) -> Option<Duration> {
-        let known = self.tries.get(&id).copied().filter(|known| !known.has_expired(now));
-        let Some(mut known) = known else {
-            if !self.has_room(now) {
+    /// Records an attempt. Returns what remains of the `delay`, or `None` if it may pass.
+    pub(super) fn wait(&mut self, id: TryId, delay: Duration, now: UnixMs) -> Option<Duration> {
+        let entry = self.tries.get(&id).copied().filter(|entry| !entry.has_expired(now));
+        let Some(mut entry) = entry else {
+            if !self.try_make_room(now) {
                 return None;
             }
             self.record(id, GreylistEntry { first: now, passed: None });
-            return Some(time);
+            return Some(delay);
         };
-        let end = known.first.plus(time);
-        if known.passed.is_none() && now < end {
-            return Some(Duration::from_millis(end.0 - now.0));
+        let wait_end = entry.first.plus(delay);
+        if entry.passed.is_none() && now < wait_end {
+            return Some(Duration::from_millis(wait_end.0 - now.0));
         }
-        if known.passed.is_none_or(|passed| now >= passed.plus(RENEWAL_INTERVAL)) {
-            known.passed = Some(now);
-            self.record(id, known);
+        if entry.passed.is_none_or(|passed| now >= passed.plus(RENEWAL_INTERVAL)) {
+            entry.passed = Some(now);
+            self.record(id, entry);
         }
         None
     }
 
     /// Returns how long a delivery would have to wait, and remembers nothing.
-    pub(super) fn would_wait(&self, id: TryId, time: Duration, now: UnixMs) -> Option<Duration> {
-        let known = self.tries.get(&id).filter(|known| !known.has_expired(now));
-        let Some(known) = known else { return Some(time) };
-        let end = known.first.plus(time);
-        if known.passed.is_some() || now >= end {
+    pub(super) fn would_wait(&self, id: TryId, delay: Duration, now: UnixMs) -> Option<Duration> {
+        let entry = self.tries.get(&id).filter(|entry| !entry.has_expired(now));
+        let Some(entry) = entry else { return Some(delay) };
+        let wait_end = entry.first.plus(delay);
+        if entry.passed.is_some() || now >= wait_end {
             return None;
         }
-        Some(Duration::from_millis(end.0 - now.0))
+        Some(Duration::from_millis(wait_end.0 - now.0))
     }
 
     /// Stores a delivery, and queues it for the other nodes.
-    fn record(&mut self, id: TryId, known: GreylistEntry) {
-        self.tries.insert(id, known);
+    fn record(&mut self, id: TryId, entry: GreylistEntry) {
+        self.tries.insert(id, entry);
         if self.pending.len() < UPDATES_MAX {
-            self.pending.push((id, known));
+            self.pending.push((id, entry));
         }
     }
 
@@ -128,22 +128,26 @@ impl Greylist {
         let first = reported.first.min(now);
         let passed = reported.passed.map(|passed| passed.min(now));
         let reported = GreylistEntry { first, passed };
-        if reported.has_expired(now) || !self.tries.contains_key(&id) && !self.has_room(now) {
+        if reported.has_expired(now) {
             return;
         }
-        let known = self.tries.entry(id).or_insert(reported);
-        if known.has_expired(now) {
-            *known = reported;
+        if !self.tries.contains_key(&id) && !self.try_make_room(now) {
+            return;
         }
-        known.first = known.first.min(reported.first);
-        known.passed = known.passed.max(reported.passed);
+        let entry = self.tries.entry(id).or_insert(reported);
+        if entry.has_expired(now) {
+            *entry = reported;
+        }
+        entry.first = entry.first.min(reported.first);
+        entry.passed = entry.passed.max(reported.passed);
     }
 
-    fn has_room(&mut self, now: UnixMs) -> bool {
-        sweep_before_growth(&mut self.tries, |_, known| !known.has_expired(now));
-        if self.tries.len() >= TRIES_MAX && now >= self.swept.plus(SWEEP_PAUSE) {
-            self.swept = now;
-            self.tries.retain(|_, known| !known.has_expired(now));
+    /// Removes expired entries if a sweep is due, and returns whether another entry fits.
+    fn try_make_room(&mut self, now: UnixMs) -> bool {
+        sweep_before_growth(&mut self.tries, |_, entry| !entry.has_expired(now));
+        if self.tries.len() >= TRIES_MAX && now >= self.last_sweep.plus(SWEEP_PAUSE) {
+            self.last_sweep = now;
+            self.tries.retain(|_, entry| !entry.has_expired(now));
         }
         self.tries.len() < TRIES_MAX
     }

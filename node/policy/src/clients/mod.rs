@@ -35,7 +35,7 @@ use resets::Resets;
 pub struct Clients {
     state: Arc<Mutex<ClientState>>,
     /// True in dry runs, which must not count.
-    only_reads: bool,
+    is_read_only: bool,
 }
 
 #[derive(Debug, Default)]
@@ -85,15 +85,15 @@ pub struct RecordFilter {
 }
 
 impl Clients {
-    /// Returns the same knowledge for dry runs, which add nothing to it.
+    /// Returns a handle for dry runs, which shares this state but records no events or attempts.
     #[must_use]
     pub fn reader(&self) -> Self {
-        Self { state: Arc::clone(&self.state), only_reads: true }
+        Self { state: Arc::clone(&self.state), is_read_only: true }
     }
 
     /// Counts something that a client did. `domain` is that of the sender.
     pub fn count(&self, client: IpAddr, domain: &str, event: ClientEvent, now: UnixMs) {
-        if self.only_reads {
+        if self.is_read_only {
             return;
         }
         self.with_state(|state| {
@@ -126,23 +126,24 @@ impl Clients {
         })
     }
 
-    /// Returns how long a delivery still has to wait, if it does. It has to wait for `time` in all,
-    /// and does not wait again for some weeks.
+    /// Records a delivery attempt for greylisting, and returns the rest of its `delay`, or `None`
+    /// if it may pass. It then does not wait again for some weeks. `client` is the address and the
+    /// host name of the client.
     pub fn wait(
         &self,
         client: (IpAddr, Option<&str>),
         sender: &str,
         recipient: &str,
-        time: Duration,
+        delay: Duration,
         now: UnixMs,
     ) -> Option<Duration> {
         let (address, name) = client;
         let id = greylist::id(address, name, sender, recipient);
         self.with_state(|state| {
-            if self.only_reads {
-                state.greylist.would_wait(id, time, now)
+            if self.is_read_only {
+                state.greylist.would_wait(id, delay, now)
             } else {
-                state.greylist.wait(id, time, now)
+                state.greylist.wait(id, delay, now)
             }
         })
     }
@@ -188,8 +189,8 @@ impl Clients {
         network
     }
 
-    /// Returns the records that match, with the worst first, and their number. Without conditions,
-    /// these are the networks.
+    /// Returns up to `limit` matching records, the worst first, and the number of all matches. An
+    /// empty filter matches the records of whole networks.
     #[must_use]
     pub fn list(
         &self,
@@ -247,11 +248,11 @@ impl Clients {
                     state.reputations.forget(reset.network);
                 }
             }
-            let mut missed = state.resets.all();
-            missed.retain(|reset| !records.resets.contains(reset));
+            let mut missed_resets = state.resets.all();
+            missed_resets.retain(|reset| !records.resets.contains(reset));
             for (subject, history) in records.histories {
-                if !missed.iter().any(|reset| reset.network.contains(&subject.network)) {
-                    state.reputations.record(subject, now).merge(history);
+                if !missed_resets.iter().any(|reset| reset.network.contains(&subject.network)) {
+                    state.reputations.history_mut(subject, now).merge(history);
                 }
             }
             for (id, reported) in records.tries {
@@ -260,15 +261,20 @@ impl Clients {
         });
     }
 
-    fn with_state<T>(&self, act: impl FnOnce(&mut ClientState) -> T) -> T {
-        act(&mut self.state.locked())
+    fn with_state<T>(&self, operation: impl FnOnce(&mut ClientState) -> T) -> T {
+        operation(&mut self.state.locked())
     }
 }
 
 impl ClientState {
     fn records(&self) -> Records {
         Records {
-            histories: self.reputations.records.iter().map(|(s, h)| (s.clone(), *h)).collect(),
+            histories: self
+                .reputations
+                .records
+                .iter()
+                .map(|(key, history)| (key.clone(), *history))
+                .collect(),
             tries: self.greylist.tries.iter().map(|(id, entry)| (*id, *entry)).collect(),
             resets: self.resets.all(),
         }

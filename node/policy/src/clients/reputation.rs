@@ -37,15 +37,17 @@ pub enum Reputation {
     Unknown,
 }
 
-/// How many events decide about a reputation. The latest period with enough of them counts, so that a
-/// client that was broken into is recognised within the hour, and can recover.
-const ENOUGH: [(Period, u32); 3] = [(Period::Hour, 20), (Period::Day, 10), (Period::Month, 5)];
+/// The number of events that each period needs to decide a reputation. The shortest period with
+/// enough events decides, so that a compromised client is recognised within the hour, and can
+/// recover.
+const EVENT_THRESHOLDS: [(Period, u32); 3] =
+    [(Period::Hour, 20), (Period::Day, 10), (Period::Month, 5)];
 
 #[derive(Debug, Default)]
 pub(super) struct Reputations {
     pub(super) records: HashMap<ReputationKey, History>,
     /// The events that have not been sent to the other nodes yet. `records` includes them.
-    update: HashMap<ReputationKey, Counts>,
+    pending: HashMap<ReputationKey, Counts>,
 }
 
 impl Reputation {
@@ -63,11 +65,11 @@ impl Reputation {
     pub(crate) const WORDS: [&'static str; 3] = ["good", "bad", "unknown"];
 
     pub(super) fn of(history: &History, now: UnixMs) -> Self {
-        for (period, enough) in ENOUGH {
+        for (period, threshold) in EVENT_THRESHOLDS {
             let counts = history.counts(period, now);
             let good = counts.get(super::ClientEvent::Accepted);
             let bad = counts.bad();
-            if good.saturating_add(bad) >= enough {
+            if good.saturating_add(bad) >= threshold {
                 return if bad > good { Self::Bad } else { Self::Good };
             }
         }
@@ -104,21 +106,21 @@ fn events_of_month(history: &History, now: UnixMs) -> u32 {
 impl Reputations {
     /// Counts events that this node has seen.
     pub(super) fn count(&mut self, subject: ReputationKey, counts: Counts, now: UnixMs) {
-        if let Some(pending) = self.update.get_mut(&subject) {
+        if let Some(pending) = self.pending.get_mut(&subject) {
             pending.add(counts);
-        } else if self.update.len() < UPDATES_MAX {
-            self.update.entry(subject.clone()).or_default().add(counts);
+        } else if self.pending.len() < UPDATES_MAX {
+            self.pending.entry(subject.clone()).or_default().add(counts);
         }
         self.learn(subject, counts, now);
     }
 
     /// Counts events that another node has seen.
     pub(super) fn learn(&mut self, subject: ReputationKey, counts: Counts, now: UnixMs) {
-        self.record(subject, now).add(counts, now);
+        self.history_mut(subject, now).add(counts, now);
     }
 
     /// Returns the history of a subject, which may be new.
-    pub(super) fn record(&mut self, subject: ReputationKey, now: UnixMs) -> &mut History {
+    pub(super) fn history_mut(&mut self, subject: ReputationKey, now: UnixMs) -> &mut History {
         if self.records.len() >= RECORDS_MAX && !self.records.contains_key(&subject) {
             self.make_room(now);
         }
@@ -128,7 +130,7 @@ impl Reputations {
 
     /// Returns a history without the events that the next update will report.
     pub(super) fn without_pending(&self, subject: &ReputationKey, mut history: History) -> History {
-        history.subtract(self.update.get(subject).copied().unwrap_or_default());
+        history.subtract(self.pending.get(subject).copied().unwrap_or_default());
         history
     }
 
@@ -141,11 +143,11 @@ impl Reputations {
     }
 
     pub(super) fn take_pending(&mut self) -> Vec<(ReputationKey, Counts)> {
-        std::mem::take(&mut self.update).into_iter().collect()
+        std::mem::take(&mut self.pending).into_iter().collect()
     }
 
     pub(super) fn forget(&mut self, network: IpNet) {
         self.records.retain(|subject, _| !network.contains(&subject.network));
-        self.update.retain(|subject, _| !network.contains(&subject.network));
+        self.pending.retain(|subject, _| !network.contains(&subject.network));
     }
 }

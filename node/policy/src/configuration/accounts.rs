@@ -30,6 +30,7 @@ impl Configuration {
         let mut addresses = Vec::new();
         let mut names = self.login_names(account);
         names.retain(|name| name.contains('@'));
+        // Put the main address first.
         names.sort_by_key(|name| *name != account.address);
         for address in names {
             let context = MessageContext::default();
@@ -57,8 +58,8 @@ impl Configuration {
         let routed = route::route_to_mailboxes(self.routes(), &Permissive, &context, address);
         let targets = routed.now_or_never().unwrap_or_default();
         let originals = targets.iter().filter(|target| target.copy.is_none());
-        let mut paths = originals.flat_map(|it| it.parents.iter().chain([&it.address]));
-        paths.any(|address| AddrSpec::new(address).is_same(&account.address))
+        let mut visited_addresses = originals.flat_map(|it| it.parents.iter().chain([&it.address]));
+        visited_addresses.any(|address| AddrSpec::new(address).is_same(&account.address))
     }
 
     /// Whether `users/passwd` lets an account log in.
@@ -67,6 +68,7 @@ impl Configuration {
         self.password_entries(account).iter().any(|hash| !hash.starts_with(['*', '!']))
     }
 
+    /// Returns the hashes in `users/passwd` for all login names of an account.
     fn password_entries(&self, account: &Account) -> Vec<&str> {
         self.login_names(account).iter().filter_map(|name| self.password_hash(name)).collect()
     }
@@ -82,6 +84,7 @@ impl Configuration {
 
         // A hash that begins with `!` disables the application passwords too, unlike one with `*`.
         let is_disabled = self.password_entries(&account).iter().any(|hash| hash.starts_with('!'));
+        // A password with `needs_entry` is valid only while `users/passwd` lets the user log in.
         let has_entry = self.has_password(&account);
         let mut passwords = record.application_passwords;
         passwords.retain(|password| !is_disabled && (has_entry || !password.needs_entry));
@@ -132,9 +135,9 @@ impl Configuration {
 
         // The log has only the name of the ACL, which may serve strangers too.
         names.retain(|name| {
-            let mut same = self.definitions.all_personalities().filter(|it| it.acl == *name);
+            let mut sharing_acl = self.definitions.all_personalities().filter(|it| it.acl == *name);
             self.definitions.is_for_programs(name)
-                || same.all(|it| self.options().is_for_own_hosts(it) && it.role != Role::Mx)
+                || sharing_acl.all(|it| self.options().is_for_own_hosts(it) && it.role != Role::Mx)
         });
         names.sort_unstable();
         names.dedup();

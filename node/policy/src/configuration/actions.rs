@@ -64,9 +64,14 @@ impl Configuration {
         found
     }
 
+    /// Returns the searches in tables of actions that rules and transports make.
     fn action_tables(&self) -> Vec<(Purpose, &Search)> {
         let mut found = self.action_tables_of_rules();
-        let changes = self.routing.transports.iter().filter_map(|one| one.client.changes.as_ref());
+        let changes = self
+            .routing
+            .transports
+            .iter()
+            .filter_map(|transport| transport.client.changes.as_ref());
         let searches = changes.filter_map(|changes| changes.header_checks.as_ref());
         found.extend(searches.map(|search| (Purpose::Header, search)));
         found
@@ -76,20 +81,23 @@ impl Configuration {
     /// it selects the policy file, all tables are checked.
     pub(super) fn action_faults(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<TableError> {
         let mut found = Vec::new();
-        let mut done = Vec::new();
+        let mut checked = Vec::new();
         for (purpose, search) in self.action_tables() {
             for table in &search.tables {
                 let file =
                     if table.contains('/') { table.to_string() } else { format!("tables/{table}") };
                 let usage = (table, purpose);
-                if done.contains(&usage) || !is_selected(&file) && !is_selected(POLICY) {
+                if checked.contains(&usage) {
                     continue;
                 }
-                done.push(usage);
+                if !is_selected(&file) && !is_selected(POLICY) {
+                    continue;
+                }
+                checked.push(usage);
                 let is_patterns = self.tables().is_patterns(table);
                 let faults = self.tables().values(table).filter_map(|(_, value, line)| {
-                    let has_groups = is_patterns && value.contains('$');
-                    let what = self.action_fault(value, purpose, has_groups)?;
+                    let has_captures = is_patterns && value.contains('$');
+                    let what = self.action_fault(value, purpose, has_captures)?;
                     Some(TableError { file: file.clone(), line, what })
                 });
                 found.extend(faults.take(CONFIGURATION_ERRORS_MAX.saturating_sub(found.len())));
@@ -98,9 +106,9 @@ impl Configuration {
         found
     }
 
-    /// Checks an action in a table with this purpose. If `has_groups` is set, a pattern fills in
+    /// Checks an action in a table with this purpose. If `has_captures` is set, a pattern fills in
     /// parts of the action, so only its keyword is known now.
-    fn action_fault(&self, value: &str, purpose: Purpose, has_groups: bool) -> Option<String> {
+    fn action_fault(&self, value: &str, purpose: Purpose, has_captures: bool) -> Option<String> {
         // Only effects and parse errors need a closer look. For any other action, `other.err()?`
         // returns early with no fault.
         let effect = match purpose {
@@ -121,19 +129,19 @@ impl Configuration {
                 }
                 Ok(Action::Permit) => return bare_code_warning(value),
                 Ok(Action::Restrictions(list)) => {
-                    let unknown = self.unknown_restriction(list, has_groups)?;
+                    let unknown = self.unknown_restriction(list, has_captures)?;
                     Err(BadAction::Unknown(unknown.to_owned()))
                 }
                 other => Err(other.err()?),
             },
         };
-        effect_fault(effect, has_groups)
+        effect_fault(effect, has_captures)
     }
 
     /// Returns the first name in a list that is neither a restriction nor an ACL.
-    fn unknown_restriction<'a>(&self, list: &'a str, has_groups: bool) -> Option<&'a str> {
+    fn unknown_restriction<'a>(&self, list: &'a str, has_captures: bool) -> Option<&'a str> {
         item_names(list).find(|name| {
-            let is_filled_in_later = has_groups && name.contains('$');
+            let is_filled_in_later = has_captures && name.contains('$');
             !is_filled_in_later && !self.is_restriction_or_acl(name)
         })
     }
@@ -182,14 +190,16 @@ impl Configuration {
     }
 }
 
-/// Checks the result of parsing an effect. With `has_groups`, its argument is not known yet.
-fn effect_fault(effect: Result<Effect<'_>, BadAction>, has_groups: bool) -> Option<String> {
+/// Checks the result of parsing an effect. With `has_captures`, its argument is not known yet.
+fn effect_fault(effect: Result<Effect<'_>, BadAction>, has_captures: bool) -> Option<String> {
     match effect {
-        Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
+        Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_captures => {
             let address = address.shown();
             mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
         }
-        Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_)) if has_groups => {
+        Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_))
+            if has_captures =>
+        {
             None
         }
         other => other.err().map(|bad| bad.to_string()),
@@ -208,8 +218,8 @@ fn lookup_tables(rule: &Rule) -> Vec<(&str, bool)> {
     });
     let mut tests: Vec<(&Test, bool)> = tests.collect();
     let mut found = Vec::new();
-    while let Some((test, outer)) = tests.pop() {
-        let is_negated = outer != test.negated;
+    while let Some((test, is_parent_negated)) = tests.pop() {
+        let is_negated = is_parent_negated != test.negated;
         match &test.condition {
             Condition::Lookup(text) => {
                 found.extend(text.table_names().into_iter().map(|table| (table, is_negated)));

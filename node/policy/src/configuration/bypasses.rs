@@ -61,14 +61,14 @@ impl Configuration {
     pub(super) fn bypass_warnings(&self) -> Vec<TableError> {
         let disguises: Vec<_> = self.routing.routers.iter().flat_map(disguises).collect();
         // A pattern names nobody, so the site's own names are tried too.
-        let known = self.known_names();
+        let site_names = self.known_names();
         let mut warnings = Vec::new();
         for acl in self.personality_names() {
             let mut acl_barriers = barriers::of_acl(self.acls(), &acl);
             acl_barriers.truncate(BARRIERS_MAX);
             for barrier in &acl_barriers {
                 let Some(what) =
-                    self.bypass_of_rule(&acl, barrier, &acl_barriers, &disguises, &known)
+                    self.bypass_of_rule(&acl, barrier, &acl_barriers, &disguises, &site_names)
                 else {
                     continue;
                 };
@@ -91,19 +91,19 @@ impl Configuration {
         barrier: &Barrier<'_>,
         acl_barriers: &[Barrier<'_>],
         disguises: &[Disguise<'_>],
-        known: &[String],
+        site_names: &[String],
     ) -> Option<String> {
         let definitions = &self.definitions;
-        let named = self.names_of(barrier.selector);
+        let barrier_names = self.names_of(barrier.selector);
         // The disguises share the limit on tries, so that each of them gets its turn.
-        let tries = disguises.iter().flat_map(|disguise| {
-            let domains = self.domains_for(barrier, disguise.router);
-            let share = TRIES_MAX / disguises.len() + 1;
-            let first = addresses(&named, domains.clone()).take(share);
-            let both = first.chain(addresses(known, domains).take(share));
+        let candidates = disguises.iter().flat_map(|disguise| {
+            let domains = self.candidate_domains(barrier, disguise.router);
+            let tries_per_disguise = TRIES_MAX / disguises.len() + 1;
+            let first = addresses(&barrier_names, domains.clone()).take(tries_per_disguise);
+            let both = first.chain(addresses(site_names, domains).take(tries_per_disguise));
             both.map(move |address| (disguise, address))
         });
-        for (disguise, address) in tries {
+        for (disguise, address) in candidates {
             let (local, domain) = AddrSpec::new(&address).parts_or("");
             // A rule for `anna+shop` is not meant to close the other addresses of `anna`.
             if local.contains(disguise.mark) || !barrier.closes(&address, definitions) {
@@ -141,7 +141,7 @@ impl Configuration {
                 _ => {}
             }
         }
-        for address in addresses(&names, self.domains_of(router)).take(NAMES_MAX) {
+        for address in addresses(&names, self.router_domains(router)).take(NAMES_MAX) {
             let (local, domain) = AddrSpec::new(&address).parts_or("");
             if self.targets_via(router, &address, acl).is_none() {
                 continue;
@@ -168,11 +168,11 @@ impl Configuration {
     ) -> String {
         let options = self.options();
         let delimiters = options.recipient_delimiter.as_str();
-        let is_known = delimiters.contains(disguise.mark);
+        let is_delimiter = delimiters.contains(disguise.mark);
         // The delimiter makes no difference to a pattern table.
-        let is_applied = is_known && (options.is_delimiter_everywhere || is_access);
+        let is_applied = is_delimiter && (options.is_delimiter_everywhere || is_access);
         let advice = if disguise.is_subaddress && !is_applied {
-            let wanted = [delimiters, if is_known { "" } else { disguise.mark }].concat();
+            let wanted = [delimiters, if is_delimiter { "" } else { disguise.mark }].concat();
             format!("write `recipient_delimiter {wanted:?} everywhere=#true`")
         } else {
             "make it match such addresses too".to_owned()
@@ -231,14 +231,14 @@ impl Configuration {
     }
 
     /// Returns the domains in which a barrier and a router may meet.
-    fn domains_for(&self, barrier: &Barrier<'_>, router: &Router) -> Vec<String> {
-        let mut domains = self.domains_of(router);
+    fn candidate_domains(&self, barrier: &Barrier<'_>, router: &Router) -> Vec<String> {
+        let mut domains = self.router_domains(router);
         domains.extend(barrier.domain_lists().flat_map(|(list, _)| self.sample_members(list)));
         domains
     }
 
     /// Returns `qualify_domain`, and examples of the domains in a router's conditions.
-    fn domains_of(&self, router: &Router) -> Vec<String> {
+    fn router_domains(&self, router: &Router) -> Vec<String> {
         let mut domains = vec![self.options().qualify_domain.clone()];
         for (condition, _) in &router.conditions {
             if let Precondition::Domains(list) = condition {
@@ -289,6 +289,7 @@ fn disguises(router: &Router) -> Vec<Disguise<'_>> {
         let (marks, free_text) = match suffix {
             Suffix::Exact(end) => (vec![end.as_str()], ""),
             Suffix::From(start) => (vec![start.as_str()], ANY_TEXT),
+            // Each character is a delimiter of its own.
             Suffix::Delimited(delimiters) => (delimiters.matches(|_| true).collect(), ANY_TEXT),
         };
         for mark in marks {

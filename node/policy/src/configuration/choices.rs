@@ -116,7 +116,8 @@ impl Configuration {
         // Keep one choice for each statement, and none if the statement is reported as a relay.
         let mut seen = BTreeSet::new();
         choices.sort_by_key(|it| (it.line(), !it.is_relayed));
-        choices.retain(|it| seen.insert((it.line(), it.entry.clone())) && !it.is_relayed);
+        choices.retain(|it| seen.insert((it.line(), it.entry.clone())));
+        choices.retain(|it| !it.is_relayed);
         choices.iter().map(StrangersChoice::warning).collect()
     }
 
@@ -124,14 +125,16 @@ impl Configuration {
     pub(super) async fn strangers_choices(&self, personality: &str) -> Vec<StrangersChoice> {
         let Some(entrance) = self.find_entrance(personality).await else { return Vec::new() };
         let mut prober = Prober::new(self.tables());
-        let mut tried = Vec::new();
+        let mut choices_by_place = Vec::new();
         for rule in self.rewrites.for_probes(&self.rule_sets_for_recipients(), &self.definitions) {
-            tried.push((rule.place().clone(), entrance.choices(&mut prober, &rule)));
+            choices_by_place.push((rule.place().clone(), entrance.choices(&mut prober, &rule)));
         }
         for router in &self.routing.routers {
             let probed = ProbedRouter { routes: self.routes(), router, personality };
+            // Probe only routers in which client input can reach an address, host or program.
             if probed.has_slots() {
-                tried.push((router.place.clone(), entrance.choices(&mut prober, &probed)));
+                choices_by_place
+                    .push((router.place.clone(), entrance.choices(&mut prober, &probed)));
             }
         }
 
@@ -142,7 +145,8 @@ impl Configuration {
         for rule in self.rules_of(personality) {
             let probed =
                 ProbedRule { acls: self.acls(), rule, connection: &entrance.connection, context };
-            tried.push((rule.place.clone(), entrance.choices(&mut prober, &probed)));
+            choices_by_place.push((rule.place.clone(), entrance.choices(&mut prober, &probed)));
+            // A table entry may take its domain from outside the envelope, as from a header field.
             if let Some((table, line, choice)) = probed.open_entry() {
                 let entry = Some((table.to_owned(), line));
                 found.push(StrangersChoice {
@@ -152,7 +156,7 @@ impl Configuration {
             }
         }
 
-        for (place, choices) in tried {
+        for (place, choices) in choices_by_place {
             found.extend(self.reachable_choice(&entrance, &place, choices).await);
         }
         found
@@ -177,9 +181,9 @@ impl Configuration {
     async fn find_entrance<'a>(&self, personality: &'a str) -> Option<Entrance<'a>> {
         let plain: Vec<Probe> =
             self.named_domains().iter().flat_map(|it| Probe::for_domain(it)).collect();
-        let special = self.special_probes(personality, &plain);
+        let varied_probes = self.special_probes(personality, &plain);
 
-        for probes in [&plain, &special] {
+        for probes in [&plain, &varied_probes] {
             for connection in self.strangers_connections(personality) {
                 let mut entrance = Entrance::new(personality, connection);
                 for probe in probes {
@@ -211,13 +215,14 @@ impl Configuration {
 
     /// Varies the first plain envelopes, with the null sender and with examples from the rules.
     fn special_probes(&self, personality: &str, plain: &[Probe]) -> Vec<Probe> {
-        let mut special: Vec<Probe> = plain.iter().take(2).map(Probe::with_null_sender).collect();
+        let mut varied_probes: Vec<Probe> =
+            plain.iter().take(2).map(Probe::with_null_sender).collect();
         let examples = envelope_examples(self.acls(), &self.rules_of(personality));
         let varied = examples
             .iter()
             .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
-        special.extend(varied.take(ENVELOPES_MAX));
-        special
+        varied_probes.extend(varied.take(ENVELOPES_MAX));
+        varied_probes
     }
 
     /// Whether the rules may accept some recipient from two unrelated networks.
@@ -331,8 +336,8 @@ impl Configuration {
                 .get(domain)
                 .map(|outer| outer.replace(TRACED_LOCAL_PART, local));
             for recipient in [recipient.to_owned()].into_iter().chain(from_outside) {
-                let is_assumed =
-                    entrance.is_assumed && entrance.is_open(AddrSpec::new(&recipient).domain());
+                let is_assumed = entrance.is_assumed
+                    && entrance.reaches_domain(AddrSpec::new(&recipient).domain());
                 if !is_assumed && !self.rules_accept(entrance, sender, &recipient).await {
                     continue;
                 }
@@ -388,15 +393,16 @@ impl<'a> Entrance<'a> {
             .keys()
             .take(DOMAINS_MAX)
             .flat_map(|domain| Probe::for_domain(domain));
+        // `Probe::for_domain` makes two probes for each domain.
         let probes = self.accepted.iter().take(2 * DOMAINS_MAX).cloned().chain(inner);
         let mut choices: Vec<_> = probes.flat_map(|it| prober.choices(statement, &it)).collect();
         // Only some can be simulated, and those in domains that are known to be open come first.
-        choices.sort_by_key(|(_, probe)| !self.is_open(domain_of(probe)));
+        choices.sort_by_key(|(_, probe)| !self.reaches_domain(domain_of(probe)));
         choices
     }
 
     /// Whether a stranger's mail can reach a domain, directly or by a redirection.
-    fn is_open(&self, domain: &str) -> bool {
+    fn reaches_domain(&self, domain: &str) -> bool {
         self.inner_domains.contains_key(domain)
             || self.accepted.iter().any(|it| domain_of(it) == domain)
     }

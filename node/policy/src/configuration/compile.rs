@@ -69,9 +69,9 @@ pub(super) fn compile(
     let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
     let mut compiler = Compiler::new(errors, tables);
     let compiled = compile_statements(&document, &mut compiler);
-    let fails = !compiler.errors.is_empty();
-    let found = compiler.errors.into_found();
-    if fails { Err(found) } else { Ok(Compiled { doubts: found, ..compiled }) }
+    let has_errors = !compiler.errors.is_empty();
+    let diagnostics = compiler.errors.into_found();
+    if has_errors { Err(diagnostics) } else { Ok(Compiled { doubts: diagnostics, ..compiled }) }
 }
 
 /// Parses KDL. Returns `None` after an error.

@@ -35,22 +35,25 @@ impl Models {
         for (_, hash, _) in tables.entries(TABLE) {
             let fields = hash.strip_prefix("{SCRAM-SHA-256}").and_then(|it| it.split_once(','));
             let Some((iterations, rest)) = fields else { continue };
+            // The salt is in Base64, and ends at its padding or at the next field.
             let salt_length = rest.find([',', '=']);
-            forms.entry((iterations, salt_length)).or_insert_with(|| (hash.to_owned(), 0)).1 += 1;
+            let (_, users) =
+                forms.entry((iterations, salt_length)).or_insert_with(|| (hash.to_owned(), 0));
+            *users += 1;
             digest.update(hash.as_bytes());
         }
         Self { forms: forms.into_values().collect(), digest: digest.finish().as_ref().to_vec() }
     }
 
-    /// Maps the uniformly distributed number `lot` to a hash, so that each form is as frequent as
+    /// Maps the uniformly distributed number `random` to a hash, so that each form is as common as
     /// among real users. A small change of the table changes the choice for few names.
-    fn choose(&self, lot: u16) -> Option<&str> {
+    fn choose(&self, random: u16) -> Option<&str> {
         let users: u64 = self.forms.iter().map(|(_, users)| users).sum();
-        let position = (users * u64::from(lot)) >> u16::BITS;
-        let mut passed = 0;
+        let position = (users * u64::from(random)) >> u16::BITS;
+        let mut cumulative_users = 0;
         for (hash, count) in &self.forms {
-            passed += count;
-            if position < passed {
+            cumulative_users += count;
+            if position < cumulative_users {
                 return Some(hash);
             }
         }
@@ -75,8 +78,10 @@ impl Configuration {
         let user = if is_ours { address.local() } else { user };
 
         let tag = hmac::sign(&key, definitions.tables.key(TABLE, user).as_bytes());
-        let Some((lot, seed)) = tag.as_ref().split_first_chunk() else { return Decoy::default() };
-        let model = models.choose(u16::from_be_bytes(*lot)).unwrap_or_default();
+        let Some((random, seed)) = tag.as_ref().split_first_chunk() else {
+            return Decoy::default();
+        };
+        let model = models.choose(u16::from_be_bytes(*random)).unwrap_or_default();
         Decoy { seed: seed.to_vec(), model: model.to_owned() }
     }
 }

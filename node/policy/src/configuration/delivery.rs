@@ -14,7 +14,7 @@ use crate::{
     route::{self, MessageContext, Protocol, RouteResult, Target},
 };
 
-/// The addresses of one user that are routed for a page.
+/// Maximum number of a user's addresses that are routed for a page.
 const ADDRESSES_MAX: usize = 100;
 
 /// The routes of the mail that comes to a user from the Internet.
@@ -51,7 +51,7 @@ impl Configuration {
         for address in self.addresses_of(account).await.into_iter().take(ADDRESSES_MAX) {
             let new = self.address_route(account, address).await;
             match routes.iter_mut().find(|it| it.ordinary == new.ordinary && it.spam == new.spam) {
-                Some(same) => same.addresses.extend(new.addresses),
+                Some(existing) => existing.addresses.extend(new.addresses),
                 None => routes.push(new),
             }
         }
@@ -88,8 +88,9 @@ impl Configuration {
         let mut spam = route::route(self.routes(), &Permissive, &context, recipient).await;
 
         // A router may divert spam from an outside address, which then does not get it.
-        let ends = ordinary.iter().map(|target| &target.address);
-        let outside: BTreeSet<_> = ends.filter(|end| self.owner_of(end).is_none()).collect();
+        let final_addresses = ordinary.iter().map(|target| &target.address);
+        let outside: BTreeSet<_> =
+            final_addresses.filter(|end| self.owner_of(end).is_none()).collect();
         for target in &mut spam {
             target.parents.retain(|parent| !outside.contains(parent));
         }
@@ -106,7 +107,7 @@ impl Configuration {
 
     /// Summarizes the targets of an address as its owner may see them.
     fn destinations_among(&self, account: &Account, targets: &[Target]) -> Destinations {
-        let mut found = Destinations::default();
+        let mut destinations = Destinations::default();
         for target in targets.iter().filter(|target| target.copy.is_none()) {
             // `parents` is the chain of redirected addresses, beginning with the original one.
             let foreign =
@@ -115,17 +116,17 @@ impl Configuration {
             match &target.result {
                 RouteResult::Deliver(to) if to.protocol == Protocol::Discard => {}
                 RouteResult::Deliver(_) if self.is_owned_by(&target.address, account) => {
-                    found.has_mailbox = true
+                    destinations.has_mailbox = true
                 }
                 RouteResult::Deliver(_) | RouteResult::Expand(_) => {
-                    found.forwarded.insert(shown);
+                    destinations.forwarded.insert(shown);
                 }
                 RouteResult::Fail(_) | RouteResult::Defer(_) => {
-                    found.failing.insert(shown);
+                    destinations.failing.insert(shown);
                 }
             }
         }
-        found.failing.retain(|address| !found.forwarded.contains(address));
-        found
+        destinations.failing.retain(|address| !destinations.forwarded.contains(address));
+        destinations
     }
 }

@@ -24,8 +24,9 @@ use crate::{
 /// The server's address if the policy names none.
 const ANY_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 10));
 
-/// Networks from which a client is tried, from one table and in all.
+/// Maximum number of networks that are taken from one table.
 const NETWORKS_OF_TABLE_MAX: usize = 8;
+/// Maximum number of networks from which a client is tried.
 const NETWORKS_MAX: usize = 128;
 
 /// Pairs of server address and port that are tried for each service.
@@ -37,6 +38,7 @@ impl Configuration {
     pub fn example_connection(&self, client: IpAddr, service: Service) -> Option<Connection> {
         let role = if service == Service::Smtp { Role::Mx } else { Role::Submission };
         let all = self.example_connections(client, service).into_iter();
+        // Prefer a personality whose role fits the service.
         all.min_by_key(|connection| self.definitions.personality(connection.ends()).role != role)
     }
 
@@ -74,7 +76,7 @@ impl Configuration {
 
     /// Returns the connections at which a client is served, those to the standard port first.
     fn example_connections(&self, client: IpAddr, service: Service) -> Vec<Connection> {
-        let standard = match service {
+        let standard_port = match service {
             Service::Smtp => 25,
             Service::Submission => 587,
             Service::Submissions => 465,
@@ -82,7 +84,7 @@ impl Configuration {
         let (mut servers, mut ports) = self.example_listeners(ANY_SERVER);
         servers.push(ANY_SERVER);
         ports.retain(|port| ![25, 465, 587].contains(port));
-        ports.insert(0, standard);
+        ports.insert(0, standard_port);
         let client = SocketAddr::new(client, 40_000);
         ports
             .into_iter()
@@ -96,13 +98,14 @@ impl Configuration {
 
     /// Returns an address from each network in the lists and tables. Loopback addresses come last.
     fn named_clients(&self) -> Vec<IpAddr> {
-        let of_rules = self.all_conditions().into_iter().filter_map(|condition| match condition {
-            Condition::InList(ListSubject::Client, list) => Some(list),
-            _ => None,
-        });
+        let rule_lists =
+            self.all_conditions().into_iter().filter_map(|condition| match condition {
+                Condition::InList(ListSubject::Client, list) => Some(list),
+                _ => None,
+            });
         let choices = self.definitions.server.choices.iter();
-        let of_personalities = choices.filter_map(|choice| choice.selector.hosts.as_ref());
-        let lists = self.definitions.lists.iter().chain(of_personalities).chain(of_rules);
+        let personality_lists = choices.filter_map(|choice| choice.selector.hosts.as_ref());
+        let lists = self.definitions.lists.iter().chain(personality_lists).chain(rule_lists);
         let mut networks: Vec<IpNet> = Vec::new();
         for item in lists.flat_map(|list| &list.items) {
             if let Matcher::Net(network) = &item.matcher {

@@ -23,12 +23,13 @@ pub(super) fn compile(
     transports: Option<&KdlNode>,
     compiler: &mut Compiler<'_>,
 ) -> DestinationLimits {
-    let defined =
+    let transport_names =
         transports.and_then(KdlNode::children).into_iter().flat_map(|block| block.nodes());
-    let defined: Vec<&str> = defined.filter_map(|node| node.get(0)?.as_string()).collect();
+    let transport_names: Vec<&str> =
+        transport_names.filter_map(|node| node.get(0)?.as_string()).collect();
     let mut rules: Vec<DestinationRule> = Vec::new();
     for node in nodes {
-        let Some(rule) = rule(node, &defined, compiler) else { continue };
+        let Some(rule) = compile_rule(node, &transport_names, compiler) else { continue };
         if rules.iter().any(|other| other.name == rule.name) {
             let what = format!("destination {:?} is defined twice; merge the two", rule.name);
             compiler.errors.at(node.name().span(), what);
@@ -48,8 +49,12 @@ fn is_host_pattern(word: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
 }
 
-/// Compiles one statement. `defined` has the names of all transports.
-fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option<DestinationRule> {
+/// Compiles one statement.
+fn compile_rule(
+    node: &KdlNode,
+    transport_names: &[&str],
+    compiler: &mut Compiler<'_>,
+) -> Option<DestinationRule> {
     let name = compiler.name(node)?.to_owned();
     let errors = &mut compiler.errors;
     // The name of a provider is enough to change its limits.
@@ -75,9 +80,15 @@ fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option
             }
             "transports" => {
                 rule.transports = words(text(entry, "names of transports", errors)?);
-                for name in rule.transports.iter().filter(|name| !defined.contains(&name.as_str()))
+                for name in
+                    rule.transports.iter().filter(|name| !transport_names.contains(&name.as_str()))
                 {
-                    errors.unknown(entry.span(), "transport", name, defined.iter().copied());
+                    errors.unknown(
+                        entry.span(),
+                        "transport",
+                        name,
+                        transport_names.iter().copied(),
+                    );
                 }
             }
             "connections" => {
@@ -90,6 +101,7 @@ fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option
                     );
                 }
             }
+            // The only remaining option is `rate`.
             _ => {
                 rule.rate = Rate::parse(text(entry, "a rate", errors)?, parse_exim_time);
                 if rule.rate.is_none() {

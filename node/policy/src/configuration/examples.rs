@@ -19,9 +19,10 @@ use crate::{
     tables::line::net,
 };
 
-/// Examples from one table and in all. A table may have thousands of entries, which the policy
-/// treats alike, and a push waits for the simulations.
+/// Maximum number of examples from one table. It may have thousands of entries, which the policy
+/// treats alike, and the upload of a configuration waits for the simulations.
 const EXAMPLES_OF_TABLE_MAX: usize = 4;
+/// Maximum number of example names from all lists together.
 const EXAMPLES_MAX: usize = 64;
 
 impl Configuration {
@@ -88,6 +89,8 @@ fn address_in(key: &str) -> Option<IpAddr> {
     match net(key) {
         Some(net) => net.hosts().next(),
         // The key may be the leading octets of an address.
-        None => (1..=3).find_map(|more| format!("{key}{}", ".1".repeat(more)).parse().ok()),
+        None => (1..=3).find_map(|missing_octets| {
+            format!("{key}{}", ".1".repeat(missing_octets)).parse().ok()
+        }),
     }
 }

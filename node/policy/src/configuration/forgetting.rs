@@ -1,5 +1,7 @@
 //! Decides when the history of an address can be deleted: its last owner has left long ago, and
 //! nothing refers to the address or its former owners any more.
+//!
+//! The history lists the periods in which each person has owned the address.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,6 +16,7 @@ pub(super) const REMEMBERED_MS: u64 = 400 * 86_400_000;
 
 /// Whether everybody who has held an address left it long ago.
 pub(super) fn is_old(history: &History, now_ms: u64) -> bool {
+    // `until_ms` is 0 while the owner is still present.
     let end_ms = history.periods.last().map_or(0, |last| last.until_ms);
     end_ms > 0 && end_ms.saturating_add(REMEMBERED_MS) <= now_ms
 }
@@ -23,7 +26,7 @@ pub(super) struct References<'a> {
     configuration: &'a Configuration,
     grants: Grants,
     /// The addresses to which users forward their mail, in the form of the history's keys.
-    deputies: HashSet<String>,
+    forwarding_targets: HashSet<String>,
     /// The number of addresses that each person has held.
     address_counts: HashMap<String, usize>,
 }
@@ -32,10 +35,10 @@ impl<'a> References<'a> {
     pub(super) fn new(configuration: &'a Configuration) -> Self {
         let tables = configuration.tables();
         let routes = configuration.routes();
-        let mut deputies = HashSet::new();
+        let mut forwarding_targets = HashSet::new();
         for (_, value) in Account::stored(tables) {
             if let Some(forwarding) = Record::read(value).forwarding {
-                deputies.extend(routes.addresses_on_path(&forwarding.address));
+                forwarding_targets.extend(routes.addresses_on_path(&forwarding.address));
             }
         }
         let mut address_counts = HashMap::new();
@@ -45,16 +48,21 @@ impl<'a> References<'a> {
                 *address_counts.entry(id).or_default() += 1;
             }
         }
-        Self { configuration, grants: Grants::new(tables, routes), deputies, address_counts }
+        Self {
+            configuration,
+            grants: Grants::new(tables, routes),
+            forwarding_targets,
+            address_counts,
+        }
     }
 
     /// Whether anything still depends on the history of an address.
     pub(super) fn need(&self, address: &str, history: &History) -> bool {
-        let mut people = history.periods.iter().filter(|period| period.id != NOBODY);
-        self.deputies.contains(address)
+        let mut owned_periods = history.periods.iter().filter(|period| period.id != NOBODY);
+        self.forwarding_targets.contains(address)
             || !self.grants.held_by(address).is_empty()
             || self.configuration.routes().own_mailbox(address).is_some()
-            || people.any(|period| self.is_known_elsewhere(&period.id))
+            || owned_periods.any(|period| self.is_known_elsewhere(&period.id))
     }
 
     /// Whether a person has held another address too, or has stored choices.

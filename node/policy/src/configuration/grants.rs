@@ -55,8 +55,8 @@ pub(super) fn grantee(routes: Routes<'_>, name: &str) -> String {
     }
 
     let mailbox = routes.mailbox(name).or_else(|| {
-        let of_login = routes.mailbox(AddrSpec::new(name).local());
-        of_login.filter(|mailbox| !mailbox.is_listed())
+        let by_local_part = routes.mailbox(AddrSpec::new(name).local());
+        by_local_part.filter(|mailbox| !mailbox.is_listed())
     });
     mailbox.map_or(address, |mailbox| mailbox.address)
 }
@@ -77,9 +77,9 @@ pub(super) fn grants_in<'a>(tables: &'a Tables, table: &'a str) -> Vec<(&'a str,
         }
         Some((_, "tokens")) => {
             // The description of a token ends with ` (NAME, …)`, which names its holder.
-            let tokens = tables.entries(table).filter_map(|(id, about, _)| {
-                let (_, credit) = about.rsplit_once(" (")?;
-                Some((credit.rsplit_once(", ")?.0, format!("{table}#{id}")))
+            let tokens = tables.entries(table).filter_map(|(id, description, _)| {
+                let (_, attribution) = description.rsplit_once(" (")?;
+                Some((attribution.rsplit_once(", ")?.0, format!("{table}#{id}")))
             });
             tokens.collect()
         }
@@ -100,21 +100,21 @@ impl Configuration {
         self.routes().may_use(user, grant)
     }
 
-    /// Returns the addresses by which tables of managers know a user. Of the `assumed` ones, those
-    /// of other people are left out.
+    /// Returns the addresses by which tables of managers know a user. `assumed` has the addresses
+    /// that the caller takes to be the user's. Those that belong to other people are left out.
     #[must_use]
     pub fn known_as(&self, user: &str, assumed: &[String]) -> Vec<String> {
         let routes = self.routes();
         let Some(account) = self.account(user) else { return assumed.to_vec() };
-        let own = self.login_names(&account);
+        let login_names = self.login_names(&account);
         // The settings of a node may place its users in another domain.
-        if !own.iter().any(|name| assumed.contains(name)) && !user.contains('@') {
+        if !login_names.iter().any(|name| assumed.contains(name)) && !user.contains('@') {
             return assumed.to_vec();
         }
 
-        let mut all = [assumed, &own, &self.aliases_of(&account)].concat();
+        let mut all = [assumed, &login_names, &self.aliases_of(&account)].concat();
         all.retain(|address| match routes.person_named(address) {
-            Some(person) if own.contains(address) => person.id == account.id,
+            Some(person) if login_names.contains(address) => person.id == account.id,
             // An entry for a former name may mean another of its owners.
             Some(person) => {
                 let periods = routes.history(address).periods;

@@ -118,7 +118,8 @@ impl Configuration {
         periods.iter().find(|period| period.id == account.id).map_or(0, |period| period.since_ms)
     }
 
-    /// Returns the value of [`crate::accounts::Record::deputy`] for a new forwarding.
+    /// Returns the account id that a new forwarding to `address` stores in
+    /// [`crate::accounts::Record::deputy`]: that of its owner, unless they are the first one.
     #[must_use]
     pub fn deputy_at(&self, address: &str) -> Option<String> {
         self.owner_of(address).filter(|it| !self.owned_at(it, address, 0)).map(|it| it.id)
@@ -156,25 +157,29 @@ impl Configuration {
         let mut aliases: Vec<String> = Vec::new();
         let mut targets = vec![account.address.clone()];
         for _ in 0..ALIAS_DEPTH_MAX {
-            let locals: Vec<&str> = targets.iter().map(|it| AddrSpec::new(it).local()).collect();
+            let target_local_parts: Vec<&str> =
+                targets.iter().map(|it| AddrSpec::new(it).local()).collect();
             let entries = tables.iter().flat_map(|table| self.tables().entries(table));
-            let keys = entries.filter(|(_, value, _)| {
+            let matching_entries = entries.filter(|(_, value, _)| {
+                // The value may have the form `Name <local@domain>`.
                 let local = AddrSpec::new(value).local().rsplit('<').next().unwrap_or_default();
-                locals.iter().any(|it| it.eq_ignore_ascii_case(local))
+                target_local_parts.iter().any(|it| it.eq_ignore_ascii_case(local))
             });
-            let addresses = keys.flat_map(|(key, ..)| {
+            let addresses = matching_entries.flat_map(|(key, ..)| {
+                // A bare key stands for that local part in each user domain.
                 if key.contains('@') { vec![key.to_owned()] } else { routes.namesakes(key) }
             });
-            let new = addresses.filter(|address| {
+            let new_aliases = addresses.filter(|address| {
                 !own.contains(address)
                     && !aliases.contains(address)
                     && routes.mailbox(address).is_some_and(|it| it.address == account.address)
             });
-            let new: BTreeSet<String> = new.take(ALIASES_MAX - aliases.len()).collect();
-            if new.is_empty() {
+            let new_aliases: BTreeSet<String> =
+                new_aliases.take(ALIASES_MAX - aliases.len()).collect();
+            if new_aliases.is_empty() {
                 break;
             }
-            targets = new.into_iter().collect();
+            targets = new_aliases.into_iter().collect();
             aliases.extend_from_slice(&targets);
         }
         aliases

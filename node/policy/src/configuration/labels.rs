@@ -67,7 +67,9 @@ impl Configuration {
         }
         for (_, search) in self.action_tables_of_rules() {
             for table in &search.tables {
-                labels.extend(self.tables().values(table).filter_map(|entry| label_of(entry.1)));
+                labels.extend(
+                    self.tables().values(table).filter_map(|(_, action, _)| label_of(action)),
+                );
             }
         }
         labels

@@ -4,6 +4,8 @@
 //! [`Configuration::load`] parses the tables and compiles the policy against them. A session then
 //! calls [`Configuration::check`] at each SMTP stage, and delivery uses [`Configuration::routes`].
 //! Most submodules add the methods for one topic to [`Configuration`].
+//!
+//! A *personality* is the role in which the server meets a connection, with a host name and an ACL.
 
 mod accounts;
 mod actions;
@@ -121,6 +123,7 @@ pub struct Configuration {
 #[derive(Debug)]
 struct AclNeeds {
     content: Option<ContentNeeds>,
+    /// Whether the recipients may have personal settings.
     knows_settings: bool,
 }
 
@@ -332,8 +335,9 @@ impl Configuration {
         decision
     }
 
-    /// Prepares the rates that rules may count for this client. Call it when something becomes known
-    /// about the client, so that other nodes can lend their shares before messages arrive.
+    /// Prefetches the rate limits that rules may apply to this client. The nodes share each limit.
+    /// Call this when something becomes known about the client, so that other nodes can lend parts
+    /// of their shares before messages arrive.
     pub fn prefetch_rates(
         &self,
         connection: &Connection,
@@ -586,8 +590,8 @@ impl Configuration {
         list.is_none_or(|list| self.definitions.holds(list, Subject::Domain(domain)))
     }
 
-    /// Marks return paths with these secrets, and recognizes them. Without this, senders are not
-    /// changed.
+    /// Sets the secrets with which SRS and BATV return paths are signed and recognized. Without
+    /// them, senders are not changed.
     pub fn set_return_paths(&self, paths: ReturnPaths) {
         // A repeated call passes the same secrets, so its failure does not matter.
         let _ = self.definitions.return_paths.set(paths);
@@ -641,8 +645,8 @@ impl Configuration {
     pub fn list_of_bounces<'a>(&self, address: &'a str) -> Option<&'a str> {
         let (local, domain) = AddrSpec::new(address).parts()?;
         let name = local.strip_suffix(LIST_BOUNCES)?;
-        let own = self.definitions.options.lists_domain.as_deref()?;
-        let is_list = canonical(domain) == own
+        let lists_domain = self.definitions.options.lists_domain.as_deref()?;
+        let is_list = canonical(domain) == lists_domain
             && self.definitions.tables.has(&format!("lists/{name}/members"));
         if is_list { Some(name) } else { None }
     }

@@ -42,8 +42,9 @@ const FOREIGN: &str = "relay-test.example";
 /// The stranger who hides a route in the local part. No list of bad networks contains it.
 const ROUTING_STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));
 
-/// The numbers of recipients and senders from the conditions of routers with which they are tried.
+/// Maximum number of example recipients that are taken from the conditions of routers.
 const ROUTED_RECIPIENTS_MAX: usize = 32;
+/// Maximum number of example senders that are taken from the conditions of routers.
 const ROUTED_SENDERS_MAX: usize = 16;
 
 /// A way in which a personality relays mail from a stranger.
@@ -177,14 +178,14 @@ impl Configuration {
     pub async fn open_relays(&self) -> Vec<OpenRelay> {
         let mut found = Vec::new();
         for personality in &self.personality_names() {
-            let mut open = self.open_by_rules(personality).await;
-            if open.is_none() {
-                open = self.open_by_local_part(personality).await;
+            let mut finding = self.open_by_rules(personality).await;
+            if finding.is_none() {
+                finding = self.open_by_local_part(personality).await;
             }
-            if open.is_none() {
-                open = self.open_by_statement(personality).await;
+            if finding.is_none() {
+                finding = self.open_by_statement(personality).await;
             }
-            found.extend(open);
+            found.extend(finding);
         }
         found
     }
@@ -192,20 +193,21 @@ impl Configuration {
     /// Searches the rules for a path that accepts a foreign recipient, and tries to confirm it.
     async fn open_by_rules(&self, personality: &str) -> Option<OpenRelay> {
         let routes_foreign_domains = self.routes_foreign_domains(personality).await;
-        let (connection, mut open) = self.first_path(personality, routes_foreign_domains)?;
+        let (connection, mut finding) = self.first_path(personality, routes_foreign_domains)?;
         let stranger = Connection {
-            client_name: Some(open.client_name.as_deref().unwrap_or(NAME).to_owned())
+            client_name: Some(finding.client_name.as_deref().unwrap_or(NAME).to_owned())
                 .filter(|name| !name.is_empty()),
-            tls: if open.is_encrypted { Some(CIPHER.to_owned()) } else { None },
+            tls: if finding.is_encrypted { Some(CIPHER.to_owned()) } else { None },
             ..connection
         };
-        let helo = open.helo.as_deref().unwrap_or(NAME);
-        let mut elsewhere = stranger.clone();
-        elsewhere.client.set_ip(far_from(stranger.client.ip()));
-        open.is_confirmed = self.admits(stranger, helo, &open.sender, &open.recipient).await;
-        open.by_network =
-            open.is_confirmed && !self.admits(elsewhere, helo, &open.sender, &open.recipient).await;
-        Some(open)
+        let helo = finding.helo.as_deref().unwrap_or(NAME);
+        let mut distant_stranger = stranger.clone();
+        distant_stranger.client.set_ip(far_from(stranger.client.ip()));
+        finding.is_confirmed =
+            self.admits(stranger, helo, &finding.sender, &finding.recipient).await;
+        finding.by_network = finding.is_confirmed
+            && !self.admits(distant_stranger, helo, &finding.sender, &finding.recipient).await;
+        Some(finding)
     }
 
     /// Returns a path that is open to clients in two networks which no single site owns.
@@ -225,9 +227,9 @@ impl Configuration {
                 continue;
             }
             let unrelated = address_outside_network_of(stranger);
-            let second =
+            let from_unrelated =
                 self.path_near(unrelated, personality, context, routes_foreign_domains, &mut cache);
-            if second.is_some() {
+            if from_unrelated.is_some() {
                 return found;
             }
         }
@@ -249,8 +251,8 @@ impl Configuration {
                 let path =
                     relay::find(self.acls(), context, &connection, routes_foreign_domains, cache);
                 if let Some(path) = path {
-                    let open = unconfirmed_relay(personality, &connection, path);
-                    return Some((connection, open));
+                    let finding = unconfirmed_relay(personality, &connection, path);
+                    return Some((connection, finding));
                 }
             }
         }
@@ -319,20 +321,20 @@ impl Configuration {
                 let (targets, _) =
                     route::explain(self.routes(), &*dns, &context, &recipient, false).await;
                 if targets.iter().any(reaches_foreign_domain) {
-                    let open = OpenRelay::confirmed(
+                    let finding = OpenRelay::confirmed(
                         personality,
                         &connection,
                         SENDER.to_owned(),
                         recipient,
                     );
-                    return Some(OpenRelay { client, by_local_part: true, ..open });
+                    return Some(OpenRelay { client, by_local_part: true, ..finding });
                 }
             }
         }
         None
     }
 
-    /// Follows the recipients that the rules accept to a transport.
+    /// Finds a statement that turns an accepted recipient into a foreign one, which is relayed.
     async fn open_by_statement(&self, personality: &str) -> Option<OpenRelay> {
         let found =
             self.strangers_choices(personality).await.into_iter().find(|it| it.is_relayed)?;

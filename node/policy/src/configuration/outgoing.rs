@@ -30,15 +30,15 @@ pub struct ChangedHeader {
 }
 
 impl ChangedHeader {
-    fn note(&mut self, line: String) {
+    fn add_log_line(&mut self, line: String) {
         if self.log.len() < LOG_LINES_MAX {
             self.log.push(line);
         }
     }
 
     /// Logs what the header checks have done with a field.
-    fn note_check(&mut self, text: &str, field: &str) {
-        self.note(format!("{} header {}", key_for_log(text), key_for_log(field)));
+    fn log_check(&mut self, text: &str, field: &str) {
+        self.add_log_line(format!("{} header {}", key_for_log(text), key_for_log(field)));
     }
 }
 
@@ -98,33 +98,38 @@ impl Configuration {
     /// Returns a header as a transport sends it. The DKIM signatures that remain in it stay valid.
     pub fn outgoing_header(&self, changes: &Changes, header: &[u8]) -> ChangedHeader {
         // Run the checks once without restrictions, to find the signatures that they leave in place.
-        let mut new = self.checked_header(changes, header, &SignedNames::default());
-        let signed = SignedNames::of(&new.fields);
+        let mut changed = self.checked_header(changes, header, &SignedNames::default());
+        let signed = SignedNames::of(&changed.fields);
         if !signed.0.is_empty() {
-            new = self.checked_header(changes, header, &signed);
+            changed = self.checked_header(changes, header, &signed);
         }
 
-        let Some(set) = &changes.rewriting else { return new };
-        let mut header = std::mem::take(&mut new.fields);
+        let Some(set) = &changes.rewriting else { return changed };
+        let mut header = std::mem::take(&mut changed.fields);
         if signed.0.is_empty() {
             header = self.rewrites.qualified(set, &header).unwrap_or(header);
         }
+        // The closure decides whether each change is made.
         let rewritten = self.rewrites.apply_to_header(set, &self.definitions, &header, |change| {
             let Rewriting { place, old, .. } = change;
             let is_signed = signed.covers_place(*place);
             if is_signed {
-                new.note(format!("a DKIM signature keeps header {place}: {}", key_for_log(old)));
+                changed.add_log_line(format!(
+                    "a DKIM signature keeps header {place}: {}",
+                    key_for_log(old)
+                ));
             }
             !is_signed
         });
-        new.fields = rewritten.map_or(header, |(fields, _)| fields);
+        changed.fields = rewritten.map_or(header, |(fields, _)| fields);
 
         if signed.0.is_empty()
-            && let Some(fields) = self.rewrites.mapped_names(set, &self.definitions, &new.fields)
+            && let Some(fields) =
+                self.rewrites.mapped_names(set, &self.definitions, &changed.fields)
         {
-            new.fields = fields;
+            changed.fields = fields;
         }
-        new
+        changed
     }
 
     /// Applies the `header-checks` of a transport, except for actions that touch a signed field.
@@ -138,7 +143,7 @@ impl Configuration {
             return ChangedHeader { fields: header.to_vec(), log: Vec::new() };
         };
 
-        let mut new = ChangedHeader::default();
+        let mut changed = ChangedHeader::default();
         for field in fields(header).map(|field| field.bytes) {
             let key = as_key(field);
             let hit = self.tables().search(search, &key).filter(|_| !is_mime_field(field));
@@ -147,27 +152,27 @@ impl Configuration {
             match action.as_ref().map(|action| HeaderAction::parse(action.span())) {
                 None | Some(Ok(HeaderAction::Dunno)) => {}
                 Some(Ok(action)) if signed.forbids(action, field) => {
-                    new.note_check("a DKIM signature keeps", &key)
+                    changed.log_check("a DKIM signature keeps", &key)
                 }
                 Some(Ok(HeaderAction::Effect(Effect::Log(text)))) => {
-                    new.note_check(&format!("INFO {text} for"), &key);
+                    changed.log_check(&format!("INFO {text} for"), &key);
                 }
                 Some(Ok(
                     HeaderAction::Pass | HeaderAction::Reject(_) | HeaderAction::Effect(_),
                 )) => {
-                    new.note_check("a transport cannot carry out the action for", &key);
+                    changed.log_check("a transport cannot carry out the action for", &key);
                 }
                 Some(Ok(action)) => {
                     if let HeaderAction::Strip(text) = action {
-                        new.note_check(&format!("STRIP {text} for"), &key);
+                        changed.log_check(&format!("STRIP {text} for"), &key);
                     }
                     replacement = action.replacement(field);
                 }
-                Some(Err(bad)) => new.note_check(&format!("invalid action ({bad}) for"), &key),
+                Some(Err(bad)) => changed.log_check(&format!("invalid action ({bad}) for"), &key),
             }
-            new.fields.extend_from_slice(replacement.as_deref().unwrap_or(field));
+            changed.fields.extend_from_slice(replacement.as_deref().unwrap_or(field));
         }
-        new
+        changed
     }
 }
 

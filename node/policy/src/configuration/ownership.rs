@@ -60,6 +60,8 @@ impl Configuration {
     #[must_use]
     pub fn accounts_behind(&self, address: &str) -> Vec<Account> {
         let ends = self.routes().history(address).periods.into_iter().map(|it| it.until_ms);
+        // An address and a time identify its owner at that time. A period that has not ended has an
+        // `until_ms` of 0, and is skipped here.
         let last_moments = ends.filter_map(|until_ms| until_ms.checked_sub(1));
         let ids = last_moments.map(|since_ms| AccountId { address: address.to_owned(), since_ms });
         ids.filter_map(|id| self.account_with_id(&id)).chain(self.owner_of(address)).collect()

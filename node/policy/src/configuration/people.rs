@@ -8,6 +8,8 @@
 //! - A rename gives the periods of the new address to the person, and ends theirs at the old one.
 //! - A removal erases the record, and gives the person's periods to [`NOBODY`].
 //! - A restoration gives the period of a supposed newcomer to their predecessor.
+//!
+//! A *grant* is a right that a table gives to a name. It is *void* for a later owner of that name.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -58,6 +60,7 @@ impl Configuration {
     /// Returns the present accounts whose stored record contains a text.
     #[must_use]
     pub fn accounts_with(&self, text: &str) -> Vec<Account> {
+        // Group the addresses by the id of their latest owner.
         let mut addresses: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (address, mut history) in History::all(self.tables()) {
             if let Some(last) = history.periods.pop() {
@@ -197,15 +200,16 @@ impl Configuration {
         let mut entries = vec![record_deletion(account)];
         for (address, mut history) in all {
             if history.periods.last().is_some_and(|last| last.id == account.id) {
-                let named = Account { address: address.clone(), ..account.clone() };
-                let Some(vacated) = self.vacated_history(&named, moment) else { continue };
+                let at_address = Account { address: address.clone(), ..account.clone() };
+                let Some(vacated) = self.vacated_history(&at_address, moment) else { continue };
                 history = vacated;
             }
             for period in history.periods.iter_mut().filter(|it| it.id == account.id) {
                 period.moved_to = None;
                 period.rename = None;
             }
-            if replace_person(&mut history, &account.id, NOBODY) {
+            let was_mentioned = replace_person(&mut history, &account.id, NOBODY);
+            if was_mentioned {
                 entries.push(history.table_line(&address));
             }
         }
@@ -224,8 +228,8 @@ impl Configuration {
             format!("{name} is not in the user tables: add the user, or roll the tables back")
         })?;
         let mut history = routes.history(&address);
-        let present = routes.holder(&mailbox);
-        let earlier = predecessor(&history, present.as_deref()).cloned();
+        let holder_id = routes.holder(&mailbox);
+        let earlier = predecessor(&history, holder_id.as_deref()).cloned();
         let earlier = earlier.ok_or_else(|| format!("{name} has no earlier choices to restore"))?;
         if let Some(new) = self.renamed_to(&earlier) {
             return Err(format!(
@@ -234,7 +238,7 @@ impl Configuration {
         }
 
         let mut entries = Vec::new();
-        if let Some(id) = &present {
+        if let Some(id) = &holder_id {
             replace_person(&mut history, id, &earlier.id);
             entries.push(record_deletion(&Account::of_record(id)));
         } else {
@@ -314,8 +318,8 @@ impl Configuration {
 }
 
 /// Returns the last period, or if a new person holds the address, the one before theirs.
-fn predecessor<'h>(history: &'h History, present: Option<&str>) -> Option<&'h Period> {
-    let earlier = match present {
+fn predecessor<'h>(history: &'h History, holder_id: Option<&str>) -> Option<&'h Period> {
+    let earlier = match holder_id {
         None => history.periods.last(),
         Some(id) => {
             let first = history.periods.iter().position(|period| period.id == id)?;
@@ -359,11 +363,11 @@ fn returned_to_displaced(mut history: History, person: &str) -> History {
 
 /// Prepares the history of an old name for the return of its person, who keeps their grants.
 fn prepare_return(history: &mut History, person: &str) {
-    let Some(own) = history.periods.iter_mut().rfind(|it| it.id == person) else { return };
-    own.moved_to = None;
-    let void = own.void_grants.clone();
+    let Some(period) = history.periods.iter_mut().rfind(|it| it.id == person) else { return };
+    period.moved_to = None;
+    let void_grants = period.void_grants.clone();
     if let Some(last) = history.periods.last_mut() {
-        last.void_grants = void;
+        last.void_grants = void_grants;
     }
 }
 

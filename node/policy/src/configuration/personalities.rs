@@ -1,4 +1,6 @@
 //! The personalities of a configuration, from the table `addrparams` and from statements alike.
+//!
+//! A personality is the role in which the server meets a connection, with a host name and an ACL.
 
 use std::{
     collections::BTreeSet,
@@ -45,26 +47,30 @@ impl Configuration {
     /// Returns the host names at which users log in.
     #[must_use]
     pub fn submission_names(&self) -> BTreeSet<String> {
-        self.for_users().map(|personality| personality.name.clone()).collect()
+        self.submission_personalities().map(|personality| personality.name.clone()).collect()
     }
 
     /// Returns the domains in which users have their own addresses, besides `qualify_domain`.
     #[must_use]
     pub fn submission_domains(&self) -> BTreeSet<String> {
-        self.for_users().filter_map(|personality| personality.domain.clone()).collect()
+        self.submission_personalities()
+            .filter_map(|personality| personality.domain.clone())
+            .collect()
     }
 
-    fn for_users(&self) -> impl Iterator<Item = &Personality> {
-        let listed = self.definitions.personalities.all().filter(|it| it.role == Role::Submission);
-        let chosen = self.definitions.server.choices.iter().filter(|it| it.is_for_users());
-        listed.chain(chosen.map(|choice| &choice.personality))
+    fn submission_personalities(&self) -> impl Iterator<Item = &Personality> {
+        let from_table =
+            self.definitions.personalities.all().filter(|it| it.role == Role::Submission);
+        let from_statements = self.definitions.server.choices.iter().filter(|it| it.is_for_users());
+        from_table.chain(from_statements.map(|choice| &choice.personality))
     }
 
     /// Returns connections by which a client reaches an ACL: one for each service that leads there.
     pub(super) fn connections_to(&self, acl: &str, client: IpAddr) -> Vec<Connection> {
-        let listed = self.definitions.personalities.acls().get(acl).copied();
-        let usual = if acl == LOCAL { listed.or(Some(LOOPBACK)) } else { listed };
-        let mut servers = Vec::from_iter(usual.map(|address| SocketAddr::new(address, 25)));
+        let from_table = self.definitions.personalities.acls().get(acl).copied();
+        let default_address = if acl == LOCAL { from_table.or(Some(LOOPBACK)) } else { from_table };
+        let mut servers =
+            Vec::from_iter(default_address.map(|address| SocketAddr::new(address, 25)));
         servers.extend(self.definitions.server.entrances(acl));
 
         let client = SocketAddr::new(client, CLIENT_PORT);
@@ -88,22 +94,24 @@ impl Configuration {
 
     /// Reports personalities whose ACL does not exist or has no rules for recipients.
     pub(super) fn missing_acls(&self) -> Vec<miette::Report> {
-        let listed = self.definitions.personalities.acls().into_iter().chain([(LOCAL, LOOPBACK)]);
-        let listed =
-            listed.filter(|(name, _)| !self.has_rcpt_rules(name)).map(|(name, address)| {
+        let from_table =
+            self.definitions.personalities.acls().into_iter().chain([(LOCAL, LOOPBACK)]);
+        let from_table =
+            from_table.filter(|(name, _)| !self.has_rcpt_rules(name)).map(|(name, address)| {
                 format!(
                     "tables/addrparams: {address} has acl={name}, but {POLICY} has no acl {name:?} \
                  with a block rcpt {{ … }}"
                 )
             });
-        let chosen = self.definitions.server.choices.iter();
-        let chosen = chosen.filter(|choice| !self.has_rcpt_rules(&choice.personality.acl));
-        let chosen = chosen.map(|choice| {
+        let from_statements = self.definitions.server.choices.iter();
+        let from_statements =
+            from_statements.filter(|choice| !self.has_rcpt_rules(&choice.personality.acl));
+        let from_statements = from_statements.map(|choice| {
             let line = choice.line;
             let name = &choice.personality.acl;
             format!("{POLICY}:{line}: the acl {name:?} of a personality needs a block rcpt {{ … }}")
         });
-        listed.chain(chosen).map(|what| PlainError(what).into()).collect()
+        from_table.chain(from_statements).map(|what| PlainError(what).into()).collect()
     }
 
     fn has_rcpt_rules(&self, acl: &str) -> bool {

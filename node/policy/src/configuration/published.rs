@@ -35,11 +35,13 @@ impl Configuration {
     /// gives them. It is empty if the cluster serves only its own hosts and users.
     #[must_use]
     pub fn mail_exchangers(&self) -> BTreeMap<String, BTreeSet<IpAddr>> {
-        let listed =
+        let from_table =
             self.definitions.personalities.by_address().map(|(address, it)| (it, Some(address)));
-        let chosen = self.definitions.server.choices.iter().filter(|choice| !choice.is_for_users());
+        let from_statements =
+            self.definitions.server.choices.iter().filter(|choice| !choice.is_for_users());
         let all: Vec<(&Personality, Option<IpAddr>)> =
-            listed.chain(chosen.map(|it| (&it.personality, None))).collect();
+            from_table.chain(from_statements.map(|it| (&it.personality, None))).collect();
+        // If no personality has the role `Mx`, those without a special role count instead.
         let role =
             if all.iter().any(|(it, _)| it.role == Role::Mx) { Role::Mx } else { Role::Other };
         let mut exchangers: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
@@ -73,7 +75,7 @@ impl Configuration {
             },
             _ => &[],
         });
-        let of_addresses = lists.filter(|list| list.is_of_addresses() && list.weight > 0);
-        of_addresses.map(|list| list.zone.to_string()).collect()
+        let address_lists = lists.filter(|list| list.is_of_addresses() && list.weight > 0);
+        address_lists.map(|list| list.zone.to_string()).collect()
     }
 }

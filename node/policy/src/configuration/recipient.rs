@@ -3,6 +3,8 @@
 //!
 //! The main concern is a *route* in a local part, as in `user%other.example@our.example`. The rules
 //! see our own domain, but the next host might forward the message to `other.example`.
+//!
+//! A [`Listing`] records whether the policy explicitly lists such a local part.
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 
@@ -21,7 +23,7 @@ use crate::{
 const NOT_CONFIGURED: Enhanced = Enhanced::new("4.3.5");
 const NOT_AUTHORIZED: Enhanced = Enhanced::new("5.7.1");
 const BAD_SYNTAX: Enhanced = Enhanced::new("5.1.3");
-const NOT_NOW: Enhanced = Enhanced::new("4.3.0");
+const TEMPORARY_FAILURE: Enhanced = Enhanced::new("4.3.0");
 
 /// A refusal that replaces the verdict of the rules.
 pub(super) struct Objection {
@@ -63,7 +65,7 @@ impl Configuration {
         match decision.verdict {
             Verdict::Accept => {}
             Verdict::Deny(_) | Verdict::Defer(_) | Verdict::Drop(_) if stage == Stage::Rcpt => {
-                return self.unconfigured(connection);
+                return self.defer_if_unconfigured(connection);
             }
             _ => return None,
         }
@@ -80,8 +82,15 @@ impl Configuration {
             let rule = "refuse a recipient that does not fit the result of a rewriting rule";
             return Some(Objection { verdict, status: BAD_SYNTAX, rule });
         }
-        Box::pin(self.untrusted_route(recipient, connection, transaction, eval_context, listing?))
-            .await
+        // Without a listing, the local part has no route, and there is nothing more to check.
+        Box::pin(self.check_untrusted_route(
+            recipient,
+            connection,
+            transaction,
+            eval_context,
+            listing?,
+        ))
+        .await
     }
 
     /// Holds a message instead of giving it a recipient whose route would be refused in `RCPT`. The
@@ -95,21 +104,24 @@ impl Configuration {
         eval_context: &EvaluationContext,
     ) -> Option<Objection> {
         for address in std::mem::take(&mut decision.unchecked_routes) {
-            let Some(at) = decision.edits.iter().position(|edit| edit.adds(&address)) else {
+            let Some(edit_index) = decision.edits.iter().position(|edit| edit.adds(&address))
+            else {
                 continue;
             };
             let listing = Listing::default();
             match self
-                .untrusted_route(&address, connection, transaction, eval_context, &listing)
+                .check_untrusted_route(&address, connection, transaction, eval_context, &listing)
                 .await
             {
                 None => {}
-                Some(later @ Objection { verdict: Verdict::Defer(_), .. }) => return Some(later),
+                Some(deferral @ Objection { verdict: Verdict::Defer(_), .. }) => {
+                    return Some(deferral);
+                }
                 Some(_) => {
                     let reason = format!(
                         "a rule cannot add the recipient {address}: its local part contains %, ! or @"
                     );
-                    decision.edits[at] =
+                    decision.edits[edit_index] =
                         Edit::Hold { reason, score: None, recheck: None, is_spam: false };
                     decision.edits.retain(|edit| !edit.adds(&address));
                 }
@@ -120,7 +132,7 @@ impl Configuration {
 
     /// Makes a refusal temporary if the client has come to an address without a service.
     /// Its mail is probably good, and must not bounce for our mistake.
-    fn unconfigured(&self, connection: &Connection) -> Option<Objection> {
+    fn defer_if_unconfigured(&self, connection: &Connection) -> Option<Objection> {
         Some(Objection {
             verdict: Verdict::Defer(self.lacks_service(connection)?.to_owned()),
             status: NOT_CONFIGURED,
@@ -130,7 +142,7 @@ impl Configuration {
 
     /// Refuses an accepted recipient from a stranger if the route in its local part would reach
     /// another host. That host trusts us, so together we would be an open relay.
-    async fn untrusted_route(
+    async fn check_untrusted_route(
         &self,
         recipient: &str,
         connection: &Connection,
@@ -168,7 +180,7 @@ impl Configuration {
             }
             Onward::Unknown => {
                 let text = "The address cannot be routed now, please try later";
-                (Verdict::Defer(text.to_owned()), NOT_NOW)
+                (Verdict::Defer(text.to_owned()), TEMPORARY_FAILURE)
             }
         };
         let rule = "refuse %, ! and @ from untrusted clients in a local part that no table lists";

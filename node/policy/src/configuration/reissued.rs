@@ -34,6 +34,7 @@ impl Configuration {
             else {
                 continue;
             };
+            // The mailbox counts as old unless this very change of the configuration added it.
             let has_stayed = push.is_none_or(|(before, after)| {
                 before.lists_mailbox(&address) || !after.lists_mailbox(&address)
             });

@@ -208,7 +208,7 @@ proptest! {
         let configuration = load("", &rules, "");
         let expected = runtime.block_on(count_by_sessions(&configuration));
         let warnings = runtime.block_on(configuration.relay_warnings());
-        prop_assert_eq!(warnings.is_empty(), expected < too_many(Family::V4));
+        prop_assert_eq!(warnings.is_empty(), expected < warning_threshold(Family::V4));
         for warning in warnings {
             let what = warning.what.replace(',', "");
             let total = if what.contains("in all") { format!("of {expected} in all") } else { format!("lets {expected} ") };

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use super::{
     ROUTING_STRANGER, unconfirmed_relay,
-    wide_networks::{Relaying, too_many},
+    wide_networks::{Relaying, warning_threshold},
 };
 use crate::{
     acl::{
@@ -53,15 +53,15 @@ impl Configuration {
         let search = Search { configuration: self, context, personality, routes_foreign_domains };
         let networks = networks_of(self.acls(), personality);
         let mut warnings = Vec::new();
-        let mut about_wildcard = None;
+        let mut wildcard_warning = None;
         for family in [Family::V4, Family::V6] {
             let classes = classes(&networks, family);
-            if about_wildcard.is_none() {
-                about_wildcard = classes.first().and_then(|most| search.wildcard_warning(most));
+            if wildcard_warning.is_none() {
+                wildcard_warning = classes.first().and_then(|class| search.wildcard_warning(class));
             }
             warnings.extend(search.relaying(&networks, family, classes).warnings());
         }
-        warnings.extend(about_wildcard);
+        warnings.extend(wildcard_warning);
         warnings
     }
 }
@@ -85,22 +85,22 @@ impl<'a> Search<'a> {
     ) -> Relaying<'a> {
         classes.truncate(CLASSES_MAX);
         // This upper bound on the number of relaying addresses falls with each refused class.
-        let mut possible: u128 = classes.iter().map(|class| class.size).sum();
+        let mut relaying_max: u128 = classes.iter().map(|class| class.size).sum();
         let mut cache = TableCache::default();
         let mut segments = Vec::new();
         let mut line = None;
         for class in classes {
-            if possible < too_many(family) {
+            if relaying_max < warning_threshold(family) {
                 break;
             }
             // A regular expression or a single entry may admit one address, but not its class.
-            let found = self.path_of(class.first, &mut cache);
-            match found.and_then(|_| self.path_of(class.last, &mut cache)) {
+            let found = self.relay_path(class.first, &mut cache);
+            match found.and_then(|_| self.relay_path(class.last, &mut cache)) {
                 Some((_, path)) => {
                     line.get_or_insert_with(|| last_line(&path));
                     segments.extend(class.segments);
                 }
-                None => possible -= class.size,
+                None => relaying_max -= class.size,
             }
         }
         let line = line.unwrap_or_default();
@@ -110,11 +110,11 @@ impl<'a> Search<'a> {
     /// Warns if these clients can relay with a name below a domain that gives names to anybody.
     fn wildcard_warning(self, clients: &AddressClass) -> Option<TableError> {
         let mut cache = TableCache::for_suffixes(Suffixes::All);
-        let mut found = self.path_of(clients.first, &mut cache);
+        let mut found = self.relay_path(clients.first, &mut cache);
         if found.is_none() && !self.routes_foreign_domains {
             // The routers may take such a name although they take no other foreign domain.
             let routing_all = Self { routes_foreign_domains: true, ..self };
-            found = routing_all.path_of(clients.first, &mut cache);
+            found = routing_all.relay_path(clients.first, &mut cache);
         }
         let (connection, mut path) = found?;
         let shared = path.shared_domain.take()?;
@@ -130,7 +130,12 @@ impl<'a> Search<'a> {
         Some(TableError { file: POLICY.to_owned(), line, what })
     }
 
-    fn path_of(self, client: IpAddr, cache: &mut TableCache<'a>) -> Option<(Connection, Path<'a>)> {
+    /// Returns a connection and a path through the rules by which this client can relay.
+    fn relay_path(
+        self,
+        client: IpAddr,
+        cache: &mut TableCache<'a>,
+    ) -> Option<(Connection, Path<'a>)> {
         let acls = self.configuration.acls();
         let mut connections =
             self.configuration.connections_to(self.personality, client).into_iter();

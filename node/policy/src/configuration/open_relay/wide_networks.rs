@@ -27,7 +27,7 @@ const PRIVATE: [&str; 6] = [
 ];
 
 /// Returns the number of addresses that is too large for one site.
-pub(super) const fn too_many(family: Family) -> u128 {
+pub(super) const fn warning_threshold(family: Family) -> u128 {
     match family {
         // A /12. That is twice as much as Exchange Online sends from.
         Family::V4 => 1 << (32 - 12),
@@ -41,6 +41,7 @@ pub(super) struct Relaying<'a> {
     pub(super) personality: &'a str,
     pub(super) family: Family,
     pub(super) networks: &'a [Network<'a>],
+    /// The ranges of addresses that may relay.
     pub(super) segments: Vec<Segment>,
     /// The line of the rule that accepts the largest class of these addresses.
     pub(super) line: usize,
@@ -53,11 +54,11 @@ impl Relaying<'_> {
 
     /// Names the networks that are too wide by themselves, or else the widest.
     pub(super) fn warnings(&self) -> Vec<TableError> {
-        if self.size() < too_many(self.family) {
+        if self.size() < warning_threshold(self.family) {
             return Vec::new();
         }
 
-        // Attribute each segment to the narrowest network that contains it, or to `None`.
+        // Count the addresses by the index of the narrowest network that contains them, if any.
         let mut shares: BTreeMap<Option<usize>, u128> = BTreeMap::new();
         for segment in &self.segments {
             *shares.entry(segment.narrowest).or_default() += segment.size();
@@ -67,18 +68,18 @@ impl Relaying<'_> {
 
         let mut warnings = Vec::new();
         for (index, share) in shares.into_iter().take(REPORTED_MAX) {
-            if share < too_many(self.family) && !warnings.is_empty() {
+            if share < warning_threshold(self.family) && !warnings.is_empty() {
                 break;
             }
             warnings.push(match index {
-                Some(index) => self.about_network(&self.networks[index]),
-                None => self.about_rule(),
+                Some(index) => self.network_warning(&self.networks[index]),
+                None => self.rule_warning(),
             });
         }
         warnings
     }
 
-    fn about_network(&self, network: &Network<'_>) -> TableError {
+    fn network_warning(&self, network: &Network<'_>) -> TableError {
         let net = network.net;
         let range = self.family.range_of(net).unwrap_or_default();
         let inside = self.segments.iter().filter(|it| range.contains(&it.addresses.start));
@@ -87,11 +88,11 @@ impl Relaying<'_> {
         if let Origin::Statement { named_list: Some(list), .. } = network.origin {
             what += &format!(" in the list {list}");
         }
-        what += &format!(" {}", self.lets_relay(size));
+        what += &format!(" {}", self.describe_relaying(size));
         if size < self.size() {
-            what += &format!(", of {} in all", self.amount(self.size()));
+            what += &format!(", of {} in all", self.format_size(self.size()));
         }
-        match intended(net) {
+        match intended_private_network(net) {
             Some(private) => what += &format!("; did you mean {private}?"),
             None => what += "; list only the site's own networks",
         }
@@ -106,28 +107,28 @@ impl Relaying<'_> {
     }
 
     /// Describes addresses that relay because no network excludes them.
-    fn about_rule(&self) -> TableError {
+    fn rule_warning(&self) -> TableError {
         let what = format!(
             "this rule {}; list the networks that may relay, instead of those that may not",
-            self.lets_relay(self.size())
+            self.describe_relaying(self.size())
         );
         TableError { file: POLICY.to_owned(), line: self.line, what }
     }
 
-    fn lets_relay(&self, size: u128) -> String {
+    fn describe_relaying(&self, size: u128) -> String {
         let unit = match self.family {
             Family::V4 => "public IPv4 addresses",
             Family::V6 => "public IPv6 networks (/48)",
         };
         format!(
             "lets {} {unit} relay through the personality {:?} without a login or certificate",
-            self.amount(size),
+            self.format_size(size),
             self.personality
         )
     }
 
     /// Writes a number of addresses in the unit of the family, with commas between the thousands.
-    fn amount(&self, size: u128) -> String {
+    fn format_size(&self, size: u128) -> String {
         let number = match self.family {
             Family::V4 => size,
             Family::V6 => size.div_ceil(1 << (128 - 48)),
@@ -141,7 +142,7 @@ impl Relaying<'_> {
 }
 
 /// Returns the private network that begins with the same octet as a network.
-fn intended(net: IpNet) -> Option<&'static str> {
+fn intended_private_network(net: IpNet) -> Option<&'static str> {
     let IpNet::V4(net) = net else { return None };
     let start = format!("{}.", net.addr().octets()[0]);
     PRIVATE.into_iter().find(|private| private.starts_with(&start))
