@@ -1,8 +1,8 @@
 //! Searches the mail log and the message history of this node (`ppswctl log`, and the web pages).
 //!
-//! A search has two passes, each with its own request. The first finds the ids of matching messages,
-//! and the second reads their events. A *quick* search is one for a web page: it uses the index and
-//! has a deadline.
+//! A search has two passes, each with its own request. The first finds the ids of matching
+//! messages, and the second reads their events. A *quick* search is one for a web page: it uses the
+//! index and has a deadline.
 //!
 //! Each pass waits for a permit, and then runs on a thread of low priority. It streams its results
 //! in *pages*, of which the last has the ids and the problems. An empty page only shows the caller
@@ -38,7 +38,7 @@ const SEARCHES_MAX: usize = 2;
 const SEARCH_NICENESS: i32 = 10;
 
 /// How often an empty page shows that a search goes on.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most pages of results that wait to be sent.
 const PAGES_WAITING_MAX: usize = 4;
@@ -47,7 +47,7 @@ const PAGES_WAITING_MAX: usize = 4;
 const THREADS_MAX: usize = 4;
 
 /// Time for each of the two passes, so that a web page appears within two seconds.
-const PASS_TIME: Duration = Duration::from_millis(750);
+const QUICK_PASS_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// Lines are passed on in pages of about this size.
 const PAGE_BYTES: usize = 256 << 10;
@@ -64,15 +64,15 @@ pub struct Searcher {
     log: Place,
     history: Option<Arc<History>>,
     index: Arc<Index>,
-    searches: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// The web pages neither wait for the long searches of operators, nor delay them.
-    quick_searches: Arc<Semaphore>,
+    quick_permits: Arc<Semaphore>,
 }
 
 /// Passes pages on to the caller of a search.
 struct PageSender {
     sender: mpsc::Sender<pb::MailLogPage>,
-    /// When the caller last got one.
+    /// When the last empty page was due, which showed the caller that the search is running.
     last_sent: Mutex<Instant>,
 }
 
@@ -82,16 +82,16 @@ struct Pass {
     queries: Vec<Query>,
     /// For each query, the field of the reply that receives its ids.
     fields: Vec<IdField>,
-    /// The time that a search waits for its turn counts towards `PASS_TIME`.
-    requested: Instant,
+    /// The time that a search waits for its turn counts towards `QUICK_PASS_TIMEOUT`.
+    requested_at: Instant,
 }
 
 impl Searcher {
     pub fn new(log: &Path, history: Option<Arc<History>>) -> Self {
         let log = Place { dir: log.to_owned(), prefix: "events.jsonl" };
-        let searches = Arc::new(Semaphore::new(SEARCHES_MAX));
-        let quick_searches = Arc::new(Semaphore::new(SEARCHES_MAX));
-        Self { index: Arc::new(Index::new(log.clone())), log, history, searches, quick_searches }
+        let permits = Arc::new(Semaphore::new(SEARCHES_MAX));
+        let quick_permits = Arc::new(Semaphore::new(SEARCHES_MAX));
+        Self { index: Arc::new(Index::new(log.clone())), log, history, permits, quick_permits }
     }
 
     /// Returns the place of the mail log and its rotated files.
@@ -138,18 +138,19 @@ impl Searcher {
         let queries = queries::for_request(query).map_err(|error| error.to_string())?;
         let (fields, queries) = queries.into_iter().unzip();
         let pass =
-            Pass { request: query.clone(), queries, fields, requested: SystemClock.instant() };
+            Pass { request: query.clone(), queries, fields, requested_at: SystemClock.instant() };
 
         let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
-        let searches = Arc::clone(if query.quick { &self.quick_searches } else { &self.searches });
+        let permits = Arc::clone(if query.quick { &self.quick_permits } else { &self.permits });
         tokio::spawn(async move {
             // Empty pages are sent during the wait. If that fails, the caller has gone.
             let permit = loop {
-                let free = Arc::clone(&searches).acquire_owned();
-                match timeout(ALIVE_INTERVAL, free).await {
-                    Ok(permit) => break permit,
-                    Err(_) if sender.send(pb::MailLogPage::default()).await.is_err() => return,
-                    Err(_) => {}
+                let acquire = Arc::clone(&permits).acquire_owned();
+                if let Ok(permit) = timeout(KEEP_ALIVE_INTERVAL, acquire).await {
+                    break permit;
+                }
+                if sender.send(pb::MailLogPage::default()).await.is_err() {
+                    return;
                 }
             };
 
@@ -158,6 +159,7 @@ impl Searcher {
                 // This affects only the new thread and those that it starts.
                 let _ = rustix::process::nice(SEARCH_NICENESS);
                 if let Some(history) = history {
+                    // Flush the buffered lines, so that the search finds them in the files.
                     history.write();
                 }
                 pass.run(&sources, &pages);
@@ -191,13 +193,14 @@ fn maintain_index(index: &Weak<Index>, is_needed: impl Fn() -> bool) {
         } else {
             index.clear();
         }
+        // The index must not be kept alive while this thread sleeps.
         drop(index);
         thread::sleep(INDEX_INTERVAL);
     }
 }
 
 impl PageSender {
-    /// Returns false if nobody reads them any more.
+    /// Sends a page, and blocks while the channel is full. Returns false if the caller has gone.
     fn send(&self, page: pb::MailLogPage) -> bool {
         self.sender.blocking_send(page).is_ok()
     }
@@ -220,7 +223,7 @@ impl PageSender {
     fn keep_alive(&self) -> bool {
         let now = SystemClock.instant();
         let mut last_sent = self.last_sent.locked();
-        if now.saturating_duration_since(*last_sent) >= ALIVE_INTERVAL {
+        if now.saturating_duration_since(*last_sent) >= KEEP_ALIVE_INTERVAL {
             *last_sent = now;
             // If the channel is full, the pages in it already show that the search is alive.
             let _ = self.sender.try_send(pb::MailLogPage::default());
@@ -242,7 +245,8 @@ impl Pass {
         }
 
         if self.request.quick {
-            // Each message has matched both kinds of conditions.
+            // A quick search tests the arrival and the addresses in one query, so its ids belong in
+            // both lists.
             last_page.arrived.clone_from(&last_page.addressed);
             // The problems name files, which only operators may see.
             if !last_page.problems.is_empty() {
@@ -254,19 +258,24 @@ impl Pass {
 
     /// Whether there is time left, and the caller still waits.
     fn should_continue(&self, pages: &PageSender) -> bool {
-        let is_late = self.request.quick && SystemClock.instant() >= self.requested + PASS_TIME;
+        let is_late =
+            self.request.quick && SystemClock.instant() >= self.requested_at + QUICK_PASS_TIMEOUT;
         !is_late && pages.keep_alive()
     }
 
     /// Runs the second pass, which sends the events of the requested messages.
     fn read_events(&self, source: &Source, pages: &PageSender, last_page: &mut pb::MailLogPage) {
         let ids: Vec<Id> = self.request.ids.iter().filter_map(|id| Id::new(id)).collect();
-        let excerpt = match self.queries.first() {
+        // A quick search reads only an excerpt of a message with very many recipients. The tokens
+        // identify the delivery attempts that must not be left out.
+        let excerpt_tokens = match self.queries.first() {
             Some(query) if self.request.quick => Some(query.tokens.as_slice()),
             _ => None,
         };
-        let problems = source
-            .read(&ids, excerpt, &|| self.should_continue(pages), &|lines| pages.send_lines(lines));
+        let problems =
+            source.read(&ids, excerpt_tokens, &|| self.should_continue(pages), &|lines| {
+                pages.send_lines(lines);
+            });
         last_page.problems.extend(problems);
     }
 

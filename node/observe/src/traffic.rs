@@ -8,11 +8,11 @@ use ppsw_mail::{AddrSpec, smtp::reply::Reply};
 use ppsw_proto::control as pb;
 
 /// The most names that one tally tracks at the same time.
-const COUNTED_MAX: usize = 2_000;
+const TRACKED_NAMES_MAX: usize = 2_000;
 
 /// How many of the most frequent names in each tally are reported for an hour. The number is small,
 /// because every node keeps the hours of all nodes for a month.
-const KEPT_MAX: usize = 12;
+const REPORTED_NAMES_MAX: usize = 12;
 const NAME_BYTES_MAX: usize = 120;
 
 /// The counters of the current hour. Clones share them.
@@ -32,18 +32,20 @@ impl Default for Counts {
     fn default() -> Self {
         Self {
             outcomes: pb::Outcomes::default(),
-            refusals: Tally::new(COUNTED_MAX),
-            senders: Tally::new(COUNTED_MAX),
-            users: Tally::new(COUNTED_MAX),
-            destinations: Tally::new(COUNTED_MAX),
+            refusals: Tally::new(TRACKED_NAMES_MAX),
+            senders: Tally::new(TRACKED_NAMES_MAX),
+            users: Tally::new(TRACKED_NAMES_MAX),
+            destinations: Tally::new(TRACKED_NAMES_MAX),
         }
     }
 }
 
 impl TrafficCounters {
-    /// Counts a message under its login, or else its sender. Of a stranger, only the domain is kept.
+    /// Counts a message under its login, or else its sender. Only the sender's domain is kept for a
+    /// stranger, which is a client that has not logged in and may not relay.
     pub fn accepted(&self, envelope: &Envelope) {
         let provenance = envelope.provenance.as_ref();
+        // A message that comes back from a content filter is not counted again.
         if provenance.is_some_and(|it| it.is_reinjected) {
             return;
         }
@@ -88,8 +90,8 @@ impl TrafficCounters {
         self.0.locked().outcomes.failed += 1;
     }
 
-    /// Counts a refusal under its codes and its rule. Its text is not used, because that differs for
-    /// each address.
+    /// Counts a refusal under its codes and its rule. Its text is not used, because that differs
+    /// for each address.
     pub fn refused(&self, stage: &str, reply: &Reply) {
         let rule = reply.rule().map_or("a built-in check", |rule| &rule.text);
         let reason = format!("{} at {stage}: {rule}", reply.codes());
@@ -107,10 +109,10 @@ impl TrafficCounters {
             // The total only grows within an hour, so the newer of two reports has the higher one.
             revision: accepted + delivered + deferred + failed + refused + discarded,
             outcomes: Some(counts.outcomes),
-            refusals: counts.refusals.top_counts(KEPT_MAX),
-            senders: counts.senders.top_counts(KEPT_MAX),
-            users: counts.users.top_counts(KEPT_MAX),
-            destinations: counts.destinations.top_counts(KEPT_MAX),
+            refusals: counts.refusals.top_counts(REPORTED_NAMES_MAX),
+            senders: counts.senders.top_counts(REPORTED_NAMES_MAX),
+            users: counts.users.top_counts(REPORTED_NAMES_MAX),
+            destinations: counts.destinations.top_counts(REPORTED_NAMES_MAX),
             ..<_>::default()
         };
         if has_ended {

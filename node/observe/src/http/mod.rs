@@ -1,8 +1,9 @@
 //! HTTP server of a node: `/livez`, `/readyz`, `/metrics` and the status page.
 //!
 //! * `/livez` answers 200 as long as the process can answer at all.
-//! * `/readyz` answers 200 when the node accepts new connections, else 503 with one reason per line. Load balancers and
-//!   the agent check follow it: it changes when the node is drained, or when a majority is lost.
+//! * `/readyz` answers 200 when the node accepts new connections, else 503 with one reason per
+//!   line. Load balancers and the agent check follow it: it changes when the node is drained, or
+//!   when a majority is lost.
 //! * `/metrics` is the Prometheus text format; its recorder is installed by [`install_metrics`].
 
 mod listen;
@@ -49,12 +50,13 @@ const HISTOGRAM_BYTES: &[f64] = &[
 ];
 
 /// How often histogram samples are moved into their buckets: they wait in memory until then.
-const METRICS_UPKEEP: Duration = Duration::from_secs(5);
+const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the reasons why the node should get no new connections; empty if it is ready.
 pub type Readiness = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
-/// Returns the node's view of the cluster, or `None` while the node shuts down. Views are cached, so frequent calls are cheap.
+/// Returns the node's view of the cluster, or `None` while the node shuts down. Views are cached,
+/// so frequent calls are cheap.
 pub type Views = Arc<dyn Fn() -> BoxFuture<'static, Option<Arc<ClusterView>>> + Send + Sync>;
 
 /// Installs the Prometheus recorder for this process.
@@ -64,7 +66,7 @@ pub type Views = Arc<dyn Fn() -> BoxFuture<'static, Option<Arc<ClusterView>>> + 
 /// # Errors
 /// Fails if a recorder is already installed.
 pub fn install_metrics() -> Result<PrometheusHandle, BuildError> {
-    builder()?.install_recorder()
+    prometheus_builder()?.install_recorder()
 }
 
 /// Returns the metrics in the text format of Prometheus.
@@ -73,7 +75,8 @@ pub fn metrics_text(handle: &PrometheusHandle) -> String {
     series::without_stopped_groups(handle.render())
 }
 
-/// The HTTP endpoints. `handle` renders `/metrics`, `ready` is for `/readyz`, and `views` for the status page.
+/// The HTTP endpoints. `handle` renders `/metrics`, `ready` is for `/readyz`, and `views` for the
+/// status page.
 pub fn router(handle: PrometheusHandle, ready: Readiness, views: Views) -> Router {
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
@@ -85,7 +88,7 @@ pub fn router(handle: PrometheusHandle, ready: Readiness, views: Views) -> Route
         .with_state(Endpoints { handle, ready, views })
 }
 
-/// Serves HTTP, by TLS if there is `tls`. Returns only with an error.
+/// Serves HTTP, over TLS if `tls` is given. Returns only with an error.
 ///
 /// # Errors
 /// The address cannot be bound.
@@ -94,7 +97,8 @@ pub async fn serve(address: SocketAddr, tls: Option<Tls>, router: Router) -> io:
     serve_setting(setting, address, tls, router).await
 }
 
-/// Like [`serve`], for the address of another setting.
+/// Serves HTTP like [`serve`]. `setting` is the key in `ppswd.toml` that the error message names if
+/// `address` cannot be bound.
 pub async fn serve_setting(
     setting: &str,
     address: SocketAddr,
@@ -106,14 +110,16 @@ pub async fn serve_setting(
     Ok(())
 }
 
-/// Periodically moves samples into the histograms, so that they do not accumulate between two scrapes.
+/// Periodically moves samples into the histograms, so that they do not accumulate between two
+/// scrapes.
 pub async fn upkeep(handle: PrometheusHandle) {
     loop {
-        tokio::time::sleep(METRICS_UPKEEP).await;
+        tokio::time::sleep(METRICS_UPKEEP_INTERVAL).await;
         handle.run_upkeep();
     }
 }
 
+/// The state that the request handlers share.
 #[derive(Clone)]
 struct Endpoints {
     handle: PrometheusHandle,
@@ -121,7 +127,7 @@ struct Endpoints {
     views: Views,
 }
 
-fn builder() -> Result<PrometheusBuilder, BuildError> {
+fn prometheus_builder() -> Result<PrometheusBuilder, BuildError> {
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), HISTOGRAM_SECONDS)?
         .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), HISTOGRAM_BYTES)
@@ -152,8 +158,8 @@ async fn status_page(State(endpoints): State<Endpoints>, uri: Uri) -> Response {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    let refreshes = uri.query() != Some(page::PAUSED);
-    let refresh = if refreshes {
+    let refreshes = uri.query() != Some(page::NO_REFRESH_QUERY);
+    let refresh_header = if refreshes {
         Some([(header::REFRESH, page::PAGE_REFRESH.as_secs().to_string())])
     } else {
         None
@@ -161,7 +167,7 @@ async fn status_page(State(endpoints): State<Endpoints>, uri: Uri) -> Response {
 
     let reasons = (endpoints.ready)();
     let body = Html(page::render(&reasons, &view, refreshes));
-    (headers, refresh, body).into_response()
+    (headers, refresh_header, body).into_response()
 }
 
 #[cfg(test)]
@@ -187,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn endpoints_follow_the_node() {
-        let recorder = builder().unwrap().build_recorder();
+        let recorder = prometheus_builder().unwrap().build_recorder();
         let handle = recorder.handle();
         metrics::with_local_recorder(&recorder, || {
             metrics::counter!("ppsw_test_messages_total").increment(3);

@@ -43,18 +43,19 @@ pub(super) fn collect() {
         gauge!("ppsw_process_threads").set(usage.threads as f64);
         let boot = files::read_proc("stat").and_then(|text| boot_time(&text));
         if let Some(boot) = boot {
-            gauge!("ppsw_process_start_time_seconds").set((boot + usage.start.as_secs()) as f64);
+            gauge!("ppsw_process_start_time_seconds")
+                .set((boot + usage.started_after_boot.as_secs()) as f64);
         }
     }
     if let Some(open) = files::open_descriptors() {
         gauge!("ppsw_process_open_fds").set(open as f64);
     }
-    gauge!("ppsw_process_max_fds").set(limit(Resource::Nofile));
-    gauge!("ppsw_process_virtual_memory_max_bytes").set(limit(Resource::As));
+    gauge!("ppsw_process_max_fds").set(soft_limit(Resource::Nofile));
+    gauge!("ppsw_process_virtual_memory_max_bytes").set(soft_limit(Resource::As));
 }
 
 /// Returns the soft limit of a resource, or the largest number if there is none.
-fn limit(resource: Resource) -> f64 {
+fn soft_limit(resource: Resource) -> f64 {
     getrlimit(resource).current.unwrap_or(u64::MAX) as f64
 }
 
@@ -88,14 +89,15 @@ struct Usage {
     cpu: Duration,
     threads: u64,
     /// Time between the start of the machine and that of this process.
-    start: Duration,
+    started_after_boot: Duration,
     virtual_bytes: u64,
     resident_bytes: u64,
 }
 
 impl Usage {
     fn parse(text: &str) -> Option<Self> {
-        // The second field is the program's name in parentheses, which may itself have spaces and parentheses.
+        // The second field is the program's name in parentheses, which may itself have spaces and
+        // parentheses.
         let (_, rest) = text.rsplit_once(") ")?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
         let cpu_ticks =
@@ -103,7 +105,7 @@ impl Usage {
         Some(Self {
             cpu: whole_seconds(cpu_ticks),
             threads: StatField::Threads.read(&fields)?,
-            start: whole_seconds(StatField::StartTicks.read(&fields)?),
+            started_after_boot: whole_seconds(StatField::StartTicks.read(&fields)?),
             virtual_bytes: StatField::VirtualBytes.read(&fields)?,
             resident_bytes: StatField::ResidentPages.read(&fields)? * page_size() as u64,
         })
@@ -129,7 +131,10 @@ mod tests {
             50 * ticks
         );
         let usage = Usage::parse(&text).unwrap();
-        assert_eq!((usage.cpu, usage.start), (Duration::from_secs(3), Duration::from_secs(50)));
+        assert_eq!(
+            (usage.cpu, usage.started_after_boot),
+            (Duration::from_secs(3), Duration::from_secs(50))
+        );
         assert_eq!((usage.threads, usage.virtual_bytes), (14, 8_192));
         assert_eq!(usage.resident_bytes, 3 * page_size() as u64);
     }

@@ -18,16 +18,17 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 const RUNBOOK: &str = include_str!("../../../../docs/runbook.md");
 
 /// The directory of the book, relative to the prefix under which the program is installed.
-const BOOK: &str = "share/doc/ppswitch/html";
+const BOOK_DIR: &str = "share/doc/ppswitch/html";
 
 /// The largest file of the book is its search index.
 const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// A cache of the files that have been requested. Anybody may open a thousand connections, which
 /// must not each hold a copy.
-static FILES: Mutex<BTreeMap<PathBuf, Bytes>> = Mutex::const_new(BTreeMap::new());
+static FILE_CACHE: Mutex<BTreeMap<PathBuf, Bytes>> = Mutex::const_new(BTreeMap::new());
 
-const TYPES: [(&str, &str); 7] = [
+/// File name extensions, each with its content type.
+const CONTENT_TYPES: [(&str, &str); 7] = [
     ("html", "text/html; charset=utf-8"),
     ("css", "text/css"),
     ("js", "text/javascript"),
@@ -39,16 +40,16 @@ const TYPES: [(&str, &str); 7] = [
 
 /// Redirects a browser to an entry in the book. Other clients get the entry as Markdown, as do
 /// browsers if the book is not installed.
-pub async fn serve(Path(anchor): Path<String>, request: HeaderMap) -> Response {
+pub async fn serve(Path(anchor): Path<String>, request_headers: HeaderMap) -> Response {
     let headers = [(header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    let Some(text) = entry(&anchor) else {
+    let Some(text) = runbook_entry(&anchor) else {
         return (StatusCode::NOT_FOUND, headers, "The runbook has no such entry.\n")
             .into_response();
     };
 
-    let accepted = request.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let accepted = request_headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let is_browser = accepted.is_some_and(|types| types.contains("text/html"));
-    if is_browser && read("runbook.html").await.is_ok() {
+    if is_browser && read_book_file("runbook.html").await.is_ok() {
         let anchor = anchor.to_ascii_lowercase().replace(' ', "-");
         return Redirect::to(&format!("../manual/runbook.html#{anchor}")).into_response();
     }
@@ -56,7 +57,7 @@ pub async fn serve(Path(anchor): Path<String>, request: HeaderMap) -> Response {
 }
 
 /// Returns the section of the runbook whose heading has this anchor.
-fn entry(anchor: &str) -> Option<&'static str> {
+fn runbook_entry(anchor: &str) -> Option<&'static str> {
     let mut entries = RUNBOOK.split("\n##").map(|entry| entry.trim_start_matches(['#', ' ']));
     let title = anchor.replace('-', " ");
     entries.find(|entry| entry.lines().next().is_some_and(|line| line.eq_ignore_ascii_case(&title)))
@@ -65,12 +66,12 @@ fn entry(anchor: &str) -> Option<&'static str> {
 /// Answers with a file of the book.
 pub async fn serve_book(Path(name): Path<String>) -> Response {
     let (_, extension) = name.rsplit_once('.').unwrap_or_default();
-    let kind = TYPES.iter().find(|(known, _)| *known == extension);
+    let kind = CONTENT_TYPES.iter().find(|(known, _)| *known == extension);
     let headers = [
         (header::CONTENT_TYPE, kind.map_or("text/plain; charset=utf-8", |(_, kind)| kind)),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    match read(&name).await {
+    match read_book_file(&name).await {
         Ok(bytes) => (headers, bytes).into_response(),
         Err(error) if is_missing(&error) => {
             (StatusCode::NOT_FOUND, "The installed manual has no such page.\n").into_response()
@@ -94,14 +95,15 @@ fn is_missing(error: &io::Error) -> bool {
 }
 
 /// Returns a file of the book, from the cache if it has been read before.
-async fn read(name: &str) -> io::Result<Bytes> {
+async fn read_book_file(name: &str) -> io::Result<Bytes> {
     let path = book_path(name).ok_or(ErrorKind::NotFound)?;
-    let mut files = FILES.lock().await;
-    if let Some(known) = files.get(&path) {
-        return Ok(known.clone());
+    let mut files = FILE_CACHE.lock().await;
+    if let Some(cached) = files.get(&path) {
+        return Ok(cached.clone());
     }
-    let wanted = path.clone();
-    let content = spawn_blocking(move || ppsw_sys::files::read(&wanted, FILE_BYTES_MAX)).await??;
+    let path_for_task = path.clone();
+    let content =
+        spawn_blocking(move || ppsw_sys::files::read(&path_for_task, FILE_BYTES_MAX)).await??;
     Ok(files.entry(path).or_insert_with(|| content.into()).clone())
 }
 
@@ -111,7 +113,7 @@ fn book_path(name: &str) -> Option<PathBuf> {
         return None;
     }
     let program = std::env::current_exe().ok()?;
-    Some(program.parent()?.parent()?.join(BOOK).join(name))
+    Some(program.parent()?.parent()?.join(BOOK_DIR).join(name))
 }
 
 /// Whether a path stays within the book.

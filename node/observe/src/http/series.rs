@@ -1,28 +1,31 @@
-//! Filters series of groups that this node no longer has a replica of out of `/metrics`.
+//! Removes a Raft group's series from `/metrics` once this node no longer has a replica of it.
 //!
-//! A stopped group sets its `ppsw_raft_leading` to NaN (`spool/src/group/leadership.rs`). The exporter cannot remove series, and several
-//! modules write those of a group, so this module omits them at each scrape. A group that returns to this node overwrites the NaN.
+//! A stopped group sets its `ppsw_raft_leading` to NaN (`spool/src/group/leadership.rs`). The
+//! exporter cannot remove series, and several modules write those of a group, so this module omits
+//! them at each scrape. A group that returns to this node overwrites the NaN.
 
 use std::collections::BTreeSet;
 
 /// Start of the series that is NaN for stopped groups.
-const LEADING: &str = "ppsw_raft_leading{group=\"";
+const LEADING_SERIES_PREFIX: &str = "ppsw_raft_leading{group=\"";
 
 /// Labels that contain the number of a group. A partition has the same number as its group.
-const LABELS: [&str; 2] = ["group", "partition"];
+const GROUP_LABELS: [&str; 2] = ["group", "partition"];
 
 /// Removes the series of stopped groups from the text of `/metrics`.
 pub(super) fn without_stopped_groups(text: String) -> String {
     let stopped: BTreeSet<&str> = text
         .lines()
-        .filter_map(|line| line.strip_prefix(LEADING)?.strip_suffix("\"} NaN"))
+        .filter_map(|line| line.strip_prefix(LEADING_SERIES_PREFIX)?.strip_suffix("\"} NaN"))
         .collect();
     if stopped.is_empty() {
         return text;
     }
+    // For group 2, this gives `{group="2"` and `,group="2"`, and likewise for `partition`. The
+    // leading punctuation prevents a match with the end of a longer label name.
     let labels: Vec<String> = stopped
         .iter()
-        .flat_map(|group| LABELS.map(|label| format!("{label}=\"{group}\"")))
+        .flat_map(|group| GROUP_LABELS.map(|label| format!("{label}=\"{group}\"")))
         .flat_map(|label| [format!("{{{label}"), format!(",{label}")])
         .collect();
 

@@ -24,16 +24,17 @@ use tower::ServiceExt as _;
 const CONNECTIONS_MAX: usize = 1_000;
 
 /// Time for a TLS handshake.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long the header of the next request may take to arrive. This also ends idle connections.
-const HEADER_TIME: Duration = Duration::from_secs(60);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Longest header of a request. Anybody may send one on each connection.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
-/// Time for a client to take more of an answer. Otherwise one that never reads would keep its connection forever.
-const WRITE_TIME_MS: u32 = 60_000;
+/// Time for a client to take more of an answer. Otherwise one that never reads would keep its
+/// connection forever.
+const WRITE_TIMEOUT_MS: u32 = 60_000;
 
 /// Returns the TLS acceptor for new connections, or `None` while there is no certificate.
 pub type Tls = Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>;
@@ -52,7 +53,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
                 continue;
             }
         };
-        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIME_MS) {
+        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIMEOUT_MS) {
             tracing::debug!(%error, "cannot set the write timeout of an HTTP connection");
         }
 
@@ -64,7 +65,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
                 let Some(tls) = tls else { return serve_connection(stream, client, router).await };
                 let Some(acceptor) = tls() else { return };
                 // A failure is the client's: it does not trust the certificate, or speaks no TLS.
-                if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIME, acceptor.accept(stream)).await {
+                if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                     serve_connection(stream, client, router).await;
                 }
             });
@@ -84,6 +85,7 @@ where
         let router = router.clone();
         async move {
             let answer = pin!(async {
+                // Tests can inject a bug here, to check that it affects only this request.
                 faults::provoke("web", request.uri().path().as_bytes());
                 router.oneshot(request.map(Body::new)).await
             });
@@ -96,7 +98,7 @@ where
 
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIME)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     // Clients may close connections whenever they like.

@@ -1,4 +1,5 @@
-//! All events that the mail log can contain. `docs/reference/logs.md` explains each event and field.
+//! All events that the mail log can contain. `docs/reference/logs.md` explains each event and
+//! field.
 
 use ppsw_base::{Envelope, Owner, UnixMs};
 use serde::Serialize;
@@ -45,7 +46,7 @@ pub(super) enum Event {
     Operator(Operator),
     /// The outcome of an attempt could not be recorded, so duplicates are possible.
     OutcomeLost { id: String, text: String },
-    /// A copy has got another author, or lacks a change that was asked for.
+    /// The author of an outgoing copy was replaced, or a requested change to it was not made.
     Change { id: String, text: String },
     /// A command, message or connection was refused.
     Rejection(Rejection),
@@ -103,11 +104,13 @@ pub struct Client {
 /// The account ids of the people whom a message or a refusal concerns. An empty id means nobody.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Accounts {
-    /// One for each recipient, and then one for each that was replaced.
+    /// The account of each recipient, followed by those of the recipients that a rule or a filter
+    /// has replaced.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     accounts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sender_account: Option<String>,
+    /// The account of the authenticated user.
     #[serde(skip_serializing_if = "Option::is_none")]
     user_account: Option<String>,
 }
@@ -194,6 +197,7 @@ pub(super) struct AddressAttempt {
     pub(super) tls_verified: String,
     /// Reply of the host, or our own reason.
     pub(super) text: String,
+    /// For a deferral, the time of the next attempt in the format of RFC 3339.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) next_due: Option<String>,
     /// A router has discarded the message for this address.
@@ -237,8 +241,10 @@ pub(super) struct Rejection {
     /// Our reply.
     pub(super) text: String,
     pub(super) permanent: bool,
+    /// Whether a permanent refusal was turned into a temporary one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) soft_bounce: bool,
+    /// The line number of the policy rule that refused, if a rule did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) rule_line: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]

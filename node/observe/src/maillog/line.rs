@@ -1,11 +1,14 @@
 //! Formats events as lines of Exim's main log, with optional fields that Exim's `log_selector` can
 //! add.
 //!
-//! A line about a delivery has the message id, a flag such as `=>`, an address, and then fields such
-//! as `H=host`, which `docs/reference/logs.md` explains. Untrusted text passes through [`clean`].
+//! A line about a delivery has the message id, a flag such as `=>`, an address, and then fields
+//! such as `H=host`, which `docs/reference/logs.md` explains. Untrusted text passes through
+//! [`clean`].
 //!
 //! Every message has an arrival, a delivery and a completion, so those lines are appended directly
 //! to the writer's buffer. Rarer events are formatted into a string of their own first.
+//!
+//! The results of `write!` are discarded, because writing to a `String` cannot fail.
 
 use std::{borrow::Cow, fmt::Write, net::SocketAddr, time::Duration};
 
@@ -15,7 +18,7 @@ use super::event::{AddressAttempt, Arrival, Client, Delivery, Event, Operator, R
 
 /// Appends the text of a line, without time and line end. It never contains a line end or a
 /// terminal escape.
-pub(super) fn main_line(line: &mut String, event: &Event) {
+pub(super) fn push_main_line(line: &mut String, event: &Event) {
     let text = match event {
         Event::Arrival(arrival) => return push_arrival(line, arrival),
         Event::Delivery(delivery) => return push_delivery(line, delivery),
@@ -174,11 +177,14 @@ fn operator_line(operator: &Operator) -> String {
 
 fn rejection_line(rejection: &Rejection) -> String {
     let mut line = client_text(&rejection.peer);
-    if let Some(sender) = rejection.sender.as_ref().filter(|_| rejection.stage != "mail") {
+    // A rejected MAIL command shows its sender later in the line.
+    if let Some(sender) = &rejection.sender
+        && rejection.stage != "mail"
+    {
         let _ = write!(line, " F={}", in_angle_brackets(sender));
     }
     line.push_str(if rejection.permanent { " rejected " } else { " temporarily rejected " });
-    let what = match rejection.stage {
+    let rejected_item = match rejection.stage {
         "connect" => "connection".to_owned(),
         "helo" => format!("EHLO or HELO {}", clean(&rejection.peer.helo)),
         "mail" => {
@@ -191,7 +197,7 @@ fn rejection_line(rejection: &Rejection) -> String {
         "predata" | "data" => "after DATA".to_owned(),
         other => other.to_uppercase(),
     };
-    let _ = write!(line, "{what}: {}", clean(&rejection.text));
+    let _ = write!(line, "{rejected_item}: {}", clean(&rejection.text));
     line
 }
 
@@ -204,8 +210,8 @@ fn attempt_text(flag: &str, attempt: &AddressAttempt) -> String {
 /// Appends ID, flag, address with its parents, sender and return path, router and transport.
 fn push_attempt(line: &mut String, flag: &str, attempt: &AddressAttempt) {
     push(line, &[&attempt.id, " ", flag, " ", &clean(&attempt.address)]);
-    if let Some((original, between)) = attempt.parents.split_first() {
-        for parent in between.iter().rev() {
+    if let Some((original, intermediates)) = attempt.parents.split_first() {
+        for parent in intermediates.iter().rev() {
             push(line, &[" (", &clean(parent), ")"]);
         }
         push(line, &[" <", &clean(original), ">"]);
@@ -336,7 +342,7 @@ mod tests {
 
     fn line(event: Event) -> String {
         let mut line = String::new();
-        main_line(&mut line, &event);
+        push_main_line(&mut line, &event);
         line
     }
 

@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 
 use event::{AddressAttempt, Arrival, Delivery, Event, Operator, Record, Rejection};
 use rotation::Share;
-use writer::{Entry, LogFile, Signals, Writer};
+use writer::{Entry, LogFile, SharedState, Writer};
 
 pub use event::{Accounts, Client};
 
@@ -43,8 +43,8 @@ use crate::{
 /// 50,000 members of a mailing list cause as many events at once, each of half a kilobyte.
 const LOG_QUEUE_MAX: usize = 65_536;
 
-/// Further places in that queue which only the audit trail may use, so that a flood of mail cannot
-/// crowd it out.
+/// Extra slots in the writer's queue for the audit trail (the actions of the help desk and in the
+/// console), so that a flood of mail cannot crowd it out.
 const LOG_QUEUE_AUDIT_RESERVE: usize = 1_024;
 
 /// Maximum number of recipients that are logged for an operator's action.
@@ -56,7 +56,7 @@ pub struct MailLog {
     node: u64,
     clock: Arc<dyn Clock>,
     events: mpsc::Sender<Entry>,
-    signals: Arc<Signals>,
+    shared: Arc<SharedState>,
     spans: Spans,
     traffic: TrafficCounters,
 }
@@ -109,7 +109,7 @@ pub struct ArrivalEvent<'a> {
     pub about: Option<MessageId>,
     /// Duration of the upload.
     pub elapsed: Duration,
-    /// The part of it that the commit took.
+    /// The part of `elapsed` that was spent committing the message to the queue.
     pub commit: Duration,
     /// Whether the message was accepted and then discarded.
     pub discarded: bool,
@@ -147,8 +147,8 @@ pub struct RejectionEvent<'a> {
 }
 
 impl MailLog {
-    /// Opens or creates the files in `dir`, and starts the writer. With `bytes_max`, the writer rotates
-    /// the files, and keeps them within that size in total.
+    /// Opens or creates the files in `dir`, and starts the writer. With `bytes_max`, the writer
+    /// rotates the files, and keeps them within that size in total.
     ///
     /// # Errors
     /// The directory or the files cannot be created. It is not an error if the disk is full or
@@ -160,27 +160,28 @@ impl MailLog {
         clock: Arc<dyn Clock>,
     ) -> io::Result<(Self, LogThread)> {
         std::fs::create_dir_all(dir)?;
-        let [main, json, audit] = bytes_max.map_or([None; 3], |all| Share::divide(all).map(Some));
-        let main = LogFile::open(&dir.join("mainlog"), main)?;
-        let json = LogFile::open(&dir.join("events.jsonl"), json)?;
+        let [main_share, json_share, audit_share] =
+            bytes_max.map_or([None; 3], |total| Share::divide(total).map(Some));
+        let main = LogFile::open(&dir.join("mainlog"), main_share)?;
+        let json = LogFile::open(&dir.join("events.jsonl"), json_share)?;
 
         let (sender, events) = mpsc::channel(LOG_QUEUE_MAX + LOG_QUEUE_AUDIT_RESERVE);
-        let signals = Arc::new(Signals::default());
+        let shared = Arc::new(SharedState::default());
         let writer = Writer {
             node,
             clock: Arc::clone(&clock),
             events,
-            signals: Arc::clone(&signals),
+            shared: Arc::clone(&shared),
             main,
             json,
-            audit: LogFile::unopened(&dir.join("audit.jsonl"), audit),
+            audit: LogFile::unopened(&dir.join("audit.jsonl"), audit_share),
             stamps: Stamps::default(),
         };
         let thread = thread::Builder::new().name("maillog".into()).spawn(move || writer.run())?;
 
         let spans = Spans::default();
         let traffic = TrafficCounters::default();
-        Ok((Self { node, clock, events: sender, signals, spans, traffic }, LogThread { thread }))
+        Ok((Self { node, clock, events: sender, shared, spans, traffic }, LogThread { thread }))
     }
 
     /// Also gives arrivals and deliveries to a collector of traces.
@@ -198,7 +199,7 @@ impl MailLog {
     /// Reopens the files before the next line (SIGHUP). Otherwise, the writer notices a renamed
     /// file within a second.
     pub fn reopen(&self) {
-        self.signals.reopen.store(true, Ordering::Relaxed);
+        self.shared.reopen.store(true, Ordering::Relaxed);
     }
 
     /// Ends the log. Earlier events are still written, later ones are not.
@@ -227,7 +228,7 @@ impl MailLog {
         if arrival.discarded {
             self.traffic.discarded(envelope.recipients.len() as u64);
         }
-        self.enqueue(Event::Arrival(arrival_of(arrival)));
+        self.enqueue(Event::Arrival(owned_arrival(arrival)));
     }
 
     /// Logs the arrival of a message from another cluster.
@@ -245,7 +246,7 @@ impl MailLog {
             discarded: false,
         };
         let former_id = Some(import.former().to_string());
-        self.enqueue(Event::Arrival(Arrival { former_id, ..arrival_of(&arrival) }));
+        self.enqueue(Event::Arrival(Arrival { former_id, ..owned_arrival(&arrival) }));
     }
 
     /// Logs that an address in an incoming message was rewritten.
@@ -273,7 +274,7 @@ impl MailLog {
             self.traffic.discarded(1);
         }
         self.enqueue(Event::Delivery(Delivery {
-            attempt: address_attempt_of(event, None),
+            attempt: owned_attempt(event, None),
             further,
             size,
             queue_seconds: queue_time.as_secs_f64(),
@@ -284,18 +285,18 @@ impl MailLog {
     /// Logs a permanent failure (`**`).
     pub fn failed(&self, event: &AddressEvent<'_>) {
         self.traffic.failed();
-        self.enqueue(Event::Failure(address_attempt_of(event, None)));
+        self.enqueue(Event::Failure(owned_attempt(event, None)));
     }
 
     /// Logs a deferral (`==`).
     pub fn deferred(&self, event: &AddressEvent<'_>, next_due: UnixMs) {
         self.traffic.deferred();
-        self.enqueue(Event::Deferral(address_attempt_of(event, Some(next_due))));
+        self.enqueue(Event::Deferral(owned_attempt(event, Some(next_due))));
     }
 
-    /// Logs the answer of a host that has not decided the result.
+    /// Logs the answer of a host that was tried, when another host has decided the result.
     pub fn host_answer(&self, event: &AddressEvent<'_>) {
-        self.enqueue(Event::HostAnswer(address_attempt_of(event, None)));
+        self.enqueue(Event::HostAnswer(owned_attempt(event, None)));
     }
 
     /// Logs that all recipients of a message are finished (`Completed`).
@@ -322,7 +323,8 @@ impl MailLog {
         }));
     }
 
-    /// Logs that a copy of a message has got another author, or why it lacks a change.
+    /// Logs that the author of an outgoing copy was replaced, or why a requested change was not
+    /// made.
     pub fn change(&self, id: MessageId, text: String) {
         self.enqueue(Event::Change { id: id.to_string(), text });
     }
@@ -334,7 +336,7 @@ impl MailLog {
 
     /// Logs that a command, message or connection was refused.
     pub fn rejected(&self, event: RejectionEvent<'_>) {
-        self.signals.rejections.fetch_add(1, Ordering::Relaxed);
+        self.shared.rejections.fetch_add(1, Ordering::Relaxed);
         self.traffic.refused(event.stage, event.reply);
         self.enqueue(Event::Rejection(Rejection {
             peer: event.peer,
@@ -398,7 +400,7 @@ impl MailLog {
 
     /// Returns the number of refusals that were logged since the start.
     pub fn rejections(&self) -> u64 {
-        self.signals.rejections.load(Ordering::Relaxed)
+        self.shared.rejections.load(Ordering::Relaxed)
     }
 
     /// Returns the counts of the events that concern mail.
@@ -411,7 +413,7 @@ impl MailLog {
         let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE || event.is_audited();
         let record = Record { time: self.clock.now(), event };
         if !has_room || self.events.try_send(Entry::Event(record)).is_err() {
-            self.signals.lost.fetch_add(1, Ordering::Relaxed);
+            self.shared.lost.fetch_add(1, Ordering::Relaxed);
             counter!("ppsw_maillog_lost_total").increment(1);
         }
     }
@@ -432,7 +434,8 @@ impl LogThread {
     }
 }
 
-fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
+/// Copies an arrival for the writer thread.
+fn owned_arrival(arrival: &ArrivalEvent<'_>) -> Arrival {
     let envelope = arrival.envelope;
     Arrival {
         id: arrival.id.to_string(),
@@ -448,8 +451,10 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
         size: arrival.size,
         peer: Client::from_envelope(envelope),
         mechanism: arrival.mechanism.unwrap_or_default().to_owned(),
-        certificate: arrival.certificate.map(|own| own.subject.clone()),
-        certificate_verified: arrival.certificate.map(|own| own.verification_error.is_none()),
+        certificate: arrival.certificate.map(|certificate| certificate.subject.clone()),
+        certificate_verified: arrival
+            .certificate
+            .map(|certificate| certificate.verification_error.is_none()),
         message_id: envelope.message_id_field.clone(),
         about: arrival.about.map(|id| id.to_string()),
         former_id: None,
@@ -460,7 +465,7 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
 }
 
 /// Copies an attempt for the writer thread. Only a deferral has a `next_due`.
-fn address_attempt_of(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
+fn owned_attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
     let (host, host_address) = event.host.unwrap_or_default();
     AddressAttempt {
         id: event.id.to_string(),
@@ -549,13 +554,13 @@ mod tests {
     fn full_queue_still_takes_the_audit_trail() {
         let (events, _unread) = mpsc::channel(LOG_QUEUE_AUDIT_RESERVE + 10);
         let clock = Arc::new(SystemClock);
-        let signals = Arc::default();
+        let shared = Arc::default();
         let spans = Spans::default();
         let log =
-            MailLog { traffic: TrafficCounters::default(), node: 7, clock, events, signals, spans };
+            MailLog { traffic: TrafficCounters::default(), node: 7, clock, events, shared, spans };
         (0..2_000).for_each(|counter| arrival(&log, counter));
         log.help_desk("hal", "looked at the user uma");
-        assert_eq!(log.signals.lost.load(Ordering::Relaxed), 1_990);
+        assert_eq!(log.shared.lost.load(Ordering::Relaxed), 1_990);
     }
 
     #[test]

@@ -3,8 +3,8 @@
 //! Each log gets a [`Share`] of that size. Its current file may grow to an eighth of the share, and
 //! is then rotated. The oldest rotated files are deleted to leave room for the new current file.
 //!
-//! Files are numbered as logrotate does it, `NAME.1` being the newest. So their order does not depend on
-//! the clock, and the files that logrotate has left count too.
+//! Files are numbered as logrotate does it, `NAME.1` being the newest. So their order does not
+//! depend on the clock, and the files that logrotate has left count too.
 
 #![allow(clippy::disallowed_methods, reason = "owns the rotated files of the log")]
 
@@ -15,7 +15,7 @@ use std::{
 };
 
 /// Number of files into which a share is divided. A rotation deletes about one of them.
-const FILES: u64 = 8;
+const FILES_PER_SHARE: u64 = 8;
 
 /// Longer numbers in the names of files are dates, which somebody else has put there.
 const NUMBER_DIGITS_MAX: usize = 4;
@@ -34,39 +34,43 @@ struct Rotated {
 
 impl Share {
     /// Returns the shares of `mainlog`, `events.jsonl` and `audit.jsonl`. No log can use that of
-    /// another, so no amount of mail displaces the audit trail. An event is about twice as long in JSON.
+    /// another, so no amount of mail displaces the audit trail. An event is about twice as long in
+    /// JSON.
     pub(super) fn divide(total: u64) -> [Self; 3] {
         [3, 6, 1].map(|tenths| Self(total / 10 * tenths))
     }
 
     /// Returns how many bytes of `lines`, in whole lines, fit into a file that already has `size`
     /// bytes. An empty file takes even an overlong line, unless that exceeds the whole share.
-    pub(super) fn fitting(self, size: u64, lines: &[u8]) -> usize {
-        let room = usize::try_from(self.file_bytes().saturating_sub(size)).unwrap_or(usize::MAX);
+    pub(super) fn fitting_bytes(self, size: u64, lines: &[u8]) -> usize {
+        let room =
+            usize::try_from(self.file_bytes_max().saturating_sub(size)).unwrap_or(usize::MAX);
         if lines.len() <= room {
             return lines.len();
         }
         match memchr::memrchr(b'\n', &lines[..room]) {
             Some(last) => last + 1,
-            None if size == 0 && first_line(lines) as u64 <= self.0 => first_line(lines),
+            None if size == 0 && first_line_length(lines) as u64 <= self.0 => {
+                first_line_length(lines)
+            }
             None => 0,
         }
     }
 
     /// Applies the limit to the files that a node finds when it starts.
     pub(super) fn enforce(self, log: &Path) -> io::Result<()> {
-        if fs::metadata(log).is_ok_and(|file| file.len() > self.file_bytes()) {
+        if fs::metadata(log).is_ok_and(|file| file.len() > self.file_bytes_max()) {
             rotate(log)?;
         }
         self.make_room(log, 0)
     }
 
-    /// Deletes the oldest rotated files, so that the log's own file can grow to its full size, or to
-    /// `needed` bytes if that is more.
+    /// Deletes the oldest rotated files, so that the log's own file can grow to its full size, or
+    /// to `needed` bytes if that is more.
     pub(super) fn make_room(self, log: &Path, needed: u64) -> io::Result<()> {
-        let room = self.0.saturating_sub(self.file_bytes().max(needed));
+        let room = self.0.saturating_sub(self.file_bytes_max().max(needed));
         let mut total = 0_u64;
-        for (index, file) in rotated(log)?.iter().enumerate() {
+        for (index, file) in rotated_files(log)?.iter().enumerate() {
             total = total.saturating_add(file.bytes);
             if total <= room {
                 continue;
@@ -76,40 +80,43 @@ impl Share {
             // lowered. Keep its last lines, in half of the room so that they survive the next
             // rotations.
             let path = file.path(log);
-            if index == 0 && file.extension.is_empty() && keep_end(log, &path, room / 2).is_ok() {
-                continue;
+            if index == 0 && file.extension.is_empty() {
+                let shortened = shorten_to_tail(log, &path, room / 2);
+                if shortened.is_ok() {
+                    continue;
+                }
             }
-            unless_gone(fs::remove_file(path))?;
+            ignore_not_found(fs::remove_file(path))?;
         }
         Ok(())
     }
 
     /// Returns the size at which the current file is rotated.
-    const fn file_bytes(self) -> u64 {
-        self.0 / FILES
+    const fn file_bytes_max(self) -> u64 {
+        self.0 / FILES_PER_SHARE
     }
 }
 
 /// Returns the length of the first line, with its line feed.
-pub(super) fn first_line(lines: &[u8]) -> usize {
+pub(super) fn first_line_length(lines: &[u8]) -> usize {
     memchr::memchr(b'\n', lines).map_or(lines.len(), |end| end + 1)
 }
 
 /// Renames a log to `NAME.1`, after each rotated file has got the next number.
 pub(super) fn rotate(log: &Path) -> io::Result<()> {
-    let files = rotated(log)?;
+    let files = rotated_files(log)?;
     // Only the files below the first unused number have to move. If an earlier attempt has failed
     // half way, those above it have moved already.
-    let mut gap = 1;
-    while files.iter().any(|file| file.number == gap) {
-        gap += 1;
+    let mut first_unused_number = 1;
+    while files.iter().any(|file| file.number == first_unused_number) {
+        first_unused_number += 1;
     }
 
-    for file in files.iter().rev().filter(|file| file.number < gap) {
+    for file in files.iter().rev().filter(|file| file.number < first_unused_number) {
         let next = Rotated { number: file.number + 1, ..*file };
-        unless_gone(fs::rename(file.path(log), next.path(log)))?;
+        ignore_not_found(fs::rename(file.path(log), next.path(log)))?;
     }
-    unless_gone(fs::rename(log, log.with_added_extension("1")))
+    ignore_not_found(fs::rename(log, log.with_added_extension("1")))
 }
 
 impl Rotated {
@@ -122,6 +129,7 @@ impl Rotated {
             None => (rest, ""),
         };
 
+        // Spellings such as `01` are refused, because `path` could not reproduce them.
         let number = digits.parse::<u32>().ok().filter(|number| number.to_string() == digits)?;
         let metadata = entry.metadata().ok()?;
         if !metadata.is_file() || digits.len() > NUMBER_DIGITS_MAX {
@@ -136,7 +144,7 @@ impl Rotated {
 }
 
 /// Returns the rotated files of a log, the newest first.
-fn rotated(log: &Path) -> io::Result<Vec<Rotated>> {
+fn rotated_files(log: &Path) -> io::Result<Vec<Rotated>> {
     let prefix = format!("{}.", log.file_name().unwrap_or_default().display());
     let entries = fs::read_dir(log.parent().unwrap_or_else(|| Path::new(".")))?;
     let mut files: Vec<Rotated> =
@@ -146,26 +154,26 @@ fn rotated(log: &Path) -> io::Result<Vec<Rotated>> {
 }
 
 /// Replaces a rotated file by the whole lines in its last `bytes`.
-fn keep_end(log: &Path, path: &Path, bytes: u64) -> io::Result<()> {
+fn shorten_to_tail(log: &Path, path: &Path, bytes: u64) -> io::Result<()> {
     let mut old = BufReader::new(File::open(path)?);
     old.seek(SeekFrom::Start(old.get_ref().metadata()?.len().saturating_sub(bytes)))?;
     old.skip_until(b'\n')?;
 
     // The temporary file must not be named like the log, or searches would read it.
-    let new = log.with_file_name(".shortened");
-    let copied = File::create(&new).and_then(|mut new| {
+    let temporary = log.with_file_name(".shortened");
+    let copied = File::create(&temporary).and_then(|mut new| {
         io::copy(&mut old, &mut new)?;
         new.sync_all()
     });
-    let replaced = copied.and_then(|()| fs::rename(&new, path));
+    let replaced = copied.and_then(|()| fs::rename(&temporary, path));
     if replaced.is_err() {
-        let _ = fs::remove_file(&new);
+        let _ = fs::remove_file(&temporary);
     }
     replaced
 }
 
 /// Ignores that an operator or logrotate has just removed a file.
-fn unless_gone(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -196,7 +204,7 @@ mod tests {
 
     /// Returns the numbers with which the lines of a log end, the oldest first.
     fn numbers(log: &Path) -> Vec<u32> {
-        let older = rotated(log).unwrap().into_iter().rev().map(|file| file.path(log));
+        let older = rotated_files(log).unwrap().into_iter().rev().map(|file| file.path(log));
         let files = older.chain([log.to_owned()]);
         let text: String = files.map(|path| fs::read_to_string(path).unwrap_or_default()).collect();
         let number = |line: &str| {

@@ -27,7 +27,7 @@ use tracing::error;
 
 use super::{
     event::{Event, JsonLine, Record},
-    line::main_line,
+    line::push_main_line,
     rotation::{self, Share},
 };
 
@@ -47,11 +47,12 @@ const LOG_REOPEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that the writer shares with those who log.
 #[derive(Debug, Default)]
-pub(super) struct Signals {
+pub(super) struct SharedState {
     /// Whether to reopen the files (SIGHUP).
     pub(super) reopen: AtomicBool,
     /// Number of events that were lost because the queue was full.
     pub(super) lost: AtomicU64,
+    /// Number of refusals that were logged since the start.
     pub(super) rejections: AtomicU64,
 }
 
@@ -68,7 +69,7 @@ pub(super) struct Writer {
     pub(super) node: u64,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) events: mpsc::Receiver<Entry>,
-    pub(super) signals: Arc<Signals>,
+    pub(super) shared: Arc<SharedState>,
     pub(super) main: LogFile,
     pub(super) json: LogFile,
     /// Gets a copy of the events of the help desk and the console, which are kept for longer.
@@ -97,18 +98,18 @@ impl Writer {
             let mut next = Some(first);
             while let Some(entry) = next {
                 match entry {
-                    Entry::Event(record) => self.render(&record, &mut main, &mut json),
+                    Entry::Event(record) => self.add_to_batches(&record, &mut main, &mut json),
                     Entry::End => ended = true,
                 }
                 is_batch_full = main.len() > LOG_BATCH_BYTES_MAX;
                 next = if ended || is_batch_full { None } else { self.events.try_recv().ok() };
             }
 
-            let lost = self.signals.lost.swap(0, Ordering::Relaxed);
+            let lost = self.shared.lost.swap(0, Ordering::Relaxed);
             if lost > 0 {
                 let event = Event::Lost { count: lost };
                 let record = Record { time: self.clock.now(), event };
-                self.render(&record, &mut main, &mut json);
+                self.add_to_batches(&record, &mut main, &mut json);
             }
 
             self.reopen_if_due(&mut last_reopen_check);
@@ -118,11 +119,11 @@ impl Writer {
     }
 
     /// Appends an event to both batches. An audit event is also written to its own file at once.
-    fn render(&mut self, record: &Record, main: &mut String, json: &mut Vec<u8>) {
+    fn add_to_batches(&mut self, record: &Record, main: &mut String, json: &mut Vec<u8>) {
         let Record { time, event } = record;
         main.push_str(self.stamps.log_time(*time));
         main.push(' ');
-        main_line(main, event);
+        push_main_line(main, event);
         main.push('\n');
 
         let start = json.len();
@@ -141,9 +142,10 @@ impl Writer {
 
     /// Checks for renamed files after SIGHUP, or if the last check was long enough ago.
     fn reopen_if_due(&mut self, last_reopen_check: &mut Instant) {
-        let asked = self.signals.reopen.swap(false, Ordering::Relaxed);
+        let is_requested = self.shared.reopen.swap(false, Ordering::Relaxed);
         let now = self.clock.instant();
-        if asked || now.saturating_duration_since(*last_reopen_check) >= LOG_REOPEN_INTERVAL {
+        if is_requested || now.saturating_duration_since(*last_reopen_check) >= LOG_REOPEN_INTERVAL
+        {
             *last_reopen_check = now;
             self.main.reopen_if_moved();
             self.json.reopen_if_moved();
@@ -215,6 +217,7 @@ impl LogFile {
         {
             self.report_error(&why);
         }
+        // Enforcing the limit may have rotated the open file.
         if self.share.is_some() && self.open.is_some() {
             self.reopen_if_moved();
         }
@@ -223,7 +226,8 @@ impl LogFile {
     /// Appends whole lines. An error must not stop mail, so it is only counted, and reported once.
     fn append(&mut self, lines: &[u8]) {
         let Some(share) = self.share else { return self.write_lines(lines) };
-        // The lines are dropped, because the limit may be what leaves space for the queue.
+        // If rotation fails, the lines are dropped rather than written beyond the limit, because
+        // the mail queue may need that disk space.
         if let Err(why) = self.append_within(share, lines) {
             counter!("ppsw_maillog_errors_total").increment(1);
             self.report_error(&why);
@@ -239,15 +243,15 @@ impl LogFile {
             };
             // A torn line needs one more byte to end it.
             let used = size + u64::from(self.ends_mid_line && size > 0);
-            let mut length = share.fitting(used, lines);
+            let mut length = share.fitting_bytes(used, lines);
             if length > 0 {
                 if size == 0 {
                     share.make_room(&self.path, length as u64)?;
                 }
                 self.write_lines(&lines[..length]);
-            } else if share.fitting(0, lines) == 0 {
+            } else if share.fitting_bytes(0, lines) == 0 {
                 // The next line would not even fit into an empty file, so it is skipped.
-                length = rotation::first_line(lines);
+                length = rotation::first_line_length(lines);
                 counter!("ppsw_maillog_errors_total").increment(1);
                 let why = format!("an event of {length} bytes does not fit; raise log_max_bytes");
                 self.report_error(&io::Error::other(why));
@@ -285,7 +289,8 @@ impl LogFile {
 
     /// Logs only the first error after a successful write.
     fn report_error(&mut self, why: &io::Error) {
-        if !std::mem::replace(&mut self.is_failing, true) {
+        if !self.is_failing {
+            self.is_failing = true;
             error!(path = %self.path.display(), "cannot write the mail log; mail is still processed: {why}");
         }
     }

@@ -17,8 +17,9 @@ use tower::service_fn;
 use tracing::{info, warn};
 
 /// Paths of the two calls in OTLP.
-pub(super) const METRICS: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
-pub(super) const SPANS: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+pub(super) const METRICS_PATH: &str =
+    "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";
+pub(super) const SPANS_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 /// Time for one request, including a new connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -42,12 +43,12 @@ pub fn check(address: &str) -> Result<(), AddressError> {
     endpoint(address).map(drop)
 }
 
-fn is_collector(uri: &Uri) -> bool {
+fn is_collector_uri(uri: &Uri) -> bool {
     uri.scheme_str() == Some("http") && uri.port().is_some() && uri.path() == "/"
 }
 
 fn endpoint(address: &str) -> Result<Endpoint, AddressError> {
-    let uri = address.parse().ok().filter(is_collector);
+    let uri = address.parse().ok().filter(is_collector_uri);
     let uri = uri.ok_or_else(|| AddressError(address.to_owned()))?;
     Ok(Endpoint::from(uri).timeout(REQUEST_TIMEOUT))
 }

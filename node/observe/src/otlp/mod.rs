@@ -1,7 +1,8 @@
-//! Sends metrics and traces to a collector of OpenTelemetry (OTLP over gRPC), if `ppswd.toml` names one.
+//! Sends metrics and traces to a collector of OpenTelemetry (OTLP over gRPC), if `ppswd.toml` names
+//! one.
 //!
-//! Nothing waits for the collector: spans that do not fit into its queue, or that it does not take, are
-//! lost and counted. It uses no crate of OpenTelemetry, because the messages are few
+//! Nothing waits for the collector: spans that do not fit into its queue, or that it does not take,
+//! are lost and counted. It uses no crate of OpenTelemetry, because the messages are few
 //! (`proto/proto/otlp.proto`), and such a crate would collect the metrics a second time.
 
 mod collector;
@@ -31,7 +32,7 @@ use collector::Collector;
 const SPANS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Metrics are sent once in this many intervals, which is as often as Prometheus usually scrapes.
-const METRICS_TICKS: u64 = 15;
+const TICKS_PER_METRICS_EXPORT: u64 = 15;
 
 /// The most spans that wait for the collector. That covers some thousand messages, in 10 to 20 MB.
 const SPANS_MAX: usize = 16_384;
@@ -91,40 +92,43 @@ impl Exporter {
         for tick in 0_u64.. {
             ticks.tick().await;
             self.send_spans().await;
-            if tick.is_multiple_of(METRICS_TICKS) {
+            if tick.is_multiple_of(TICKS_PER_METRICS_EXPORT) {
                 self.send_metrics().await;
             }
         }
     }
 
     async fn send_metrics(&mut self) {
-        let times = (nanos(self.started), nanos(self.clock.now()));
+        let times = (unix_nanos(self.started), unix_nanos(self.clock.now()));
         let metrics = samples::metrics(&(self.read_metrics)(), times);
         let scope_metrics = vec![ScopeMetrics { metrics }];
         let resource = Some(self.resource.clone());
         let resource_metrics = vec![ResourceMetrics { resource, scope_metrics }];
-        self.collector.send(collector::METRICS, ExportMetrics { resource_metrics }).await;
+        // A failure needs no retry, because the next export has the current totals.
+        self.collector.send(collector::METRICS_PATH, ExportMetrics { resource_metrics }).await;
     }
 
     /// Sends the spans that wait. Those that arrive meanwhile wait for the next time.
     async fn send_spans(&mut self) {
-        let mut left = self.spans.len();
-        while left > 0 {
+        let mut remaining = self.spans.len();
+        while remaining > 0 {
             let mut spans = Vec::new();
-            let count = self.spans.recv_many(&mut spans, left.min(REQUEST_SPANS_MAX)).await;
-            left -= count;
+            let count = self.spans.recv_many(&mut spans, remaining.min(REQUEST_SPANS_MAX)).await;
+            remaining -= count;
             let resource = Some(self.resource.clone());
             let resource_spans =
                 vec![ResourceSpans { resource, scope_spans: vec![ScopeSpans { spans }] }];
-            if !self.collector.send(collector::SPANS, ExportSpans { resource_spans }).await {
-                lost(count);
+            let is_accepted =
+                self.collector.send(collector::SPANS_PATH, ExportSpans { resource_spans }).await;
+            if !is_accepted {
+                count_lost_spans(count);
             }
         }
     }
 }
 
 /// Counts spans that the collector does not get.
-fn lost(spans: usize) {
+fn count_lost_spans(spans: usize) {
     counter!("ppsw_otlp_lost_spans_total").increment(spans as u64);
 }
 
@@ -135,7 +139,7 @@ fn resource(node: Node<'_>) -> Resource {
         attribute("service.version", env!("CARGO_PKG_VERSION")),
         attribute("service.instance.id", node.name),
         attribute("host.name", node.name),
-        number("ppsw.node", node.number),
+        integer_attribute("ppsw.node", node.number),
     ];
     Resource { attributes }
 }
@@ -145,13 +149,13 @@ fn attribute(key: &str, value: impl Into<String>) -> KeyValue {
     KeyValue { key: key.to_owned(), value: Some(value) }
 }
 
-fn number(key: &str, value: u64) -> KeyValue {
+fn integer_attribute(key: &str, value: u64) -> KeyValue {
     let value = i64::try_from(value).unwrap_or(i64::MAX);
     KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(Value::IntValue(value)) }) }
 }
 
 /// Nanoseconds since 1970.
-fn nanos(time: UnixMs) -> u64 {
+fn unix_nanos(time: UnixMs) -> u64 {
     time.0.saturating_mul(1_000_000)
 }
 

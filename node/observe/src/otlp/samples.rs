@@ -59,9 +59,9 @@ fn empty_metric(text: &str, description: &str) -> Option<Metric> {
 /// Adds a sample to a metric, unless it belongs to another one.
 fn add_sample(metric: &mut Metric, mut sample: Sample<'_>, (start, now): Times) {
     let Some(suffix) = sample.name.strip_prefix(metric.name.as_str()) else { return };
-    // Only buckets have this label.
-    let bound = sample.labels.iter().position(|(name, _)| *name == "le");
-    let bound = bound.map(|at| sample.labels.remove(at).1);
+    // The label `le` is the upper bound of a histogram bucket, and does not become an attribute.
+    let bound_index = sample.labels.iter().position(|(name, _)| *name == "le");
+    let bound = bound_index.map(|at| sample.labels.remove(at).1);
     let attributes: Vec<KeyValue> =
         sample.labels.into_iter().map(|(name, value)| attribute(name, value)).collect();
 
@@ -100,6 +100,7 @@ fn add_to_histogram(point: &mut HistogramPoint, suffix: &str, bound: Option<&str
             // Each bucket of Prometheus includes those before it.
             let before: u64 = point.bucket_counts.iter().sum();
             point.bucket_counts.push((value as u64).saturating_sub(before));
+            // OTLP leaves out the bound of the last bucket, which is `+Inf`.
             point.explicit_bounds.extend(bound.parse::<f64>().ok().filter(|b| b.is_finite()));
         }
         None if suffix == "_sum" => point.sum = Some(value),
@@ -126,7 +127,7 @@ impl<'a> Sample<'a> {
     }
 }
 
-/// Reads a text up to its closing quotation mark, and returns what follows.
+/// Returns the unescaped text before the closing quotation mark, and the rest after that mark.
 fn unquoted(text: &str) -> Option<(String, &str)> {
     let mut value = String::new();
     let mut characters = text.char_indices();

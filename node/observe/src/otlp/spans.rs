@@ -1,7 +1,7 @@
 //! Makes the spans of messages: one for the reception, with its commit, and one for each delivery.
 //!
-//! All spans of a message have a trace id that follows from the message's id, so that every node adds to
-//! the same trace. They contain host names and domains, but no mail addresses.
+//! All spans of a message have a trace id that follows from the message's id, so that every node
+//! adds to the same trace. They contain host names and domains, but no mail addresses.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -11,7 +11,7 @@ use ppsw_proto::otlp::{KeyValue, Link, Span, SpanStatus, span::Kind, span_status
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
-use super::{attribute, lost, nanos, number};
+use super::{attribute, count_lost_spans, integer_attribute, unix_nanos};
 
 /// Takes the spans of messages. The default does nothing with them. Clones share the queue.
 #[derive(Clone, Debug, Default)]
@@ -89,7 +89,7 @@ impl Spans {
         if let Some(queue) = &self.0
             && queue.try_send(span).is_err()
         {
-            lost(1);
+            count_lost_spans(1);
         }
     }
 }
@@ -99,10 +99,10 @@ impl Spans {
 fn arrival_spans(arrival: &Arrival<'_>) -> Vec<Span> {
     let Arrival { id, at, origin, elapsed, commit, .. } = *arrival;
     let ids = TraceIds::for_message(id);
-    let mut attributes = about(id, "receive", arrival.recipients);
-    attributes.push(number("messaging.message.envelope.size", arrival.size));
+    let mut attributes = message_attributes(id, "receive", arrival.recipients);
+    attributes.push(integer_attribute("messaging.message.envelope.size", arrival.size));
     if let Ok(client) = origin.client.parse() {
-        attributes.extend(peer("client.address", "client.port", client));
+        attributes.extend(peer_attributes("client.address", "client.port", client));
     }
     if !origin.personality.is_empty() {
         attributes.push(attribute("ppsw.personality", origin.personality.as_str()));
@@ -119,7 +119,7 @@ fn arrival_spans(arrival: &Arrival<'_>) -> Vec<Span> {
         kind: kind.into(),
         attributes,
         links: links.into_iter().collect(),
-        ..span(name, &ids, at, elapsed)
+        ..base_span(name, &ids, at, elapsed)
     };
     if commit.is_zero() {
         return vec![received];
@@ -129,14 +129,14 @@ fn arrival_spans(arrival: &Arrival<'_>) -> Vec<Span> {
         span_id: random_id(),
         parent_span_id: ids.root.clone(),
         kind: Kind::Internal.into(),
-        ..span("commit", &ids, at, commit)
+        ..base_span("commit", &ids, at, commit)
     };
     vec![received, committed]
 }
 
 fn delivery_span(delivery: &Delivery<'_>) -> Span {
     let ids = TraceIds::for_message(delivery.id);
-    let mut attributes = about(delivery.id, "send", delivery.recipients);
+    let mut attributes = message_attributes(delivery.id, "send", delivery.recipients);
     attributes.extend([
         attribute("messaging.destination.name", delivery.domain),
         attribute("ppsw.router", delivery.router),
@@ -144,9 +144,9 @@ fn delivery_span(delivery: &Delivery<'_>) -> Span {
     ]);
     if let Some((name, address)) = delivery.host {
         attributes.push(attribute("server.address", name));
-        attributes.extend(peer("network.peer.address", "network.peer.port", address));
+        attributes.extend(peer_attributes("network.peer.address", "network.peer.port", address));
     }
-    let failed = delivery.error.as_ref().map(|_| SpanStatus { code: Code::Error.into() });
+    let status = delivery.error.as_ref().map(|_| SpanStatus { code: Code::Error.into() });
     attributes.extend(delivery.error.iter().map(|error| attribute("error.type", error.as_str())));
 
     Span {
@@ -154,13 +154,14 @@ fn delivery_span(delivery: &Delivery<'_>) -> Span {
         parent_span_id: ids.root.clone(),
         kind: Kind::Client.into(),
         attributes,
-        status: failed,
-        ..span("deliver", &ids, delivery.at, delivery.elapsed)
+        status,
+        ..base_span("deliver", &ids, delivery.at, delivery.elapsed)
     }
 }
 
-fn span(name: &str, ids: &TraceIds, end: UnixMs, elapsed: Duration) -> Span {
-    let end = nanos(end);
+/// Returns a span that has only its name, trace id and times. The caller fills in the rest.
+fn base_span(name: &str, ids: &TraceIds, end: UnixMs, elapsed: Duration) -> Span {
+    let end = unix_nanos(end);
     let elapsed = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
     Span {
         trace_id: ids.trace.clone(),
@@ -172,17 +173,17 @@ fn span(name: &str, ids: &TraceIds, end: UnixMs, elapsed: Duration) -> Span {
 }
 
 /// Attributes that OpenTelemetry defines for messages, and the number of recipients.
-fn about(message: MessageId, operation: &str, recipients: usize) -> Vec<KeyValue> {
+fn message_attributes(message: MessageId, operation: &str, recipients: usize) -> Vec<KeyValue> {
     vec![
         attribute("messaging.system", "smtp"),
         attribute("messaging.operation.type", operation),
         attribute("messaging.message.id", message.to_string()),
-        number("ppsw.recipients", recipients as u64),
+        integer_attribute("ppsw.recipients", recipients as u64),
     ]
 }
 
-fn peer(address_key: &str, port_key: &str, peer: SocketAddr) -> [KeyValue; 2] {
-    [attribute(address_key, peer.ip().to_string()), number(port_key, peer.port().into())]
+fn peer_attributes(address_key: &str, port_key: &str, peer: SocketAddr) -> [KeyValue; 2] {
+    [attribute(address_key, peer.ip().to_string()), integer_attribute(port_key, peer.port().into())]
 }
 
 fn random_id() -> Bytes {

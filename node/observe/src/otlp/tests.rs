@@ -28,7 +28,7 @@ impl Requests {
     }
 
     fn spans(&self) -> Vec<Span> {
-        let requests = self.of::<ExportSpans>(collector::SPANS);
+        let requests = self.of::<ExportSpans>(collector::SPANS_PATH);
         let resources = requests.into_iter().flat_map(|request| request.resource_spans);
         let scopes = resources.flat_map(|resource| resource.scope_spans);
         scopes.flat_map(|scope| scope.spans).collect()
@@ -98,7 +98,7 @@ async fn collector_gets_metrics_and_one_trace_for_each_message() {
 
     let all = async {
         while requests.spans().len() < 4
-            || requests.of::<ExportMetrics>(collector::METRICS).is_empty()
+            || requests.of::<ExportMetrics>(collector::METRICS_PATH).is_empty()
         {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -123,7 +123,7 @@ async fn collector_gets_metrics_and_one_trace_for_each_message() {
     assert_ne!(report.trace_id, receive.trace_id);
     assert_eq!(report.links[0].trace_id, receive.trace_id);
 
-    let metrics = requests.of::<ExportMetrics>(collector::METRICS).remove(0).resource_metrics;
+    let metrics = requests.of::<ExportMetrics>(collector::METRICS_PATH).remove(0).resource_metrics;
     let resource = metrics[0].resource.as_ref().unwrap();
     assert_eq!(text(&resource.attributes, "service.instance.id"), "ppsw-2.example");
     let metric = &metrics[0].scope_metrics[0].metrics[0];

@@ -21,7 +21,7 @@ const CONDITION_BYTES_MAX: usize = 1_000;
 /// The most messages and refusals that a search for a web page finds.
 const HITS_MAX: usize = 1_000;
 
-/// Most refusals that a node sends. A request for candidates of messages has a higher limit.
+/// The most refusals that a node sends, even if the request allows more messages than that.
 const REFUSALS_MAX: usize = 10_000;
 
 /// The text of a condition is empty or too long.
@@ -46,16 +46,17 @@ pub(super) fn for_request(
 ) -> Result<Vec<(IdField, Query)>, InvalidCondition> {
     let conditions = Arc::new(Conditions::new(request)?);
     if request.quick {
-        return Ok(vec![(IdField::Addressed, for_web_page(request, conditions))]);
+        return Ok(vec![(IdField::Addressed, web_page_query(request, conditions))]);
     }
 
-    let about_arrival =
+    let has_arrival_condition =
         request.user.is_some() || request.client.is_some() || request.message_id.is_some();
+    let wants_messages = !request.not_accepted;
     let mut queries = Vec::new();
-    if !request.not_accepted && about_arrival {
+    if wants_messages && has_arrival_condition {
         queries.push((IdField::Arrived, arrival_query(request, Arc::clone(&conditions))));
     }
-    if !request.not_accepted && (request.recipient.is_some() || !about_arrival) {
+    if wants_messages && (request.recipient.is_some() || !has_arrival_condition) {
         queries.push((IdField::Addressed, address_query(request, Arc::clone(&conditions))));
     }
     if request.rejected && request.ids.is_empty() && request.message_id.is_none() {
@@ -70,14 +71,14 @@ fn message_query(
     needle: Option<Needle>,
     matches: impl Fn(&Event) -> bool + Send + Sync + 'static,
 ) -> Query {
-    // An id has only whole seconds.
-    let first = request.since_ms / 1_000 * 1_000;
-    let last = if request.until_ms == 0 { u64::MAX } else { request.until_ms };
+    // A message id records its time in whole seconds, so the start of the period is rounded down.
+    let first_ms = request.since_ms / 1_000 * 1_000;
+    let last_ms = if request.until_ms == 0 { u64::MAX } else { request.until_ms };
     Query {
         finds_messages: true,
         finds_refusals: false,
         ids: request.ids.iter().cloned().collect(),
-        period: first..=last,
+        period: first_ms..=last_ms,
         tokens: Vec::new(),
         needle: needle.unwrap_or_else(|| Needle::new("")),
         matches: Box::new(matches),
@@ -104,7 +105,7 @@ fn arrival_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Que
 fn address_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
     let needle = if let Some(pattern) = conditions.recipient.as_ref().or(conditions.sender.as_ref())
     {
-        Some(needle(pattern))
+        Some(pattern_needle(pattern))
     } else if let [id] = request.ids.as_slice() {
         Some(Needle::new(id))
     } else {
@@ -136,7 +137,8 @@ fn refusal_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Que
 }
 
 /// Returns a query for the messages and refusals of which a single event matches all conditions.
-fn for_web_page(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+fn web_page_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Query {
+    // A party is one person, whose sent and received mail the page shows.
     let party = request.party.clone().map(|party| {
         let pb::Party { users, addresses, personalities, delimiters } = party;
         Party { users, addresses, personalities, delimiters }
@@ -151,7 +153,10 @@ fn for_web_page(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Quer
         let patterns = [&conditions.message_id, &conditions.recipient, &conditions.sender]
             .into_iter()
             .flatten();
-        (Vec::from_iter(conditions.rarest_token()), patterns.map(needle).max_by_key(Needle::len))
+        (
+            Vec::from_iter(conditions.rarest_token()),
+            patterns.map(pattern_needle).max_by_key(Needle::len),
+        )
     };
 
     let query = message_query(request, needle, move |event| {
@@ -192,8 +197,8 @@ impl Conditions {
 
     /// Returns the longest text that a line must have to match the client and these patterns.
     fn needle_with_client(&self, patterns: [&Option<Pattern>; 3]) -> Option<Needle> {
-        let of_client = self.client.as_ref().and_then(ClientCondition::needle);
-        let needles = patterns.into_iter().flatten().map(needle).chain(of_client);
+        let client_needle = self.client.as_ref().and_then(ClientCondition::needle);
+        let needles = patterns.into_iter().flatten().map(pattern_needle).chain(client_needle);
         needles.max_by_key(Needle::len).filter(|needle| !needle.is_empty())
     }
 
@@ -216,6 +221,7 @@ impl Conditions {
         Some(Token::domain(domain))
     }
 
+    /// Whether an event meets the conditions on the user, the Message-ID and the client.
     fn match_origin(&self, event: &Event) -> bool {
         self.user.as_ref().is_none_or(|user| user.matches(&event.authenticated))
             && self
@@ -285,7 +291,7 @@ fn is_exact(pattern: &str) -> bool {
 }
 
 /// Returns a text that every line has whose field matches the pattern.
-fn needle(pattern: &Pattern) -> Needle {
+fn pattern_needle(pattern: &Pattern) -> Needle {
     match pattern.text() {
         // The empty address has no text of its own.
         "<>" => Needle::new("\"sender\":\"\""),

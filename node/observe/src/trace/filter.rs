@@ -61,20 +61,20 @@ impl Filter {
             text => Some(network("--client", text).map_err(FilterError::InvalidClient)?),
         };
         // A request that names neither direction selects both.
-        let both = request.incoming == request.outgoing;
-        let outgoing = both || request.outgoing;
+        let selects_both = request.incoming == request.outgoing;
+        let outgoing = selects_both || request.outgoing;
         if client.is_some() && request.outgoing && !request.incoming {
             return Err(FilterError::ClientWithOutgoing);
         }
 
         Ok(Self {
-            incoming: both || request.incoming,
+            incoming: selects_both || request.incoming,
             // A session with a next hop has no client.
             outgoing: outgoing && client.is_none(),
             client,
-            host: pattern("host", &request.host)?,
-            sender: pattern("sender", &request.sender)?,
-            recipient: pattern("recipient", &request.recipient)?,
+            host: parse_pattern("host", &request.host)?,
+            sender: parse_pattern("sender", &request.sender)?,
+            recipient: parse_pattern("recipient", &request.recipient)?,
         })
     }
 
@@ -84,11 +84,11 @@ impl Filter {
     }
 
     pub(super) fn matches(&self, facts: &SessionFacts<'_>) -> bool {
-        let wanted = match facts.direction {
+        let is_direction_selected = match facts.direction {
             Direction::In => self.incoming,
             Direction::Out => self.outgoing,
         };
-        wanted
+        is_direction_selected
             && self.client.is_none_or(|net| net.contains(&facts.peer))
             && self.host.as_ref().is_none_or(|host| matches_peer(host, facts))
             && matches_address(self.sender.as_ref(), facts.sender)
@@ -110,7 +110,7 @@ fn matches_address(pattern: Option<&Pattern>, address: Option<&str>) -> bool {
 }
 
 /// Reads the pattern of an option. An empty text means that the option is not set.
-fn pattern(option: &'static str, text: &str) -> Result<Option<Pattern>, FilterError> {
+fn parse_pattern(option: &'static str, text: &str) -> Result<Option<Pattern>, FilterError> {
     if text.len() > TRACE_PATTERN_BYTES_MAX {
         return Err(FilterError::PatternTooLong { option });
     }

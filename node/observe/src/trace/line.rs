@@ -45,29 +45,30 @@ pub(super) enum Step<'a> {
     Other,
 }
 
-/// Formats a command of either end. `auth` records that the session had an AUTH command: from then
-/// on, lines with unknown verbs may be responses to it.
-pub(super) fn command(line: &[u8], auth: &mut bool) -> String {
+/// Formats a command of either end. `has_seen_auth` records that the session had an AUTH command:
+/// from then on, lines with unknown verbs may be responses to it.
+pub(super) fn command(line: &[u8], has_seen_auth: &mut bool) -> String {
     let text = String::from_utf8_lossy(line);
     let text = text.trim();
     let mut words = text.split([' ', '\t']).filter(|word| !word.is_empty());
     let verb = words.next().unwrap_or_default();
 
     if strip_verb(text, "AUTH").is_some() {
-        *auth = true;
-        let given = words.next();
-        let known = given.filter(|word| MECHANISMS.iter().any(|m| m.eq_ignore_ascii_case(word)));
-        let has_secret = words.next().is_some() || given.is_some() != known.is_some();
+        *has_seen_auth = true;
+        let argument = words.next();
+        let mechanism =
+            argument.filter(|word| MECHANISMS.iter().any(|m| m.eq_ignore_ascii_case(word)));
+        let has_secret = words.next().is_some() || (argument.is_some() && mechanism.is_none());
 
         let mut shown = vec!["AUTH"];
-        shown.extend(known);
+        shown.extend(mechanism);
         if has_secret {
             shown.push(SECRET);
         }
         return shown.join(" ");
     }
 
-    if *auth && !VERBS.iter().any(|known| known.eq_ignore_ascii_case(verb)) {
+    if *has_seen_auth && !VERBS.iter().any(|known| known.eq_ignore_ascii_case(verb)) {
         return SECRET.to_owned();
     }
     printable(text)
@@ -86,9 +87,9 @@ pub(super) fn printable(text: &str) -> String {
 /// Recognizes MAIL and RCPT.
 pub(super) fn step(line: &str) -> Step<'_> {
     if let Some(argument) = strip_verb(line, "MAIL FROM:") {
-        Step::Mail(path(argument))
+        Step::Mail(path_address(argument))
     } else if let Some(argument) = strip_verb(line, "RCPT TO:") {
-        Step::Rcpt(path(argument))
+        Step::Rcpt(path_address(argument))
     } else {
         Step::Other
     }
@@ -101,11 +102,12 @@ fn strip_verb<'a>(line: &'a str, verb: &str) -> Option<&'a str> {
 }
 
 /// Returns the address in a path, without the source route (RFC 5321 §4.1.1.3).
-fn path(text: &str) -> &str {
+fn path_address(text: &str) -> &str {
     let text = text.trim_start();
     let Some(inner) = text.strip_prefix('<') else {
         return text.split(' ').next().unwrap_or_default();
     };
+    // A quoted local part may itself contain `>`.
     let quoted = inner.starts_with('"');
     let end = if quoted { inner.rfind('>') } else { inner.find('>') };
     let inner = end.map_or(inner, |end| &inner[..end]);

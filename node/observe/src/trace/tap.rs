@@ -28,9 +28,9 @@ pub struct Tap {
     /// Number of the session; 0 if it has none yet.
     number: u64,
     /// Whether the session has had a line, watched or not.
-    begun: bool,
+    has_begun: bool,
     /// Whether the trace has seen an AUTH command, after which unknown lines may be secrets.
-    auth: bool,
+    has_seen_auth: bool,
     /// Bytes of content that have not been reported yet.
     octets: u64,
     recent: Option<Box<RecentLines>>,
@@ -44,19 +44,20 @@ impl Tap {
             direction,
             peer,
             number: 0,
-            begun: false,
-            auth: false,
+            has_begun: false,
+            has_seen_auth: false,
             octets: 0,
             recent: None,
         }
     }
 
-    /// Whether anybody watches. Call this before each line.
+    /// Whether anybody watches. Call this before each line: if nobody does, it notes that the
+    /// session has begun, and drops the lines that were kept for an earlier trace.
     pub fn is_on(&mut self) -> bool {
-        if self.tracer.watching() != 0 {
+        if self.tracer.watch_period() != 0 {
             return true;
         }
-        self.begun = true;
+        self.has_begun = true;
         if self.recent.is_some() {
             self.recent = None;
         }
@@ -65,7 +66,7 @@ impl Tap {
 
     /// Records a command from the client.
     pub fn heard(&mut self, names: Names<'_>, command: &[u8]) {
-        let text = line::command(command, &mut self.auth);
+        let text = line::command(command, &mut self.has_seen_auth);
         self.record(names, Way::Heard, text);
     }
 
@@ -82,7 +83,7 @@ impl Tap {
     /// Records commands that we send, each with its line end.
     pub fn said(&mut self, names: Names<'_>, commands: &[u8]) {
         for command in lines(commands) {
-            let text = line::command(command, &mut self.auth);
+            let text = line::command(command, &mut self.has_seen_auth);
             self.record(names, Way::Said, text);
         }
     }
@@ -141,40 +142,46 @@ impl Tap {
 
     /// Adds a line to the recent ones, and passes it to the watchers whose filters match.
     fn record(&mut self, names: Names<'_>, way: Way, text: String) {
-        let watching = self.tracer.watching();
-        // Lines from before a pause in the watching are dropped, because those in between are missing.
-        let fresh = self.recent.as_ref().is_none_or(|recent| recent.watching != watching);
+        let watch_period = self.tracer.watch_period();
+        // Lines from before a pause in the watching are dropped, because those in between are
+        // missing.
+        let needs_new_buffer =
+            self.recent.as_ref().is_none_or(|recent| recent.watch_period != watch_period);
         if self.number == 0 {
             self.number = self.tracer.number_session();
         }
 
         let mut late_note = None;
-        if fresh && std::mem::replace(&mut self.begun, true) {
+        let has_missed_lines = needs_new_buffer && self.has_begun;
+        if needs_new_buffer {
+            self.has_begun = true;
+        }
+        if has_missed_lines {
             let text = "the session began before the trace".to_owned();
             late_note = Some(self.trace_line(names, Way::Note, text));
         }
         let line = self.trace_line(names, way, text);
 
         let recent = match &mut self.recent {
-            Some(recent) if !fresh => recent,
-            recent => recent.insert(Box::new(RecentLines::new(watching))),
+            Some(recent) if !needs_new_buffer => recent,
+            recent => recent.insert(Box::new(RecentLines::new(watch_period))),
         };
         if let Some(note) = late_note {
             recent.push(note);
         }
 
         let watches = self.tracer.watches();
-        let command = match self.direction {
+        let is_command = match self.direction {
             Direction::In => way == Way::Heard,
             Direction::Out => way == Way::Said,
         };
         // Take the address from the line, although that may be truncated: longer addresses are
         // refused.
         let text = line.text.clone();
-        let step = if command { line::step(&text) } else { Step::Other };
+        let step = if is_command { line::step(&text) } else { Step::Other };
         let recipient = match step {
             Step::Mail(sender) => {
-                recent.begin(sender, &watches);
+                recent.begin_transaction(sender, &watches);
                 None
             }
             Step::Rcpt(recipient) => Some(recipient),
@@ -182,12 +189,13 @@ impl Tap {
         };
         recent.push(line);
 
+        // The sender is copied because `send_to_watchers` borrows the buffer mutably.
         let sender = recent.sender.clone();
         let sender = sender.as_deref();
         let Self { direction, peer, .. } = *self;
         let facts = SessionFacts { direction, peer, names, sender, recipient };
         if let Some(recent) = &mut self.recent {
-            recent.show(&watches, &facts);
+            recent.send_to_watchers(&watches, &facts);
         }
     }
 }

@@ -175,13 +175,13 @@ async fn session_keeps_limited_lines_and_reports_dropped_ones() {
 #[tokio::test(start_paused = true)]
 async fn traces_end_and_are_limited() {
     let tracer = Tracer::default();
-    assert_eq!(tracer.watching(), 0);
+    assert_eq!(tracer.watch_period(), 0);
     let begin = tokio::time::Instant::now();
     let mut forgotten = tracer.watch(&request(|_| ())).unwrap();
     assert_eq!(forgotten.next().await, None);
     assert!(begin.elapsed() >= TRACE_TIME && begin.elapsed() < 2 * TRACE_TIME);
     drop(forgotten);
-    assert_eq!(tracer.watching(), 0);
+    assert_eq!(tracer.watch_period(), 0);
     let long = request(|it| it.for_ms = TRACE_TIME_MAX.as_millis() as u64 + 1);
     let error = tracer.watch(&long).err().unwrap();
     assert!(error.contains("at most 4h"), "{error}");

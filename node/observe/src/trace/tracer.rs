@@ -3,6 +3,8 @@
 //! Each running trace is a [`Watch`], which has a filter and a bounded channel. Sessions put their
 //! matching lines into that channel, and the operator reads them as a stream of pages. A slow
 //! operator loses lines, and never delays a session.
+//!
+//! A *watch period* lasts from the start of a first trace until no trace is left.
 
 use std::{
     sync::{
@@ -49,9 +51,9 @@ pub struct Tracer(Arc<Inner>);
 struct Inner {
     /// 0 while nobody watches. Otherwise identifies the current period of watching, so that
     /// sessions recognize lines that they kept in an earlier one.
-    watching: AtomicU64,
-    /// Number of sessions that have a number.
-    sessions: AtomicU64,
+    watch_period: AtomicU64,
+    /// Sessions are numbered from 1, when their first line is traced.
+    last_session_number: AtomicU64,
     registry: Mutex<Registry>,
 }
 
@@ -85,7 +87,7 @@ impl Tracer {
         let filter = Filter::new(request).map_err(|error| error.to_string())?;
         let time = trace_duration(request.for_ms).map_err(|error| error.to_string())?;
 
-        let (lines, waiting) = mpsc::channel(TRACE_LINES_WAITING);
+        let (lines, receiver) = mpsc::channel(TRACE_LINES_WAITING);
         let watch = {
             let mut registry = self.registry();
             if registry.watches.len() >= TRACES_MAX {
@@ -98,28 +100,29 @@ impl Tracer {
                 Arc::new(Watch { id: registry.last_id, filter, lines, lost: AtomicU64::new(0) });
             Arc::make_mut(&mut registry.watches).push(Arc::clone(&watch));
             if registry.watches.len() == 1 {
-                self.0.watching.store(registry.last_id, Ordering::Relaxed);
+                self.0.watch_period.store(registry.last_id, Ordering::Relaxed);
             }
             watch
         };
 
         let permit = TracePermit { tracer: self.clone(), watch };
-        let pages = stream::unfold((waiting, permit), |(mut waiting, permit)| async move {
+        let pages = stream::unfold((receiver, permit), |(mut receiver, permit)| async move {
             let mut lines = Vec::new();
             // The permit holds a sender, so the channel never closes.
-            waiting.recv_many(&mut lines, TRACE_PAGE_LINES).await;
-            // If no line waits, none can report the lost ones, so the page does.
-            let quiet = waiting.is_empty();
-            let lost = if quiet { permit.watch.lost.swap(0, Ordering::Relaxed) } else { 0 };
+            receiver.recv_many(&mut lines, TRACE_PAGE_LINES).await;
+            // The next queued line normally carries the count of lost lines. If the channel is
+            // empty, the page carries it instead.
+            let is_drained = receiver.is_empty();
+            let lost = if is_drained { permit.watch.lost.swap(0, Ordering::Relaxed) } else { 0 };
             let page = pb::TracePage { lines, lost, ..pb::TracePage::default() };
-            Some((page, (waiting, permit)))
+            Some((page, (receiver, permit)))
         });
         Ok(pages.take_until(sleep(time)).boxed())
     }
 
     /// Identifies the current period of watching; 0 if nobody watches.
-    pub(super) fn watching(&self) -> u64 {
-        self.0.watching.load(Ordering::Relaxed)
+    pub(super) fn watch_period(&self) -> u64 {
+        self.0.watch_period.load(Ordering::Relaxed)
     }
 
     pub(super) fn watches(&self) -> Arc<Vec<Arc<Watch>>> {
@@ -127,7 +130,7 @@ impl Tracer {
     }
 
     pub(super) fn number_session(&self) -> u64 {
-        self.0.sessions.fetch_add(1, Ordering::Relaxed) + 1
+        self.0.last_session_number.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     fn registry(&self) -> std::sync::MutexGuard<'_, Registry> {
@@ -144,15 +147,15 @@ impl Tracer {
 struct TraceTooLong;
 
 /// Returns how long a trace runs. A request for 0 ms means the default.
-fn trace_duration(asked_ms: u64) -> Result<Duration, TraceTooLong> {
-    let asked = Duration::from_millis(asked_ms);
-    if asked.is_zero() {
+fn trace_duration(requested_ms: u64) -> Result<Duration, TraceTooLong> {
+    let requested = Duration::from_millis(requested_ms);
+    if requested.is_zero() {
         return Ok(TRACE_TIME);
     }
-    if asked > TRACE_TIME_MAX {
+    if requested > TRACE_TIME_MAX {
         return Err(TraceTooLong);
     }
-    Ok(asked)
+    Ok(requested)
 }
 
 /// A permit for a trace. Dropping it ends the trace.
@@ -167,16 +170,16 @@ impl Drop for TracePermit {
         let mut registry = self.tracer.registry();
         Arc::make_mut(&mut registry.watches).retain(|watch| watch.id != self.watch.id);
         if registry.watches.is_empty() {
-            self.tracer.0.watching.store(0, Ordering::Relaxed);
+            self.tracer.0.watch_period.store(0, Ordering::Relaxed);
         }
     }
 }
 
 impl Watch {
-    /// Queues a line, or counts it as lost. Never waits. `more_lost` is the number of lines before
-    /// it that the session itself has dropped.
-    pub(super) fn send(&self, line: &pb::TraceLine, more_lost: u64) {
-        let lost = self.lost.swap(0, Ordering::Relaxed) + more_lost;
+    /// Queues a line, or counts it as lost. Never waits. `dropped_before` is the number of lines
+    /// before it that the session itself has dropped.
+    pub(super) fn send(&self, line: &pb::TraceLine, dropped_before: u64) {
+        let lost = self.lost.swap(0, Ordering::Relaxed) + dropped_before;
         if self.lines.try_send(pb::TraceLine { lost, ..line.clone() }).is_err() {
             self.lost.fetch_add(lost + 1, Ordering::Relaxed);
         }

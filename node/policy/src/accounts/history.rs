@@ -1,7 +1,11 @@
 //! The people who have held an address.
 //!
-//! A record belongs to a person, and never moves. A later owner of a name is another person, so a
-//! departure destroys nothing and can be undone. Most addresses have no history.
+//! A user's settings (their *record*) are stored under the person's id, not under the address. A
+//! later owner of the address has another id, so a departure destroys nothing and can be undone.
+//! Most addresses have no history.
+//!
+//! A *grant* is a table entry that gives a right to a name, such as an API token. A *push*
+//! activates a new version of the tables, and a *rollback* returns to an earlier one.
 //!
 //! A history is one line of the table [`NAMES`], made of words of the form `NAME=VALUE,VALUE…`:
 //!
@@ -27,7 +31,7 @@ pub(crate) const NAMES: &str = "accounts/names/records";
 pub(crate) const NOBODY: &str = "";
 
 /// Periods and handovers that are kept of one address.
-const KEPT_MAX: usize = 32;
+const ENTRIES_KEPT_MAX: usize = 32;
 
 /// The ways in which the tables know a person.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +45,8 @@ pub(crate) struct AccountPresence {
 }
 
 impl AccountPresence {
-    /// Whether somebody is still here. With a login, the mailbox may be replaced by a redirection.
+    /// Whether a person still has everything that they had `before`. Somebody with a login may lose
+    /// the mailbox, because a redirection can replace it.
     pub(crate) const fn is_still_present(self, before: Self) -> bool {
         (self.has_login || !before.has_login)
             && (self.has_address || !before.has_address)
@@ -65,7 +70,7 @@ pub struct Period {
     pub(crate) presence: AccountPresence,
     /// A digest of their last entry in `users/passwd`, or empty.
     pub(crate) password_digest: String,
-    /// It did not begin with a version, so no rollback undoes it.
+    /// The period was not begun by a new version of the tables, so no rollback undoes it.
     pub(crate) survives_rollback: bool,
     /// A rollback is replacing one owner by another, and meanwhile neither counts.
     pub(crate) is_pending: bool,
@@ -103,7 +108,8 @@ impl Period {
         self.id.ends_with(&format!("/{}", self.since_ms))
     }
 
-    /// Whether 0.5.0 may have ended this period only because the person's password was removed.
+    /// Whether release 0.5.0 may have ended this period only because the person's password was
+    /// removed.
     pub(crate) fn may_have_lost_password(&self) -> bool {
         let had_both = self.presence.has_login && self.presence.has_mailbox;
         had_both && self.until_ms > 0 && self.moved_to.is_none() && self.id != NOBODY
@@ -184,8 +190,8 @@ pub(crate) struct Handover {
 pub(crate) struct LostPassword {
     /// See [`password_digest`].
     pub(crate) digest: String,
-    /// The grants of the owner's application passwords and API tokens. A thief may have made them, so they work only if
-    /// this very password returns, as after a wrong push.
+    /// The grants of the owner's application passwords and API tokens. A thief may have made them,
+    /// so they work only if this very password returns, as after a wrong push.
     pub(crate) credentials: Vec<String>,
 }
 
@@ -226,6 +232,7 @@ impl History {
     /// Returns the person who got the mail of the address at a time, if that is recorded.
     pub(crate) fn id_at(&self, at_ms: u64) -> Option<&str> {
         let period = self.periods.iter().rfind(|it| it.contains(at_ms));
+        // A handover names the person to whom the alias led until then, so the next one applies.
         let handover = self.handovers.iter().find(|it| at_ms < it.at_ms);
         match (period, handover) {
             (Some(period), Some(handover)) if period.contains(handover.at_ms) => Some(&handover.id),
@@ -247,22 +254,24 @@ impl History {
         period.max(handover)
     }
 
-    /// Returns the period that a rename has ended, if nobody has been given the address since. While
-    /// the routers still accept the address, the rename leaves a period of a nominal owner after it.
+    /// Returns the period that a rename has ended, if nobody has been given the address since. If
+    /// the routers still accept the address, the rename adds a period with a placeholder as its
+    /// owner, which is skipped here.
     pub(crate) fn period_ended_by_rename(&self, tables: &Tables) -> Option<&Period> {
         let (last, earlier) = self.periods.split_last()?;
         if last.moved_to.is_some() {
             return Some(last);
         }
         let renamed = earlier.last().filter(|period| period.moved_to.is_some())?;
-        let is_nominal = last.survives_rollback
+        let is_placeholder = last.survives_rollback
             && last.since_ms == renamed.until_ms
             && last.is_of_new_person()
             && !Account::of_record(&last.id).has_record(tables);
-        if is_nominal { Some(renamed) } else { None }
+        if is_placeholder { Some(renamed) } else { None }
     }
 
-    /// Ends the last period, and adds one. Without an id, it is that of a new person.
+    /// Ends the last period, and appends `period`. If its id is empty, it gets the id of a new
+    /// person, `ADDRESS/SINCE`.
     pub(crate) fn begin_period(&mut self, address: &str, mut period: Period) {
         if let Some(last) = self.periods.last_mut() {
             period.since_ms = period.since_ms.max(last.since_ms.saturating_add(1));
@@ -275,7 +284,7 @@ impl History {
         }
         self.periods.push(period);
         // The first period stays, because older forwardings to the address mean that person.
-        if self.periods.len() > KEPT_MAX {
+        if self.periods.len() > ENTRIES_KEPT_MAX {
             self.periods.remove(1);
         }
     }
@@ -285,19 +294,20 @@ impl History {
         if self.handovers.last().is_none_or(|last| last.at_ms != handover.at_ms) {
             self.handovers.push(handover);
         }
-        if self.handovers.len() > KEPT_MAX {
+        if self.handovers.len() > ENTRIES_KEPT_MAX {
             self.handovers.remove(0);
             // The oldest entry now also covers the time of the dropped one, so it must name nobody.
             self.handovers[0].id.clear();
         }
     }
 
-    /// Returns the lost password with which a credential has ended.
+    /// Returns the lost password whose removal has disabled an application password or API token.
     pub(crate) fn lost_with(&self, credential: &str) -> Option<&LostPassword> {
         self.lost_passwords.iter().find(|lost| lost.credentials.iter().any(|it| it == credential))
     }
 
-    /// Returns the digest of the password that was lost last, unless it identifies an earlier owner.
+    /// Returns the digest of the password that was lost last, unless it identifies an earlier
+    /// owner.
     pub(crate) fn last_lost_digest(&self) -> String {
         let last = self.lost_passwords.last().map(|lost| &lost.digest);
         let own =

@@ -22,6 +22,7 @@ pub use validity::{CredentialValidity, Expiry, ValidityUpdate};
 
 use crate::tables::Tables;
 
+/// The table with the password hashes of users.
 pub(crate) const PASSWORDS: &str = "users/passwd";
 
 /// The table whose keys are the members of the help desk.
@@ -51,7 +52,7 @@ impl UserPage {
     pub const ALL: [Self; 5] =
         [Self::Forwarding, Self::Spam, Self::Mail, Self::Lists, Self::Passwords];
 
-    /// The words of `user_pages`. Forwarding is offered by its router instead.
+    /// The values of the option `user_pages`. Forwarding is offered by its router instead.
     pub(crate) const WORDS: [(&str, Self); 4] = [
         ("spam", Self::Spam),
         ("mail", Self::Mail),
@@ -105,6 +106,8 @@ impl Account {
 
     /// Iterates over the ids and the values of all records.
     pub(crate) fn stored(tables: &Tables) -> impl Iterator<Item = (String, &str)> {
+        // The tables of records are named `accounts/XX/records`. The length tells them apart from
+        // the table of histories, `accounts/names/records`.
         let shards = tables.names().filter(|name| {
             name.strip_prefix("accounts/").is_some_and(|rest| rest.len() == "00/records".len())
         });

@@ -21,9 +21,10 @@ pub struct ApplicationPassword {
     pub name: String,
     pub created_ms: u64,
     pub recipients_per_hour: u32,
-    /// The user had a password in `users/passwd` at the time, and this one ends with that entry.
+    /// The user had an entry in `users/passwd` when this password was created, and it stops working
+    /// if that entry is removed.
     pub needs_entry: bool,
-    /// Addresses, and domains as `@DOMAIN`.
+    /// The senders that it may use: addresses, and whole domains as `@DOMAIN`.
     pub senders: Vec<String>,
     pub validity: CredentialValidity,
 }
@@ -34,7 +35,8 @@ impl ApplicationPassword {
         self.hash.get(..ID_DIGITS).unwrap_or(&self.hash)
     }
 
-    /// Returns its name among the credentials of a lost password.
+    /// Returns the name under which an address's history lists this password as disabled, after the
+    /// user's main password was removed.
     pub(crate) fn grant(&self) -> String {
         format!("password#{}", self.id())
     }
@@ -45,11 +47,13 @@ impl ApplicationPassword {
         let Some((local, domain)) = AddrSpec::new(address).parts() else { return false };
         let local = local.to_lowercase();
         let domain = canonical(domain);
-        let base = local.split_once('+').map_or(&*local, |(base, _)| base);
+        let without_suffix =
+            local.split_once('+').map_or(&*local, |(without_suffix, _)| without_suffix);
         for sender in &self.senders {
-            if let Some((own_local, own_domain)) = AddrSpec::new(sender).parts()
-                && own_domain == domain
-                && ["", &*local, base].contains(&own_local)
+            // An entry with an empty local part allows the whole domain.
+            if let Some((allowed_local, allowed_domain)) = AddrSpec::new(sender).parts()
+                && allowed_domain == domain
+                && ["", &*local, without_suffix].contains(&allowed_local)
             {
                 return true;
             }
@@ -57,7 +61,7 @@ impl ApplicationPassword {
         false
     }
 
-    /// Returns `None` if the record is damaged.
+    /// Returns the hourly limit of recipients, or `None` if the stored number is invalid.
     pub(crate) fn rate(&self) -> Option<Rate> {
         Rate::new(self.recipients_per_hour, HOUR)
     }

@@ -25,7 +25,8 @@ pub struct Record {
     /// Whether the user's mail gets tagged return paths. `None`: `users/settings` decides.
     pub tags_sender: Option<bool>,
     pub application_passwords: Vec<ApplicationPassword>,
-    /// Words of a later version, which a change must not remove.
+    /// Words that this release cannot read. They are written back, because a newer one may need
+    /// them.
     unknown_words: Vec<String>,
 }
 
@@ -41,7 +42,7 @@ pub struct Forwarding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnconfirmedForwarding {
     pub forwarding: Forwarding,
-    /// The hash of the key in the link.
+    /// The hash of the secret key in the confirmation link.
     pub confirmation_key_hash: String,
     /// When the link expires.
     pub until_ms: u64,
@@ -53,7 +54,7 @@ impl Record {
     pub fn read(value: &str) -> Self {
         let mut record = Self::default();
         for word in value.split_whitespace() {
-            if record.add(word).is_none() {
+            if record.read_word(word).is_none() {
                 record.unknown_words.push(word.to_owned());
             }
         }
@@ -61,7 +62,7 @@ impl Record {
     }
 
     /// Parses one word into the record. Returns `None` if the word is unknown or malformed.
-    fn add(&mut self, word: &str) -> Option<()> {
+    fn read_word(&mut self, word: &str) -> Option<()> {
         let (name, values) = word.split_once('=')?;
         let mut values = values.split(',').map(unescaped);
         match name {
@@ -134,7 +135,7 @@ impl Record {
         push_word(&mut words, "tag-sender", self.tags_sender.map(format_boolean).as_slice());
 
         for password in &self.application_passwords {
-            let fixed = [
+            let fixed_values = [
                 password.hash.clone(),
                 password.name.clone(),
                 password.created_ms.to_string(),
@@ -146,7 +147,11 @@ impl Record {
             } else {
                 ("password", None)
             };
-            push_word(&mut words, name, &[limits.as_slice(), &fixed, &password.senders].concat());
+            push_word(
+                &mut words,
+                name,
+                &[limits.as_slice(), &fixed_values, &password.senders].concat(),
+            );
         }
 
         words.extend(self.unknown_words.iter().cloned());

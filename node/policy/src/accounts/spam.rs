@@ -7,10 +7,14 @@ use ppsw_mail::{AddrSpec, canonical};
 pub struct SpamChoices {
     /// Mail with a higher score is marked as spam.
     pub junk: Option<i32>,
+    /// The threshold for holding mail in quarantine.
     pub hold: Option<i32>,
+    /// The threshold for rejecting mail.
     pub reject: Option<i32>,
-    /// Addresses, and domains with their subdomains, in canonical form.
+    /// The senders that the user accepts: addresses, and domains with their subdomains, in
+    /// canonical form.
     pub accepted: Vec<String>,
+    /// The senders that the user refuses, in the form of `accepted`.
     pub refused: Vec<String>,
 }
 
@@ -22,13 +26,13 @@ impl SpamChoices {
 
     /// Returns choices that treat these senders as before, and name no others.
     pub(crate) fn restricted_to(&self, senders: &[&str]) -> Self {
-        let accepted = self.keys_of(senders, Self::accepts);
-        let refused = self.keys_of(senders, Self::refuses);
+        let accepted = self.matching_sender_keys(senders, Self::accepts);
+        let refused = self.matching_sender_keys(senders, Self::refuses);
         Self { accepted, refused, ..*self }
     }
 
     /// Returns the keys of the senders that pass a test.
-    fn keys_of(&self, senders: &[&str], test: fn(&Self, &str) -> bool) -> Vec<String> {
+    fn matching_sender_keys(&self, senders: &[&str], test: fn(&Self, &str) -> bool) -> Vec<String> {
         let mut keys = Vec::new();
         for sender in senders {
             if test(self, sender) {
@@ -40,26 +44,26 @@ impl SpamChoices {
 
     /// Whether a sender is accepted. If both lists have an entry, the more specific one counts.
     pub(crate) fn accepts(&self, sender: &str) -> bool {
-        best_match(&self.accepted, sender) > best_match(&self.refused, sender)
+        longest_match_length(&self.accepted, sender) > longest_match_length(&self.refused, sender)
     }
 
     pub(crate) fn refuses(&self, sender: &str) -> bool {
-        best_match(&self.refused, sender).is_some() && !self.accepts(sender)
+        longest_match_length(&self.refused, sender).is_some() && !self.accepts(sender)
     }
 }
 
 /// Returns the length of the longest entry that matches an address, with or without its `+` suffix.
-fn best_match(entries: &[String], address: &str) -> Option<usize> {
+fn longest_match_length(entries: &[String], address: &str) -> Option<usize> {
     let address = AddrSpec::new(address);
     let key = address.key();
     let domain = canonical(address.parts()?.1);
-    let plain = key.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
+    let without_suffix = key.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
     let spellings = AddrSpec::new(&key).other_spellings();
     let mut longest: Option<usize> = None;
     for entry in entries {
         let is_match = *entry == key
             || spellings.iter().any(|spelling| spelling == entry)
-            || Some(entry) == plain.as_ref()
+            || Some(entry) == without_suffix.as_ref()
             || is_within(&domain, entry);
         if is_match {
             longest = longest.max(Some(entry.len()));

@@ -61,29 +61,35 @@ impl CredentialValidity {
     /// Whether a client may use the secret now.
     #[must_use]
     pub fn allows_client(&self, client: IpAddr, now_ms: u64) -> bool {
-        let is_inside = self.networks.iter().any(|it| it.contains(&client.to_canonical()));
-        (is_inside || self.networks.is_empty()) && !self.has_expired(now_ms)
+        let is_in_networks = self.networks.iter().any(|it| it.contains(&client.to_canonical()));
+        (is_in_networks || self.networks.is_empty()) && !self.has_expired(now_ms)
     }
 
-    /// Starts the lifetime again. `longest` is the site's maximum.
-    pub fn renew(&mut self, longest: Option<Duration>, now_ms: u64) {
-        let lifetime = match (self.expiry, longest) {
-            (Some(expiry), Some(longest)) => Some(expiry.lifetime().min(longest)),
+    /// Starts the lifetime again. `lifetime_max` is the site's maximum.
+    pub fn renew(&mut self, lifetime_max: Option<Duration>, now_ms: u64) {
+        let lifetime = match (self.expiry, lifetime_max) {
+            (Some(expiry), Some(lifetime_max)) => Some(expiry.lifetime().min(lifetime_max)),
             (Some(expiry), None) => Some(expiry.lifetime()),
-            (None, _) => longest,
+            (None, _) => lifetime_max,
         };
         self.expiry = lifetime.map(|lifetime| Expiry::after(lifetime, now_ms));
     }
 
-    /// Returns the change that is due, if any: either the lifetime has to be cut to `longest`, the
-    /// site's maximum, or the owner has to be reminded of the expiry.
+    /// Returns the change that is due, if any: either the lifetime has to be cut to `lifetime_max`,
+    /// the site's maximum, or the owner has to be reminded of the expiry.
     #[must_use]
-    pub fn due_update(&self, longest: Option<Duration>, now_ms: u64) -> Option<ValidityUpdate> {
+    pub fn due_update(
+        &self,
+        lifetime_max: Option<Duration>,
+        now_ms: u64,
+    ) -> Option<ValidityUpdate> {
         // A secret that predates the maximum must not stop working before its owner can react.
-        if let Some(longest) = longest {
-            let longest = longest.max(Duration::from_millis(NOTICE_MS));
-            let latest = Expiry::after(longest, now_ms);
-            if self.expiry.is_none_or(|own| own.lifetime() > longest && own.at_ms > latest.at_ms) {
+        if let Some(lifetime_max) = lifetime_max {
+            let lifetime_max = lifetime_max.max(Duration::from_millis(NOTICE_MS));
+            let latest = Expiry::after(lifetime_max, now_ms);
+            if self.expiry.is_none_or(|current| {
+                current.lifetime() > lifetime_max && current.at_ms > latest.at_ms
+            }) {
                 let validity = Self { expiry: Some(latest), ..self.clone() };
                 return Some(ValidityUpdate { validity, expiry_to_announce: None });
             }
@@ -151,17 +157,17 @@ mod tests {
 
     #[test]
     fn new_maximum_leaves_time_for_one_notice() {
-        let longest = Some(Duration::from_millis(DAY_MS));
+        let lifetime_max = Some(Duration::from_millis(DAY_MS));
         let mut validity = CredentialValidity::default();
         let mut steps = Vec::new();
         for day in 100..130 {
-            if let Some(upkeep) = validity.due_update(longest, day * DAY_MS) {
+            if let Some(upkeep) = validity.due_update(lifetime_max, day * DAY_MS) {
                 steps.push((day, upkeep.expiry_to_announce));
                 validity = upkeep.validity;
             }
         }
         assert_eq!(steps, [(100, None), (107, Some(114 * DAY_MS))]);
-        validity.renew(longest, 130 * DAY_MS);
+        validity.renew(lifetime_max, 130 * DAY_MS);
         assert_eq!(validity.expiry.unwrap().at_ms, 131 * DAY_MS);
     }
 }

@@ -17,6 +17,7 @@ pub(super) fn escaped(text: &str) -> String {
     word
 }
 
+/// Reverses [`escaped`]. A `%` that does not begin an escape is kept.
 pub(super) fn unescaped(word: &str) -> String {
     let mut parts = word.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();

@@ -31,7 +31,8 @@ const PERIODS: [Period; 2] = [
 struct Series {
     name: &'static str,
     value: fn(&TrafficSample) -> u64,
-    /// The values of several minutes add up. Otherwise, the highest counts.
+    /// Whether several minutes are combined by adding their values, rather than by taking the
+    /// maximum.
     adds_up: bool,
 }
 
@@ -58,14 +59,19 @@ pub(super) fn markup(samples: &[TrafficSample], now_ms: u64) -> Markup {
 /// Returns the value of each bar for the whole cluster, the oldest first.
 fn bars(samples: &[TrafficSample], series: &Series, period: &Period, now_ms: u64) -> Vec<u64> {
     // Sum the samples of all nodes by minute. The index is the age, so 0 is the current minute.
-    let mut minutes = vec![0_u64; (period.bars * period.minutes_per_bar) as usize];
+    let mut totals_by_minute = vec![0_u64; (period.bars * period.minutes_per_bar) as usize];
     for sample in samples {
         let age = u64::checked_sub(now_ms / MINUTE_MS, sample.minute);
-        if let Some(sum) = age.and_then(|age| minutes.get_mut(usize::try_from(age).ok()?)) {
+        if let Some(sum) = age.and_then(|age| totals_by_minute.get_mut(usize::try_from(age).ok()?))
+        {
             *sum = sum.saturating_add((series.value)(sample));
         }
     }
-    minutes.chunks(period.minutes_per_bar as usize).rev().map(|bar| series.combine(bar)).collect()
+    totals_by_minute
+        .chunks(period.minutes_per_bar as usize)
+        .rev()
+        .map(|bar| series.combine(bar))
+        .collect()
 }
 
 impl Series {
@@ -80,7 +86,8 @@ fn chart(series: &Series, period: &Period, bars: &[u64]) -> Markup {
     let mut path = String::new();
     for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0) {
         let height = BAR_HEIGHT_MIN.max(value.saturating_mul(HEIGHT) / highest);
-        // Writing to a `String` cannot fail.
+        // Start on the baseline, draw up, right and down, and close the rectangle. Writing to a
+        // `String` cannot fail.
         let _ = write!(path, "M{index} {HEIGHT}v-{height}h.85v{height}z");
     }
 

@@ -1,5 +1,5 @@
-//! The status page: the whole cluster as this node sees it. It uses no scripts and no external resources, and its
-//! `Content-Security-Policy` forbids them. It shows no mail addresses.
+//! The status page: the whole cluster as this node sees it. It uses no scripts and no external
+//! resources, and its `Content-Security-Policy` forbids them. It shows no mail addresses.
 
 mod certificates;
 mod charts;
@@ -19,7 +19,7 @@ use sha2::{Digest, Sha256};
 pub(super) const PAGE_REFRESH: Duration = Duration::from_secs(10);
 
 /// The query with which the page does not reload. Readers must be able to stop that (WCAG 2.2.1).
-pub(super) const PAUSED: &str = "refresh=off";
+pub(super) const NO_REFRESH_QUERY: &str = "refresh=off";
 
 const STYLE: &str = include_str!("page.css");
 
@@ -31,10 +31,11 @@ pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// Renders the page. `reasons` are those of `/readyz` and current; the view may be a few seconds old.
-pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
+/// Renders the page. `not_ready_reasons` is the current answer of `/readyz`, whereas `view` may be
+/// a few seconds old. `refreshes` says whether the browser is told to reload the page.
+pub(super) fn render(not_ready_reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
     let flow = view.status.flow.clone().map(Flow::from);
-    let cluster = words::name(&view.status.cluster);
+    let cluster = words::sanitized(&view.status.cluster);
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -48,10 +49,10 @@ pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) ->
             body {
                 header {
                     h1 { "ppswitch cluster " bdi { (cluster) } }
-                    p.note { "Reported by " (reporter(view)) " at " (words::clock(view.taken.0)) }
+                    p.note { "Reported by " (reporting_node_name(view)) " at " (words::utc_time(view.taken.0)) }
                     p.note {
                         @if refreshes {
-                            "This page refreshes every " (PAGE_REFRESH.as_secs()) " s. " a href={ "?" (PAUSED) } { "Stop refreshing" }
+                            "This page refreshes every " (PAGE_REFRESH.as_secs()) " s. " a href={ "?" (NO_REFRESH_QUERY) } { "Stop refreshing" }
                         } @else {
                             a href="?" { "Refresh every " (PAGE_REFRESH.as_secs()) " s" }
                         }
@@ -74,33 +75,34 @@ pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) ->
                         section #certificates { h2 { "Certificates" } (certificates::markup(view)) }
                     }
                 }
-                (footer(reasons, view))
+                (footer(not_ready_reasons, view))
             }
         }
     };
     page.into_string()
 }
 
-fn reporter(view: &ClusterView) -> String {
+/// Names the node that was asked for the status, by its number and its name if it has one.
+fn reporting_node_name(view: &ClusterView) -> String {
     let node = view.status.asked;
     let members = view.status.nodes.iter().filter_map(|node| node.member.as_ref());
     match members.into_iter().find(|member| member.id == node) {
         Some(member) if !member.known_as().is_empty() => {
-            format!("node {node} ({})", words::name(member.known_as()))
+            format!("node {node} ({})", words::sanitized(member.known_as()))
         }
         _ => format!("node {node}"),
     }
 }
 
-fn footer(reasons: &[String], view: &ClusterView) -> Markup {
+fn footer(not_ready_reasons: &[String], view: &ClusterView) -> Markup {
     html! {
         footer {
             p {
-                @if reasons.is_empty() {
+                @if not_ready_reasons.is_empty() {
                     "Node " (view.status.asked) " accepts new connections."
                 } @else {
                     "Node " (view.status.asked) " accepts no new connections: "
-                    (words::name(&reasons.join("; "))) "."
+                    (words::sanitized(&not_ready_reasons.join("; "))) "."
                 }
             }
             p {

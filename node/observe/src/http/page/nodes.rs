@@ -1,4 +1,6 @@
 //! Nodes and groups on the status page.
+//!
+//! A *group* is a Raft group: either the control group or a partition of the mail queue.
 
 use maud::{Markup, html};
 use ppsw_base::units::format_size;
@@ -32,7 +34,7 @@ pub(super) fn table(view: &ClusterView) -> Markup {
             } }
             tbody { @for node in nodes.iter().take(PAGE_NODES_MAX) { (row(node, view, &survival)) } }
         }
-        (words::more(nodes.len(), PAGE_NODES_MAX))
+        (words::omitted_rows_note(nodes.len(), PAGE_NODES_MAX))
         p.note { "The cluster " (survival.to_string()) "." }
     }
 }
@@ -41,30 +43,30 @@ fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Markup {
     let member = node.member.clone().unwrap_or_default();
     let report = node.report.as_ref();
     let notes = notes(node, view, survival);
-    let more = notes.len().saturating_sub(PAGE_REASONS_MAX);
-    let up = report.map(|report| time_since(report.started_ms, view));
+    let omitted_notes = notes.len().saturating_sub(PAGE_REASONS_MAX);
+    let uptime = report.map(|report| time_since(report.started_ms, view));
     html! {
         tr id={ "node-" (member.id) } {
             th scope="row" {
-                "node " (member.id) " " span.soft { bdi { (words::name(member.known_as())) } }
-                @if !member.site.is_empty() { div.note { "site " (words::name(&member.site)) } }
+                "node " (member.id) " " span.soft { bdi { (words::sanitized(member.known_as())) } }
+                @if !member.site.is_empty() { div.note { "site " (words::sanitized(&member.site)) } }
             }
             td {
                 span class={ "chip " (colour(node)) } { (node_label(node)) }
                 @for note in notes.iter().take(PAGE_REASONS_MAX) { div.note { (note) } }
-                @if more > 0 { div.note { "and " (more) " more" } }
+                @if omitted_notes > 0 { div.note { "and " (omitted_notes) " more" } }
             }
-            td data-label="leads" { div { (leads(member.id, view)) } }
-            td data-label="free disk" { div { (disk(node)) } }
+            td data-label="leads" { div { (led_groups(member.id, view)) } }
+            td data-label="free disk" { div { (free_disk(node)) } }
             td data-label="version" { div { (report.map_or("–", |report| report.version.as_str())) } }
-            td data-label="uptime" { div { (up.unwrap_or_else(|| "–".to_owned())) } }
-            td data-label="policy and tables" { div { (tables(node, view)) } }
+            td data-label="uptime" { div { (uptime.unwrap_or_else(|| "–".to_owned())) } }
+            td data-label="policy and tables" { div { (policy_version(node, view)) } }
         }
     }
 }
 
 /// Free space for the log. Older nodes do not report it.
-fn disk(node: &NodeStatus) -> Markup {
+fn free_disk(node: &NodeStatus) -> Markup {
     let disk = node.report.as_ref().and_then(|report| report.disk);
     html! {
         @if let Some(disk) = disk {
@@ -74,19 +76,19 @@ fn disk(node: &NodeStatus) -> Markup {
 }
 
 fn time_since(unix_ms: u64, view: &ClusterView) -> String {
-    words::span(view.taken.0.saturating_sub(unix_ms))
+    words::duration(view.taken.0.saturating_sub(unix_ms))
 }
 
 /// Names the groups that a node leads.
-fn leads(node: u64, view: &ClusterView) -> String {
+fn led_groups(node: u64, view: &ClusterView) -> String {
     let led = view.status.partitions.iter().filter(|group| group.leader == node);
     let partitions: Vec<String> = led.map(|group| group.id.to_string()).collect();
 
     let mut parts = Vec::new();
     if !partitions.is_empty() {
         let shown = partitions[..partitions.len().min(PAGE_REASONS_MAX)].join(", ");
-        let cut = if partitions.len() > PAGE_REASONS_MAX { ", …" } else { "" };
-        parts.push(format!("partition {shown}{cut}"));
+        let ellipsis = if partitions.len() > PAGE_REASONS_MAX { ", …" } else { "" };
+        parts.push(format!("partition {shown}{ellipsis}"));
     }
     if view.status.control.as_ref().is_some_and(|group| group.leader == node) {
         parts.push("control group".to_owned());
@@ -95,10 +97,12 @@ fn leads(node: u64, view: &ClusterView) -> String {
 }
 
 /// Says which version of the policy and tables a node uses, and whether that is the active one.
-fn tables(node: &NodeStatus, view: &ClusterView) -> String {
+fn policy_version(node: &NodeStatus, view: &ClusterView) -> String {
     let Some(tables) = node.report.as_ref().and_then(|report| report.tables.as_ref()) else {
         return "–".to_owned();
     };
+    // The generation counts changes to the cluster's policy and tables. Before the first one, each
+    // node reads its own directory.
     if view.generation == 0 {
         return "local directory".to_owned();
     }
@@ -120,7 +124,9 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
 
     let Some(report) = &node.report else { return notes };
     notes.extend(report.kept.iter().map(kept::describe));
-    if let Some(progress) = report.drain.as_ref().filter(|_| node.drain.is_some()) {
+    if let Some(progress) = &report.drain
+        && node.drain.is_some()
+    {
         match progress.phase() {
             Phase::None | Phase::Safe => {}
             Phase::Sessions => {
@@ -131,7 +137,7 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
             }
         }
         if !progress.trouble.is_empty() {
-            notes.push(words::name(&progress.trouble));
+            notes.push(words::sanitized(&progress.trouble));
         }
     }
 
@@ -142,12 +148,12 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
             node.groups.len()
         ));
     }
-    notes.extend(report.not_ready.iter().map(|reason| words::name(reason)));
+    notes.extend(report.not_ready.iter().map(|reason| words::sanitized(reason)));
     if let Some(shedding) = &report.shedding {
         notes.push(format!(
             "sheds {} % of the sessions of mx ({})",
             shedding.percent,
-            words::name(&shedding.signal)
+            words::sanitized(&shedding.signal)
         ));
     }
     notes
@@ -175,8 +181,8 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
                                 @else { "node " (group.leader) }
                             }
                             td.n { (words::count(group.term)) }
-                            td { (numbers(&group.voters)) @if !group.learners.is_empty() {
-                                span.note { " learners: " (numbers(&group.learners)) }
+                            td { (node_list(&group.voters)) @if !group.learners.is_empty() {
+                                span.note { " learners: " (node_list(&group.learners)) }
                             } }
                             td.n {
                                 @if group.id != CONTROL_GROUP { (words::count(group.messages)) }
@@ -189,7 +195,7 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
                 }
             }
         }
-        (words::more(groups.len(), PAGE_NODES_MAX))
+        (words::omitted_rows_note(groups.len(), PAGE_NODES_MAX))
     }
 }
 
@@ -197,7 +203,7 @@ pub(super) fn group_name(id: u32) -> String {
     if id == CONTROL_GROUP { "control group".to_owned() } else { format!("partition {id}") }
 }
 
-fn numbers(nodes: &[u64]) -> String {
+fn node_list(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 

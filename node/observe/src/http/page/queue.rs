@@ -1,4 +1,8 @@
 //! The queue and the operator rules on the status page.
+//!
+//! A message is *unconfirmed* if its partition of the queue has no majority, so that the page
+//! relies on a single replica. A *standing rule* is an instruction that stays in force until it
+//! expires.
 
 use std::time::Duration;
 
@@ -13,27 +17,32 @@ use super::words;
 /// shows all.
 pub(crate) const PAGE_DESTINATIONS_MAX: usize = 20;
 
-/// Maximum number of sheds and suspensions on the status page. There can be a hundred.
+/// Maximum number of standing rules that the status page lists. There can be a hundred.
 const PAGE_RULES_MAX: usize = 20;
 
-/// More deferred messages than this are a backlog. Some always wait: for greylisting, full mailboxes and dead domains.
-const DEFERRED_USUAL: u64 = 100;
+/// More deferred messages than this are a backlog. Some always wait: for greylisting, full
+/// mailboxes and dead domains.
+const BACKLOG_THRESHOLD: u64 = 100;
 
 /// The threshold for a queue of which most is older than `OLD_MS`. It is higher, because such a
 /// queue holds mail that has been undeliverable for days, and does not point to a new failure.
-const DEFERRED_USUAL_OLD: u64 = 1_000;
+const OLD_QUEUE_BACKLOG_THRESHOLD: u64 = 1_000;
 const OLD_MS: u64 = 24 * 3600 * 1000;
 
 /// In a long queue, such as after a newsletter, one message in so many may be deferred.
-const DEFERRED_USUAL_SHARE: u64 = 100;
+const MESSAGES_PER_TOLERATED_DEFERRAL: u64 = 100;
 
 /// Warns if many messages are deferred.
-fn backlog(queue: &QueueSummary) -> Option<String> {
+fn backlog_warning(queue: &QueueSummary) -> Option<String> {
     let deferred = queue.deferred.unwrap_or_default();
     let old = queue.ages.iter().filter(|age| age.from_ms >= OLD_MS);
-    let old: u64 = old.map(|age| age.messages).sum();
-    let usual = if old > queue.messages / 2 { DEFERRED_USUAL_OLD } else { DEFERRED_USUAL };
-    if deferred <= usual.max(queue.messages / DEFERRED_USUAL_SHARE) {
+    let old_messages: u64 = old.map(|age| age.messages).sum();
+    let threshold = if old_messages > queue.messages / 2 {
+        OLD_QUEUE_BACKLOG_THRESHOLD
+    } else {
+        BACKLOG_THRESHOLD
+    };
+    if deferred <= threshold.max(queue.messages / MESSAGES_PER_TOLERATED_DEFERRAL) {
         return None;
     }
     Some(format!(
@@ -63,7 +72,7 @@ pub(super) fn tiles(view: &ClusterView) -> Markup {
         p.note {
             @match &view.rates {
                 Some(rates) => {
-                    "Rates of all nodes over the last " (words::span(millis(rates.over))) "."
+                    "Rates of all nodes over the last " (words::duration(millis(rates.over))) "."
                 }
                 None => { "Rates appear when the page refreshes." }
             }
@@ -71,7 +80,7 @@ pub(super) fn tiles(view: &ClusterView) -> Markup {
                 " Undeliverable bounces: " (words::count(queue.bounces)) "."
             }
         }
-        @if let Some(text) = backlog(queue) { p.note #backlog { (text) "." } }
+        @if let Some(text) = backlog_warning(queue) { p.note #backlog { (text) "." } }
         @for node in &queue.silent { p.note { "Node " (node) " did not report its queue in time, so the totals exclude it." } }
         @if is_incomplete(view) {
             p.note {
@@ -90,9 +99,11 @@ fn is_incomplete(view: &ClusterView) -> bool {
 /// Names a range of ages. The last range has no end.
 fn age_label(from_ms: u64, to_ms: Option<u64>) -> String {
     match to_ms {
-        Some(to_ms) if from_ms == 0 => format!("less than {}", words::round_span(to_ms)),
-        Some(to_ms) => format!("{} to {}", words::round_span(from_ms), words::round_span(to_ms)),
-        None => format!("{} or more", words::round_span(from_ms)),
+        Some(to_ms) if from_ms == 0 => format!("less than {}", words::coarse_duration(to_ms)),
+        Some(to_ms) => {
+            format!("{} to {}", words::coarse_duration(from_ms), words::coarse_duration(to_ms))
+        }
+        None => format!("{} or more", words::coarse_duration(from_ms)),
     }
 }
 
@@ -117,7 +128,8 @@ pub(super) fn ages(view: &ClusterView) -> Markup {
     }
 }
 
-/// A bar whose length shows `part` relative to `most`. It is an SVG attribute, because the page's policy forbids inline styles.
+/// A bar whose length shows `part` relative to `most`. It is an SVG attribute, because the page's
+/// policy forbids inline styles.
 fn bar(part: u64, most: u64) -> Markup {
     let length = u128::from(part) * 1000 / u128::from(most.max(1));
     html! {
@@ -128,9 +140,9 @@ fn bar(part: u64, most: u64) -> Markup {
 }
 
 /// Says how long the mail for a slowed destination will take to leave.
-fn empty_in(slowed: &Slowed) -> String {
+fn time_until_empty(slowed: &Slowed) -> String {
     match slowed.empty_in() {
-        Some(time) if slowed.0.waiting > 0 => words::span(millis(time)),
+        Some(time) if slowed.0.waiting > 0 => words::duration(millis(time)),
         _ => "–".to_owned(),
     }
 }
@@ -149,19 +161,19 @@ pub(super) fn slowed(view: &ClusterView) -> Markup {
                             th.n { "empty in" } th { "reason" }
                         } }
                         tbody {
-                            @for one in slowed.iter().take(PAGE_DESTINATIONS_MAX) {
+                            @for destination in slowed.iter().take(PAGE_DESTINATIONS_MAX) {
                                 tr {
-                                    td.name { bdi { (words::name(&one.0.name)) } }
-                                    td data-label="limits" { (one.limits()) }
-                                    td.n data-label="waiting" { (words::count(one.0.waiting)) }
-                                    td.n data-label="empty in" { (empty_in(one)) }
-                                    td data-label="reason" { bdi { (one.reason()) } }
+                                    td.name { bdi { (words::sanitized(&destination.0.name)) } }
+                                    td data-label="limits" { (destination.limits()) }
+                                    td.n data-label="waiting" { (words::count(destination.0.waiting)) }
+                                    td.n data-label="empty in" { (time_until_empty(destination)) }
+                                    td data-label="reason" { bdi { (destination.reason()) } }
                                 }
                             }
                         }
                     }
                 }
-                (words::more(slowed.len(), PAGE_DESTINATIONS_MAX))
+                (words::omitted_rows_note(slowed.len(), PAGE_DESTINATIONS_MAX))
             }
         }
     }
@@ -170,10 +182,10 @@ pub(super) fn slowed(view: &ClusterView) -> Markup {
 /// Renders the domains for which most mail is queued, and a total for the others.
 pub(super) fn destinations(view: &ClusterView) -> Markup {
     // A summary names a limited number of domains, and counts the others as `*`.
-    let (rest, domains): (Vec<&DomainSummary>, Vec<&DomainSummary>) =
+    let (unnamed_domains, domains): (Vec<&DomainSummary>, Vec<&DomainSummary>) =
         view.queue.domains.iter().partition(|domain| domain.domain == "*");
-    let hidden = domains.iter().skip(PAGE_DESTINATIONS_MAX).chain(&rest);
-    let hidden: u64 = hidden.map(|domain| domain.recipients).sum();
+    let hidden = domains.iter().skip(PAGE_DESTINATIONS_MAX).chain(&unnamed_domains);
+    let hidden_recipients: u64 = hidden.map(|domain| domain.recipients).sum();
     html! {
         @if domains.is_empty() && is_incomplete(view) { p.soft { "Unknown." } }
         @else if domains.is_empty() { p.soft { "The queue is empty." } }
@@ -191,10 +203,10 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
                     }
                 }
             }
-            @if domains.len() > PAGE_DESTINATIONS_MAX || !rest.is_empty() {
+            @if domains.len() > PAGE_DESTINATIONS_MAX || !unnamed_domains.is_empty() {
                 p.note {
-                    "and " (words::count(hidden)) " recipients in "
-                    @if !rest.is_empty() { "more than " }
+                    "and " (words::count(hidden_recipients)) " recipients in "
+                    @if !unnamed_domains.is_empty() { "more than " }
                     (domains.len().saturating_sub(PAGE_DESTINATIONS_MAX)) " other domains"
                 }
             }
@@ -206,7 +218,7 @@ fn destination_row(domain: &DomainSummary, view: &ClusterView) -> Markup {
     html! {
         tr {
             td.name {
-                bdi { (destination(&domain.domain)) }
+                bdi { (domain_label(&domain.domain)) }
                 @if domain.bounces > 0 {
                     div.note { "undeliverable bounces: " (words::count(domain.bounces)) }
                 }
@@ -214,47 +226,49 @@ fn destination_row(domain: &DomainSummary, view: &ClusterView) -> Markup {
             td.n data-label="recipients" { (words::count(domain.recipients)) }
             td.n data-label="deferred" { (words::count(domain.deferred)) }
             td.n data-label="oldest" { (age(domain.oldest_ms, view)) }
-            td.n data-label="next retry" { (retry(domain.next_retry_ms, view)) }
+            td.n data-label="next retry" { (next_retry_label(domain.next_retry_ms, view)) }
             td.why {
                 @if domain.last_error.is_empty() { "–" }
-                @else { bdi { (words::name(&domain.last_error)) } }
+                @else { bdi { (words::sanitized(&domain.last_error)) } }
             }
         }
     }
 }
 
-fn destination(domain: &str) -> String {
-    if domain.is_empty() { "(no domain)".to_owned() } else { words::name(domain) }
+fn domain_label(domain: &str) -> String {
+    if domain.is_empty() { "(no domain)".to_owned() } else { words::sanitized(domain) }
 }
 
 /// Lists the rules that are in force. Those that act on selected messages are only counted.
 pub(super) fn rules(view: &ClusterView) -> Markup {
-    let (shown, orders): (Vec<&StandingRule>, Vec<&StandingRule>) =
+    let (shown, message_rules): (Vec<&StandingRule>, Vec<&StandingRule>) =
         view.standing.iter().partition(|rule| rule.order.is_none());
     html! {
         @if view.standing.is_empty() { p.soft { "None." } } @else {
             ul.plain {
                 @for rule in shown.iter().take(PAGE_RULES_MAX) { li { (rule_line(rule, view)) } }
                 // Not shown, because their filters may contain mail addresses.
-                @if !orders.is_empty() {
+                @if !message_rules.is_empty() {
                     li {
-                        (counted(orders.len(), "standing rule"))
+                        (counted(message_rules.len(), "standing rule"))
                         " for messages: " code { "ppswctl queue rules" }
                     }
                 }
             }
-            (words::more(shown.len(), PAGE_RULES_MAX))
+            (words::omitted_rows_note(shown.len(), PAGE_RULES_MAX))
         }
     }
 }
 
+/// Describes a standing rule. A *shed* turns away a share of new SMTP sessions. A *grace period*
+/// follows a push of a new policy, and makes the failures that it causes temporary.
 fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
-    let left = words::span(rule.until_ms.saturating_sub(view.taken.0));
+    let time_left = words::duration(rule.until_ms.saturating_sub(view.taken.0));
     html! {
         @match &rule.shed {
             Some(shed) => {
                 span.chip.warn { "shed" } " " (shed.percent) " % of the sessions of "
-                bdi { (words::name(&shed.personality)) }
+                bdi { (words::sanitized(&shed.personality)) }
             }
             None if rule.grace.is_some() => {
                 span.chip.warn { "grace period" } " defers the failures that a push has caused"
@@ -263,19 +277,19 @@ fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
                 span.chip.warn { "soft bounce" } " instead of rejections and bounces"
             }
             None => {
-                span.chip.warn { "suspended" } " deliveries to " bdi { (words::name(&rule.destination)) }
+                span.chip.warn { "suspended" } " deliveries to " bdi { (words::sanitized(&rule.destination)) }
             }
         }
-        span.note { " for another " (left) }
+        span.note { " for another " (time_left) }
     }
 }
 
 /// Says when an attempt is due. `due_ms` is 0 if none is, or if an older node has not reported it.
-fn retry(due_ms: u64, view: &ClusterView) -> String {
+fn next_retry_label(due_ms: u64, view: &ClusterView) -> String {
     match due_ms.saturating_sub(view.taken.0) {
         _ if due_ms == 0 => "–".to_owned(),
         0 => "now".to_owned(),
-        wait => format!("in\u{a0}{}", words::span(wait)),
+        wait => format!("in\u{a0}{}", words::duration(wait)),
     }
 }
 
@@ -288,6 +302,6 @@ fn age(since_ms: u64, view: &ClusterView) -> String {
     if since_ms == 0 {
         "–".to_owned()
     } else {
-        words::span(view.taken.0.saturating_sub(since_ms))
+        words::duration(view.taken.0.saturating_sub(since_ms))
     }
 }

@@ -1,5 +1,5 @@
-//! The busiest senders on the status page. The page has no login, so it shows only the local part of
-//! a user, and only the domain of an envelope sender. `ppswctl top` shows whole addresses.
+//! The busiest senders on the status page. The page has no login, so it shows only the local part
+//! of a user, and only the domain of an envelope sender. `ppswctl top` shows whole addresses.
 
 use std::collections::BTreeMap;
 
@@ -22,9 +22,9 @@ struct Row {
 
 pub(super) fn table(view: &ClusterView) -> Markup {
     let busy = view.status.busy.clone().unwrap_or_default();
-    let mut rows = sums("user", &busy.users, local_part);
-    rows.extend(sums("sender's domain", &busy.senders, domain));
-    rows.extend(sums("client", &busy.clients, str::to_owned));
+    let mut rows = busiest_rows("user", &busy.users, local_part);
+    rows.extend(busiest_rows("sender's domain", &busy.senders, domain));
+    rows.extend(busiest_rows("client", &busy.clients, str::to_owned));
 
     html! {
         @if rows.is_empty() { p.soft { "No mail in the last hour." } } @else {
@@ -34,7 +34,7 @@ pub(super) fn table(view: &ClusterView) -> Markup {
                     @for Row { kind, name, recipients } in &rows {
                         tr {
                             td { (kind) }
-                            td { bdi { (words::name(name)) } }
+                            td { bdi { (words::sanitized(name)) } }
                             td.n { (words::count(*recipients)) }
                         }
                     }
@@ -55,13 +55,19 @@ fn domain(address: &str) -> String {
 }
 
 /// Adds up the senders that are shown by the same name, and returns the busiest.
-fn sums(kind: &'static str, senders: &[BusySender], shown: fn(&str) -> String) -> Vec<Row> {
-    let mut sums = BTreeMap::<String, u64>::new();
+fn busiest_rows(
+    kind: &'static str,
+    senders: &[BusySender],
+    display_name: fn(&str) -> String,
+) -> Vec<Row> {
+    let mut recipients_by_name = BTreeMap::<String, u64>::new();
     for sender in senders {
-        *sums.entry(shown(&sender.name)).or_default() += sender.recipients;
+        *recipients_by_name.entry(display_name(&sender.name)).or_default() += sender.recipients;
     }
-    let mut rows: Vec<_> =
-        sums.into_iter().map(|(name, recipients)| Row { kind, name, recipients }).collect();
+    let mut rows: Vec<_> = recipients_by_name
+        .into_iter()
+        .map(|(name, recipients)| Row { kind, name, recipients })
+        .collect();
     rows.sort_by_key(|row| std::cmp::Reverse(row.recipients));
     rows.truncate(PAGE_SENDERS_MAX);
     rows

@@ -1,4 +1,4 @@
-//! Formats numbers, times and names. Pure.
+//! Formats numbers, times and untrusted names for the status page.
 
 use std::fmt::Write as _;
 
@@ -21,12 +21,12 @@ pub(super) fn count(number: u64) -> String {
     text
 }
 
-/// A line with the number of omitted rows.
-pub(super) fn more(all: usize, shown: usize) -> Markup {
-    html! { @if all > shown { p.note { "and " (all - shown) " more" } } }
+/// Renders a note that says how many rows were left out, or nothing if all are shown.
+pub(super) fn omitted_rows_note(total: usize, shown: usize) -> Markup {
+    html! { @if total > shown { p.note { "and " (total - shown) " more" } } }
 }
 
-/// Events per second, with two digits or all digits before the point.
+/// Formats a rate per second, with one decimal place below 10 and as a whole number otherwise.
 pub(super) fn rate(per_second: f64) -> String {
     match per_second {
         0.0 => "0".to_owned(),
@@ -36,8 +36,8 @@ pub(super) fn rate(per_second: f64) -> String {
     }
 }
 
-/// A duration with its two largest units and no line breaks.
-pub(super) fn span(milliseconds: u64) -> String {
+/// Formats a duration with non-breaking spaces. From one hour on, it has two units.
+pub(super) fn duration(milliseconds: u64) -> String {
     let seconds = milliseconds / 1000;
     match seconds {
         0..60 => format!("{seconds}\u{a0}s"),
@@ -50,7 +50,7 @@ pub(super) fn span(milliseconds: u64) -> String {
 }
 
 /// A duration in its largest unit: 10 min, 1 h, 3 d.
-pub(super) fn round_span(milliseconds: u64) -> String {
+pub(super) fn coarse_duration(milliseconds: u64) -> String {
     let seconds = milliseconds / 1000;
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -61,14 +61,15 @@ pub(super) fn round_span(milliseconds: u64) -> String {
 }
 
 /// Date and time in UTC.
-pub(super) fn clock(unix_ms: u64) -> String {
+pub(super) fn utc_time(unix_ms: u64) -> String {
     let time =
         i64::try_from(unix_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     time.map_or_else(|| "?".to_owned(), |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string())
 }
 
-/// Makes an untrusted name safe to show: limits its length, and escapes invisible characters and those that change the text direction.
-pub(super) fn name(text: &str) -> String {
+/// Makes an untrusted name safe to show: limits its length, and escapes invisible characters and
+/// those that change the text direction.
+pub(super) fn sanitized(text: &str) -> String {
     let mut shown = String::new();
     for (index, character) in text.chars().enumerate() {
         if index == PAGE_NAME_CHARS {
@@ -101,16 +102,19 @@ mod tests {
         assert_eq!(count(999), "999");
         assert_eq!(count(1_234_567), "1\u{202f}234\u{202f}567");
         assert_eq!([0.0, 0.02, 2.34, 1_234.5].map(rate), ["0", "< 0.1", "2.3", "1\u{202f}235"]);
-        assert_eq!([span(59_999), span(7_260_000)], ["59\u{a0}s", "2\u{a0}h\u{a0}01\u{a0}min"]);
-        assert_eq!(round_span(86_400_000), "1 d");
-        assert_eq!(clock(0), "1970-01-01 00:00:00 UTC");
-        assert_eq!(clock(u64::MAX), "?");
+        assert_eq!(
+            [duration(59_999), duration(7_260_000)],
+            ["59\u{a0}s", "2\u{a0}h\u{a0}01\u{a0}min"]
+        );
+        assert_eq!(coarse_duration(86_400_000), "1 d");
+        assert_eq!(utc_time(0), "1970-01-01 00:00:00 UTC");
+        assert_eq!(utc_time(u64::MAX), "?");
     }
 
     #[test]
     fn names_are_truncated_and_escaped() {
-        assert_eq!(name("a\u{202e}b\nc"), "a\\u{202e}b\\u{a}c");
-        assert_eq!(name(&"é".repeat(300)).chars().count(), PAGE_NAME_CHARS + 1);
-        assert_eq!(name("münchen.example"), "münchen.example");
+        assert_eq!(sanitized("a\u{202e}b\nc"), "a\\u{202e}b\\u{a}c");
+        assert_eq!(sanitized(&"é".repeat(300)).chars().count(), PAGE_NAME_CHARS + 1);
+        assert_eq!(sanitized("münchen.example"), "münchen.example");
     }
 }

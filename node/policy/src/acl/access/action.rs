@@ -98,6 +98,7 @@ pub(crate) enum BadAction {
     NotForBodies,
     #[error("expected a DNS list like bl.example or bl.example=127.0.0.[2..4], but found {0:?}")]
     DnsList(String),
+    /// A capture is not valid in the place where the action uses it.
     #[error(transparent)]
     Misfit(Misfit),
 }
@@ -169,7 +170,7 @@ impl<'a> Action<'a> {
         }
         let text = text.shown();
         for (name, argument) in list_items(text) {
-            if asks_dns_list(name) && dns_list(argument).is_none() {
+            if takes_dns_list(name) && dns_list(argument).is_none() {
                 return Err(BadAction::DnsList(argument.to_owned()));
             }
         }
@@ -214,7 +215,8 @@ impl<'a> RefusalText<'a> {
         let text = if text.has_only_values() { text.shown().trim().into() } else { text };
         let (word, rest) = first_word(text);
         let status = Enhanced::parse(word).filter(|_| !text.written_start().is_empty());
-        Self { status, text: if status.is_some() { rest } else { text }.shown().trim() }
+        let message = if status.is_some() { rest } else { text };
+        Self { status, text: message.shown().trim() }
     }
 
     /// Returns the text, or `default` if there is none.
@@ -241,7 +243,8 @@ pub(crate) fn label_of(action: &str) -> Option<&str> {
     if word.eq_ignore_ascii_case("LABEL") { label::name(rest.shown()).ok() } else { None }
 }
 
-/// Whether the restriction or the ACL with this name may accept.
+/// Whether a list item may accept. A name that is not a built-in restriction stands for an ACL,
+/// which is assumed to be able to.
 fn item_may_accept(name: &str) -> bool {
     use Restriction::{Permit, PermitAuthenticated};
     matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
@@ -277,7 +280,7 @@ pub(crate) fn list_items(list: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut words = list.split(LIST_SEPARATORS).filter(|name| !name.is_empty());
     std::iter::from_fn(move || {
         let name = words.next()?;
-        let argument = if asks_dns_list(name) { words.next() } else { None };
+        let argument = if takes_dns_list(name) { words.next() } else { None };
         Some((name, argument.unwrap_or_default()))
     })
 }
@@ -287,7 +290,7 @@ pub(crate) fn item_names(list: &str) -> impl Iterator<Item = &str> {
     list_items(list).map(|(name, _)| name)
 }
 
-fn asks_dns_list(name: &str) -> bool {
+fn takes_dns_list(name: &str) -> bool {
     matches!(Restriction::named(name), Some(Restriction::Listed(_)))
 }
 
