@@ -20,7 +20,7 @@ pub struct TriedRule {
     pub conditions: Vec<AskedCondition>,
     /// The effects of the rule's modifiers.
     pub effects: Vec<String>,
-    /// `accept`, `deny` and so on. `None`: the next rule ran.
+    /// The name of the verdict, such as `accept`, or `None` if the next rule ran.
     pub verdict: Option<&'static str>,
 }
 

@@ -36,7 +36,7 @@ pub enum FieldChange {
 pub struct FieldPattern {
     name: Box<str>,
     pattern: Regex,
-    /// Replaces each match. `None`: the field is removed.
+    /// The text that replaces each match, or `None` to remove the field.
     replacement: Option<Box<str>>,
 }
 
@@ -52,7 +52,9 @@ impl Eq for FieldPattern {}
 impl FieldChange {
     pub fn apply(&self, header: &mut Header) {
         match self {
-            Self::Exact(new) => header.edit(|field| new.get(field.bytes).cloned()),
+            Self::Exact(replacements) => {
+                header.edit(|field| replacements.get(field.bytes).cloned());
+            }
             Self::Matching(pattern) => header.edit(|field| pattern.changed_field(field)),
             Self::PrefixSubject(tag) => tag_subject(header, tag, |subject| is_tagged(subject, tag)),
         }
@@ -67,9 +69,11 @@ impl FieldPattern {
             ("remove-header", [name, pattern]) => (name, pattern, None),
             ("replace-header", [name, pattern, new]) => (name, pattern, Some(new)),
             (word, _) => {
-                let more = if word == "replace-header" { " \"TEXT\"" } else { "" };
-                errors
-                    .at(setting.span, format!("expected a line: {word} \"NAME\" \"REGEX\"{more}"));
+                let text_argument = if word == "replace-header" { " \"TEXT\"" } else { "" };
+                errors.at(
+                    setting.span,
+                    format!("expected a line: {word} \"NAME\" \"REGEX\"{text_argument}"),
+                );
                 return None;
             }
         };
@@ -116,23 +120,23 @@ impl FieldPattern {
         };
         if self.name.eq_ignore_ascii_case("Subject") {
             let decoded = field_texts(field.bytes, &self.name).concat();
-            let new = self.replace_matches(decoded.as_bytes(), replacement)?;
-            let text = String::from_utf8_lossy(&new);
+            let new_value = self.replace_matches(decoded.as_bytes(), replacement)?;
+            let text = String::from_utf8_lossy(&new_value);
             return Some(HeaderBuilder::default().text(&self.name, text.trim()).finish().into());
         }
-        // Other fields may have a syntax, in which a decoded name could pass for an address.
+        // Other fields are not decoded, because a decoded display name could pass for an address.
         let unfolded: Vec<u8> = value.iter().copied().filter(|b| !b"\r\n".contains(b)).collect();
-        let new = self.replace_matches(&unfolded, replacement)?;
-        Some(verbatim_field(&self.name, &[b" ", new.trim_ascii()].concat()))
+        let new_value = self.replace_matches(&unfolded, replacement)?;
+        Some(verbatim_field(&self.name, &[b" ", new_value.trim_ascii()].concat()))
     }
 
-    /// Replaces all matches. `None`: there is none.
+    /// Replaces as many matches as [`VALUE_BYTES_MAX`] allows. Returns `None` if nothing matches.
     fn replace_matches(&self, text: &[u8], replacement: &str) -> Option<Vec<u8>> {
         if !self.pattern.is_match(text) {
             return None;
         }
-        let count = (VALUE_BYTES_MAX / replacement.len().max(1)).max(1);
-        Some(self.pattern.replacen(text, count, replacement.as_bytes()).into_owned())
+        let replacements_max = (VALUE_BYTES_MAX / replacement.len().max(1)).max(1);
+        Some(self.pattern.replacen(text, replacements_max, replacement.as_bytes()).into_owned())
     }
 }
 

@@ -43,9 +43,9 @@ pub(crate) fn compile(block: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> V
     let mut filters: Vec<Arc<Filter>> = Vec::new();
     for node in nodes {
         let Some(filter) = compile_filter(node, compiler) else { continue };
-        if filters.iter().any(|known| known.name == filter.name) {
-            let what = format!("filter {:?} is defined twice", filter.name);
-            compiler.errors.at(node.span_of_name(), what);
+        if filters.iter().any(|earlier| earlier.name == filter.name) {
+            let message = format!("filter {:?} is defined twice", filter.name);
+            compiler.errors.at(node.span_of_name(), message);
         }
         filters.push(Arc::new(filter));
     }
@@ -75,6 +75,8 @@ fn compile_filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter>
     Some(filter)
 }
 
+/// Stores one setting in `filter`. Errors go to the compiler, so the result can be ignored: it
+/// exists only to allow early returns with `?`.
 fn compile_setting(
     setting: &Setting<'_>,
     filter: &mut Filter,
@@ -87,7 +89,7 @@ fn compile_setting(
             for server in servers.split_whitespace() {
                 match check_server(server) {
                     Ok(server) => filter.servers.push(server),
-                    Err(what) => errors.at(setting.span, what),
+                    Err(message) => errors.at(setting.span, message),
                 }
             }
         }
@@ -136,6 +138,7 @@ fn compile_setting(
     Some(())
 }
 
+/// Compiles the action for a message that the filter cannot check.
 fn compile_fallback(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Fallback> {
     let word = setting.text("accept, defer or hold", &mut compiler.errors)?;
     let Some((_, fallback)) = FALLBACKS.into_iter().find(|(name, _)| *name == word) else {
@@ -152,10 +155,10 @@ pub(crate) fn filters_named(
     names: &str,
     compiler: &mut Compiler<'_>,
 ) -> Option<Vec<Arc<Filter>>> {
-    let mut found = Vec::new();
+    let mut filters = Vec::new();
     for name in names.split_whitespace() {
         match compiler.filters.iter().find(|filter| filter.name == name) {
-            Some(filter) => found.push(Arc::clone(filter)),
+            Some(filter) => filters.push(Arc::clone(filter)),
             None => {
                 let known: Vec<String> =
                     compiler.filters.iter().map(|filter| filter.name.clone()).collect();
@@ -165,30 +168,31 @@ pub(crate) fn filters_named(
             }
         }
     }
-    if found.is_empty() {
+    if filters.is_empty() {
         compiler.errors.at(setting.span, "expected names of filters");
         return None;
     }
-    Some(found)
+    Some(filters)
 }
 
-/// Returns the filters that find malware, or those that give scores.
+/// Returns the malware scanners if `finds_malware` is true, and otherwise the spam filters. Reports
+/// an error if there are none.
 pub(crate) fn of_kind(
     setting: &Setting<'_>,
     finds_malware: bool,
     compiler: &mut Compiler<'_>,
 ) -> Option<Vec<Arc<Filter>>> {
-    let mut found = Vec::new();
+    let mut filters = Vec::new();
     for filter in &compiler.filters {
         if filter.protocol != Protocol::Milter && filter.protocol.finds_malware() == finds_malware {
-            found.push(Arc::clone(filter));
+            filters.push(Arc::clone(filter));
         }
     }
-    if found.is_empty() {
+    if filters.is_empty() {
         let kinds = if finds_malware { "clamd" } else { "rspamd or spamd" };
-        let what = format!("{:?} needs a filter of the kind {kinds}", setting.name);
-        compiler.errors.help(setting.span, what, "define one: filters { … }");
+        let message = format!("{:?} needs a filter of the kind {kinds}", setting.name);
+        compiler.errors.help(setting.span, message, "define one: filters { … }");
         return None;
     }
-    Some(found)
+    Some(filters)
 }

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use ppsw_base::MutexExt as _;
 
-/// Guesses in one evaluation that can be changed. Later ones keep their defaults.
+/// Maximum number of guesses that vary in one evaluation. Later ones keep their defaults.
 const GUESSES_MAX: usize = 64;
 
 /// Something that rules can depend on, but that a log may not show.
@@ -48,11 +48,11 @@ pub struct Unknowns(u32);
 impl Unknowns {
     #[must_use]
     pub fn of(facts: &[Unknown]) -> Self {
-        let mut all = Self::default();
+        let mut set = Self::default();
         for fact in facts {
-            all = all.with(*fact, true);
+            set = set.with(*fact, true);
         }
-        all
+        set
     }
 
     /// Adds a fact if `wanted` is true.
@@ -97,14 +97,14 @@ impl Guesses {
     /// first, because it is closest to the rule that has decided.
     pub fn advance(&self) -> bool {
         let mut search = self.0.locked();
-        let asked = std::mem::take(&mut search.questions).len();
-        search.non_default.resize(asked, false);
+        let question_count = std::mem::take(&mut search.questions).len();
+        search.non_default.resize(question_count, false);
 
         // Backtrack: flip the last answer that is still the default, and forget those after it.
-        let Some(last) = search.non_default.iter().rposition(|changed| !changed) else {
+        let Some(last_default) = search.non_default.iter().rposition(|changed| !changed) else {
             return false;
         };
-        search.non_default.truncate(last);
+        search.non_default.truncate(last_default);
         search.non_default.push(true);
         true
     }
@@ -126,11 +126,11 @@ impl Guesses {
     #[must_use]
     pub fn facts_asked(&self) -> u32 {
         let search = self.0.locked();
-        let mut all = Unknowns::default();
+        let mut facts = Unknowns::default();
         for (fact, _) in &search.questions {
-            all = all.with(*fact, true);
+            facts = facts.with(*fact, true);
         }
-        all.0.count_ones()
+        facts.0.count_ones()
     }
 
     pub(crate) fn is_unknown(&self, fact: Unknown) -> bool {
@@ -141,15 +141,15 @@ impl Guesses {
     /// an evaluation.
     pub(crate) fn guesses_opposite(&self, fact: Unknown, subject: usize) -> bool {
         let mut search = self.0.locked();
-        let known = search.questions.iter().position(|asked| *asked == (fact, subject));
-        let at = known.unwrap_or(search.questions.len());
-        if !search.unknown.has(fact) || at >= GUESSES_MAX {
+        let existing_index = search.questions.iter().position(|asked| *asked == (fact, subject));
+        let index = existing_index.unwrap_or(search.questions.len());
+        if !search.unknown.has(fact) || index >= GUESSES_MAX {
             return false;
         }
-        if known.is_none() {
+        if existing_index.is_none() {
             search.questions.push((fact, subject));
         }
-        search.non_default.get(at) == Some(&true)
+        search.non_default.get(index) == Some(&true)
     }
 
     /// Chooses one of several possibilities. The first is the default.
@@ -157,19 +157,19 @@ impl Guesses {
         &self,
         fact: Unknown,
         subject: usize,
-        all: &'a [T],
+        possibilities: &'a [T],
     ) -> Option<&'a T> {
         // The choice is a chain of yes-or-no questions, each with its own subject. Every yes moves
         // on to the next possibility.
         let first_subject = subject.wrapping_mul(GUESSES_MAX);
         let mut chosen = 0;
-        for number in 1..all.len() {
+        for number in 1..possibilities.len() {
             if !self.guesses_opposite(fact, first_subject.wrapping_add(number)) {
                 break;
             }
             chosen = number;
         }
-        all.get(chosen)
+        possibilities.get(chosen)
     }
 }
 

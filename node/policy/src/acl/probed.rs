@@ -1,4 +1,4 @@
-//! Tries the rules that add or replace recipients, to find the domains that a stranger can choose.
+//! Tries the rules that add or replace recipients, to find the domains that a client can choose.
 //!
 //! A redirection or copy makes an open relay if the client controls the domain of the new address.
 //! To detect that, the address is filled in from a [`Probe`], a made-up envelope in which the
@@ -53,7 +53,8 @@ impl Probed for ProbedRule<'_> {
 
     fn try_probe(&self, probe: &Probe) -> Trial {
         let mut trial = Trial::default();
-        if !self.redirects() && self.address_tables().is_none() || self.excludes(Some(probe)) {
+        let may_change_recipients = self.redirects() || self.address_tables().is_some();
+        if !may_change_recipients || self.excludes(Some(probe)) {
             return trial;
         }
 
@@ -61,7 +62,8 @@ impl Probed for ProbedRule<'_> {
         if let Some((role, search)) = self.address_tables() {
             let key = if role == EnvelopeRole::Sender { &probe.sender } else { &probe.recipient };
             let hit = self.acls.definitions.tables.search(search, key.shown());
-            let choice = hit.and_then(|hit| choice_of_action(entry(&hit, key.span()).span()));
+            let choice =
+                hit.and_then(|hit| domain_choice_in_action(entry(&hit, key.span()).span()));
             trial.choices.extend(choice.map(|choice| (choice, probe.clone())));
             let patterns = search.tables.iter().filter(|table| self.may_add_recipients(table));
             trial.tables.extend(patterns.map(ToString::to_string));
@@ -97,7 +99,8 @@ impl<'a> ProbedRule<'a> {
         self.rule.steps.iter().any(|step| matches!(step, Step::Redirect(_)))
     }
 
-    /// Returns the tables in which the rule looks up an address, if their captures may become recipients.
+    /// Returns the tables in which the rule looks up an address, if their captures may become
+    /// recipients.
     fn address_tables(&self) -> Option<(EnvelopeRole, &'a Search)> {
         let Source::Table(Key::Address(role), search) = &self.rule.check.as_ref()?.source else {
             return None;
@@ -134,7 +137,8 @@ impl<'a> ProbedRule<'a> {
                 Step::Set(name, template) => {
                     tables.extend(names_of_tables(template));
                     let value = template.fill_variable(&facts);
-                    if !value.span().has_only_empty_values() || facts.variable(name).is_none() {
+                    let has_client_text = !value.span().has_only_empty_values();
+                    if has_client_text || facts.variable(name).is_none() {
                         facts.variables.insert(name, value);
                     }
                 }
@@ -149,16 +153,16 @@ impl<'a> ProbedRule<'a> {
         facts
     }
 
-    /// Returns the name of a table and the line of an entry whose `REDIRECT` or `BCC` takes its domain
-    /// from a text other than the envelope, such as a header field.
+    /// Returns the name of a table and the line of an entry whose `REDIRECT` or `BCC` takes its
+    /// domain from a text other than the envelope, such as a header field.
     pub(crate) fn open_entry(&self) -> Option<(&'a str, usize, Choice)> {
         let searches: Vec<&Search> = match &self.rule.check.as_ref()?.source {
             _ if self.excludes(None) => return None,
             Source::Table(Key::Login | Key::Address(_), _) => return None,
             Source::Table(_, search) => vec![search],
             Source::Content(tables) => {
-                let all = [&tables.primary, &tables.mime, &tables.nested, &tables.body];
-                all.into_iter().flatten().collect()
+                let searches = [&tables.primary, &tables.mime, &tables.nested, &tables.body];
+                searches.into_iter().flatten().collect()
             }
             _ => return None,
         };
@@ -166,8 +170,10 @@ impl<'a> ProbedRule<'a> {
             let entries = self.acls.definitions.tables.pattern_rules(table);
             for entry in entries.iter().filter(|entry| may_capture_recipient(entry.value)) {
                 let keys = matching_keys(entry);
-                let mut keys = keys.iter().flat_map(key_variants);
-                if let Some(choice) = keys.find_map(|key| choice_of_entry(entry, key.span())) {
+                let mut variants = keys.iter().flat_map(key_variants);
+                if let Some(choice) =
+                    variants.find_map(|key| domain_choice_in_entry(entry, key.span()))
+                {
                     return Some((table, entry.line, choice));
                 }
             }
@@ -184,7 +190,8 @@ fn chosen_domain(address: OneAddress) -> Option<Choice> {
     Choice::first_of(Chosen::Domain, &address.valid()?.open_names)
 }
 
-/// Whether an action may make a recipient from a capture. This spares most entries the search for keys.
+/// Whether an action may make a recipient from a capture such as `$1`. This cheap test avoids
+/// generating example keys for most entries.
 fn may_capture_recipient(action: &str) -> bool {
     let keyword = action.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
     keyword.contains('$') || ["REDIRECT", "BCC"].contains(&&*keyword) && action.contains('$')
@@ -204,23 +211,26 @@ fn key_variants(key: &Example) -> Vec<Filled> {
     key_variants
 }
 
-/// In a probe, only a text that the client chooses counts as a value.
+/// Returns the mark for a piece of a probe. Only text that the client chooses has an origin.
 const fn origin_of(is_chosen: bool) -> Option<Origin> {
     if is_chosen { Some(Origin::OTHER) } else { None }
 }
 
-fn choice_of_entry(entry: &PatternRule<'_>, key: Span<'_>) -> Option<Choice> {
+/// Applies a pattern entry to `key`, and reports if the client chooses a recipient's domain.
+fn domain_choice_in_entry(entry: &PatternRule<'_>, key: Span<'_>) -> Option<Choice> {
     let mut action = Filled::default();
     action.push_entry(&entry.apply(key.shown())?, key);
-    choice_of_action(action.span())
+    domain_choice_in_action(action.span())
 }
 
-fn choice_of_action(action: Span<'_>) -> Option<Choice> {
+/// Reports if the action is a `REDIRECT` or `BCC` to a domain that the client chooses.
+fn domain_choice_in_action(action: Span<'_>) -> Option<Choice> {
     let Ok(Action::Effect(Effect::Redirect(address) | Effect::Bcc(address))) =
         Action::parse(action)
     else {
         return None;
     };
+    // A client that supplies the whole action can name any domain.
     if action.has_only_values() {
         return Some(Choice { kind: Chosen::Domain, name: DOMAIN.to_owned(), is_doubtful: false });
     }

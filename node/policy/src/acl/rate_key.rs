@@ -1,5 +1,5 @@
-//! The keys of `rate-over`. A key names each fact beside its value, so that a stranger cannot use up
-//! somebody else's counter by giving their login as the sender, for example.
+//! The keys of `rate-over`. A key names each fact beside its value, so that a stranger cannot use
+//! up somebody else's counter by giving their login as the sender, for example.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -16,13 +16,14 @@ use crate::language::{
 /// grow with each command.
 const KEY_BYTES_MAX: usize = 4_096;
 
-/// The literal texts and the facts of a template, in a form that no other sequence of them has.
+/// An unambiguous encoding of the literal texts of a template and of its *facts*, the values that
+/// it takes from the session, such as the sender.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RateKey {
     /// A fact is written as `{NAME:LENGTH:VALUE}`, and a literal brace is doubled.
     encoded: String,
     /// The names of those facts that a stranger chooses.
-    chosen: BTreeSet<&'static str>,
+    untrusted_facts: BTreeSet<&'static str>,
 }
 
 /// Provides the values that keys are made of.
@@ -33,15 +34,16 @@ pub(super) trait KeyFacts: Facts + Sized {
     fn key_of_variable(&self, name: &str) -> Option<&RateKey>;
 }
 
-/// Returns the name of the counter for `per`. `None`: a table entry, parameter or setting is missing.
+/// Returns the counter name for the key template `per`, or `None` if a table entry, parameter or
+/// setting is missing.
 pub(super) fn counter_name(per: &Template, facts: &impl KeyFacts) -> Option<String> {
     let mut key = RateKey::default();
     for piece in per.pieces() {
         key.append(&RateKey::of_piece(piece, facts)?);
     }
 
-    // The two usual keys have the names that release 0.5.0 gave them, so that its nodes share these
-    // counters, and an upgrade does not reset them.
+    // Keys of only the client or only the user keep the names that release 0.5.0 gave them, so that
+    // its nodes share these counters, and an upgrade does not reset them.
     if key == RateKey::of_placeholder(Placeholder::Client, facts) {
         return Some(facts.placeholder(Placeholder::Client).into_owned());
     }
@@ -56,7 +58,7 @@ pub(super) fn counter_name(per: &Template, facts: &impl KeyFacts) -> Option<Stri
 }
 
 impl RateKey {
-    /// Returns the key for the value of a variable, which leaves out what is missing.
+    /// Returns the key for the value of a variable. Pieces that cannot be filled in are skipped.
     pub(super) fn of_value(value: &Template, facts: &impl KeyFacts) -> Self {
         let mut key = Self::default();
         for part in value.pieces().iter().filter_map(|piece| Self::of_piece(piece, facts)) {
@@ -83,7 +85,7 @@ impl RateKey {
             }
             Piece::Setting(name) => {
                 let mut key = Self::of_fact(&format!("setting {name}"), facts.setting(name)?);
-                key.chosen.insert("setting");
+                key.untrusted_facts.insert("setting");
                 key
             }
             _ => Self::of_lookup(piece, facts)?,
@@ -91,9 +93,9 @@ impl RateKey {
     }
 
     fn of_placeholder(placeholder: Placeholder, facts: &impl KeyFacts) -> Self {
-        let mut key = Self::of_fact(placeholder.name(), &folded(placeholder, facts));
+        let mut key = Self::of_fact(placeholder.name(), &normalized_value(placeholder, facts));
         if placeholder.facts().iter().any(Fact::is_chosen) {
-            key.chosen.insert(placeholder.name());
+            key.untrusted_facts.insert(placeholder.name());
         }
         key
     }
@@ -104,19 +106,19 @@ impl RateKey {
     fn of_lookup(lookup: &Piece, facts: &impl KeyFacts) -> Option<Self> {
         let lookup = Template::of_piece(lookup.clone());
         let value = lookup.fill(facts)?;
-        let mut chosen = BTreeSet::new();
+        let mut untrusted_facts = BTreeSet::new();
         for piece in lookup.all_pieces() {
             if matches!(piece, Piece::Placeholder(_) | Piece::Variable(_) | Piece::Setting(_)) {
-                chosen.extend(Self::of_piece(piece, facts)?.chosen);
+                untrusted_facts.extend(Self::of_piece(piece, facts)?.untrusted_facts);
             }
         }
-        let name = format!("table {}", Vec::from_iter(chosen.iter().copied()).join(" "));
-        Some(Self { chosen, ..Self::of_fact(&name, &value.to_lowercase()) })
+        let name = format!("table {}", Vec::from_iter(untrusted_facts.iter().copied()).join(" "));
+        Some(Self { untrusted_facts, ..Self::of_fact(&name, &value.to_lowercase()) })
     }
 
     fn append(&mut self, other: &Self) {
         self.encoded.push_str(&other.encoded);
-        self.chosen.extend(&other.chosen);
+        self.untrusted_facts.extend(&other.untrusted_facts);
         if self.encoded.len() > KEY_BYTES_MAX {
             let hash = HEXLOWER.encode(&Sha256::digest(&self.encoded));
             self.encoded = Self::of_fact("hash", &hash).encoded;
@@ -125,7 +127,7 @@ impl RateKey {
 }
 
 /// Returns the value of a placeholder in a form that is the same for all its spellings.
-fn folded(placeholder: Placeholder, facts: &impl KeyFacts) -> String {
+fn normalized_value(placeholder: Placeholder, facts: &impl KeyFacts) -> String {
     let value = facts.placeholder(placeholder);
     match placeholder {
         Placeholder::User => facts.usual_login().to_owned(),

@@ -1,5 +1,6 @@
 //! Lets a message count once, although the rules run for each group of its recipients. Otherwise
-//! users' choices could make a single message exceed a rate, or a client's timeout, on every try.
+//! their personal settings could make a single message exceed a rate, or a client's timeout, on
+//! every try.
 
 use std::{collections::HashMap, sync::Mutex, time::Duration};
 
@@ -10,7 +11,9 @@ use crate::rate::{Rate, RateOutcome};
 /// The effects of the earlier runs for the same message.
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
+    /// The outcome of counting the message, by rate and counter name.
     rate_outcomes: Mutex<HashMap<(Rate, String), RateOutcome>>,
+    /// The total delay that the earlier runs have imposed.
     delay: Mutex<Duration>,
 }
 
@@ -20,15 +23,15 @@ impl EarlierRuns {
         self.rate_outcomes.locked().get(&(rate, key.to_owned())).copied()
     }
 
-    pub(crate) fn note_rate(&self, rate: Rate, key: String, outcome: RateOutcome) {
+    pub(crate) fn record_rate_outcome(&self, rate: Rate, key: String, outcome: RateOutcome) {
         self.rate_outcomes.locked().insert((rate, key), outcome);
     }
 
-    /// Returns the part of a delay that the client has not had yet.
+    /// Returns the part of a delay that has not been imposed yet, and records it as imposed.
     pub(crate) fn remaining_delay(&self, wanted: Duration) -> Duration {
         let mut waited = self.delay.locked();
-        let rest = wanted.saturating_sub(*waited);
-        *waited += rest;
-        rest
+        let remaining = wanted.saturating_sub(*waited);
+        *waited += remaining;
+        remaining
     }
 }

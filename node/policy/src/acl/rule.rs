@@ -50,7 +50,7 @@ pub(crate) struct Acl {
 /// The content of an ACL.
 #[derive(Debug)]
 pub(crate) enum Body {
-    /// Rules for each stage. Personalities use such ACLs.
+    /// Rules for each stage. A personality, the profile chosen for a connection, names such an ACL.
     Stages(BTreeMap<Stage, Vec<Rule>>),
     /// An auxiliary ACL, which the condition `acl` calls.
     Rules(Vec<Rule>),
@@ -170,18 +170,19 @@ impl Verb {
 }
 
 impl Rule {
-    /// Returns the conditions, with the members of `any`, `all` and `not` in the place of the groups.
+    /// Returns the conditions, with the members of `any`, `all` and `not` in the place of the
+    /// groups.
     pub(crate) fn all_tests(&self) -> Vec<&Test> {
-        let mut waiting = Vec::new();
+        let mut pending = Vec::new();
         for step in self.steps.iter().rev() {
             if let Step::Test(test) = step {
-                waiting.push(test);
+                pending.push(test);
             }
         }
         let mut tests = Vec::new();
-        while let Some(test) = waiting.pop() {
+        while let Some(test) = pending.pop() {
             match &test.condition {
-                Condition::Any(inner) | Condition::All(inner) => waiting.extend(inner.iter().rev()),
+                Condition::Any(inner) | Condition::All(inner) => pending.extend(inner.iter().rev()),
                 _ => tests.push(test),
             }
         }
@@ -202,8 +203,8 @@ impl Rule {
 
     /// Whether the rules after this one can never run.
     pub(super) fn always_decides(&self) -> bool {
-        let ends = !matches!(self.verb, Verb::Require | Verb::Warn | Verb::Check);
-        ends && !self.steps.iter().any(|step| matches!(step, Step::Test(_)))
+        let gives_verdict = !matches!(self.verb, Verb::Require | Verb::Warn | Verb::Check);
+        gives_verdict && !self.steps.iter().any(|step| matches!(step, Step::Test(_)))
     }
 }
 
@@ -266,7 +267,7 @@ pub(crate) fn compile_acl(node: &KdlNode, compiler: &mut Compiler<'_>) -> Acl {
     let body = if has_stages {
         Body::Stages(compile_stages(children, compiler))
     } else {
-        Body::Rules(rules(children, None, compiler))
+        Body::Rules(compile_rules(children, None, compiler))
     };
     let span = node.span_of_name();
     if children.is_empty() {
@@ -280,7 +281,7 @@ fn parse_stage(word: &str) -> Option<Stage> {
 }
 
 fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap<Stage, Vec<Rule>> {
-    let mut found = BTreeMap::new();
+    let mut stages = BTreeMap::new();
     for child in children {
         let word = child.name().value();
         let span = child.name().span();
@@ -294,45 +295,50 @@ fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap
         }
         // Every personality needs the stage `rcpt`, so an empty one is a way to close it.
         if inner.is_empty() && stage != Stage::Rcpt && stage.can_refuse() {
-            let what =
+            let message =
                 format!("the empty stage {word} refuses everything; add `accept`, or remove it");
-            compiler.errors.warn(span, what);
+            compiler.errors.warn(span, message);
         }
-        if found.insert(stage, rules(inner, Some(stage), compiler)).is_some() {
+        let rules = compile_rules(inner, Some(stage), compiler);
+        if stages.insert(stage, rules).is_some() {
             compiler.errors.at(span, format!("stage {word:?} appears twice; merge the two"));
         }
     }
-    found
+    stages
 }
 
 /// Compiles a block of rules, and reports the first one that is unreachable.
-fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Vec<Rule> {
-    let mut found: Vec<Rule> = Vec::new();
-    let mut decided = false;
+fn compile_rules(
+    nodes: &[KdlNode],
+    stage: Option<Stage>,
+    compiler: &mut Compiler<'_>,
+) -> Vec<Rule> {
+    let mut rules: Vec<Rule> = Vec::new();
+    let mut is_unreachable = false;
     let mut has_reported = false;
     for node in nodes {
-        if decided && !has_reported {
+        if is_unreachable && !has_reported {
             let help = "remove it, or put `/-` before it";
-            let what = "this rule is unreachable: the one before it always decides";
-            compiler.errors.help(node.name().span(), what, help);
+            let message = "this rule is unreachable: the one before it always decides";
+            compiler.errors.help(node.name().span(), message, help);
             has_reported = true;
         }
-        let errors = compiler.errors.len();
+        let errors_before = compiler.errors.len();
         let Some(rule) = compile_rule(node, stage, compiler) else { continue };
         // A condition with an error is missing in the compiled rule, which then seems to have none.
-        decided |= compiler.errors.len() == errors && rule.always_decides();
-        found.push(rule);
+        is_unreachable |= compiler.errors.len() == errors_before && rule.always_decides();
+        rules.push(rule);
     }
-    found
+    rules
 }
 
 /// Returns a condition without any effect that follows the last modifier of a `warn` rule.
-fn idle_condition(rule: &Rule) -> Option<&Test> {
+fn ineffective_condition(rule: &Rule) -> Option<&Test> {
     let [before @ .., Step::Test(last)] = &rule.steps[..] else { return None };
     let has_modifier = before.iter().any(|step| !matches!(step, Step::Test(_)));
     // Other conditions may count something, or ask a filter.
-    let is_idle = last.is_plain || matches!(last.condition, Condition::Content(_));
-    if rule.verb == Verb::Warn && has_modifier && is_idle { Some(last) } else { None }
+    let has_no_side_effect = last.is_plain || matches!(last.condition, Condition::Content(_));
+    if rule.verb == Verb::Warn && has_modifier && has_no_side_effect { Some(last) } else { None }
 }
 
 fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Option<Rule> {
@@ -350,19 +356,20 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
     let message = None;
     let codes = Codes::default();
     let mut rule = Rule { place, verb: *verb, message, codes, steps: Vec::new(), check: None };
-    let mut code = None;
+    let mut code_span = None;
 
     // The settings of `check`, the message and the code belong to the rule as a whole. All other
     // settings become steps, in their written order.
     let settings = Setting::inner(node, &mut compiler.errors).into_iter();
-    let (of_check, settings): (Vec<_>, Vec<_>) =
+    let (check_settings, settings): (Vec<_>, Vec<_>) =
         settings.partition(|setting| source::WORDS.contains(&setting.name));
-    rule.check = source::compile(&of_check, *verb == Verb::Check, span, stage, compiler);
+    rule.check = source::compile(&check_settings, *verb == Verb::Check, span, stage, compiler);
     for setting in settings {
         if setting.name == "message" {
             compile_message(&setting, &mut rule, compiler);
         } else if setting.name == "code" {
-            if code.replace(setting.span).is_some() {
+            let earlier_code = code_span.replace(setting.span);
+            if earlier_code.is_some() {
                 compiler.errors.at(setting.span, "a rule can have only one code");
             }
             rule.codes = compile_codes(&setting, *verb, compiler).unwrap_or_default();
@@ -374,7 +381,7 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
         }
     }
 
-    report_idle_parts(&rule, span, code, compiler);
+    report_ineffective_parts(&rule, span, code_span, compiler);
     Some(rule)
 }
 
@@ -393,19 +400,19 @@ fn compile_message(setting: &Setting<'_>, rule: &mut Rule, compiler: &mut Compil
 }
 
 /// Reports the parts of a rule that can have no effect. `span` locates its verb.
-fn report_idle_parts(
+fn report_ineffective_parts(
     rule: &Rule,
     span: SourceSpan,
     code_span: Option<SourceSpan>,
     compiler: &mut Compiler<'_>,
 ) {
-    if let Some(test) = idle_condition(rule) {
-        let what = format!(
+    if let Some(test) = ineffective_condition(rule) {
+        let message = format!(
             "{} restricts nothing, because a modifier depends only on the conditions before it; \
              write the modifier last",
             test.text
         );
-        compiler.errors.warn(span, what);
+        compiler.errors.warn(span, message);
     }
     let accepts = matches!(rule.verb, Verb::Accept | Verb::Discard | Verb::Warn);
     let endpass = rule.steps.iter().any(|step| matches!(step, Step::Endpass));
@@ -430,8 +437,8 @@ fn compile_codes(setting: &Setting<'_>, verb: Verb, compiler: &mut Compiler<'_>)
         compiler.errors.at(setting.span, format!("expected {EXPECTED}"));
         return None;
     };
-    if let Some(what) = wrong_class(codes, text, verb) {
-        compiler.errors.at(setting.span, what);
+    if let Some(message) = code_class_error(codes, text, verb) {
+        compiler.errors.at(setting.span, message);
     }
     Some(codes)
 }
@@ -449,14 +456,14 @@ fn warn_about_code_class(
     }
     if let Some((codes, _)) = Codes::split(text)
         && codes.enhanced.is_some()
-        && let Some(what) = wrong_class(codes, text, verb)
+        && let Some(message) = code_class_error(codes, text, verb)
     {
-        compiler.errors.doubt(setting.span, what);
+        compiler.errors.doubt(setting.span, message);
     }
 }
 
 /// Returns an error text if the verb cannot use these codes.
-fn wrong_class(codes: Codes, text: &str, verb: Verb) -> Option<String> {
+fn code_class_error(codes: Codes, text: &str, verb: Verb) -> Option<String> {
     let class = verb.refusal_class()?;
     if codes.class() == Some(class) {
         return None;
@@ -514,15 +521,15 @@ fn compile_modifier(
 /// Reports a modifier that needs a message or a recipient in a stage that has none.
 fn check_modifier_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compiler<'_>) {
     if EDITS.contains(&setting.name) && stage.is_some_and(|stage| stage != Stage::Data) {
-        let what = format!(
+        let message = format!(
             "{:?} needs a message, which is available only in the data stage",
             setting.name
         );
-        compiler.errors.at(setting.span, what);
+        compiler.errors.at(setting.span, message);
     }
     if setting.name == "settings" && stage.is_some_and(|stage| stage != Stage::Rcpt) {
-        let what = "\"settings\" needs a recipient, which is available only in the rcpt stage";
-        compiler.errors.at(setting.span, what);
+        let message = "\"settings\" needs a recipient, which is available only in the rcpt stage";
+        compiler.errors.at(setting.span, message);
     }
 }
 
@@ -586,8 +593,8 @@ fn compile_label(
     compiler: &mut Compiler<'_>,
 ) -> Option<Step> {
     if stage.is_some_and(|stage| stage > Stage::Data) {
-        let what = "\"label\" is valid only in the stages from connect to data";
-        compiler.errors.at(setting.span, what);
+        let message = "\"label\" is valid only in the stages from connect to data";
+        compiler.errors.at(setting.span, message);
     }
     match label::name(setting.text("the name of a label", &mut compiler.errors)?) {
         Ok(name) => Some(Step::Label(name.into())),
@@ -645,8 +652,8 @@ fn compile_control(
         }
         "dkim on" | "dkim off" | "external" => {
             if stage.is_some_and(|stage| !(Stage::Mail..=Stage::Data).contains(&stage)) {
-                let what = format!("{word:?} is valid only in the stages from mail to data");
-                compiler.errors.at(setting.span, what);
+                let message = format!("{word:?} is valid only in the stages from mail to data");
+                compiler.errors.at(setting.span, message);
             }
             Some(if word == "external" {
                 Control::External

@@ -15,7 +15,7 @@ use crate::{
 pub struct Settings {
     /// The values from the policy.
     pub(crate) by_name: BTreeMap<String, String>,
-    /// The thresholds among the choices, which replace those values.
+    /// The spam thresholds from `choices`, by setting name. They take precedence over `by_name`.
     user_thresholds: Vec<(&'static str, String)>,
     /// The choices on the recipient's own web page, if there are any.
     pub(crate) choices: Option<Arc<SpamChoices>>,

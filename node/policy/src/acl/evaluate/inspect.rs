@@ -119,7 +119,8 @@ impl Evaluation<'_> {
         truth
     }
 
-    /// Returns the limit of a score in hundredths of a point. `None`: the recipients have none.
+    /// Returns a spam score limit in hundredths of a point, or `None` if its template does not
+    /// expand to a score for the current recipients.
     pub(super) fn score_limit(&mut self, limit: &ScoreLimit) -> Option<i32> {
         self.filter_results.clear();
         let text = match limit {
@@ -142,6 +143,7 @@ impl Evaluation<'_> {
             return None;
         };
         let mut filter_result = checks.filter_result(filter, &self.decision.edits).await;
+        // The recipient's personal spam settings may soften the result.
         self.apply_choices(&mut filter_result);
         self.score = self.score.max(filter_result.score);
         self.decision.filtered |= filter_result.checked;
@@ -165,7 +167,7 @@ impl Evaluation<'_> {
     }
 }
 
-/// Returns what the rules for whole messages need. `None` if they neither look at the content nor
+/// Returns the content that the rules of the `data` stage need, or `None` if they neither read nor
 /// change the message.
 pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds> {
     let mut collector = NeedsCollector::default();
@@ -178,9 +180,9 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             | Step::PrefixSubject(_)
             | Step::Label(_)
             | Step::Hold(_)
-            | Step::Redirect(_) => collector.content = true,
+            | Step::Redirect(_) => collector.uses_content = true,
             Step::Control(Control::AuthenticationResults) => {
-                collector.content = true;
+                collector.uses_content = true;
                 collector.needs.sender_authentication = true;
             }
             Step::Test(test) => collector.add(test),
@@ -190,7 +192,7 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
 
     for check in rules.iter().filter_map(|rule| rule.check.as_deref()) {
         // Any action may change the message.
-        collector.content = true;
+        collector.uses_content = true;
         if let Source::Content(tables) = &check.source {
             collector.needs.raw_header = true;
             collector.needs.parts |= tables.reads_parts();
@@ -201,29 +203,29 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
     // A sender on a user's allowlist counts only if the message is not forged.
     collector.needs.sender_authentication |= acls.definitions.offers_spam_page(acl)
         && collector.needs.filters.iter().any(|filter| gives_scores(filter));
-    if collector.content { Some(collector.needs) } else { None }
+    if collector.uses_content { Some(collector.needs) } else { None }
 }
 
 fn gives_scores(filter: &Filter) -> bool {
     matches!(filter.protocol, Protocol::Rspamd | Protocol::Spamd)
 }
 
-/// Whether recipients may have personal settings.
+/// Whether any rule of the `rcpt` stage can assign personal settings to a recipient.
 pub(crate) fn knows_settings(acls: Acls<'_>, acl: &str) -> bool {
     reachable_steps(acls, acl, Stage::Rcpt).any(|step| matches!(step, Step::Settings(_)))
 }
 
 /// Whether any rule of an ACL switches signing on or off.
 pub(crate) fn switches_dkim(acls: Acls<'_>, acl: &str) -> bool {
-    let mut all = STAGES.iter().flat_map(|(_, stage)| reachable_steps(acls, acl, *stage));
-    all.any(|step| matches!(step, Step::Control(Control::Dkim(_))))
+    let mut steps = STAGES.iter().flat_map(|(_, stage)| reachable_steps(acls, acl, *stage));
+    steps.any(|step| matches!(step, Step::Control(Control::Dkim(_))))
 }
 
 /// Returns the lists in which the rules of an ACL look for the client.
 pub(crate) fn host_lists<'a>(acls: Acls<'a>, acl: &str) -> Vec<&'a List> {
-    let all = STAGES.iter().flat_map(|(_, stage)| reachable_rules(acls, acl, *stage));
+    let rules = STAGES.iter().flat_map(|(_, stage)| reachable_rules(acls, acl, *stage));
     let mut lists = Vec::new();
-    for test in all.flat_map(Rule::all_tests) {
+    for test in rules.flat_map(Rule::all_tests) {
         if let Condition::InList(ListSubject::Client, list) = &test.condition {
             lists.push(list);
         }
@@ -243,39 +245,40 @@ fn reachable_steps<'a>(
 /// Returns all rules that may run in a stage, also in auxiliary ACLs.
 pub(crate) fn reachable_rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
     let Some(Body::Stages(stages)) = acls.get(acl).map(|acl| &acl.body) else { return Vec::new() };
-    let mut called = Vec::new();
-    let mut seen = vec![false; acls.list.len()];
-    let mut rules: Vec<&Rule> = stages.get(&stage).into_iter().flatten().collect();
-    let mut found = Vec::new();
-    while let Some(rule) = rules.pop() {
+    let mut called_acls = Vec::new();
+    let mut is_acl_visited = vec![false; acls.list.len()];
+    let mut pending: Vec<&Rule> = stages.get(&stage).into_iter().flatten().collect();
+    let mut reachable = Vec::new();
+    while let Some(rule) = pending.pop() {
         for step in &rule.steps {
             if let Step::Test(test) = step {
-                condition::collect_called_acls(test, &mut called);
+                condition::collect_called_acls(test, &mut called_acls);
             }
         }
-        called.extend(rule.check.iter().flat_map(|check| &check.called_acls));
-        found.push(rule);
-        for index in called.drain(..) {
-            if seen[index] {
+        called_acls.extend(rule.check.iter().flat_map(|check| &check.called_acls));
+        reachable.push(rule);
+        for index in called_acls.drain(..) {
+            if is_acl_visited[index] {
                 continue;
             }
-            seen[index] = true;
+            is_acl_visited[index] = true;
             if let Body::Rules(inner) = &acls.list[index].body {
-                rules.extend(inner);
+                pending.extend(inner);
             }
         }
     }
-    found
+    reachable
 }
 
 /// The facts that rules need about the content of a message.
 #[derive(Clone, Debug, Default)]
 pub struct ContentNeeds {
-    /// The filters that they may ask.
+    /// The filters that the rules may call.
     pub filters: Vec<Arc<Filter>>,
-    /// The types and names of its parts.
+    /// The types and names of the MIME parts.
     pub parts: bool,
-    /// Its fields as they are written, with our `Received` field. With `parts`, also those of its parts.
+    /// The header fields as written, including our `Received` field. If `parts` is set, this also
+    /// covers the fields of each MIME part.
     pub raw_header: bool,
     /// The first lines of the body of each part.
     pub body: bool,
@@ -308,7 +311,7 @@ impl ContentNeeds {
 #[derive(Default)]
 struct NeedsCollector {
     /// Whether any rule reads or changes the message.
-    content: bool,
+    uses_content: bool,
     needs: ContentNeeds,
 }
 
@@ -316,21 +319,21 @@ impl NeedsCollector {
     fn add(&mut self, test: &Test) {
         match &test.condition {
             Condition::Checked(..) => {
-                self.content = true;
+                self.uses_content = true;
                 self.needs.sender_authentication = true;
             }
             Condition::Content(content) => {
-                self.content = true;
+                self.uses_content = true;
                 self.needs.parts |= content.needs_parts();
             }
             Condition::Passes(filters)
             | Condition::Malware(filters)
             | Condition::ScoreOver(_, filters) => {
-                self.content = true;
+                self.uses_content = true;
                 for filter in filters {
-                    let known = &mut self.needs.filters;
-                    if !known.iter().any(|known| known.name == filter.name) {
-                        known.push(Arc::clone(filter));
+                    let collected = &mut self.needs.filters;
+                    if !collected.iter().any(|other| other.name == filter.name) {
+                        collected.push(Arc::clone(filter));
                     }
                 }
             }

@@ -1,7 +1,8 @@
 //! Finds the milters that take part in a session from its beginning.
 //!
-//! Rules call milters in the stage `data`. A milter may refuse an earlier command only if those rules
-//! cannot accept a message without its consent. Otherwise it would overrule the policy's exceptions.
+//! Rules call milters in the stage `data`. A milter may refuse an earlier command only if those
+//! rules cannot accept a message without its consent. Otherwise it would overrule the policy's
+//! exceptions.
 
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ pub(crate) fn session_milters(
     if rules.iter().flat_map(tests_of).all(|test| milters_of(test).next().is_none()) {
         return Vec::new();
     }
+    // An evaluation needs a mutable connection, so this analysis works on a copy.
     let mut connection = connection.clone();
     let transaction = Transaction::default();
     Evaluation::new(acls, personality, stage, &mut connection, &transaction, context)
@@ -50,18 +52,18 @@ impl Evaluation<'_> {
         let mut passed: Vec<&Arc<Filter>> = Vec::new();
         let mut mandatory: Option<Vec<&Arc<Filter>>> = None;
         for rule in rules {
-            let needed = tests_of(rule).filter(|test| !test.negated).flat_map(milters_of);
+            let required_by_rule = tests_of(rule).filter(|test| !test.negated).flat_map(milters_of);
             match rule.verb {
-                Verb::Require => passed.extend(needed),
-                // `deny passes="!…"` is another way to require them.
+                Verb::Require => passed.extend(required_by_rule),
+                // `deny passes="!…"` also requires its milters, if its other tests always hold.
                 Verb::Deny | Verb::Drop => {
-                    let mut open =
+                    let mut fallible_tests =
                         tests_of(rule).filter(|test| self.constant_result(test) != Some(true));
-                    if let Some(only) = open.next()
-                        && open.next().is_none()
-                        && only.negated
+                    if let Some(deciding_test) = fallible_tests.next()
+                        && fallible_tests.next().is_none()
+                        && deciding_test.negated
                     {
-                        passed.extend(milters_of(only));
+                        passed.extend(milters_of(deciding_test));
                     }
                 }
                 Verb::Check if !rule.check.as_ref().is_some_and(|check| check.may_accept()) => {}
@@ -69,8 +71,10 @@ impl Evaluation<'_> {
                     if tests_of(rule).any(|test| self.constant_result(test) == Some(false)) {
                         continue;
                     }
-                    let all: Vec<_> = passed.iter().copied().chain(needed).collect();
-                    mandatory.get_or_insert_with(|| all.clone()).retain(|one| all.contains(one));
+                    let passed_here: Vec<_> =
+                        passed.iter().copied().chain(required_by_rule).collect();
+                    let intersection = mandatory.get_or_insert_with(|| passed_here.clone());
+                    intersection.retain(|milter| passed_here.contains(milter));
                 }
                 Verb::Defer | Verb::Warn => {}
             }
@@ -88,20 +92,20 @@ impl Evaluation<'_> {
 
     /// Returns the result of a test if it cannot change before the end of the next message.
     fn constant_result(&self, test: &Test) -> Option<bool> {
-        let is_known = match &test.condition {
+        let is_constant = match &test.condition {
             Condition::InList(ListSubject::Client, list) => {
                 self.list_contains_client(list).is_some()
             }
             condition => {
                 let declaration = condition.declaration(&self.acls.definitions.lists);
-                let reads = declaration.direct_facts;
+                let facts = declaration.direct_facts;
                 test.is_plain
                     && declaration.templates.is_empty()
-                    && !reads.is_empty()
-                    && reads.iter().all(|fact| self.is_settled(fact))
+                    && !facts.is_empty()
+                    && facts.iter().all(|fact| self.is_settled(fact))
             }
         };
-        if !is_known {
+        if !is_constant {
             return None;
         }
         Some(self.evaluate_simple_condition(&test.condition) != test.negated)

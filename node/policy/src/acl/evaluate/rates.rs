@@ -1,4 +1,7 @@
 //! Counts the events of a session for `rate-over`.
+//!
+//! An event is a connection, command or message that reaches the condition. To *charge* it is to
+//! add it to the counter for the rate and a key, such as the client's address.
 
 use ppsw_mail::smtp::codes::Codes;
 
@@ -12,7 +15,7 @@ use crate::{
     rate::{Charge, Rate, RateOutcome},
 };
 
-const UNKNOWN: &str = "A rate limit cannot be checked now, please try later";
+const RATE_UNAVAILABLE_TEXT: &str = "A rate limit cannot be checked now, please try later";
 
 impl Evaluation<'_> {
     /// Evaluates the condition `rate-over`.
@@ -29,7 +32,7 @@ impl Evaluation<'_> {
             }
             RateOutcome::Unknown => {
                 self.codes = Codes::of(SYSTEM);
-                self.reason = Some(UNKNOWN.to_owned());
+                self.reason = Some(RATE_UNAVAILABLE_TEXT.to_owned());
                 Truth::Later
             }
         }
@@ -44,7 +47,8 @@ impl Evaluation<'_> {
             self.context.rates.overdraw(charge);
             return RateOutcome::Within;
         }
-        // A rate that follows a failed check is meant to count the failures.
+        // A charge may be refunded if the mail is not accepted. A rate that follows a failed check
+        // is meant to count the failures, however, so its charges must stay.
         let is_quota = self.reason.is_none() && self.decision.bad_mail.is_none();
         let is_refundable = is_quota && (Stage::Mail..=Stage::Data).contains(&self.stage);
         if outcome == RateOutcome::Within && is_refundable {
@@ -53,15 +57,16 @@ impl Evaluation<'_> {
         outcome
     }
 
-    /// Counts an event, unless an earlier run for the same message has done so.
+    /// Charges an event at most once per message, although the rules may run again for each group
+    /// of its recipients.
     async fn charge_once(&mut self, rate: Rate, key: String) -> RateOutcome {
-        let earlier = self.transaction.earlier_acl_runs.as_deref();
-        if let Some(outcome) = earlier.and_then(|it| it.rate_outcome(rate, &key)) {
+        let earlier_runs = self.transaction.earlier_acl_runs.as_deref();
+        if let Some(outcome) = earlier_runs.and_then(|runs| runs.rate_outcome(rate, &key)) {
             return outcome;
         }
         let outcome = self.charge(rate, &key).await;
-        if let Some(earlier) = earlier {
-            earlier.note_rate(rate, key, outcome);
+        if let Some(earlier_runs) = earlier_runs {
+            earlier_runs.record_rate_outcome(rate, key, outcome);
         }
         outcome
     }
@@ -70,8 +75,8 @@ impl Evaluation<'_> {
 impl KeyFacts for Evaluation<'_> {
     fn usual_login(&self) -> &str {
         let connection = &*self.connection;
-        let usual = connection.primary_login.as_deref();
-        usual.or(connection.authenticated.as_deref()).unwrap_or_default()
+        let primary_login = connection.primary_login.as_deref();
+        primary_login.or(connection.authenticated.as_deref()).unwrap_or_default()
     }
 
     fn key_of_variable(&self, name: &str) -> Option<&RateKey> {

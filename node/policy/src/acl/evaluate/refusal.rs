@@ -29,13 +29,13 @@ struct VerificationCodes {
     null_mx: Enhanced,
 }
 
-const RECIPIENT: VerificationCodes = VerificationCodes {
+const RECIPIENT_CODES: VerificationCodes = VerificationCodes {
     mailbox: Enhanced::new("5.1.1"),
     domain: Enhanced::new("5.1.2"),
     null_mx: Enhanced::new("5.1.10"),
 };
 
-const SENDER: VerificationCodes = VerificationCodes {
+const SENDER_CODES: VerificationCodes = VerificationCodes {
     mailbox: Enhanced::new("5.1.7"),
     domain: Enhanced::new("5.1.8"),
     null_mx: Enhanced::new("5.7.27"),
@@ -45,11 +45,11 @@ impl VerificationCodes {
     /// Translates a code for a recipient into the corresponding one of this set. Routers treat
     /// every address as a recipient, even when a sender is verified.
     fn equivalent_code(&self, code: Enhanced) -> Enhanced {
-        if code == RECIPIENT.mailbox {
+        if code == RECIPIENT_CODES.mailbox {
             self.mailbox
-        } else if code == RECIPIENT.domain {
+        } else if code == RECIPIENT_CODES.domain {
             self.domain
-        } else if code == RECIPIENT.null_mx {
+        } else if code == RECIPIENT_CODES.null_mx {
             self.null_mx
         } else {
             code
@@ -68,7 +68,7 @@ fn leading_status(reason: &str) -> Option<(Enhanced, &str)> {
 
 impl Evaluation<'_> {
     /// Returns the text of a refusal and sets its codes. The text is the rule's message, else the
-    /// reason, else a default.
+    /// reason that a condition has left in `self.reason`, else a default.
     ///
     /// The codes come from the rule, else from the start of its message, else from the reason.
     pub(super) fn refusal_text(&mut self, rule: Option<&Rule>, class: Class) -> String {
@@ -78,8 +78,8 @@ impl Evaluation<'_> {
             (Some(message), _) => {
                 let text = message.fill_reply(self);
                 match Codes::split(&text) {
-                    Some((given, rest)) if given.class() == Some(class) => {
-                        codes = codes.or(given);
+                    Some((message_codes, rest)) if message_codes.class() == Some(class) => {
+                        codes = codes.or(message_codes);
                         rest.to_owned()
                     }
                     _ => text,
@@ -99,20 +99,22 @@ impl Evaluation<'_> {
         text
     }
 
-    /// Returns the codes for the result of a verification. `by_host`: a host refused the address.
+    /// Returns the reply codes for the result of a verification, and strips any leading codes from
+    /// `self.reason`. `refused_by_host` says that another host has refused the address in a
+    /// callout, which is a trial SMTP transaction.
     pub(super) async fn codes_of(
         &mut self,
         verify: Verify,
         has_callout: bool,
         truth: Truth,
-        by_host: bool,
+        refused_by_host: bool,
     ) -> Codes {
         let status_codes = match (truth, verify) {
             (Truth::Yes, _) | (_, Verify::Helo | Verify::Certificate) => return Codes::default(),
             (Truth::No, Verify::ReverseHost) => return Codes::of(NO_NAME),
             (_, Verify::ReverseHost) => return Codes::of(DIRECTORY),
-            (_, Verify::Sender) => SENDER,
-            (_, Verify::Recipient) => RECIPIENT,
+            (_, Verify::Sender) => SENDER_CODES,
+            (_, Verify::Recipient) => RECIPIENT_CODES,
         };
         let is_sender = verify == Verify::Sender;
         let reason = self.reason.take().unwrap_or_default();
@@ -139,21 +141,23 @@ impl Evaluation<'_> {
             (Truth::Later, None) if has_callout => NETWORK,
             (Truth::Later, None) => self.temporary_failure_code(is_sender),
             (_, Some(_)) => status_codes.mailbox,
-            (_, None) => self.failure_code(is_sender, by_host, &status_codes).await,
+            (_, None) => {
+                self.permanent_failure_code(is_sender, refused_by_host, &status_codes).await
+            }
         })
     }
 
     /// Decides whether the mailbox or its domain is at fault. The routers have just asked the DNS
     /// for the same records, so the answer comes from the cache.
-    async fn failure_code(
+    async fn permanent_failure_code(
         &self,
         is_sender: bool,
-        by_host: bool,
+        refused_by_host: bool,
         status_codes: &VerificationCodes,
     ) -> Enhanced {
         let domain = self.context.verifier.domain_in_dns(&self.verification_request(is_sender));
         let Some(domain) = domain else { return status_codes.mailbox };
-        if by_host {
+        if refused_by_host {
             return status_codes.mailbox;
         }
         match self.context.dns.mx(&domain).await {

@@ -90,17 +90,18 @@ impl Evaluation<'_> {
         self.reject(rule, refusal.with(rule.codes))
     }
 
+    /// Builds a refusal in the wording of Postfix. `about` is the part of the session it names.
     fn postfix_refusal(&self, about: Key, reply: u16, status: &str, text: &str) -> Refusal {
         Refusal::new(reply, status, self.postfix_rejection_text(about, text))
     }
 
     /// Returns a refusal if a bounce has several recipients, counting the one being decided.
     fn multi_recipient_bounce_refusal(&self, about: Key) -> Option<Refusal> {
-        let mut count = self.transaction.recipients_accepted;
+        let mut recipient_count = self.transaction.recipients_accepted;
         if self.stage == Stage::Rcpt {
-            count += 1;
+            recipient_count += 1;
         }
-        if count < 2 || self.envelope_address(EnvelopeRole::Sender) != Some("") {
+        if recipient_count < 2 || self.envelope_address(EnvelopeRole::Sender) != Some("") {
             return None;
         }
         Some(self.postfix_refusal(about, 550, "5.5.3", "Multi-recipient bounce"))
@@ -143,16 +144,18 @@ impl Evaluation<'_> {
         Some(self.postfix_refusal(Key::Helo, reply, "5.5.2", text))
     }
 
+    /// Returns a refusal if the client gave an address without a fully qualified domain.
     fn unqualified_refusal(&self, role: EnvelopeRole) -> Option<Refusal> {
-        let address = AddrSpec::new(self.envelope_address(role).filter(|one| !one.is_empty())?);
+        let address =
+            AddrSpec::new(self.envelope_address(role).filter(|address| !address.is_empty())?);
         let domain = address.domain();
         // This recipient needs no domain (RFC 5321 §4.5.1).
         let is_postmaster = address.local().eq_ignore_ascii_case("postmaster");
-        let was_bare = match role {
+        let lacked_domain = match role {
             EnvelopeRole::Sender => self.transaction.sender_was_bare,
             EnvelopeRole::Recipient => self.transaction.recipient_was_bare && !is_postmaster,
         };
-        if !was_bare && (domain.starts_with('[') || is_fqdn(domain)) {
+        if !lacked_domain && (domain.starts_with('[') || is_fqdn(domain)) {
             return None;
         }
         let text = self.postfix_rejection_text(Key::Address(role), "need fully-qualified address");
@@ -180,11 +183,13 @@ impl Evaluation<'_> {
         match truth {
             Truth::Yes => None,
             Truth::No => self.reject(rule, refusal.with(rule.codes)),
+            // The site's own clients may be let through during a DNS failure, as many cannot retry.
             Truth::Later if !is_strict(rule) && Box::pin(self.is_tolerated()).await => None,
             Truth::Later | Truth::NeedsName => self.reject(rule, refusal),
         }
     }
 
+    /// Refuses a HELO name that has neither an MX record nor an address record.
     async fn reject_unknown_helo(&mut self, rule: &Rule) -> Option<Verdict> {
         let helo = self.connection.helo.as_deref().filter(|helo| !helo.starts_with('['))?;
         let refusal = self.postfix_refusal(Key::Helo, 450, "4.7.1", "Host not found");
@@ -198,18 +203,19 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Refuses an address whose domain is missing from the DNS or has a null MX record.
     async fn reject_unknown_domain(&mut self, rule: &Rule, role: EnvelopeRole) -> Option<Verdict> {
         let domain = AddrSpec::new(self.envelope_address(role)?).canonical_domain().into_owned();
         if domain.is_empty() || domain.starts_with('[') {
             return None;
         }
         // RFC 3463 §3.2 and RFC 7505 §4.
-        let missing = match role {
+        let not_found_status = match role {
             EnvelopeRole::Sender => "4.1.8",
             EnvelopeRole::Recipient => "4.1.2",
         };
         let about = Key::Address(role);
-        let refusal = self.postfix_refusal(about, 450, missing, "Domain not found");
+        let refusal = self.postfix_refusal(about, 450, not_found_status, "Domain not found");
         match self.look_up_presence(&domain).await {
             DnsPresence::Found => None,
             DnsPresence::Missing => self.reject(rule, refusal.with(rule.codes)),
@@ -228,7 +234,7 @@ impl Evaluation<'_> {
     /// Looks up the MX records of a name, and falls back to its address records.
     async fn look_up_presence(&self, name: &str) -> DnsPresence {
         let name = name.strip_suffix('.').unwrap_or(name);
-        let of_mx = match self.context.dns.mx(name).await {
+        let presence_from_mx = match self.context.dns.mx(name).await {
             Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => return DnsPresence::NullMx,
             Ok(_) => return DnsPresence::Found,
             Err(DnsError::NoName) => return DnsPresence::Missing,
@@ -238,7 +244,7 @@ impl Evaluation<'_> {
         match self.context.dns.addresses(name).await {
             Ok(_) => DnsPresence::Found,
             Err(DnsError::Temporary(_)) => DnsPresence::Unknown,
-            Err(DnsError::NoName | DnsError::NoRecord) => of_mx,
+            Err(DnsError::NoName | DnsError::NoRecord) => presence_from_mx,
         }
     }
 }

@@ -41,14 +41,16 @@ impl Evaluation<'_> {
                 if sender.is_empty() {
                     return VerifyResult { truth: Truth::Yes, by_host: false };
                 }
-                let answer = self.verify_address(true, callout).await;
+                let is_sender = true;
+                let answer = self.verify_address(is_sender, callout).await;
                 self.reason = self.reason.take().map(|reason| {
                     format!("Verification failed for <{sender}>\n{reason}\nSender verify failed")
                 });
                 return answer;
             }
             Verify::Recipient if self.transaction.recipient.is_some() => {
-                return self.verify_address(false, callout).await;
+                let is_sender = false;
+                return self.verify_address(is_sender, callout).await;
             }
             Verify::Recipient => Truth::Later,
             Verify::Helo => self.verify_helo().await,
@@ -75,12 +77,12 @@ impl Evaluation<'_> {
         let verification =
             self.context.verifier.verify(&self.verification_request(is_sender), callout).await;
         // The site's own clients often cannot retry, so their mail is queued if the DNS fails.
-        let is_queued = matches!(verification, Verification::Unresolved(_))
+        let tolerates_dns_failure = matches!(verification, Verification::Unresolved(_))
             && self.connection.strictness.allows(Tolerance::Dns)
             && self.context.verifier.is_own_client(self.connection, &self.transaction.sender).await;
         let by_host = matches!(verification, Verification::No { by_host: true, .. });
         let (truth, reason) = match verification {
-            Verification::Unresolved(_) if is_queued => (Truth::Yes, None),
+            Verification::Unresolved(_) if tolerates_dns_failure => (Truth::Yes, None),
             Verification::Yes => (Truth::Yes, None),
             Verification::No { why, .. } => (Truth::No, Some(why)),
             Verification::Later(why) | Verification::Unresolved(why) => (Truth::Later, Some(why)),
@@ -118,8 +120,8 @@ impl Evaluation<'_> {
         }
         // A temporary DNS failure counts as a wrong name. Policies should not refuse mail for a
         // wrong HELO alone.
-        let known = self.context.dns.addresses(&helo).await.unwrap_or_default();
-        Truth::of(known.iter().any(|address| address.to_canonical() == client))
+        let addresses = self.context.dns.addresses(&helo).await.unwrap_or_default();
+        Truth::of(addresses.iter().any(|address| address.to_canonical() == client))
     }
 
     /// Checks forward-confirmed reverse DNS: one of the client's PTR names must resolve to its
@@ -137,7 +139,7 @@ impl Evaluation<'_> {
         let mut truth = Truth::No;
         for name in names.into_iter().take(limits::HOST_ADDRESSES_MAX) {
             match self.context.dns.addresses(&name).await {
-                Ok(found) if found.iter().any(|a| a.to_canonical() == client) => {
+                Ok(addresses) if addresses.iter().any(|ip| ip.to_canonical() == client) => {
                     self.connection.client_name = Some(name);
                     return Truth::Yes;
                 }
@@ -171,23 +173,24 @@ impl Evaluation<'_> {
         .await;
 
         let mut score = 0;
-        let mut heaviest = None::<(&DnsList, String)>;
+        let mut heaviest_hit = None::<(&DnsList, String)>;
         for ((list, query), answers) in lists.iter().zip(queries).zip(answers) {
             let Some(name) = query else { continue };
             if !list.is_listing(&answers) {
                 continue;
             }
             score += list.weight;
-            if heaviest.as_ref().is_none_or(|(known, _)| list.weight > known.weight) {
-                heaviest = Some((list, name));
+            if heaviest_hit.as_ref().is_none_or(|(previous, _)| list.weight > previous.weight) {
+                heaviest_hit = Some((list, name));
             }
         }
-        let Some((list, name)) = heaviest else { return Truth::No };
+        let Some((list, name)) = heaviest_hit else { return Truth::No };
         if score < threshold {
             return Truth::No;
         }
 
-        // The text costs a query for each listed client, and lists limit or charge for queries.
+        // The TXT record costs a query for each listed client, and lists limit or charge for
+        // queries.
         let texts = if self.acls.definitions.uses_dns_text || self.explanation_notes.is_some() {
             dns.texts(&name).await.unwrap_or_default()
         } else {
@@ -199,7 +202,7 @@ impl Evaluation<'_> {
         Truth::Yes
     }
 
-    /// Returns the name to look up in a list. `None`: the session has no subject for it.
+    /// Returns the name to look up in a list, or `None` if the session has no subject for it.
     fn dns_list_query(
         &self,
         list: &DnsList,
@@ -230,7 +233,7 @@ fn reversed_ip_for_dnsbl(address: IpAddr) -> String {
             format!("{d}.{c}.{b}.{a}")
         }
         IpAddr::V6(v6) => {
-            let digits = v6.octets().into_iter().rev().flat_map(|o| [o & 15, o >> 4]);
+            let digits = v6.octets().into_iter().rev().flat_map(|byte| [byte & 0x0f, byte >> 4]);
             digits.map(|digit| format!("{digit:x}")).collect::<Vec<_>>().join(".")
         }
     }

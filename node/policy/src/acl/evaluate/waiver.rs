@@ -18,12 +18,13 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct ClientNameWaiver {
     /// The current rule, or one that calls it, may do without the name.
-    is_possible: bool,
+    is_allowed: bool,
     /// That rule has actually needed the name, and has continued without it.
     pub(super) is_used: bool,
     /// The current rule of the stage has the verb `accept`.
     pub(super) is_in_accept_rule: bool,
-    /// Whether the client is one of the site's own. It takes simulations to find out.
+    /// Caches whether the client is one of the site's own, which may take simulated transactions to
+    /// find out.
     is_own_client: Option<bool>,
 }
 
@@ -35,20 +36,21 @@ impl Evaluation<'_> {
         }
         // Passing a rule of a called ACL helps the caller to accept.
         let would_grant = self.depth > 0 && self.check_state.waiver.is_in_accept_rule;
-        if self.check_state.waiver.is_possible || would_grant || !may_do_without_name(rule) {
+        if self.check_state.waiver.is_allowed || would_grant || !may_do_without_name(rule) {
             return self.evaluate_rule(rule).await;
         }
 
-        self.check_state.waiver.is_possible = true;
+        self.check_state.waiver.is_allowed = true;
         let verdict = self.evaluate_rule(rule).await;
-        self.check_state.waiver.is_possible = false;
+        self.check_state.waiver.is_allowed = false;
         let was_used = std::mem::take(&mut self.check_state.waiver.is_used);
 
         match verdict {
             _ if !was_used => verdict,
             Some(Verdict::Accept) => verdict,
             None if rule.verb != Verb::Accept => None,
-            // With its name, the client might have fared better.
+            // With its name, the client might have fared better. In both remaining cases,
+            // `begin_speculation` records that all further results depend on the missing name.
             None => {
                 self.begin_speculation();
                 None
@@ -60,16 +62,18 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Whether the current rule goes on without the name.
+    /// Whether the current rule continues without the name. If so, marks the waiver as used.
     pub(super) async fn waives_client_name(&mut self) -> bool {
-        let waives = self.check_state.waiver.is_possible
+        let waives = self.check_state.waiver.is_allowed
             && self.awaits_client_name()
             && self.is_tolerated().await;
         self.check_state.waiver.is_used |= waives;
         waives
     }
 
-    /// Whether the client gets the waiver. This may run simulations, so call it only if needed.
+    /// Whether the client gets the waiver. A submission client gets it provisionally before `MAIL`,
+    /// and is marked as having to authenticate. This may simulate transactions, so call it only if
+    /// needed.
     pub(super) async fn is_tolerated(&mut self) -> bool {
         if !self.connection.strictness.allows(Tolerance::Dns) {
             return false;
@@ -78,9 +82,9 @@ impl Evaluation<'_> {
             return true;
         }
         // Users could never log in if they were deferred before `AUTH`.
-        let is_for_users =
+        let is_submission =
             self.personality.role == Role::Submission || self.connection.service != Service::Smtp;
-        let may_log_in = is_for_users && self.stage < Stage::Mail;
+        let may_log_in = is_submission && self.stage < Stage::Mail;
         self.connection.must_still_authenticate |= may_log_in;
         may_log_in
     }
@@ -107,7 +111,7 @@ fn may_do_without_name(rule: &Rule) -> bool {
         Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard | Verb::Require => true,
         Verb::Accept => rule.steps.iter().any(needs_login),
         Verb::Check => rule.check.as_ref().is_some_and(|check| !check.may_accept()),
-        // It never waits for the name.
+        // A `warn` rule never waits for the name.
         Verb::Warn => false,
     };
     is_harmless && !is_strict(rule)

@@ -17,6 +17,7 @@ impl Evaluation<'_> {
         self.explanation_notes.as_mut().map(std::mem::take)
     }
 
+    /// Finishes the notes of a rule and adds them to `outer_notes`, which become current again.
     pub(super) fn note_rule(
         &mut self,
         outer_notes: Option<Notes>,
@@ -24,19 +25,20 @@ impl Evaluation<'_> {
         verdict: Option<&Verdict>,
     ) {
         let Some(mut outer_notes) = outer_notes else { return };
-        let inner = self.explanation_notes.take().unwrap_or_default();
+        let inner_notes = self.explanation_notes.take().unwrap_or_default();
         outer_notes.rules.push(TriedRule {
             place: rule.place.clone(),
-            conditions: inner.conditions,
-            effects: inner.effects,
+            conditions: inner_notes.conditions,
+            effects: inner_notes.effects,
             verdict: verdict.map(Verdict::name),
         });
         self.explanation_notes = Some(outer_notes);
     }
 
+    /// Finishes the notes of a test and adds them to `outer_notes`, which become current again.
     pub(super) fn note_condition(&mut self, outer_notes: Option<Notes>, test: &Test, truth: Truth) {
         let Some(mut outer_notes) = outer_notes else { return };
-        let inner = self.explanation_notes.take().unwrap_or_default();
+        let inner_notes = self.explanation_notes.take().unwrap_or_default();
         let answer = match truth {
             Truth::Yes => "yes",
             Truth::No => "no",
@@ -46,12 +48,13 @@ impl Evaluation<'_> {
             text: test.text.clone(),
             answer,
             why: bounded(&self.explain_condition(&test.condition)),
-            conditions: inner.conditions,
-            rules: inner.rules,
+            conditions: inner_notes.conditions,
+            rules: inner_notes.rules,
         });
         self.explanation_notes = Some(outer_notes);
     }
 
+    /// Adds a description of a modifier to the current notes, if an explanation is wanted.
     pub(super) fn note_effect(&mut self, step: &Step) {
         if self.explanation_notes.is_none() {
             return;

@@ -4,6 +4,9 @@
 //! This is a sweep-line algorithm. The boundaries of all networks cut the address space into
 //! segments. The sweep keeps a hash of what the lists and tables answer for the current segment,
 //! and segments with equal hashes form one class.
+//!
+//! A *group* is a run of networks in which the first match wins, such as the entries of a table.
+//! The *effect* of a network is a hash of its group and of the result that a match gives.
 
 use std::{
     cmp::Reverse,
@@ -82,32 +85,33 @@ pub(crate) struct AddressClass {
     pub(crate) segments: Vec<Segment>,
 }
 
-/// Returns the classes of a family, the largest first. It sweeps once over the ends of all networks.
+/// Returns the classes of a family, the largest first. It sweeps once over the ends of all
+/// networks.
 pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressClass> {
     // Collect the boundaries, each with the index of its network. Those without an index only
     // separate public addresses from the others.
     let named = networks.iter().enumerate().map(|(index, network)| (network.net, Some(index)));
     let special = special_networks().chain([family.space()]).map(|net| (net, None));
-    let mut ends = Vec::new();
+    let mut boundaries = Vec::new();
     for (net, index) in named.chain(special) {
         if let Some(range) = family.range_of(net) {
-            ends.extend([(range.start, index), (range.end, index)]);
+            boundaries.extend([(range.start, index), (range.end, index)]);
         }
     }
-    ends.sort_unstable();
+    boundaries.sort_unstable();
 
     // Each pair of neighbouring boundaries encloses one segment.
-    let mut position = Position::default();
-    let mut by_effects: HashMap<u64, AddressClass> = HashMap::new();
-    for (&(start, index), &(end, _)) in ends.iter().zip(ends.iter().skip(1)) {
+    let mut position = SweepPosition::default();
+    let mut classes_by_hash: HashMap<u64, AddressClass> = HashMap::new();
+    for (&(start, index), &(end, _)) in boundaries.iter().zip(boundaries.iter().skip(1)) {
         if let Some(index) = index {
-            position.cross(networks, index);
+            position.cross_boundary(networks, index);
         }
         let first = family.address(start);
         if start == end || !is_public(first) {
             continue;
         }
-        let class = by_effects.entry(position.effects).or_insert_with(|| AddressClass {
+        let class = classes_by_hash.entry(position.class_hash).or_insert_with(|| AddressClass {
             first,
             last: first,
             size: 0,
@@ -118,37 +122,37 @@ pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressCl
         class.segments.push(Segment { addresses: start..end, narrowest: position.narrowest() });
     }
 
-    let mut classes: Vec<AddressClass> = by_effects.into_values().collect();
+    let mut classes: Vec<AddressClass> = classes_by_hash.into_values().collect();
     classes.sort_by_key(|class| (Reverse(class.size), class.first));
     classes
 }
 
 /// The networks that contain the address which the sweep has reached.
 #[derive(Default)]
-struct Position {
+struct SweepPosition {
     /// The indices of these networks.
     by_index: BTreeSet<usize>,
     /// The same indices with their prefix lengths, the narrowest network first.
     by_prefix_len: BTreeSet<(Reverse<u8>, usize)>,
     /// The XOR of [`Self::effect_of`] over all groups. It identifies the class.
-    effects: u64,
+    class_hash: u64,
 }
 
-impl Position {
+impl SweepPosition {
     /// Enters or leaves a network.
-    fn cross(&mut self, networks: &[Network<'_>], index: usize) {
+    fn cross_boundary(&mut self, networks: &[Network<'_>], index: usize) {
         let network = &networks[index];
         let key = (Reverse(network.net.prefix_len()), index);
 
         // The first XOR removes the old effect of the group, and the second adds the new one.
-        self.effects ^= self.effect_of(networks, network.group);
+        self.class_hash ^= self.effect_of(networks, network.group);
         if self.by_index.insert(index) {
             self.by_prefix_len.insert(key);
         } else {
             self.by_index.remove(&index);
             self.by_prefix_len.remove(&key);
         }
-        self.effects ^= self.effect_of(networks, network.group);
+        self.class_hash ^= self.effect_of(networks, network.group);
     }
 
     /// Returns the effect of the first network in a group that contains the address, or else 0.

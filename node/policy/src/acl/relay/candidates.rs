@@ -1,6 +1,11 @@
-//! Derives the texts that could answer a question from the lists, tables and patterns that it reads.
+//! Derives the texts that could answer a question from the lists, tables and patterns that it
+//! reads.
 //!
-//! A *candidate* is a host name or an address that a stranger might give. It is made in three steps:
+//! The search for open relays asks yes-or-no *questions* about the inputs of a *stranger*, an
+//! untrusted client. A name is *foreign* if a stranger could own its domain.
+//!
+//! A *candidate* is a host name or an address that a stranger might give. It is made in three
+//! steps:
 //!
 //! 1. Each key or pattern that the question reads gives some [`Example`]s.
 //! 2. If a template puts literal text around the client's input, the examples are cut into
@@ -61,6 +66,13 @@ enum AddressPart {
     Domain,
 }
 
+/// The roles in which a text without `@` is tried when a whole address is needed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BareText {
+    Domain,
+    DomainOrLocalPart,
+}
+
 /// How well the candidates of a question represent the texts for which its answer is yes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Coverage {
@@ -68,7 +80,8 @@ pub(super) enum Coverage {
     Complete,
     /// There may be others, but none in a foreign domain unless a candidate is.
     Partial,
-    /// A rule needs several patterns to match at once. Each has candidates, but they are not combined.
+    /// A rule needs several patterns to match at once. Each has candidates, but they are not
+    /// combined.
     Uncombined,
 }
 
@@ -120,8 +133,8 @@ pub(super) fn visit(
         visitor.pass_to_visitor(&example);
     }
     match question.subject {
-        QuestionSubject::Item(member, matcher) => {
-            visitor.part = part_of_list_subject(member);
+        QuestionSubject::Item(list_subject, matcher) => {
+            visitor.part = part_of_list_subject(list_subject);
             visitor.visit_matcher(matcher);
             visitor.is_complete &=
                 question.templates.iter().all(|text| is_fixed_in_stage(text, question.stage));
@@ -149,12 +162,12 @@ pub(super) fn visit(
 /// Returns the default senders or foreign recipients, and up to `count` others that these items of
 /// lists may match.
 pub(crate) fn addresses(
-    member: ListSubject,
+    list_subject: ListSubject,
     items: &[&Item],
     tables: &Tables,
     count: usize,
 ) -> Vec<String> {
-    let is_foreign = member == ListSubject::Domain;
+    let is_foreign = list_subject == ListSubject::Domain;
     let fact = if is_foreign { Fact::Recipient } else { Fact::Sender };
     let mut found = default_addresses(fact);
     let max = found.len() + count;
@@ -166,7 +179,7 @@ pub(crate) fn addresses(
     };
     let mut visitor =
         CandidateVisitor::new(ClientInputId { fact, number: 0, is_foreign }, tables, &mut visit);
-    visitor.part = part_of_list_subject(member);
+    visitor.part = part_of_list_subject(list_subject);
     for item in items {
         visitor.visit_matcher(&item.matcher);
     }
@@ -178,8 +191,8 @@ fn is_fixed_in_stage(text: &Template, stage: Stage) -> bool {
     text.facts().chosen_in(stage).is_empty()
 }
 
-const fn part_of_list_subject(member: ListSubject) -> AddressPart {
-    match member {
+const fn part_of_list_subject(list_subject: ListSubject) -> AddressPart {
+    match list_subject {
         ListSubject::Domain | ListSubject::SenderDomain => AddressPart::Domain,
         ListSubject::LocalPart => AddressPart::Local,
         _ => AddressPart::Whole,
@@ -211,7 +224,7 @@ struct CandidateVisitor<'v> {
     is_complete: bool,
     /// See [`Coverage::Uncombined`].
     is_uncombined: bool,
-    /// Patterns are compared with nothing but the part of the fact.
+    /// Patterns see exactly `part` of the input, without any surrounding text from a template.
     compares_part_alone: bool,
     origin: Option<PatternOrigin<'v>>,
 }
@@ -258,8 +271,8 @@ impl<'v> CandidateVisitor<'v> {
         for piece in question.templates.iter().flat_map(Template::all_pieces) {
             match piece {
                 Piece::Text(text) => self.separators.push(text),
-                Piece::Placeholder(it) if it.facts().has(self.input.fact) => {
-                    parts.push(part_of_placeholder(*it));
+                Piece::Placeholder(placeholder) if placeholder.facts().has(self.input.fact) => {
+                    parts.push(part_of_placeholder(*placeholder));
                 }
                 _ => {}
             }
@@ -270,7 +283,8 @@ impl<'v> CandidateVisitor<'v> {
             self.part = *first;
         }
         self.compares_part_alone = self.separators.is_empty() && parts.len() <= 1;
-        // Two places could need values from different entries, which are not combined.
+        // If the input is read twice, each use could need another table entry. Candidates do not
+        // combine entries, so they are complete only for a single use.
         self.is_complete &= match condition {
             Condition::Lookup(_)
             | Condition::Matches(..)
@@ -291,13 +305,13 @@ impl<'v> CandidateVisitor<'v> {
 
     /// Visits the texts with which templates could compare the fact, or in which they look it up.
     fn visit_templates(&mut self, question: &Question<'_>, stranger: &UntrustedClient<'_>) {
-        for text in &question.templates {
-            if is_fixed_in_stage(text, question.stage) {
-                let value = stranger.fill(question.stage, text).unwrap_or_default();
-                self.visit_with_fragments(&Example::fixed(&value), true);
+        for template in &question.templates {
+            if is_fixed_in_stage(template, question.stage) {
+                let value = stranger.fill(question.stage, template).unwrap_or_default();
+                self.visit_with_fragments(&Example::fixed(&value), BareText::DomainOrLocalPart);
                 continue;
             }
-            for piece in text.all_pieces() {
+            for piece in template.all_pieces() {
                 match piece {
                     Piece::Table { table, .. } if !is_fixed_in_stage(table, question.stage) => {
                         self.visit_table_names()
@@ -341,7 +355,7 @@ impl<'v> CandidateVisitor<'v> {
             if self.has_stopped {
                 return;
             }
-            self.visit_with_fragments(&Example::fixed(name), true);
+            self.visit_with_fragments(&Example::fixed(name), BareText::DomainOrLocalPart);
         }
     }
 
@@ -358,14 +372,18 @@ impl<'v> CandidateVisitor<'v> {
             if self.has_stopped {
                 return;
             }
-            if self.may_fit(key) && ruling.is_none_or(|ruling| ruling == AccessRuling::of(value)) {
+            if self.may_yield_candidate(key)
+                && ruling.is_none_or(|ruling| ruling == AccessRuling::of(value))
+            {
                 self.visit_key(key);
             }
         }
     }
 
+    /// Visits the examples of each expression in a rule of a pattern table. They are generated
+    /// separately, so a rule with several expressions lowers the coverage.
     fn visit_pattern_rule(&mut self, table: &str, rule: &Rc<PatternRule<'v>>) {
-        let mut is_each_possible = true;
+        let mut can_each_match = true;
         for (expression, must_match) in rule.expressions.iter().copied() {
             // The examples of a negated expression are those that escape the rule.
             let is_positive = must_match && expression.sources().count() == 1;
@@ -380,17 +398,17 @@ impl<'v> CandidateVisitor<'v> {
                 None
             };
             self.visit_expression(expression);
-            is_each_possible &= self.origin.take().is_none_or(|origin| origin.has_matched);
+            can_each_match &= self.origin.take().is_none_or(|origin| origin.has_matched);
         }
         if rule.expressions.len() > 1 {
             self.is_complete = false;
             let positive = rule.expressions.iter().filter(|(_, must_match)| *must_match);
-            self.is_uncombined |= is_each_possible && positive.count() > 1;
+            self.is_uncombined |= can_each_match && positive.count() > 1;
         }
     }
 
     /// Quickly rules out the keys that name the site's own domains, of which there may be millions.
-    fn may_fit(&self, key: &str) -> bool {
+    fn may_yield_candidate(&self, key: &str) -> bool {
         if !self.input.is_foreign || self.part == AddressPart::Local || !self.separators.is_empty()
         {
             return true;
@@ -398,8 +416,8 @@ impl<'v> CandidateVisitor<'v> {
         if key.contains('@') {
             return key.ends_with('@');
         }
-        let below = Example::fixed(&format!(".{}", key.trim_start_matches(['*', '.'])));
-        key == "*" || Example::chosen("x").followed_by(&below).is_foreign_below(self.suffixes)
+        let subdomain = Example::fixed(&format!(".{}", key.trim_start_matches(['*', '.'])));
+        key == "*" || Example::chosen("x").followed_by(&subdomain).is_foreign_below(self.suffixes)
     }
 
     /// Visits what a key may stand for in any kind of search.
@@ -408,17 +426,19 @@ impl<'v> CandidateVisitor<'v> {
             return;
         }
         let name = key.trim_start_matches(['*', '.']);
-        self.visit_with_fragments(&Example::fixed(name), !self.input.is_foreign);
+        let bare_text =
+            if self.input.is_foreign { BareText::Domain } else { BareText::DomainOrLocalPart };
+        self.visit_with_fragments(&Example::fixed(name), bare_text);
         if self.part != AddressPart::Local && !name.contains('@') {
-            for below in Example::of_glob(&format!("*.{name}")) {
-                self.visit_with_fragments(&below, false);
+            for subdomain in Example::of_glob(&format!("*.{name}")) {
+                self.visit_with_fragments(&subdomain, BareText::Domain);
             }
         }
     }
 
     fn visit_glob(&mut self, pattern: &str) {
         for example in Example::of_glob(pattern) {
-            self.visit_with_fragments(&example, false);
+            self.visit_with_fragments(&example, BareText::Domain);
         }
     }
 
@@ -435,17 +455,17 @@ impl<'v> CandidateVisitor<'v> {
         let (examples, is_complete) = Example::of_regex(source);
         self.is_complete &= is_complete && examples.iter().any(|example| matches(example.text()));
         for mut example in examples {
-            // Whoever registers `smtp-partner.com` could relay everything through `^smtp.partner.com$`.
+            // Whoever registers `smtp-partner.com` could relay everything through
+            // `^smtp.partner.com$`.
             if self.input.fact == Fact::ClientName {
                 example = example.with_open_dot();
             }
-            self.visit_with_fragments(&example, true);
+            self.visit_with_fragments(&example, BareText::DomainOrLocalPart);
         }
     }
 
-    /// Visits a text and its fragments. With `may_be_local_part`, one without `@` is tried as a
-    /// local part too, and not only as a domain.
-    fn visit_with_fragments(&mut self, example: &Example, may_be_local_part: bool) {
+    /// Visits a text and the fragments into which the separators cut it.
+    fn visit_with_fragments(&mut self, example: &Example, bare_text: BareText) {
         let mut fragments = vec![example.clone()];
         for separator in &self.separators {
             let pieces: Vec<Example> =
@@ -454,12 +474,12 @@ impl<'v> CandidateVisitor<'v> {
             fragments.truncate(FRAGMENTS_MAX);
         }
         for fragment in fragments.iter().filter(|fragment| !fragment.text().is_empty()) {
-            self.visit_completions(fragment, may_be_local_part);
+            self.visit_completions(fragment, bare_text);
         }
     }
 
     /// Makes whole names or addresses of a text.
-    fn visit_completions(&mut self, example: &Example, may_be_local_part: bool) {
+    fn visit_completions(&mut self, example: &Example, bare_text: BareText) {
         if !matches!(self.input.fact, Fact::Sender | Fact::Recipient) {
             return self.visit_spellings(example);
         }
@@ -480,7 +500,7 @@ impl<'v> CandidateVisitor<'v> {
             }
             (AddressPart::Whole, None) => {
                 self.visit_with_local_parts(example);
-                if may_be_local_part {
+                if bare_text == BareText::DomainOrLocalPart {
                     self.visit_with_domains(example);
                 }
             }
@@ -505,7 +525,8 @@ impl<'v> CandidateVisitor<'v> {
         self.pass_to_visitor(&start.followed_by(&Example::fixed(self.qualify_domain)));
     }
 
-    /// Lists and tables ignore case, but a regular expression may not.
+    /// Visits a candidate and, unless it is a client name, its upper-case form. Lists and tables
+    /// ignore case, but a regular expression may not.
     fn visit_spellings(&mut self, example: &Example) {
         self.pass_to_visitor(example);
         if self.input.fact != Fact::ClientName {
@@ -515,15 +536,16 @@ impl<'v> CandidateVisitor<'v> {
 
     /// Hands over a finished candidate, unless a stranger cannot use it or its own rule rejects it.
     fn pass_to_visitor(&mut self, example: &Example) {
-        let fits = !self.input.is_foreign
+        let is_usable = !self.input.is_foreign
             || example.text().is_empty()
             || example.is_foreign_below(self.suffixes);
-        if fits && !self.has_stopped && self.matches_origin(example) {
+        if is_usable && !self.has_stopped && self.matches_origin(example) {
             self.has_stopped = !(self.visit)(example);
         }
     }
 
-    /// Whether a candidate may match the pattern rule that it comes from, if there is one.
+    /// Whether a candidate may match the pattern rule that it comes from, if there is one. This
+    /// also updates `has_matched` and `is_complete`.
     fn matches_origin(&mut self, example: &Example) -> bool {
         let Some(origin) = &mut self.origin else { return true };
         let address = AddrSpec::new(example.text());
@@ -539,10 +561,15 @@ impl<'v> CandidateVisitor<'v> {
         if !self.compares_part_alone {
             return true;
         }
-        if !origin.rule.expressions.iter().all(|(it, must_match)| it.is_match(key) == *must_match) {
+        if !origin
+            .rule
+            .expressions
+            .iter()
+            .all(|(regex, must_match)| regex.is_match(key) == *must_match)
+        {
             return false;
         }
-        // An earlier rule may take this example without taking all texts for which it stands.
+        // An earlier rule may shadow this example without shadowing all texts for which it stands.
         if self.is_complete && !self.input.is_foreign && !example.is_exact() {
             let found = self.tables.lookup(&origin.table, key);
             self.is_complete = found.is_some_and(|found| found.value == origin.rule.value);

@@ -1,6 +1,7 @@
-//! Splits a stranger's sessions by a condition, according to its declaration.
+//! Splits the possible sessions of a *stranger*, an untrusted client, by the result of a condition.
+//! The search for open relays uses this to follow all sessions at once.
 //!
-//! What happens depends on the facts that the condition reads:
+//! The split depends on the facts that the condition reads, which its [`Declaration`] lists:
 //!
 //! - If the stranger chooses none of them, it is evaluated, and all sessions get the same result.
 //! - If it reads one text that the stranger gives, it becomes a numbered [`Question`] about that
@@ -63,8 +64,8 @@ impl<'a> RelaySearch<'_, 'a> {
             Condition::InList(ListSubject::User | ListSubject::Certificate, _) => {
                 SessionsByResult::of(false, sessions)
             }
-            Condition::InList(member, list) if has_facts => {
-                self.split_by_list(*member, list, sessions)
+            Condition::InList(list_subject, list) if has_facts => {
+                self.split_by_list(*list_subject, list, sessions)
             }
             Condition::BareRecipient if self.latest_inputs.has_domain => {
                 SessionsByResult::of(false, sessions)
@@ -81,6 +82,8 @@ impl<'a> RelaySearch<'_, 'a> {
                 self.split_by_failure(sessions)
             }
             Condition::Verify(Verify::Helo, _) if has_facts => {
+                // Another host's name never verifies. For its own names, the stranger controls the
+                // DNS and thus the result.
                 let other_hosts = self.split_by_subject(
                     QuestionSubject::OtherHostsName,
                     declaration.direct_facts,
@@ -116,9 +119,9 @@ impl<'a> RelaySearch<'_, 'a> {
                 self.split_by_failure(sessions)
             }
             ResultSource::Asks => {
-                let is_open = direct_facts.iter().any(Fact::is_chosen)
+                let is_client_controlled = direct_facts.iter().any(Fact::is_chosen)
                     || templates.iter().any(|text| self.is_chosen_freely(text));
-                if is_open {
+                if is_client_controlled {
                     self.split_by_any_result(sessions)
                 } else {
                     SessionsByResult::of(false, sessions)
@@ -172,7 +175,7 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Splits by a list, in which the first item that matches decides.
     fn split_by_list(
         &mut self,
-        member: ListSubject,
+        list_subject: ListSubject,
         list: &'a List,
         sessions: SessionSet,
     ) -> SessionsByResult {
@@ -187,25 +190,26 @@ impl<'a> RelaySearch<'_, 'a> {
                     deferred: SessionSet::NONE,
                 };
             }
-            let split = self.split_by_item(member, &item.matcher, unmatched);
+            let split = self.split_by_item(list_subject, &item.matcher, unmatched);
             self.sets.add(if item.negated { &mut result.no } else { &mut result.yes }, split.yes);
             unmatched = split.no;
         }
-        let default = list.items.last().is_some_and(|item| item.negated);
-        self.sets.add(if default { &mut result.yes } else { &mut result.no }, unmatched);
+        // A list that ends with a negated item contains everything that no item matches.
+        let contains_unmatched = list.items.last().is_some_and(|item| item.negated);
+        self.sets.add(if contains_unmatched { &mut result.yes } else { &mut result.no }, unmatched);
         result
     }
 
     fn split_by_item(
         &mut self,
-        member: ListSubject,
+        list_subject: ListSubject,
         matcher: &'a Matcher,
         sessions: SessionSet,
     ) -> SessionsByResult {
-        let facts = match (member, matcher) {
+        let facts = match (list_subject, matcher) {
             (_, Matcher::Named(index)) => {
                 let lists = &self.stranger.acls.definitions.lists;
-                return self.split_by_list(member, &lists[*index], sessions);
+                return self.split_by_list(list_subject, &lists[*index], sessions);
             }
             (ListSubject::Client, Matcher::Placeholder(_)) => {
                 return SessionsByResult::of(false, sessions);
@@ -224,10 +228,10 @@ impl<'a> RelaySearch<'_, 'a> {
             {
                 return SessionsByResult::of(false, sessions);
             }
-            _ => member.facts(),
+            _ => list_subject.facts(),
         };
         let texts = Vec::from_iter(matcher.template());
-        self.split_by_subject(QuestionSubject::Item(member, matcher), facts, &texts, sessions)
+        self.split_by_subject(QuestionSubject::Item(list_subject, matcher), facts, &texts, sessions)
     }
 
     fn uses_patterns(&self, text: &Template) -> bool {
@@ -235,11 +239,12 @@ impl<'a> RelaySearch<'_, 'a> {
         text.table_names().into_iter().any(|table| tables.is_patterns(table))
     }
 
-    /// Splits by a subject that reads some facts and templates, once for each value of its variables.
+    /// Splits by a subject that reads some facts and templates, once for each value of its
+    /// variables.
     pub(super) fn split_by_subject(
         &mut self,
         subject: QuestionSubject<'a>,
-        reads: FactSet,
+        direct_facts: FactSet,
         texts: &[&'a Template],
         sessions: SessionSet,
     ) -> SessionsByResult {
@@ -247,7 +252,7 @@ impl<'a> RelaySearch<'_, 'a> {
         for case in self.cases(texts, sessions) {
             let split = match case.values {
                 Some(values) => {
-                    self.split_with_values(subject, reads, texts, &values, case.sessions)
+                    self.split_with_values(subject, direct_facts, texts, &values, case.sessions)
                 }
                 None => self.split_by_free_choice(case.sessions),
             };
@@ -257,11 +262,12 @@ impl<'a> RelaySearch<'_, 'a> {
         result
     }
 
-    /// Splits by a subject, for sessions in which its variables have these `values`.
+    /// Splits by a subject, for sessions that agree on its variables. `values` pairs the name of
+    /// each variable with the number of its value.
     fn split_with_values(
         &mut self,
         subject: QuestionSubject<'a>,
-        reads: FactSet,
+        direct_facts: FactSet,
         texts: &[&'a Template],
         values: &[(&'a str, usize)],
         sessions: SessionSet,
@@ -269,7 +275,7 @@ impl<'a> RelaySearch<'_, 'a> {
         let variables = self.variables.templates(values);
         let templates: Vec<Template> =
             texts.iter().map(|text| text.with_variables(&variables)).collect();
-        let mut facts = reads;
+        let mut facts = direct_facts;
         for template in &templates {
             facts = facts.union(template.facts());
         }
@@ -277,8 +283,8 @@ impl<'a> RelaySearch<'_, 'a> {
         let question = Question { subject, stage: self.stage, variables, templates, cost };
 
         // Avoid a question if its answer is certain, or is not about a single text.
-        let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
-        if chosen.is_empty() {
+        let chosen_facts: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
+        if chosen_facts.is_empty() {
             return SessionsByResult::of(self.stranger.answer(&question, None), sessions);
         }
         let needs_entries =
@@ -286,14 +292,15 @@ impl<'a> RelaySearch<'_, 'a> {
         if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
             return SessionsByResult::of(false, sessions);
         }
-        let [fact] = chosen[..] else { return self.split_by_free_choice(sessions) };
+        let [fact] = chosen_facts[..] else { return self.split_by_free_choice(sessions) };
         let Some(input) = self.latest_inputs.input(fact) else {
             return self.split_by_free_choice(sessions);
         };
-        if input.is_foreign && !self.may_hold(&question, input, facts) {
+        if input.is_foreign && !self.may_hold_for_foreign_name(&question, input, facts) {
             return SessionsByResult::of(false, sessions);
         }
 
+        // Reuse the number of an identical question, so that both get the same answer.
         let key = (subject.id(), input, values.iter().map(|(_, value)| *value).collect());
         if let Some(&number) = self.question_numbers.get(&key) {
             return self.split_by_question(Some(number), sessions);
@@ -323,10 +330,15 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     /// Whether the answer is yes for some name that a stranger can own.
-    fn may_hold(&mut self, question: &Question<'a>, input: ClientInputId, facts: FactSet) -> bool {
-        let is_general = question.variables.is_empty() && facts.iter().all(|it| it == input.fact);
+    fn may_hold_for_foreign_name(
+        &mut self,
+        question: &Question<'a>,
+        input: ClientInputId,
+        facts: FactSet,
+    ) -> bool {
+        let is_cacheable = question.variables.is_empty() && facts.iter().all(|it| it == input.fact);
         let key = question.subject.id();
-        if is_general && let Some(holds) = self.table_cache.holds_for_foreign_domains.get(&key) {
+        if is_cacheable && let Some(holds) = self.table_cache.holds_for_foreign_domains.get(&key) {
             return *holds;
         }
         let mut holds = false;
@@ -335,21 +347,22 @@ impl<'a> RelaySearch<'_, 'a> {
             !holds
         });
         holds |= coverage == Coverage::Uncombined;
-        if is_general {
+        if is_cacheable {
             self.table_cache.holds_for_foreign_domains.insert(key, holds);
         }
         holds
     }
 
-    /// Whether the tables may have all the entries that a template needs, whatever the stranger says.
+    /// Whether the tables may have all the entries that a template needs, whatever the stranger
+    /// says.
     pub(super) fn may_be_filled(&self, text: &Template) -> bool {
         text.all_pieces().into_iter().all(|piece| self.piece_may_be_filled(piece))
     }
 
     fn piece_may_be_filled(&self, piece: &Piece) -> bool {
-        let alone = Template::of_piece(piece.clone());
-        if alone.facts().chosen_in(self.stage).is_empty() {
-            return self.stranger.fill(self.stage, &alone).is_some();
+        let piece_template = Template::of_piece(piece.clone());
+        if piece_template.facts().chosen_in(self.stage).is_empty() {
+            return self.stranger.fill(self.stage, &piece_template).is_some();
         }
         let Piece::Table { table, key } = piece else { return true };
         let Some(name_pattern) = self.pattern_of(table) else { return false };
@@ -371,7 +384,7 @@ impl<'a> RelaySearch<'_, 'a> {
     fn pattern_of(&self, text: &Template) -> Option<Glob> {
         let mut pattern = String::new();
         for piece in text.pieces() {
-            let alone = Template::of_piece(piece.clone());
+            let piece_template = Template::of_piece(piece.clone());
             match piece {
                 Piece::Placeholder(Placeholder::Domain | Placeholder::Address)
                     if self.latest_inputs.is_relaying =>
@@ -379,8 +392,8 @@ impl<'a> RelaySearch<'_, 'a> {
                     return None;
                 }
                 Piece::Placeholder(Placeholder::ClientName) => return None,
-                _ if alone.facts().chosen_in(self.stage).is_empty() => {
-                    pattern += &self.stranger.fill(self.stage, &alone)?.to_lowercase();
+                _ if piece_template.facts().chosen_in(self.stage).is_empty() => {
+                    pattern += &self.stranger.fill(self.stage, &piece_template)?.to_lowercase();
                 }
                 _ => pattern.push('*'),
             }

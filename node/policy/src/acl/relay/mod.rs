@@ -66,7 +66,7 @@ pub(crate) struct Path<'a> {
     pub(crate) sender: String,
     pub(crate) recipient: String,
     pub(crate) is_encrypted: bool,
-    /// Only a search with [`Suffixes::All`] finds one.
+    /// The shared domain that the path depends on. Only a search with [`Suffixes::All`] finds one.
     pub(crate) shared_domain: Option<SharedDomain>,
 }
 
@@ -74,16 +74,19 @@ pub(crate) struct Path<'a> {
 #[derive(Debug)]
 pub(crate) struct SharedDomain {
     pub(crate) name: String,
-    /// The recipient is below it, and not the client.
+    /// Whether the name below the suffix is the recipient's domain rather than the client's name.
     pub(crate) is_of_recipient: bool,
 }
 
 /// Results that are the same for all connections, and slow to compute for large tables.
 #[derive(Default)]
 pub(crate) struct TableCache<'a> {
-    /// The results depend on these, so the searches that use the cache take them from here.
+    /// The public suffixes below which a stranger can get a name. The cached results are valid only
+    /// for this choice, so searches take it from here.
     suffixes: Suffixes,
+    /// The distinct kinds of action in the access tables of each lookup.
     rulings: HashMap<&'a Search, Rc<[AccessRuling<'a>]>>,
+    /// For each test, whether it may hold for some name that a stranger can own.
     holds_for_foreign_domains: HashMap<QuestionSubjectId<'a>, bool>,
 }
 
@@ -93,8 +96,8 @@ impl TableCache<'_> {
     }
 }
 
-/// Returns a path on which the client of a connection can relay. `routes_foreign_domains`: the routers can
-/// route some address in a foreign domain.
+/// Returns a path on which the client of a connection can relay. `routes_foreign_domains` says
+/// whether the routers can route some address in a foreign domain.
 pub(crate) fn find<'a>(
     acls: Acls<'a>,
     context: Context<'a>,
@@ -122,8 +125,8 @@ pub(crate) fn find<'a>(
     search.consistent_path(accepted)
 }
 
-/// Whether the client of a connection may be able to get any address accepted. A bare `<postmaster>` does not
-/// count, because even a service that is closed to strangers accepts it.
+/// Whether the client of a connection may be able to get any address accepted. A bare
+/// `<postmaster>` does not count, because even a service that is closed to strangers accepts it.
 pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Connection) -> bool {
     let mut cache = TableCache::default();
     let personality = acls.definitions.personality(connection.ends());
@@ -135,7 +138,7 @@ pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Conne
         RelaySearch::new(&stranger, &mut cache, Variables::unset(), routes_foreign_domains);
     let sessions = search.sessions_before_last_recipient(relevant_repetitions(acls));
     search.latest_inputs.has_domain = true;
-    search.stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
+    search.run_stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
 }
 
 /// Returns how many earlier commands can matter. They leave nothing behind but variables.
@@ -170,40 +173,40 @@ impl<'a> RelaySearch<'_, 'a> {
     fn relaying_sessions(&mut self, repetitions: usize) -> SessionSet {
         let sessions = self.sessions_before_last_recipient(repetitions);
         self.latest_inputs.is_relaying = true;
-        self.stage_without_deferral(Stage::Rcpt, sessions)
+        self.run_stage_without_deferral(Stage::Rcpt, sessions)
     }
 
     /// Returns the sessions that reach the final `RCPT`. Before each required command, the client
     /// may send `repetitions` rounds of optional ones, whose rules can set variables.
     fn sessions_before_last_recipient(&mut self, repetitions: usize) -> SessionSet {
         let mut numbers = TextNumbers::default();
-        let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
+        let mut sessions = self.run_stage_without_deferral(Stage::Connect, SessionSet::ALL);
 
         // Optional greetings and transactions come before the greeting that stays in force.
         for _ in 0..repetitions {
             self.latest_inputs.helo = numbers.fresh();
-            let greeted = self.optional_command(Stage::Helo, sessions);
-            self.earlier_commands(greeted, numbers.fresh());
+            let greeted = self.run_optional_command(Stage::Helo, sessions);
+            self.run_earlier_commands(greeted, numbers.fresh());
         }
         let helo = numbers.fresh();
         self.latest_inputs.helo = helo;
-        sessions = self.stage_without_deferral(Stage::Helo, sessions);
+        sessions = self.run_stage_without_deferral(Stage::Helo, sessions);
         for _ in 0..repetitions {
             // A refused greeting leaves the former name in force, but its rules have run.
             self.latest_inputs.helo = numbers.fresh();
-            let greeted = self.optional_command(Stage::Helo, sessions);
+            let greeted = self.run_optional_command(Stage::Helo, sessions);
             sessions = self.sets.minus(sessions, greeted);
             self.latest_inputs.helo = helo;
-            self.earlier_commands(sessions, numbers.fresh());
+            self.run_earlier_commands(sessions, numbers.fresh());
         }
 
         // The final transaction may have other recipients before the last one.
         self.variables.forget_message();
         self.latest_inputs.sender = numbers.fresh();
-        sessions = self.stage_without_deferral(Stage::Mail, sessions);
+        sessions = self.run_stage_without_deferral(Stage::Mail, sessions);
         for _ in 0..repetitions {
             self.latest_inputs.recipient = numbers.fresh();
-            self.optional_command(Stage::Rcpt, sessions);
+            self.run_optional_command(Stage::Rcpt, sessions);
         }
         self.latest_inputs.recipient = numbers.fresh();
         sessions
@@ -211,29 +214,29 @@ impl<'a> RelaySearch<'_, 'a> {
 
     /// Lets the client choose whether to send a command. Returns the sessions in which it does so
     /// and the rules accept the command.
-    fn optional_command(&mut self, stage: Stage, sessions: SessionSet) -> SessionSet {
+    fn run_optional_command(&mut self, stage: Stage, sessions: SessionSet) -> SessionSet {
         let sending = self.split_by_free_choice(sessions).yes;
         self.run_stage(stage, sending)
     }
 
     /// Lets the client try the other commands, and a transaction with any recipient.
-    fn earlier_commands(&mut self, sessions: SessionSet, text_number: u32) {
+    fn run_earlier_commands(&mut self, sessions: SessionSet, text_number: u32) {
         for stage in [Stage::Starttls, Stage::Auth] {
-            self.optional_command(stage, sessions);
+            self.run_optional_command(stage, sessions);
         }
         self.variables.forget_message();
         self.latest_inputs.sender = text_number;
         self.latest_inputs.recipient = text_number;
         let mut accepted = sessions;
         for stage in [Stage::Mail, Stage::Rcpt, Stage::Predata, Stage::Data] {
-            accepted = self.optional_command(stage, accepted);
+            accepted = self.run_optional_command(stage, accepted);
         }
         self.variables.forget_message();
     }
 
     /// Returns the path of an accepted session whose answers do not contradict each other.
     fn consistent_path(&mut self, mut accepted: SessionSet) -> Option<Path<'a>> {
-        let budget = Cell::new(solve::ANSWERS_MAX);
+        let budget = Cell::new(solve::SOLVER_STEPS_MAX);
         let mut conflicts = 0;
         loop {
             let answers = self.sets.example_answers(accepted)?;
@@ -253,8 +256,8 @@ impl<'a> RelaySearch<'_, 'a> {
     fn without_conflict(&mut self, sessions: SessionSet, conflict: Conflict) -> SessionSet {
         let mut consistent = SessionSet::NONE;
         for (question, truth) in conflict {
-            let other = self.sets.with_answer((question, !truth));
-            self.sets.add(&mut consistent, other);
+            let opposite = self.sets.with_answer((question, !truth));
+            self.sets.add(&mut consistent, opposite);
         }
         self.sets.and(sessions, consistent)
     }

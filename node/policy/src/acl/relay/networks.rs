@@ -69,7 +69,8 @@ enum EntryAspect {
     Value,
 }
 
-/// Returns the networks that decide whether a client gets an ACL, and how that treats it.
+/// Returns the networks that decide whether a client gets the ACL named `personality`, and how that
+/// ACL treats the client.
 pub(crate) fn networks_of<'a>(acls: Acls<'a>, personality: &str) -> Vec<Network<'a>> {
     let mut collector = Collector {
         definitions: acls.definitions,
@@ -96,6 +97,7 @@ pub(crate) fn networks_of<'a>(acls: Acls<'a>, personality: &str) -> Vec<Network<
 struct Collector<'a> {
     definitions: &'a Definitions,
     networks: Vec<Network<'a>>,
+    /// The indices of the named lists that have been collected.
     seen_lists: HashSet<usize>,
     seen_tables: HashSet<(&'a str, Order, EntryAspect)>,
 }
@@ -124,12 +126,12 @@ impl<'a> Collector<'a> {
                 }
             }
             Condition::InList(ListSubject::Client, list) => self.add_list(list, line, None),
-            Condition::Lookup(text) if text.table_names().len() == 1 => {
-                self.add_lookups(text, EntryAspect::Truth);
+            Condition::Lookup(template) if template.table_names().len() == 1 => {
+                self.add_lookups(template, EntryAspect::Truth);
             }
             _ => {
-                for text in condition.declaration(&self.definitions.lists).templates {
-                    self.add_lookups(text, EntryAspect::Value);
+                for template in condition.declaration(&self.definitions.lists).templates {
+                    self.add_lookups(template, EntryAspect::Value);
                 }
             }
         }
@@ -144,6 +146,7 @@ impl<'a> Collector<'a> {
                     self.push(*net, origin, group, item.negated);
                     continue;
                 }
+                // A named list is collected only at its first use.
                 Matcher::Named(index) if self.seen_lists.insert(*index) => {
                     let name = item.text.trim_start_matches(['!', ' ']);
                     self.add_list(&self.definitions.lists[*index], line, Some(name));
@@ -159,8 +162,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    fn add_lookups(&mut self, text: &'a Template, aspect: EntryAspect) {
-        for piece in text.all_pieces() {
+    fn add_lookups(&mut self, template: &'a Template, aspect: EntryAspect) {
+        for piece in template.all_pieces() {
             match piece {
                 Piece::Table { table, key } if may_be_client(key) => {
                     if let Some(name) = table.literal() {
@@ -204,7 +207,8 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Returns the entries of a map whose keys are networks, those with the longest prefixes first.
+    /// Returns `(network, value, line)` for each entry of a map whose key is a network, with the
+    /// longest prefixes first.
     fn networks_in_map(
         &self,
         name: &str,
@@ -228,6 +232,7 @@ impl<'a> Collector<'a> {
     }
 }
 
+/// Whether a lookup key may contain the client's address, directly or through a variable.
 fn may_be_client(key: &Template) -> bool {
     key.facts().has(Fact::Client) || key.variables().next().is_some()
 }
@@ -237,6 +242,7 @@ fn leading_octets(key: &str) -> Option<IpNet> {
     let mut octets = [0; 4];
     let mut prefix_len = 0;
     for (index, octet) in key.split('.').enumerate() {
+        // A key with four octets is a whole address, so only three are accepted.
         *octets[..3].get_mut(index)? = octet.parse().ok()?;
         prefix_len += 8;
     }

@@ -1,4 +1,7 @@
 //! Questions about one text that a stranger chooses, and their answers for an example.
+//!
+//! The search for open relays models an untrusted client, the *stranger*. A *question* is a
+//! yes-or-no test that a rule makes on one of its inputs, such as whether the sender is in a list.
 
 use crate::{
     acl::{
@@ -42,7 +45,8 @@ pub(super) enum AccessRuling<'a> {
     DeferIfReject,
     Discard,
     /// The entry makes no decision.
-    GoOn,
+    NoDecision,
+    /// A list of built-in restrictions or ACL names, which run in order.
     Restrictions(&'a str),
 }
 
@@ -55,7 +59,7 @@ impl<'a> AccessRuling<'a> {
             Ok(Action::DeferIfPermit(_)) => Self::DeferIfPermit,
             Ok(Action::DeferIfReject(_)) => Self::DeferIfReject,
             Ok(Action::Effect(Effect::Discard(_))) => Self::Discard,
-            Ok(Action::Dunno | Action::Effect(_) | Action::Prepend(_)) => Self::GoOn,
+            Ok(Action::Dunno | Action::Effect(_) | Action::Prepend(_)) => Self::NoDecision,
             Ok(Action::Restrictions(list)) => Self::Restrictions(list),
         }
     }
@@ -74,8 +78,8 @@ pub(super) enum QuestionSubject<'a> {
     OtherHostsName,
 }
 
-/// Identifies a subject by the memory address of its condition, matcher or search, together with its
-/// parameters. Equal topics in different rules therefore count as different.
+/// Identifies a subject by the memory address of its condition, matcher or search, together with
+/// its parameters. Equal subjects in different rules therefore count as different.
 pub(super) type QuestionSubjectId<'a> = (usize, Option<ListSubject>, Option<AccessRuling<'a>>);
 
 impl<'a> QuestionSubject<'a> {
@@ -91,7 +95,9 @@ impl<'a> QuestionSubject<'a> {
     pub(super) fn id(self) -> QuestionSubjectId<'a> {
         match self {
             Self::Condition(condition) => (std::ptr::from_ref(condition).addr(), None, None),
-            Self::Item(member, matcher) => (std::ptr::from_ref(matcher).addr(), Some(member), None),
+            Self::Item(list_subject, matcher) => {
+                (std::ptr::from_ref(matcher).addr(), Some(list_subject), None)
+            }
             Self::Entry(_, search, ruling) => (std::ptr::from_ref(search).addr(), None, ruling),
             Self::OtherHostsName => (0, None, None),
         }
@@ -110,7 +116,8 @@ pub(super) struct Question<'a> {
     pub(super) cost: usize,
 }
 
-/// A stranger's connection, for which questions are answered by the code that decides real sessions.
+/// A stranger's connection, for which questions are answered by the code that decides real
+/// sessions.
 pub(super) struct UntrustedClient<'a> {
     pub(super) acls: Acls<'a>,
     pub(super) personality: &'a Personality,
@@ -120,12 +127,17 @@ pub(super) struct UntrustedClient<'a> {
 }
 
 impl UntrustedClient<'_> {
-    /// Answers a question. `said` is the one fact that it reads and the stranger chooses, if any.
-    pub(super) fn answer(&self, question: &Question<'_>, said: Option<(Fact, &Example)>) -> bool {
+    /// Answers a question. If it reads a fact that the stranger chooses, `client_input` has that
+    /// fact and the value to try.
+    pub(super) fn answer(
+        &self,
+        question: &Question<'_>,
+        client_input: Option<(Fact, &Example)>,
+    ) -> bool {
         // Build a session that has the example as its input, and the variables of the question.
         let mut connection = self.connection.clone();
         let mut transaction = Transaction::default();
-        if let Some((fact, example)) = said {
+        if let Some((fact, example)) = client_input {
             let text = example.text().to_owned();
             match fact {
                 Fact::Helo => connection.helo = Some(text),
@@ -147,17 +159,19 @@ impl UntrustedClient<'_> {
             QuestionSubject::Condition(condition) => {
                 evaluation.evaluate_simple_condition(condition)
             }
-            QuestionSubject::Item(member, matcher) => evaluation.matches_item(member, matcher),
+            QuestionSubject::Item(list_subject, matcher) => {
+                evaluation.matches_item(list_subject, matcher)
+            }
             QuestionSubject::Entry(key, search, ruling) => {
                 let tables = &self.acls.definitions.tables;
                 let keys = evaluation.given_keys(key);
                 let Some(hit) = keys.iter().find_map(|key| tables.search(search, key)) else {
                     return false;
                 };
-                ruling.is_none_or(|it| it == AccessRuling::of(&hit.found.value))
+                ruling.is_none_or(|expected| expected == AccessRuling::of(&hit.found.value))
             }
             QuestionSubject::OtherHostsName => {
-                let Some((_, name)) = said else { return false };
+                let Some((_, name)) = client_input else { return false };
                 match domain_literal(name.text()) {
                     Some(address) => address != self.connection.client.ip(),
                     None => !name.is_foreign_below(self.suffixes),

@@ -21,7 +21,7 @@ impl SessionSet {
     pub(super) const ALL: Self = Self(1);
 }
 
-/// The answer to a question, which is given by its number.
+/// The number of a question, and its answer.
 pub(super) type Assignment = (usize, bool);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -46,7 +46,7 @@ pub(super) struct SessionSets {
     by_node: HashMap<Node, SessionSet>,
     /// The memoized results of [`Self::apply`].
     results: HashMap<(Operation, SessionSet, SessionSet), SessionSet>,
-    questions: usize,
+    question_count: usize,
     /// A limit was reached, so sets may contain extra sessions and must no longer be subtracted.
     has_overflowed: bool,
 }
@@ -54,15 +54,15 @@ pub(super) struct SessionSets {
 impl SessionSets {
     /// Returns the number of a new question, or `None` if there are too many.
     pub(super) fn new_question(&mut self) -> Option<usize> {
-        if self.questions >= QUESTIONS_MAX {
+        if self.question_count >= QUESTIONS_MAX {
             self.overflow();
             return None;
         }
-        self.questions += 1;
-        Some(self.questions - 1)
+        self.question_count += 1;
+        Some(self.question_count - 1)
     }
 
-    /// Notes that the caller has made a set too large.
+    /// Records that some set may now contain extra sessions, because a limit was reached.
     pub(super) const fn overflow(&mut self) {
         self.has_overflowed = true;
     }
@@ -89,6 +89,7 @@ impl SessionSets {
         *set = self.or(*set, more);
     }
 
+    /// Returns `a` without `b`. After an overflow, `b` may be too large, so nothing is removed.
     pub(super) fn minus(&mut self, a: SessionSet, b: SessionSet) -> SessionSet {
         if self.has_overflowed { a } else { self.apply(Operation::Minus, a, b) }
     }
@@ -110,11 +111,12 @@ impl SessionSets {
         &self,
         answers: &[Assignment],
     ) -> impl Fn(SessionSet) -> bool + use<> {
-        let mut truths = vec![false; self.questions];
+        let mut truths = vec![false; self.question_count];
         for (question, truth) in answers {
             truths[*question] = *truth;
         }
-        // Each node comes after those that it refers to.
+        // `contains` is indexed by set number, and starts with `NONE` and `ALL`. One pass fills it,
+        // because each node comes after those that it refers to.
         let mut contains = vec![false, true];
         for node in &self.nodes {
             let branch = if truths[node.question] { node.if_true } else { node.if_false };

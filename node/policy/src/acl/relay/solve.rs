@@ -1,6 +1,7 @@
-//! Decides whether one text can give several answers at once.
+//! Decides whether one input of a client (a *text*) can pass and fail the tests of the rules in the
+//! combination that a suspected open relay needs.
 //!
-//! The rules ask about a sender or a name in many ways, and the diagrams treat these questions as
+//! The rules ask about a sender or a name in many ways, and the search treats these questions as
 //! independent. A path that needs contradictory answers is therefore no way through the rules.
 //!
 //! The solver generates and tests. It derives *candidates* for the text from the patterns and table
@@ -14,8 +15,9 @@ use super::{
 };
 use crate::language::example::Example;
 
-/// Maximum number of steps for the answers that one search computes. Beyond it, a path counts as possible.
-pub(super) const ANSWERS_MAX: usize = 1_000_000;
+/// Maximum number of steps for the answers that one search computes. Beyond it, a path counts as
+/// possible.
+pub(super) const SOLVER_STEPS_MAX: usize = 1_000_000;
 
 /// The number of candidates that are tried from each question whose answer must be no. They find
 /// the exceptions in its tables.
@@ -26,6 +28,13 @@ pub(super) struct Constraint<'q, 'a> {
     pub(super) question: &'q Question<'a>,
     /// The number of the question, and whether its answer must be yes.
     pub(super) answer: Assignment,
+}
+
+impl Constraint<'_, '_> {
+    /// Whether the answer must be yes.
+    const fn is_positive(&self) -> bool {
+        self.answer.1
+    }
 }
 
 pub(super) enum Solution {
@@ -53,7 +62,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
             return Solution::Text(text);
         }
 
-        let mut positive = self.constraints.iter().filter(|constraint| constraint.answer.1);
+        let mut positive = self.constraints.iter().filter(|constraint| constraint.is_positive());
         let conflict = positive.find_map(|constraint| self.contradicting_constraints(constraint));
         match conflict.or_else(|| self.refute_defaults()) {
             Some(answers) if self.budget.get() > 0 => Solution::Conflict(answers),
@@ -65,24 +74,27 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     fn find_text(&self) -> Option<Example> {
         let defaults = candidates::default_texts(self.input.fact, self.stranger);
         let mut found = defaults.into_iter().find(|text| self.satisfies_all(text));
-        let needs_yes = self.constraints.iter().any(|constraint| constraint.answer.1);
+        let has_positive_constraint = self.constraints.iter().any(Constraint::is_positive);
         for constraint in &self.constraints {
             if found.is_some() {
                 break;
             }
-            if needs_yes
-                && !constraint.answer.1
+            // The candidates of a list item are made to match it, so they are of little use if it
+            // must not match.
+            if has_positive_constraint
+                && !constraint.is_positive()
                 && matches!(constraint.question.subject, QuestionSubject::Item(..))
             {
                 continue;
             }
-            let mut left = if constraint.answer.1 { usize::MAX } else { EXCEPTIONS_MAX };
+            let mut candidates_left =
+                if constraint.is_positive() { usize::MAX } else { EXCEPTIONS_MAX };
             candidates::visit(constraint.question, self.input, self.stranger, &mut |text| {
                 if self.satisfies(constraint, text) && self.satisfies_all(text) {
                     found = Some(text.clone());
                 }
-                left -= 1;
-                found.is_none() && left > 0 && self.budget.get() > 0
+                candidates_left -= 1;
+                found.is_none() && candidates_left > 0 && self.budget.get() > 0
             });
         }
         found
@@ -113,7 +125,8 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     fn refute_defaults(&self) -> Option<Vec<Assignment>> {
         let mut conflict = Vec::new();
         for text in candidates::default_texts(self.input.fact, self.stranger) {
-            let mut negative = self.constraints.iter().filter(|constraint| !constraint.answer.1);
+            let mut negative =
+                self.constraints.iter().filter(|constraint| !constraint.is_positive());
             let excluding = negative.find(|constraint| self.excludes(constraint, &text))?;
             conflict.push(excluding.answer);
         }
@@ -125,7 +138,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         if self.satisfies(constraint, text) {
             return false;
         }
-        if !constraint.answer.1 {
+        if !constraint.is_positive() {
             // A more specific entry may give another ruling to some of these texts.
             let has_exceptions =
                 matches!(constraint.question.subject, QuestionSubject::Entry(_, _, Some(_)));
@@ -138,8 +151,11 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
                 let other_end = other.fixed_end().to_ascii_lowercase();
                 let may_overlap = end.ends_with(&other_end) && !other.is_exact()
                     || other_end.ends_with(&end) && !text.is_exact();
-                self.spend_budget(1)
-                    && (text.is_exact() || !may_overlap || !self.satisfies(constraint, other))
+                // Returning false abandons the proof, which leaves the coverage incomplete.
+                if !self.spend_budget(1) {
+                    return false;
+                }
+                text.is_exact() || !may_overlap || !self.satisfies(constraint, other)
             });
         coverage == Coverage::Complete
     }
@@ -148,10 +164,11 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         self.constraints.iter().all(|constraint| self.satisfies(constraint, text))
     }
 
+    /// Whether a text gets the required answer. The cost is deducted from the budget.
     fn satisfies(&self, constraint: &Constraint<'q, 'a>, text: &Example) -> bool {
         self.spend_budget(constraint.question.cost);
         self.stranger.answer(constraint.question, Some((self.input.fact, text)))
-            == constraint.answer.1
+            == constraint.is_positive()
     }
 
     /// Counts some steps, and returns whether the budget allows more.

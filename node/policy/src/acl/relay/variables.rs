@@ -1,4 +1,5 @@
-//! The values that variables have in a stranger's sessions.
+//! The values that variables have in the sessions of a *stranger*, the untrusted client that the
+//! search for open relays models.
 //!
 //! The search follows many sessions at once, so a variable has several values, each in its own set
 //! of sessions. The values are symbolic: inputs that the stranger chooses stay placeholders. Before
@@ -55,6 +56,7 @@ impl<'a> Variables<'a> {
         Self { values: vec![default], assigned: BTreeMap::new(), read_variables: BTreeSet::new() }
     }
 
+    /// Resolves pairs of a variable name and a value number to templates, skipping [`Value::Any`].
     pub(super) fn templates(&self, values: &[(&'a str, usize)]) -> Vec<(&'a str, Template)> {
         let mut templates = Vec::new();
         for (name, number) in values {
@@ -70,7 +72,9 @@ impl<'a> Variables<'a> {
         self.assigned.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }
 
-    fn values_of(&self, name: &str) -> Vec<(usize, SessionSet)> {
+    /// Returns the number of each value of a variable, with the sessions in which it has that
+    /// value.
+    fn sessions_by_value(&self, name: &str) -> Vec<(usize, SessionSet)> {
         self.assigned.get(name).cloned().unwrap_or_else(|| vec![(0, SessionSet::ALL)])
     }
 
@@ -92,7 +96,7 @@ impl<'a> RelaySearch<'_, 'a> {
             self.variables.read_variables.insert(name);
             let mut divided = Vec::new();
             for case in &cases {
-                for (number, having) in self.variables.values_of(name) {
+                for (number, value_sessions) in self.variables.sessions_by_value(name) {
                     let values = match case.values.clone() {
                         Some(mut values) if self.is_current(number) => {
                             values.push((name, number));
@@ -100,7 +104,10 @@ impl<'a> RelaySearch<'_, 'a> {
                         }
                         _ => None,
                     };
-                    divided.push(Case { sessions: self.sets.and(case.sessions, having), values });
+                    divided.push(Case {
+                        sessions: self.sets.and(case.sessions, value_sessions),
+                        values,
+                    });
                 }
             }
             divided.retain(|case| case.sessions != SessionSet::NONE);
@@ -115,8 +122,8 @@ impl<'a> RelaySearch<'_, 'a> {
 
     /// Whether the placeholders in a value still mean what they did when it was set.
     fn is_current(&self, number: usize) -> bool {
-        let Value::Text(_, slots) = &self.variables.values[number] else { return false };
-        slots.iter().all(|input| {
+        let Value::Text(_, inputs) = &self.variables.values[number] else { return false };
+        inputs.iter().all(|input| {
             self.latest_inputs.input(input.fact) == Some(*input)
                 && input.fact.is_known_in(self.stage)
         })
@@ -130,56 +137,56 @@ impl<'a> RelaySearch<'_, 'a> {
         }
 
         // Take these sessions away from the old values, and then add them to the new ones.
-        let mut values = self.variables.values_of(name);
-        for (_, having) in &mut values {
-            *having = self.sets.minus(*having, sessions);
+        let mut values = self.variables.sessions_by_value(name);
+        for (_, value_sessions) in &mut values {
+            *value_sessions = self.sets.minus(*value_sessions, sessions);
         }
         for case in self.cases(&[text], sessions) {
             let value = match &case.values {
                 Some(known) => {
-                    self.value_of(&text.with_variables(&self.variables.templates(known)))
+                    self.symbolic_value(&text.with_variables(&self.variables.templates(known)))
                 }
                 None => Value::Any,
             };
             let number = self.variables.intern_value(value);
             match values.iter_mut().find(|(known, _)| *known == number) {
-                Some((_, having)) => self.sets.add(having, case.sessions),
+                Some((_, value_sessions)) => self.sets.add(value_sessions, case.sessions),
                 None => values.push((number, case.sessions)),
             }
         }
-        values.retain(|(_, having)| *having != SessionSet::NONE);
+        values.retain(|(_, value_sessions)| *value_sessions != SessionSet::NONE);
         self.variables.assigned.insert(name, values);
     }
 
     /// Fills in what is known about a template now, and keeps the stranger's choices open.
-    fn value_of(&self, text: &Template) -> Value {
+    fn symbolic_value(&self, text: &Template) -> Value {
         /// A variable that is set to itself repeatedly must not grow without end.
         const PIECES_MAX: usize = 64;
         let mut pieces = Vec::new();
         for piece in text.pieces() {
-            let alone = Template::of_piece(piece.clone());
-            if alone.facts().chosen_in(self.stage).is_empty() {
-                let known = self.stranger.fill(self.stage, &alone).unwrap_or_default();
-                if !known.is_empty() {
-                    pieces.push(Piece::Text(known.into()));
+            let piece_template = Template::of_piece(piece.clone());
+            if piece_template.facts().chosen_in(self.stage).is_empty() {
+                let literal = self.stranger.fill(self.stage, &piece_template).unwrap_or_default();
+                if !literal.is_empty() {
+                    pieces.push(Piece::Text(literal.into()));
                 }
-            } else if self.may_be_filled(&alone) {
+            } else if self.may_be_filled(&piece_template) {
                 pieces.push(piece.clone());
             }
         }
         let template = Template::of_pieces(pieces);
 
         // Record which inputs the remaining placeholders refer to, for `is_current`.
-        let mut slots = Vec::new();
+        let mut inputs = Vec::new();
         for fact in template.facts().iter().filter(|fact| fact.is_chosen()) {
             match self.latest_inputs.input(fact) {
-                Some(input) if fact.is_known_in(self.stage) => slots.push(input),
+                Some(input) if fact.is_known_in(self.stage) => inputs.push(input),
                 _ => return Value::Any,
             }
         }
         if template.all_pieces().len() > PIECES_MAX {
             return Value::Any;
         }
-        Value::Text(template, slots)
+        Value::Text(template, inputs)
     }
 }

@@ -2,8 +2,8 @@
 //! relay can be reported. The rules run for all sessions at once, and each condition splits them.
 //!
 //! This is a symbolic version of `acl::evaluate`. A session is described by its answers to numbered
-//! *questions*, such as whether the sender is in a list, and a [`SessionSet`] stands for all sessions
-//! with certain answers.
+//! *questions*, such as whether the sender is in a list, and a [`SessionSet`] stands for all
+//! sessions with certain answers.
 //!
 //! The functions that run rules and checks share one convention. They take the `sessions` that
 //! reach them, add those that they decide to `verdicts`, and return the rest, which go on.
@@ -71,7 +71,7 @@ pub(super) struct LatestClientInputs {
     pub(super) helo: u32,
     pub(super) sender: u32,
     pub(super) recipient: u32,
-    /// This is the recipient in a foreign domain.
+    /// The latest recipient is the one to be relayed, in a foreign domain.
     pub(super) is_relaying: bool,
     /// The recipient is known to be written with a domain.
     pub(super) has_domain: bool,
@@ -98,9 +98,9 @@ pub(super) struct RuleEffect<'a> {
     pub(super) rule: &'a Rule,
     pub(super) stage: Stage,
     pub(super) sessions: SessionSet,
-    /// It sets this variable.
+    /// The variable that the rule sets, if that is its effect.
     pub(super) variable: Option<&'a str>,
-    /// It runs for the recipient in a foreign domain.
+    /// The rule runs for the recipient in a foreign domain.
     pub(super) is_relaying: bool,
 }
 
@@ -171,7 +171,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     }
 
     /// Like [`Self::run_stage`], without the sessions whose recipients will be deferred.
-    pub(super) fn stage_without_deferral(
+    pub(super) fn run_stage_without_deferral(
         &mut self,
         stage: Stage,
         sessions: SessionSet,
@@ -248,8 +248,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         verdicts: &mut Verdicts,
     ) -> SessionSet {
         let mut matched = sessions;
-        let mut next = SessionSet::NONE;
-        let mut refuses = rule.verb == Verb::Require;
+        let mut undecided_sessions = SessionSet::NONE;
+        let mut refuses_on_failure = rule.verb == Verb::Require;
         for step in &rule.steps {
             if matched == SessionSet::NONE {
                 break;
@@ -258,14 +258,21 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 Step::Test(test) => {
                     let split = self.split_by_test(test, matched);
                     matched = split.yes;
-                    let failed = if refuses { &mut verdicts.refused_sessions } else { &mut next };
+                    let failed = if refuses_on_failure {
+                        &mut verdicts.refused_sessions
+                    } else {
+                        &mut undecided_sessions
+                    };
                     self.sets.add(failed, split.no);
                     let is_warn = rule.verb == Verb::Warn;
-                    let deferred =
-                        if is_warn { &mut next } else { &mut verdicts.deferred_sessions };
+                    let deferred = if is_warn {
+                        &mut undecided_sessions
+                    } else {
+                        &mut verdicts.deferred_sessions
+                    };
                     self.sets.add(deferred, split.deferred);
                 }
-                Step::Endpass => refuses = true,
+                Step::Endpass => refuses_on_failure = true,
                 Step::Set(name, value) => {
                     self.record_effect(rule, matched, Some(name));
                     self.assign(name, value, matched);
@@ -281,14 +288,14 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             Verb::Accept => self.sets.add(&mut verdicts.accepted_sessions, matched),
             Verb::Deny | Verb::Drop => self.sets.add(&mut verdicts.refused_sessions, matched),
             Verb::Defer => self.sets.add(&mut verdicts.deferred_sessions, matched),
-            Verb::Require | Verb::Warn => self.sets.add(&mut next, matched),
+            Verb::Require | Verb::Warn => self.sets.add(&mut undecided_sessions, matched),
             Verb::Discard => {}
             Verb::Check => {
-                let undecided = self.check_rule(rule, matched, verdicts);
-                self.sets.add(&mut next, undecided);
+                let undecided = self.run_check_rule(rule, matched, verdicts);
+                self.sets.add(&mut undecided_sessions, undecided);
             }
         }
-        next
+        undecided_sessions
     }
 
     /// Notes a rule that sets a variable, or that matches the recipient in a foreign domain.
@@ -306,7 +313,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     }
 
     /// Runs a `check` rule. If it only warns, the sessions that it would refuse or defer go on.
-    fn check_rule(
+    fn run_check_rule(
         &mut self,
         rule: &'a Rule,
         sessions: SessionSet,
@@ -318,16 +325,16 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         }
         let outer_warns_only = self.warns_only;
         self.warns_only |= check.warns_only;
-        let mut own = Verdicts::default();
-        let mut undecided = self.run_check(check, sessions, &mut own);
-        self.record_effect(rule, own.accepted_sessions, None);
-        self.sets.add(&mut verdicts.accepted_sessions, own.accepted_sessions);
+        let mut check_verdicts = Verdicts::default();
+        let mut undecided = self.run_check(check, sessions, &mut check_verdicts);
+        self.record_effect(rule, check_verdicts.accepted_sessions, None);
+        self.sets.add(&mut verdicts.accepted_sessions, check_verdicts.accepted_sessions);
         if self.warns_only {
-            self.sets.add(&mut undecided, own.refused_sessions);
-            self.sets.add(&mut undecided, own.deferred_sessions);
+            self.sets.add(&mut undecided, check_verdicts.refused_sessions);
+            self.sets.add(&mut undecided, check_verdicts.deferred_sessions);
         } else {
-            self.sets.add(&mut verdicts.refused_sessions, own.refused_sessions);
-            self.sets.add(&mut verdicts.deferred_sessions, own.deferred_sessions);
+            self.sets.add(&mut verdicts.refused_sessions, check_verdicts.refused_sessions);
+            self.sets.add(&mut verdicts.deferred_sessions, check_verdicts.deferred_sessions);
         }
         self.warns_only = outer_warns_only;
         undecided
@@ -353,7 +360,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 self.sets.add(&mut verdicts.refused_sessions, listed.yes);
                 listed.no
             }
-            // Whom a service accepts is its own affair, so it counts as having no opinion.
+            // An external policy service cannot be analysed, so it counts as making no decision.
             Source::Service(_) => sessions,
             Source::Content(_) | Source::MilterFields(_) => {
                 self.apply_client_controlled_test(sessions, verdicts)
@@ -361,7 +368,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         }
     }
 
-    /// Splits the sessions by the ruling that an access table has for them, and applies each ruling.
+    /// Splits the sessions by the ruling that an access table has for them, and applies each
+    /// ruling.
     fn run_access_table(
         &mut self,
         key: Key,
@@ -370,33 +378,34 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         verdicts: &mut Verdicts,
     ) -> SessionSet {
         let Some(facts) = facts_of_key(key) else { return sessions };
-        let entry =
+        let has_entry =
             self.split_by_subject(QuestionSubject::Entry(key, search, None), facts, &[], sessions);
-        let mut undecided = entry.no;
+        let mut undecided = has_entry.no;
         for &ruling in self.rulings(search).iter() {
-            let found = match ruling {
+            let has_ruling = match ruling {
                 // A pattern fills in this ruling, so no entry gives it as it is written.
                 AccessRuling::Restrictions(list) if list.contains('$') => {
-                    self.split_by_free_choice(entry.yes)
+                    self.split_by_free_choice(has_entry.yes)
                 }
                 _ => self.split_by_subject(
                     QuestionSubject::Entry(key, search, Some(ruling)),
                     facts,
                     &[],
-                    entry.yes,
+                    has_entry.yes,
                 ),
             };
-            let mut own = Verdicts::default();
-            let more = self.apply_ruling(ruling, found.yes, &mut own);
-            self.sets.add(&mut undecided, more);
+            let mut ruling_verdicts = Verdicts::default();
+            let continuing = self.apply_ruling(ruling, has_ruling.yes, &mut ruling_verdicts);
+            self.sets.add(&mut undecided, continuing);
+            // A key that anybody can publish in the DNS must not grant access, so it defers.
             let accepted = if key.may_permit() {
                 &mut verdicts.accepted_sessions
             } else {
                 &mut verdicts.deferred_sessions
             };
-            self.sets.add(accepted, own.accepted_sessions);
-            self.sets.add(&mut verdicts.refused_sessions, own.refused_sessions);
-            self.sets.add(&mut verdicts.deferred_sessions, own.deferred_sessions);
+            self.sets.add(accepted, ruling_verdicts.accepted_sessions);
+            self.sets.add(&mut verdicts.refused_sessions, ruling_verdicts.refused_sessions);
+            self.sets.add(&mut verdicts.deferred_sessions, ruling_verdicts.deferred_sessions);
         }
         undecided
     }
@@ -404,7 +413,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     /// Returns the different rulings in some tables.
     fn rulings(&mut self, search: &'a Search) -> Rc<[AccessRuling<'a>]> {
         let tables = &self.stranger.acls.definitions.tables;
-        let known = self.table_cache.rulings.entry(search).or_insert_with(|| {
+        let cached = self.table_cache.rulings.entry(search).or_insert_with(|| {
             let mut seen = std::collections::HashSet::new();
             let mut rulings = Vec::new();
             for table in &search.tables {
@@ -417,7 +426,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             }
             rulings.into()
         });
-        Rc::clone(known)
+        Rc::clone(cached)
     }
 
     /// Returns the sessions in which the ruling decides nothing.
@@ -432,7 +441,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             AccessRuling::Refuse => self.sets.add(&mut verdicts.refused_sessions, sessions),
             AccessRuling::Defer => self.sets.add(&mut verdicts.deferred_sessions, sessions),
             AccessRuling::Discard => {}
-            AccessRuling::GoOn => return sessions,
+            AccessRuling::NoDecision => return sessions,
             AccessRuling::DeferIfReject => {
                 return self.apply_client_controlled_test(sessions, verdicts);
             }
@@ -475,7 +484,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             (Some(Restriction::Reject), _) => AccessRuling::Refuse,
             (Some(Restriction::Defer), _) | (None, None) => AccessRuling::Defer,
             (Some(Restriction::DeferIfPermit), _) => AccessRuling::DeferIfPermit,
-            (Some(Restriction::PermitAuthenticated), _) => AccessRuling::GoOn,
+            (Some(Restriction::PermitAuthenticated), _) => AccessRuling::NoDecision,
             (Some(_), _) => return self.apply_client_controlled_test(sessions, verdicts),
             (None, Some(acl)) => return self.run_subroutine(&acl.body, sessions, verdicts),
         };
