@@ -8,9 +8,9 @@ use crate::tables::Tables;
 pub const TABLE: &str = "mta_sts";
 
 /// Seconds for which senders keep a policy, unless its entry has another value: a week.
-const MAX_AGE: u32 = 604_800;
+const DEFAULT_MAX_AGE_SECONDS: u32 = 604_800;
 
-/// Highest `max_age`.
+/// The highest `max_age` that RFC 8461 allows, in seconds: a year.
 const MAX_AGE_MAX: u32 = 31_557_600;
 
 /// Turns an entry such as `enforce mx.example.org max_age=86400` into a policy.
@@ -24,8 +24,8 @@ pub fn policy_text(entry: &str) -> Result<String, String> {
         return Err(format!("expected the mode enforce, testing or none, but found {mode:?}"));
     }
 
-    let mut hosts = Vec::new();
-    let mut max_age = MAX_AGE;
+    let mut mx_lines = Vec::new();
+    let mut max_age = DEFAULT_MAX_AGE_SECONDS;
     for word in words {
         let host = word.trim_end_matches('.');
         if let Some(seconds) = word.strip_prefix("max_age=") {
@@ -33,21 +33,23 @@ pub fn policy_text(entry: &str) -> Result<String, String> {
             max_age = seconds.ok_or_else(|| {
                 format!("expected max_age in seconds, at most {MAX_AGE_MAX}, but found {word:?}")
             })?;
-        } else if host.is_ascii()
-            && host.contains('.')
-            && is_domain(host.strip_prefix("*.").unwrap_or(host))
-        {
-            hosts.push(format!("mx: {host}\r\n"));
+        } else if is_mx_pattern(host) {
+            mx_lines.push(format!("mx: {host}\r\n"));
         } else {
             return Err(format!(
                 "expected an MX host such as mx.example.org or *.example.org, or max_age=SECONDS, but found {word:?}"
             ));
         }
     }
-    if hosts.is_empty() && mode != "none" {
+    if mx_lines.is_empty() && mode != "none" {
         return Err(format!("expected the MX hosts of the domain after {mode:?}, but found none"));
     }
-    Ok(format!("version: STSv1\r\nmode: {mode}\r\n{}max_age: {max_age}\r\n", hosts.concat()))
+    Ok(format!("version: STSv1\r\nmode: {mode}\r\n{}max_age: {max_age}\r\n", mx_lines.concat()))
+}
+
+/// Whether this is a host name such as `mx.example.org`, or a wildcard such as `*.example.org`.
+fn is_mx_pattern(host: &str) -> bool {
+    host.is_ascii() && host.contains('.') && is_domain(host.strip_prefix("*.").unwrap_or(host))
 }
 
 /// Returns the numbers of the lines that give no policy, with the reasons.
@@ -61,7 +63,7 @@ pub(crate) fn faults(tables: &Tables) -> impl Iterator<Item = (usize, String)> {
                 format!("expected a domain such as example.org, but found {key:?}"),
             ));
         }
-        policy_text(entry).err().map(|what| (line, what))
+        policy_text(entry).err().map(|reason| (line, reason))
     })
 }
 

@@ -39,14 +39,16 @@ pub struct Host {
 }
 
 impl Host {
-    /// Returns the name that led to this host for the mail of `domain`. Unlike the target of an MX
-    /// record, it cannot be forged.
+    /// Returns the name that led to this host: the gateway if there is one, the recipient's
+    /// `domain` for an MX host, and otherwise the host's own name. Unlike the target of an MX
+    /// record, this name cannot be forged through the DNS.
     pub(super) fn next_hop<'a>(&'a self, domain: &'a str) -> &'a str {
         let without_gateway = if self.mx { domain } else { &self.name };
         self.demands.gateway.as_deref().unwrap_or(without_gateway)
     }
 
-    /// Sets the names of which the host's certificate must have one, for the mail of `domain`.
+    /// Requires the host's certificate to have one of the names that `patterns` yield. `domain` is
+    /// the recipient's domain.
     pub(super) fn require_names(&mut self, patterns: &NamePatterns, domain: &str) {
         self.demands.names = Some(Arc::new(patterns.names(&self.name, self.next_hop(domain))));
     }
@@ -83,7 +85,7 @@ pub struct Demands {
 pub enum Sts {
     #[default]
     None,
-    /// Reports say whether [`Tls::Verify`] would fail.
+    /// The policy is in testing mode. TLS reports say whether [`Tls::Verify`] would fail.
     Tested,
     Enforced,
 }
@@ -98,7 +100,7 @@ impl Demands {
         if self.sts == Sts::Enforced { Some("MTA-STS") } else { None }
     }
 
-    /// Returns the level of TLS for the host, given that of the transport.
+    /// Raises the transport's TLS level `tls` to the level that DANE or MTA-STS demands.
     #[must_use]
     pub fn raise(&self, tls: Tls) -> Tls {
         match self.sts {
@@ -160,7 +162,7 @@ pub enum LongLines {
 pub struct ClientOptions {
     /// CA certificates (PEM) for [`Tls::Verify`]. Default: the CAs of the public web.
     pub tls_ca_file: Option<PathBuf>,
-    /// The source of [`Demands::names`].
+    /// The patterns for the names that a host's certificate may have. See [`Demands::names`].
     pub tls_match: Option<Arc<NamePatterns>>,
     /// Maximum number of messages over one connection.
     pub connection_max_messages: u32,
@@ -178,7 +180,7 @@ pub struct ClientOptions {
     /// This is a journal copy, whose header names the envelope. No other mail shares its transaction.
     pub names_envelope: bool,
     pub auth: Option<Auth>,
-    /// Connect from the machine of this node, to its loopback address.
+    /// The name of the node that makes the connection, to its own loopback address.
     pub via: Option<String>,
     /// The domain whose key seals the results of sender authentication (ARC).
     pub arc_seal: Option<String>,
@@ -205,12 +207,13 @@ pub struct Changes {
     pub(crate) header_checks: Option<Search>,
     /// Finds the name of the disclaimer for an author.
     pub(crate) disclaimers: Option<Search>,
+    /// The tag, such as `[EXTERNAL]`, that marks mail from untrusted clients.
     pub external_tag: Option<String>,
-    /// The name of a text.
+    /// The name of the text that is put at the top of mail from untrusted clients.
     pub external_banner: Option<String>,
     /// The address that replaces an author whose DMARC policy forbids forwarding.
     pub forward_from: Option<String>,
-    /// The name of the field for the original recipient.
+    /// The name of the header field that records the original recipient.
     pub original_recipient: Option<String>,
 }
 

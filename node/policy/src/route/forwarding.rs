@@ -53,28 +53,30 @@ impl AddressResolver<'_> {
         let account = routes.owner_of(&routes.mailbox_for_mail(&address)?.address)?;
 
         // Ignore aliases of the user. This router is asked again about the address they lead to.
-        let is_own = view.local.to_lowercase().starts_with(routes.mailbox(&address)?.local());
+        let is_own_address =
+            view.local.to_lowercase().starts_with(routes.mailbox(&address)?.local());
         // The deputy is the person to whom the user has forwarded. If they leave, forwarding ends.
-        let is_lost = routes.has_lost_deputy(&forwarding.address, record.deputy.as_deref());
-        if !is_own || is_lost {
+        let has_deputy_left = routes.has_lost_deputy(&forwarding.address, record.deputy.as_deref());
+        if !is_own_address || has_deputy_left {
             return None;
         }
         Some((account, forwarding))
     }
 
     /// Redirects an address to its forwarding address, and also to itself if the user keeps a copy.
+    /// `taking_routers` has the indexes of the routers that have taken a copy, and of this router.
     pub(super) async fn forward(
         &self,
         (account, forwarding): (Account, Forwarding),
         view: &View<'_>,
-        taken: &[usize],
+        taking_routers: &[usize],
     ) -> RouterOutcome {
         // A forwarding must not keep the address of a removed user alive.
         if !self.routes.is_routed(&view.address.text()) {
             return declines("the address of this user does not exist any more");
         }
-        let qualify = &self.routes.definitions.options.qualify_domain;
-        let Some(target) = Address::new(&forwarding.address, qualify) else {
+        let qualify_domain = &self.routes.definitions.options.qualify_domain;
+        let Some(target) = Address::new(&forwarding.address, qualify_domain) else {
             return RouterOutcome::Defer(
                 "5.3.5 the forwarding address of this user is invalid".into(),
             );
@@ -84,7 +86,8 @@ impl AddressResolver<'_> {
             Err(misfit) => return misfits(&misfit),
         };
 
-        // The web page refuses loops, but an alias can change afterwards.
+        // The web page refuses loops, but an alias can change afterwards. The future is boxed
+        // because the check calls the routers recursively.
         if self.forwards == Forwards::UnlessLooping
             && Box::pin(leads_to(self.routes, self.dns, view.context, &target.text(), &account))
                 .await
@@ -92,13 +95,13 @@ impl AddressResolver<'_> {
             return declines("the forwarding address leads back to this user");
         }
 
-        let from = view.address.ancestor(taken);
+        let ancestor = view.address.ancestor(taking_routers);
         let routers = &self.routes.routing.routers;
         let copy =
             if forwarding.keeps_copy { Some(view.address.without_history(None)) } else { None };
         let children = [target].into_iter().chain(copy);
         RouterOutcome::Take(RouterOutput::Children(
-            children.map(|it| it.child_of(&from, routers)).collect(),
+            children.map(|it| it.child_of(&ancestor, routers)).collect(),
         ))
     }
 }

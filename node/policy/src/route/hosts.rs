@@ -31,7 +31,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HostOutcome {
     Hosts(Vec<Host>),
-    /// The domain does not exist, but with a suffix of `widen` it does. Route that domain instead.
+    /// The domain does not exist, but it does with a suffix from the router's option `widen`. The
+    /// value is that longer domain, which must be routed instead.
     Widened(String),
     /// The best host is this machine.
     Own(String),
@@ -84,8 +85,8 @@ enum WordHosts {
     Invalid(String),
 }
 
-const OWN_ADDRESS: &str = "5.4.6 remote host address is the local host";
-const OWN_MX: &str = "5.4.6 lowest numbered MX record points to local host";
+const OWN_ADDRESS_REASON: &str = "5.4.6 remote host address is the local host";
+const OWN_MX_REASON: &str = "5.4.6 lowest numbered MX record points to local host";
 
 impl Search<'_> {
     /// Finds the hosts of a manual route.
@@ -97,15 +98,15 @@ impl Search<'_> {
         let mut hosts: Vec<Host> = Vec::new();
         for result in results {
             match result {
-                WordHosts::Hosts { hosts: more, is_backup } => {
-                    append_fallbacks(&mut hosts, more);
+                WordHosts::Hosts { hosts: fallbacks, is_backup } => {
+                    append_fallbacks(&mut hosts, fallbacks);
                     // A fallback relay would send the mail back to the backup MX.
                     if is_backup {
                         break;
                     }
                 }
                 WordHosts::Own if hosts.is_empty() && temporary_failure.is_none() => {
-                    return HostOutcome::Own(OWN_ADDRESS.to_owned());
+                    return HostOutcome::Own(OWN_ADDRESS_REASON.to_owned());
                 }
                 // As with MX records, drop the hosts after this machine: they would send the mail
                 // back.
@@ -145,7 +146,7 @@ impl Search<'_> {
     /// Finds the hosts for one word of a manual route.
     async fn hosts_of_word(&self, word: &Word, source: Source) -> WordHosts {
         let Word { text: word, target } = word;
-        let (mut wanted, port, domain) = match target {
+        let (mut candidates, port, domain) = match target {
             Some(RouteTarget::Domain(domain)) => match self.lookups.mx(domain).await {
                 Ok(found) => (found, self.transport.port, Some(domain)),
                 Err(DnsError::Temporary(why)) => {
@@ -154,26 +155,27 @@ impl Search<'_> {
                 Err(_) => return WordHosts::NotFound(word.clone()),
             },
             Some(RouteTarget::Host(host, port)) => {
-                let wanted = vec![Mx { preference: 0, host: host.clone() }];
-                (wanted, port.unwrap_or(self.transport.port), None)
+                let candidates = vec![Mx { preference: 0, host: host.clone() }];
+                (candidates, port.unwrap_or(self.transport.port), None)
             }
             None => return WordHosts::Invalid(format!("5.3.5 {word:?} in a route is not a host")),
         };
         // A null MX (RFC 7505) has an empty name.
-        wanted.retain(|mx| !mx.host.is_empty());
-        wanted.sort_by_key(|mx| mx.preference);
-        wanted.truncate(limits::MX_HOSTS_MAX);
-        // Whoever writes MX records must not reach the hosts that only this machine knows.
+        candidates.retain(|mx| !mx.host.is_empty());
+        candidates.sort_by_key(|mx| mx.preference);
+        candidates.truncate(limits::MX_HOSTS_MAX);
+        // MX hosts are never looked up in `/etc/hosts`, so that the owner of a domain cannot direct
+        // mail to names that only this machine knows.
         let source = if domain.is_some() { Source::Dns } else { source };
-        let mut resolved = self.resolve(wanted, port, domain.is_some(), source).await;
+        let mut resolved = self.resolve_addresses(candidates, port, domain.is_some(), source).await;
         let gateway = domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
         for host in &mut resolved.hosts {
             host.demands.gateway.clone_from(&gateway);
         }
 
         if !resolved.hosts.is_empty() {
-            WordHosts::Hosts { hosts: resolved.hosts, is_backup: resolved.own.is_some() }
-        } else if resolved.own.is_some() {
+            WordHosts::Hosts { hosts: resolved.hosts, is_backup: resolved.own_rank.is_some() }
+        } else if resolved.own_rank.is_some() {
             WordHosts::Own
         } else if let Some(why) = resolved.temporary_failure {
             WordHosts::TemporaryFailure(why)
@@ -196,9 +198,11 @@ impl Search<'_> {
 
         // The domain may be an abbreviation, so try it with each suffix of `widen`.
         for suffix in &options.widen {
-            let wide = format!("{domain}.{suffix}");
-            match self.hosts_of_domain(&wide, &options.mx_domains, port).await {
-                HostOutcome::Hosts(_) | HostOutcome::Own(_) => return HostOutcome::Widened(wide),
+            let widened_domain = format!("{domain}.{suffix}");
+            match self.hosts_of_domain(&widened_domain, &options.mx_domains, port).await {
+                HostOutcome::Hosts(_) | HostOutcome::Own(_) => {
+                    return HostOutcome::Widened(widened_domain);
+                }
                 HostOutcome::NotFound(_) => {}
                 found => return found,
             }
@@ -214,7 +218,7 @@ impl Search<'_> {
         };
         let is_ignored = self.is_in_ignore_hosts(&address);
         if !is_ignored && self.is_own(address, self.transport.port) {
-            return HostOutcome::Own(OWN_ADDRESS.to_owned());
+            return HostOutcome::Own(OWN_ADDRESS_REASON.to_owned());
         }
         if is_ignored || !self.transport.client.ip_family.allows(address) {
             return HostOutcome::NotFound(format!("no mail is sent to {domain}"));
@@ -258,17 +262,17 @@ impl Search<'_> {
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
 
-        let resolved = self.resolve(mx, port, has_mx, Source::Dns).await;
+        let resolved = self.resolve_addresses(mx, port, has_mx, Source::Dns).await;
         if !resolved.hosts.is_empty() {
             HostOutcome::Hosts(resolved.hosts)
-        } else if matches!(resolved.own, Some(OwnRank { is_best: true })) {
-            let why = if has_mx { OWN_MX } else { OWN_ADDRESS };
+        } else if matches!(resolved.own_rank, Some(OwnRank { is_best: true })) {
+            let why = if has_mx { OWN_MX_REASON } else { OWN_ADDRESS_REASON };
             HostOutcome::Own(why.to_owned())
         } else if let Some(why) = resolved.temporary_failure {
             // Even if this machine is listed, a better host may appear once the DNS answers.
             HostOutcome::TemporaryFailure(why)
-        } else if resolved.own.is_some() {
-            HostOutcome::Own(OWN_MX.to_owned())
+        } else if resolved.own_rank.is_some() {
+            HostOutcome::Own(OWN_MX_REASON.to_owned())
         } else if has_mx {
             HostOutcome::NoMailHost(
                 "all relevant MX records point to non-existent hosts".to_owned(),
@@ -280,9 +284,15 @@ impl Search<'_> {
 
     /// Looks up the addresses of hosts in parallel. Omits hosts without addresses. If this machine
     /// is among the hosts, also omits all hosts of equal or worse preference, because they would
-    /// send the mail back.
-    async fn resolve(&self, wanted: Vec<Mx>, port: u16, by_mx: bool, source: Source) -> Resolved {
-        let answers = concurrently(wanted, limits::MX_HOSTS_MAX, |mx| async move {
+    /// send the mail back. `by_mx` says whether the candidates come from real MX records.
+    async fn resolve_addresses(
+        &self,
+        candidates: Vec<Mx>,
+        port: u16,
+        by_mx: bool,
+        source: Source,
+    ) -> Resolved {
+        let answers = concurrently(candidates, limits::MX_HOSTS_MAX, |mx| async move {
             let found = match mx.host.parse::<IpAddr>() {
                 Ok(address) => Ok(vec![address]),
                 Err(_) => self.lookups.host(&mx.host, source).await,
@@ -290,41 +300,44 @@ impl Search<'_> {
             (mx, found)
         })
         .await;
-        let best = answers.iter().map(|(mx, _)| mx.preference).min().unwrap_or_default();
+        let best_preference = answers.iter().map(|(mx, _)| mx.preference).min().unwrap_or_default();
 
         let mut hosts: Vec<Host> = Vec::new();
         let mut temporary_failure = None;
         // The best preference with which this machine is listed.
-        let mut own: Option<u16> = None;
+        let mut own_preference: Option<u16> = None;
         for (Mx { preference, host: name }, found) in answers {
             if self.is_local_name(&name) || self.definitions.server.is_named(&name, port, by_mx) {
-                own = Some(own.map_or(preference, |own| own.min(preference)));
+                own_preference = Some(own_preference.map_or(preference, |own| own.min(preference)));
                 continue;
             }
-            match found {
-                Ok(mut addresses) => {
-                    addresses.retain(|address| !self.is_in_ignore_hosts(address));
-                    if addresses.iter().any(|address| self.is_own(*address, port)) {
-                        own = Some(own.map_or(preference, |own| own.min(preference)));
-                        continue;
-                    }
-                    addresses.retain(|address| self.transport.client.ip_family.allows(*address));
-                    limit_addresses(&mut addresses, limits::HOST_ADDRESSES_MAX);
-                    let known = hosts.iter().any(|host| host.name == name);
-                    if !known && !addresses.is_empty() {
-                        let mx = by_mx;
-                        let demands = Demands::default();
-                        hosts.push(Host { name, addresses, port, preference, mx, demands });
-                    }
+            let mut addresses = match found {
+                Ok(addresses) => addresses,
+                Err(DnsError::Temporary(why)) => {
+                    temporary_failure = Some(format!("{name}: {why}"));
+                    continue;
                 }
-                Err(DnsError::Temporary(why)) => temporary_failure = Some(format!("{name}: {why}")),
-                Err(DnsError::NoName | DnsError::NoRecord) => {}
+                Err(DnsError::NoName | DnsError::NoRecord) => continue,
+            };
+
+            addresses.retain(|address| !self.is_in_ignore_hosts(address));
+            if addresses.iter().any(|address| self.is_own(*address, port)) {
+                own_preference = Some(own_preference.map_or(preference, |own| own.min(preference)));
+                continue;
+            }
+            addresses.retain(|address| self.transport.client.ip_family.allows(*address));
+            limit_addresses(&mut addresses, limits::HOST_ADDRESSES_MAX);
+            let is_duplicate = hosts.iter().any(|host| host.name == name);
+            if !is_duplicate && !addresses.is_empty() {
+                let demands = Demands::default();
+                hosts.push(Host { name, addresses, port, preference, mx: by_mx, demands });
             }
         }
-        if let Some(own) = own {
+        if let Some(own) = own_preference {
             hosts.retain(|host| host.preference < own);
         }
-        Resolved { hosts, own: own.map(|own| OwnRank { is_best: own == best }), temporary_failure }
+        let own_rank = own_preference.map(|own| OwnRank { is_best: own == best_preference });
+        Resolved { hosts, own_rank, temporary_failure }
     }
 
     /// Whether this address belongs to the service, on whichever node, or this node listens on it.
@@ -348,8 +361,8 @@ impl Search<'_> {
 /// Hosts with their addresses.
 struct Resolved {
     hosts: Vec<Host>,
-    /// This machine was among the hosts.
-    own: Option<OwnRank>,
+    /// The rank of this machine, if it was among the hosts.
+    own_rank: Option<OwnRank>,
     /// Reason of a temporary DNS failure that may hide further hosts.
     temporary_failure: Option<String>,
 }
@@ -362,11 +375,11 @@ struct OwnRank {
 
 /// Appends the hosts that are not yet listed, with worse preferences than the existing ones. Among
 /// themselves, they keep their groups of equal preference.
-fn append_fallbacks(hosts: &mut Vec<Host>, mut more: Vec<Host>) {
+fn append_fallbacks(hosts: &mut Vec<Host>, mut fallbacks: Vec<Host>) {
     let next_rank = hosts.last().map_or(0, |host| host.preference.saturating_add(1));
-    more.retain(|new| !hosts.iter().any(|old| old.name == new.name && old.port == new.port));
-    rank(&mut more, next_rank);
-    hosts.extend(more);
+    fallbacks.retain(|new| !hosts.iter().any(|old| old.name == new.name && old.port == new.port));
+    renumber_preferences(&mut fallbacks, next_rank);
+    hosts.extend(fallbacks);
 }
 
 /// Limits the addresses of a host to `max`. Keeps their order, and some of each family, because a
@@ -389,14 +402,14 @@ fn limit_addresses(addresses: &mut Vec<IpAddr>, max: usize) {
 
 /// Replaces the preferences of MX records by consecutive numbers from `first`.
 /// For example, 10, 10 and 50 become 3, 3 and 4 if `first` is 3.
-pub(super) fn rank(hosts: &mut [Host], first: u16) {
-    let mut before = None;
+pub(super) fn renumber_preferences(hosts: &mut [Host], first: u16) {
+    let mut previous_preference = None;
     let mut rank = first;
     for host in hosts {
-        if before.is_some_and(|before| before != host.preference) {
+        if previous_preference.is_some_and(|previous| previous != host.preference) {
             rank = rank.saturating_add(1);
         }
-        before = Some(host.preference);
+        previous_preference = Some(host.preference);
         host.preference = rank;
     }
 }

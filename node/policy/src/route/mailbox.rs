@@ -6,6 +6,9 @@
 //! A bare name first gets a domain. Its trail is then searched for the first address in a user
 //! domain that is more than an alias, for example because it has a login or a table lists it as a
 //! mailbox. That is the person's *main address*, even if their mail is forwarded from there.
+//!
+//! The *user domains* are those in which our own users have their addresses. A *record* stores a
+//! user's choices, such as forwarding, and a [`History`] says who has held an address when.
 
 use ppsw_mail::{AddrSpec, canonical_user};
 
@@ -36,9 +39,11 @@ impl Mailbox {
     /// Creates the mailbox of an address, without its suffix. The longest key gives the local part.
     /// If there is none, only `+` begins a suffix, since `anna-maria` may be a name of its own.
     fn new(address: &Address, keys: Vec<TableKey>) -> Self {
-        let listed = keys.iter().map(|it| AddrSpec::new(&it.key).local()).max_by_key(|it| it.len());
-        let plain = address.folded.split('+').next().unwrap_or_default();
-        let address = format!("{}@{}", canonical_user(listed.unwrap_or(plain)), address.domain);
+        let listed_local =
+            keys.iter().map(|it| AddrSpec::new(&it.key).local()).max_by_key(|it| it.len());
+        let base_local = address.folded.split('+').next().unwrap_or_default();
+        let address =
+            format!("{}@{}", canonical_user(listed_local.unwrap_or(base_local)), address.domain);
         Self { address, is_routed: true, is_store: !keys.is_empty(), keys }
     }
 
@@ -64,7 +69,7 @@ impl Mailbox {
 
 impl Routes<'_> {
     pub(crate) fn is_user_domain(&self, domain: &str) -> bool {
-        self.definitions.options.user_domains().iter().any(|own| own == domain)
+        self.definitions.options.user_domains().iter().any(|user_domain| user_domain == domain)
     }
 
     pub(super) fn has_login(&self, name: &str) -> bool {
@@ -79,23 +84,28 @@ impl Routes<'_> {
         domains.into_iter().map(|domain| format!("{local}@{domain}")).collect()
     }
 
-    /// Returns the address that a name means. A bare name does not pass to a namesake in another
-    /// domain when its owner leaves.
+    /// Returns the full address for a name. For a bare name, this is the first namesake that has or
+    /// had an owner, else the first that the routers accept, else simply the first. Former owners
+    /// count so that the name does not pass to another domain when its owner leaves.
     pub(crate) fn qualified(&self, name: &str) -> String {
         let name = canonical_user(name);
         if name.contains('@') {
             return name;
         }
-        let all = self.namesakes(&name);
-        let taken = all.iter().find(|address| all.len() == 1 || self.has_had_owner(address, &name));
-        let found = taken.or_else(|| all.iter().find(|address| self.is_routed(address)));
-        found.or_else(|| all.first()).cloned().unwrap_or_default()
+        let namesakes = self.namesakes(&name);
+        let owned = namesakes
+            .iter()
+            .find(|address| namesakes.len() == 1 || self.has_had_owner(address, &name));
+        let found = owned.or_else(|| namesakes.iter().find(|address| self.is_routed(address)));
+        found.or_else(|| namesakes.first()).cloned().unwrap_or_default()
     }
 
     /// Whether an address has a history, or leads to a mailbox with this local part.
     fn has_had_owner(&self, address: &str, local: &str) -> bool {
         !History::of(&self.definitions.tables, address).periods.is_empty()
-            || self.mailbox_on(&self.trail(address)).is_some_and(|mailbox| mailbox.local() == local)
+            || self
+                .mailbox_on_trail(&self.trail(address))
+                .is_some_and(|mailbox| mailbox.local() == local)
     }
 
     /// Whether the routers accept an address, as far as that is known without the DNS.
@@ -106,8 +116,9 @@ impl Routes<'_> {
     /// Returns the mailbox of a name or an address.
     pub(crate) fn mailbox(&self, name: &str) -> Option<Mailbox> {
         let address = self.qualified(name);
-        let mailbox =
-            self.mailbox_on(&self.trail(&address)).or_else(|| self.login_only_mailbox(&address))?;
+        let mailbox = self
+            .mailbox_on_trail(&self.trail(&address))
+            .or_else(|| self.login_only_mailbox(&address))?;
         if mailbox.local().is_empty() || mailbox.local().contains(is_unsafe_in_name) {
             return None;
         }
@@ -142,10 +153,11 @@ impl Routes<'_> {
     }
 
     /// Returns the first person on a trail, or else its last address in a user domain.
-    fn mailbox_on(&self, trail: &Trail) -> Option<Mailbox> {
+    fn mailbox_on_trail(&self, trail: &Trail) -> Option<Mailbox> {
         let hops = trail.hops.iter().map(|hop| &hop.address).enumerate();
-        let mut own = hops.filter(|(_, address)| self.is_user_domain(&address.domain)).peekable();
-        while let Some((index, address)) = own.next() {
+        let mut user_hops =
+            hops.filter(|(_, address)| self.is_user_domain(&address.domain)).peekable();
+        while let Some((index, address)) = user_hops.next() {
             let is_last_hop = index + 1 == trail.hops.len();
             if is_last_hop {
                 match &trail.end {
@@ -155,8 +167,8 @@ impl Routes<'_> {
                 }
             }
 
-            let mailbox = Mailbox::new(address, self.hidden_mailbox(address));
-            let next = own.peek().map(|(_, next)| *next);
+            let mailbox = Mailbox::new(address, self.mailbox_keys_ignoring_aliases(address));
+            let next = user_hops.peek().map(|(_, next)| *next);
             if self.is_main_address(address, &mailbox, next, &trail.end) {
                 return Some(mailbox);
             }
@@ -198,8 +210,8 @@ impl Routes<'_> {
         }
     }
 
-    /// Whether a redirected address is more than an alias. Versions before 0.4.0 have let an alias
-    /// store choices, and nothing tells whether its target is the same person.
+    /// Whether a redirected address is more than an alias. An unclaimed record counts, because
+    /// versions before 0.4.0 let an alias store choices, and its target may be another person.
     fn is_person(&self, mailbox: &Mailbox) -> bool {
         mailbox.is_store
             || self.has_login(&mailbox.address)
@@ -230,17 +242,18 @@ impl Routes<'_> {
         hops.iter().skip(1).any(|hop| self.is_user_domain(&hop.address.domain))
     }
 
-    /// Returns the mailbox of a final address. Domains that find a name without its domain in the
-    /// same table share one, unless each has its own login.
+    /// Returns the mailbox of an address that is delivered because of the table entries `keys`. If
+    /// they list only a local part, all namesakes with the same entries share the mailbox of the
+    /// first one. An address with its own login keeps its own mailbox.
     fn final_mailbox(&self, address: &Address, keys: &[TableKey]) -> Mailbox {
         let mut mailbox = Mailbox { is_store: true, ..Mailbox::new(address, keys.to_vec()) };
         if keys.is_empty() || mailbox.is_listed_with_domain() || self.has_login(&mailbox.address) {
             return mailbox;
         }
-        let all = self.namesakes(mailbox.local()).into_iter();
-        let shared = all.take_while(|other| *other != mailbox.address).find(|other| {
+        let namesakes = self.namesakes(mailbox.local()).into_iter();
+        let shared = namesakes.take_while(|other| *other != mailbox.address).find(|other| {
             let other = Address::new(other, "");
-            other.is_some_and(|other| self.hidden_mailbox(&other) == keys)
+            other.is_some_and(|other| self.mailbox_keys_ignoring_aliases(&other) == keys)
         });
         if let Some(shared) = shared {
             mailbox.address = shared;
@@ -268,7 +281,7 @@ impl Routes<'_> {
         })
     }
 
-    /// Returns the ways in which the tables know a mailbox now.
+    /// Returns whether a person currently has a login, a routed address and a place for delivery.
     pub(crate) fn standing(&self, mailbox: &Mailbox) -> AccountPresence {
         let has_login = self.login_entry(&mailbox.address).is_some();
         AccountPresence { has_login, has_address: mailbox.is_routed, has_mailbox: mailbox.is_store }
@@ -286,11 +299,11 @@ impl Routes<'_> {
     /// Whether the tables know a person in all the ways in which they did. A missing password is
     /// ignored if it may have moved to a login server.
     pub(crate) fn knows_as_before(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
-        let now = self.standing(mailbox);
-        if !now.has_login && self.definitions.options.has_login_server() {
+        let current = self.standing(mailbox);
+        if !current.has_login && self.definitions.options.has_login_server() {
             before.has_login = false;
         }
-        now.is_still_present(before)
+        current.is_still_present(before)
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) struct ManualRoute {
     /// Where the hosts are looked up. The keywords `bydns` and `byname` in the route change this.
     pub(super) source: Source,
     pub(super) words: Vec<Word>,
-    /// The host names that contain a value from the client.
+    /// The host names that contain client input. The open-relay check examines them.
     pub(crate) open_names: Vec<OpenName>,
 }
 
@@ -43,9 +43,9 @@ pub(super) enum RouteTarget {
 impl ManualRoute {
     /// Parses a route that the administrator has written in full, with no values from the client.
     pub(super) fn written(text: &str) -> Self {
-        let mut route = Self::empty(text);
+        let mut route = Self::without_words(text);
         for word in text.split(SEPARATORS) {
-            route.add(word.into());
+            route.add_word(word.into());
         }
         route
     }
@@ -54,7 +54,7 @@ impl ManualRoute {
     pub(super) fn to_host(host: &str, port: u16) -> Self {
         let text =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        let mut route = Self::empty(&text);
+        let mut route = Self::without_words(&text);
         let target = Some(RouteTarget::Host(host.to_ascii_lowercase(), Some(port)));
         route.words.push(Word { text, target });
         route
@@ -64,14 +64,15 @@ impl ManualRoute {
         self.text.trim().is_empty()
     }
 
-    fn empty(text: &str) -> Self {
+    fn without_words(text: &str) -> Self {
         let text = text.to_owned();
         Self { text, source: Source::DnsFirst, words: Vec::new(), open_names: Vec::new() }
     }
 
     /// Adds a host or applies a keyword. Client input never counts as a keyword, and hosts beyond
     /// the limit are ignored.
-    fn add(&mut self, word: Span<'_>) {
+    fn add_word(&mut self, word: Span<'_>) {
+        // `written` returns `None` if the word contains client input.
         match word.written() {
             _ if word.is_empty() => {}
             Some("bydns") => self.source = Source::Dns,
@@ -82,7 +83,9 @@ impl ManualRoute {
                 let text = word.meaning();
                 let target = match domain {
                     Some(domain) => Some(RouteTarget::Domain(domain.meaning())),
-                    None => host_port(&text).map(|(host, port)| RouteTarget::Host(host, port)),
+                    None => {
+                        parse_host_and_port(&text).map(|(host, port)| RouteTarget::Host(host, port))
+                    }
                 };
                 self.open_names.extend(OpenName::of_host(domain.unwrap_or(word)));
                 self.words.push(Word { text, target });
@@ -95,20 +98,20 @@ const SEPARATORS: [char; 3] = [' ', '\t', ','];
 
 impl Meaning for ManualRoute {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
-        let mut route = Self::empty(text.shown());
+        let mut route = Self::without_words(text.shown());
         for word in text.split(&SEPARATORS) {
             check_host(word)?;
             if word.values().any(|value| !value.text.is_ascii()) {
                 return Err(Misfit::new(word.shown(), "a host name, because it is not in ASCII"));
             }
-            route.add(word);
+            route.add_word(word);
         }
         Ok(route)
     }
 }
 
 /// Parses `host`, `host:port`, `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]:port`.
-fn host_port(word: &str) -> Option<(String, Option<u16>)> {
+fn parse_host_and_port(word: &str) -> Option<(String, Option<u16>)> {
     if word.parse::<IpAddr>().is_ok() {
         return Some((word.to_owned(), None));
     }
@@ -153,7 +156,7 @@ mod tests {
             (":25", None),
         ] {
             let expected = expected.map(|(host, port)| (host.to_owned(), port));
-            assert_eq!(host_port(word), expected, "{word}");
+            assert_eq!(parse_host_and_port(word), expected, "{word}");
         }
     }
 }

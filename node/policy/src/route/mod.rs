@@ -57,8 +57,8 @@ pub async fn route(
     context: &MessageContext<'_>,
     address: &str,
 ) -> Vec<Target> {
-    let asked = QueuedRecipient::new(address);
-    resolver::AddressResolver::new(routes, dns, context).route(&asked).await
+    let recipient = QueuedRecipient::new(address);
+    resolver::AddressResolver::new(routes, dns, context).route(&recipient).await
 }
 
 /// Like [`route`], but ignores the forwarding that users have chosen. That changes neither who owns an
@@ -74,17 +74,19 @@ pub async fn route_to_mailboxes(
     resolver.route(&QueuedRecipient::new(address)).await
 }
 
-/// Routes the recipients of a queued message. Stops at a mailing list that is expanded only once,
-/// because the expansion must be recorded first. Each reason begins with its status code
-/// ([`ppsw_mail::message::Status`]), for programs. Looks up hosts in parallel, up to a limit. With
-/// `same-domain-copy`, the recipients share the results.
+/// Routes the recipients of a queued message, and returns the targets of each.
+///
+/// Routing stops at a mailing list that is expanded only once, because the caller must record the
+/// expansion first. The reason for each failure or deferral begins with its status code
+/// ([`ppsw_mail::message::Status`]). Hosts are looked up in parallel, up to a limit, and with
+/// `same-domain-copy` the recipients share the results.
 pub async fn route_recipients(
     routes: Routes<'_>,
     dns: &dyn Dns,
     context: &MessageContext<'_>,
     recipients: &[QueuedRecipient<'_>],
 ) -> Vec<Vec<Target>> {
-    resolver::AddressResolver::new(routes, dns, context).expanding().route_all(recipients).await
+    resolver::AddressResolver::new(routes, dns, context).for_delivery().route_all(recipients).await
 }
 
 /// Like [`route_recipients`], but defers every address that is still waiting for the DNS at
@@ -96,7 +98,7 @@ pub async fn route_recipients_until(
     recipients: &[QueuedRecipient<'_>],
     deadline: tokio::time::Instant,
 ) -> Vec<Vec<Target>> {
-    let mut resolver = resolver::AddressResolver::new(routes, dns, context).expanding();
+    let mut resolver = resolver::AddressResolver::new(routes, dns, context).for_delivery();
     resolver.deadline = Some(deadline);
     resolver.route_all(recipients).await
 }
@@ -127,13 +129,14 @@ pub async fn verify(
 /// The reason for a verification.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Purpose {
-    /// A callout follows, so the hosts are needed, whatever `verify-targets` says.
+    /// A callout follows, which asks the destination server about the address. The hosts are then
+    /// needed, whatever the router's option `verify-targets` says.
     pub(crate) calls_out: bool,
     /// The address is a sender, so `widen` must not complete its domain.
     pub(crate) is_sender: bool,
 }
 
-/// Like [`verify`], for a rule.
+/// Verifies an address like [`verify`], with the adjustments that `purpose` asks for.
 pub(crate) async fn verify_for(
     routes: Routes<'_>,
     dns: &dyn Dns,

@@ -19,7 +19,7 @@ use super::{
     address::{View, as_value},
     ask::{RouterOutcome, RouterOutput, declines, misfits},
     destination::{Destination, Host, Protocol, Tls},
-    hosts::{HostOutcome, RouteOptions, Search as HostSearch, rank},
+    hosts::{HostOutcome, RouteOptions, Search as HostSearch, renumber_preferences},
     manual_route::ManualRoute,
     resolver::AddressResolver,
     router::{DnsLookup, NextHop, NotFound, Router, Transport},
@@ -43,35 +43,39 @@ const UNDELIVERABLE: &str = "Address is undeliverable";
 struct Route {
     disposition: Disposition,
     /// The next hops, or the reason after `error:` or `retry:`.
-    rest: Filled,
+    hops_or_reason: Filled,
     /// Whether the disposition comes from a table, and is not the router's default.
     is_listed: bool,
 }
 
 impl AddressResolver<'_> {
-    /// Asks a `nexthop` router.
+    /// Asks the `nexthop` router at `index` about the address in `view`. `taking_routers` has the
+    /// indexes of the routers that have taken a copy of the address, and of this router.
     pub(super) async fn next_hop(
         &self,
         (index, router): (usize, &Router),
         options: &NextHop,
         view: &View<'_>,
-        taken: &[usize],
+        taking_routers: &[usize],
     ) -> RouterOutcome {
-        let Route { disposition, rest, .. } = match self.route_for(options, view) {
+        let Route { disposition, hops_or_reason, .. } = match self.route_for(options, view) {
             Ok(route) if options.tables_only && !route.is_listed => {
                 return declines("its tables name no transport");
             }
             Ok(route) => route,
             Err(error) => return outcome_for_bad_value(router, &error),
         };
-        let rest = rest.span();
+        let hops_or_reason = hops_or_reason.span();
         let transport_index = match disposition {
             Disposition::Error => {
-                return RouterOutcome::Fail(reason_with_status(rest, Status::UNKNOWN_USER));
+                return RouterOutcome::Fail(reason_with_status(
+                    hops_or_reason,
+                    Status::UNKNOWN_USER,
+                ));
             }
             Disposition::Retry => {
                 return RouterOutcome::Defer(reason_with_status(
-                    rest,
+                    hops_or_reason,
                     Status::UNDEFINED.in_class(4),
                 ));
             }
@@ -79,8 +83,9 @@ impl AddressResolver<'_> {
             Disposition::Transport(transport_index) => transport_index,
         };
 
+        // With `verify-targets=#false`, a verification does not need the hosts.
         if self.trusts(router) {
-            return self.outcome_without_hosts(router, None, view, taken);
+            return self.outcome_without_hosts(router, None, view, taking_routers);
         }
 
         // Programs, lists and Unix sockets need no hosts.
@@ -88,11 +93,11 @@ impl AddressResolver<'_> {
         if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp)
             || transport.client.socket.is_some()
         {
-            return self.outcome_without_hosts(router, Some(transport_index), view, taken);
+            return self.outcome_without_hosts(router, Some(transport_index), view, taking_routers);
         }
 
         let domain = &view.address.domain;
-        let hops = match syntax::hops(rest) {
+        let hops = match syntax::hops(hops_or_reason) {
             Ok(hops) => hops,
             Err(error) => return outcome_for_bad_value(router, &error),
         };
@@ -102,24 +107,27 @@ impl AddressResolver<'_> {
         };
 
         // A mistake in the relay host would affect all mail, so it never causes a bounce.
-        let is_relayhost = options.relayhost.as_deref() == Some(rest.shown());
+        let is_relayhost = options.relayhost.as_deref() == Some(hops_or_reason.shown());
         let not_found = if is_relayhost { NotFound::Defer } else { options.not_found };
-        let search = self.search(view, transport_index, &options.usual.ignore_hosts);
+        let search = self.search(view, transport_index, &options.defaults.ignore_hosts);
         let hosts = async {
             if !hops.is_empty() {
                 search.hosts_of_hops(&hops, not_found).await
             } else if let Some(hosts) = &transport.hosts {
                 search.manual(hosts, RouteOptions { randomize: true, not_found }).await
             } else {
-                search.hosts_of_recipient_domain(domain, &options.usual).await
+                search.hosts_of_recipient_domain(domain, &options.defaults).await
             }
         };
         // Recipients in different domains share a search if they have the same next hops.
-        let key =
-            format!("{transport_index} {} {rest}", if hops.is_empty() { &**domain } else { "" });
+        let key = format!(
+            "{transport_index} {} {hops_or_reason}",
+            if hops.is_empty() { &**domain } else { "" }
+        );
         let found = self.shared_search(index, router, &key, pin!(hosts)).await;
 
-        let mut outcome = self.outcome_for_hosts(router, Some(transport_index), view, taken, found);
+        let mut outcome =
+            self.outcome_for_hosts(router, Some(transport_index), view, taking_routers, found);
         if let RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(to))) = &mut outcome {
             apply_tls(to, &policies, domain);
         }
@@ -146,7 +154,8 @@ impl AddressResolver<'_> {
 }
 
 impl Route {
-    /// Applies the options from the least to the most specific.
+    /// Builds the route from the relay host, the sender's transport entry and the recipient's
+    /// entry. Each of them can override those before it.
     fn find(
         options: &NextHop,
         transports: &[Transport],
@@ -155,25 +164,26 @@ impl Route {
         recipient: Span<'_>,
     ) -> Result<Self, BadValue> {
         let relayhost = options.relayhost.as_deref().unwrap_or_default();
-        let rest = value_for_sender(options.sender_relayhosts.as_ref(), facts, sender);
-        let rest = rest.unwrap_or_else(|| Span::from(relayhost).into());
-        let disposition = Disposition::Transport(options.usual.transport);
-        let mut route = Self { disposition, rest, is_listed: false };
+        let hops_or_reason = value_for_sender(options.sender_relayhosts.as_ref(), facts, sender);
+        let hops_or_reason = hops_or_reason.unwrap_or_else(|| Span::from(relayhost).into());
+        let disposition = Disposition::Transport(options.defaults.transport);
+        let mut route = Self { disposition, hops_or_reason, is_listed: false };
         if let Some(value) = value_for_sender(options.sender_transports.as_ref(), facts, sender) {
-            let (disposition, rest) = syntax::entry(value.span(), transports)?;
+            let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed = disposition.is_some();
             // Unlike in the table for recipients, a transport alone keeps the relay host.
-            if !rest.is_empty() || !matches!(route.disposition, Disposition::Transport(_)) {
-                route.rest = rest.into();
+            if !hops_or_reason.is_empty() || !matches!(route.disposition, Disposition::Transport(_))
+            {
+                route.hops_or_reason = hops_or_reason.into();
             }
         }
         if let Some(value) = value_for(options.routes.as_ref(), facts, recipient) {
-            let (disposition, rest) = syntax::entry(value.span(), transports)?;
+            let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed |= disposition.is_some();
-            if !rest.is_empty() || disposition.is_some() {
-                route.rest = rest.into();
+            if !hops_or_reason.is_empty() || disposition.is_some() {
+                route.hops_or_reason = hops_or_reason.into();
             }
         }
         Ok(route)
@@ -191,7 +201,7 @@ pub(super) fn open_names(
 ) -> Option<(Vec<OpenName>, usize)> {
     let route = Route::find(options, transports, facts, sender, recipient).ok()?;
     let Disposition::Transport(index) = route.disposition else { return None };
-    let hops = syntax::hops(route.rest.span()).unwrap_or_default();
+    let hops = syntax::hops(route.hops_or_reason.span()).unwrap_or_default();
     if options.tables_only && !route.is_listed {
         return None;
     }
@@ -214,7 +224,8 @@ fn value_for_sender(
     if value.shown().is_empty() || is_dunno { None } else { Some(value) }
 }
 
-/// Fails an address whose value does not fit, and defers one for which a table is wrong.
+/// Fails the address if client input has made a table value unusable (a *misfit*). Defers it if the
+/// table itself is wrong.
 fn outcome_for_bad_value(router: &Router, error: &BadValue) -> RouterOutcome {
     match error {
         BadValue::Misfit(misfit) => misfits(misfit),
@@ -226,36 +237,40 @@ fn outcome_for_bad_value(router: &Router, error: &BadValue) -> RouterOutcome {
     }
 }
 
-/// Returns the text after `error:` or `retry:`, with a code in the class of `usual`.
-fn reason_with_status(text: Span<'_>, usual: Status) -> String {
+/// Returns the text after `error:` or `retry:`, with a code in the class of `default_status`.
+fn reason_with_status(text: Span<'_>, default_status: Status) -> String {
     let Wording(text) = Wording::of(text);
     let (status, text) = Status::split(if text.is_empty() { UNDELIVERABLE } else { &text });
-    let class = if usual.is_permanent() { 5 } else { 4 };
-    format!("{} {text}", status.unwrap_or(usual).in_class(class))
+    let class = if default_status.is_permanent() { 5 } else { 4 };
+    format!("{} {text}", status.unwrap_or(default_status).in_class(class))
 }
 
-/// Returns the name and the TLS policy of each next hop, if the router has tables for that. `usual`
-/// is the level of the transport.
+/// Returns the name and the TLS policy of each next hop, if the router has `tls-tables`. A next hop
+/// without an entry gets `transport_level`.
 fn tls_policies<'h>(
     options: &NextHop,
     view: &'h View<'_>,
     hops: &'h [Hop],
-    usual: Tls,
+    transport_level: Tls,
 ) -> Result<Vec<(&'h str, TlsPolicy)>, BadValue> {
     let Some(tables) = &options.tls_levels else { return Ok(Vec::new()) };
     let domain: &str = &view.address.domain;
-    let named = hops.iter().map(|hop| (hop.text.as_str(), hop.host.as_str()));
+    let keys_and_names = hops.iter().map(|hop| (hop.text.as_str(), hop.host.as_str()));
     let own_domain = if hops.is_empty() { Some((domain, domain)) } else { None };
 
     let mut policies = Vec::new();
-    for (key, name) in named.chain(own_domain) {
+    for (key, name) in keys_and_names.chain(own_domain) {
         let (host, port) = syntax::split_port(key);
         let mut found = tls_entry(tables, view, key, None)?;
+        // The key of a map ends at its first colon, so an entry for `HOST:PORT` is stored under the
+        // host, with the port at the start of its value.
         if found.is_none() && port.is_some() {
             found = tls_entry(tables, view, host, port)?;
         }
-        policies
-            .push((name, found.unwrap_or(TlsPolicy { level: usual, names: None, ca_file: None })));
+        policies.push((
+            name,
+            found.unwrap_or(TlsPolicy { level: transport_level, names: None, ca_file: None }),
+        ));
     }
     Ok(policies)
 }
@@ -278,18 +293,21 @@ fn tls_entry(
     syntax::tls_policy(policy).map(Some)
 }
 
-/// Gives a destination the strictest level among its next hops, and each host its names.
-fn apply_tls(to: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str) {
+/// Gives a destination the strictest TLS level among its next hops, and sets the names that the
+/// certificate of each host may have.
+fn apply_tls(destination: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str) {
     let Some(level) = policies.iter().map(|(_, policy)| policy.level).max() else { return };
     // A table must not lower the level of a transport that logs in, or it could expose the password.
-    to.tls = if to.client.auth.is_some() { level.max(to.tls) } else { level };
+    destination.tls =
+        if destination.client.auth.is_some() { level.max(destination.tls) } else { level };
     if let Some(file) = policies.iter().find_map(|(_, policy)| policy.ca_file.clone()) {
-        to.client.tls_ca_file = Some(file);
+        destination.client.tls_ca_file = Some(file);
     }
-    for host in &mut to.hosts {
-        let own =
+    for host in &mut destination.hosts {
+        let host_policy =
             policies.iter().find(|(name, _)| name.eq_ignore_ascii_case(host.next_hop(domain)));
-        if let Some(names) = own.or_else(|| policies.first()).and_then(|(_, it)| it.names.as_ref())
+        if let Some(names) =
+            host_policy.or_else(|| policies.first()).and_then(|(_, policy)| policy.names.as_ref())
         {
             host.require_names(names, domain);
         }
@@ -319,16 +337,17 @@ impl HostSearch<'_> {
 
     /// Finds the hosts of next hops, in their order. Omits those that have none.
     async fn hosts_of_hops(&self, hops: &[Hop], not_found: NotFound) -> HostOutcome {
-        let found = futures::future::join_all(hops.iter().map(|hop| self.hosts_of_hop(hop))).await;
+        let outcomes =
+            futures::future::join_all(hops.iter().map(|hop| self.hosts_of_hop(hop))).await;
         let mut hosts: Vec<Host> = Vec::new();
         let mut temporary_failure = None;
-        for found in found {
+        for found in outcomes {
             match found {
-                HostOutcome::Hosts(mut more) => {
+                HostOutcome::Hosts(mut fallbacks) => {
                     let next_rank =
                         hosts.last().map_or(0, |host| host.preference.saturating_add(1));
-                    rank(&mut more, next_rank);
-                    hosts.extend(more);
+                    renumber_preferences(&mut fallbacks, next_rank);
+                    hosts.extend(fallbacks);
                 }
                 HostOutcome::Own(_) if hosts.is_empty() && temporary_failure.is_none() => {
                     return found;

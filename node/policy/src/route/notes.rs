@@ -19,6 +19,7 @@ const ROUTE_NOTES_MAX: usize = 64;
 pub(super) struct Notes(Mutex<Vec<String>>);
 
 impl Notes {
+    /// Appends a note, unless it repeats the previous one or the limit has been reached.
     pub(super) fn add(&self, note: String) {
         let mut notes = self.0.locked();
         if notes.len() < ROUTE_NOTES_MAX && notes.last() != Some(&note) {
@@ -46,6 +47,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
+    /// Creates a recorder that also collects the names of the tables that are searched.
     pub(super) fn with_tables() -> Self {
         Self { tables: Some(Mutex::default()), ..Self::default() }
     }
@@ -56,18 +58,20 @@ impl Keys {
         }
     }
 
-    /// Notes an entry if its key is `local@domain`, with or without the suffix and the domain.
+    /// Records a table entry if it names `local@domain`. The key may omit the domain and the end of
+    /// the local part, such as `+tag`. An entry for the domain as a whole does not count.
     pub(super) fn add(&self, table: &str, key: &str, local: &str, domain: &str) {
         let (name, key_domain) = AddrSpec::new(key).parts_or(domain);
-        let is_start = local.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name));
-        if is_start && !name.is_empty() && key_domain == domain && key != domain {
+        let is_prefix_of_local =
+            local.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name));
+        if is_prefix_of_local && !name.is_empty() && key_domain == domain && key != domain {
             let key = key.to_ascii_lowercase();
             self.found.locked().push(TableKey { table: table.to_owned(), key });
         }
     }
 
     /// Removes and returns the entries that were noted so far.
-    pub(super) fn found(&self) -> Vec<TableKey> {
+    pub(super) fn take_found(&self) -> Vec<TableKey> {
         std::mem::take(&mut *self.found.locked())
     }
 
@@ -80,7 +84,9 @@ impl Keys {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Dns,
+    /// `/etc/hosts` is used if the DNS lookup fails.
     DnsFirst,
+    /// The DNS is asked only if `/etc/hosts` does not list the host.
     FileFirst,
 }
 
@@ -94,7 +100,7 @@ pub(super) struct Lookups<'a> {
 impl Lookups<'_> {
     pub(super) async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError> {
         let found = self.dns.mx(domain).await;
-        self.note("MX", domain, &found, &|mx: &Mx| {
+        self.record_query("MX", domain, &found, &|mx: &Mx| {
             format!("{} {}", mx.preference, if mx.host.is_empty() { "." } else { &mx.host })
         });
         found
@@ -103,10 +109,11 @@ impl Lookups<'_> {
     pub(super) async fn host(&self, host: &str, source: Source) -> Result<Vec<IpAddr>, DnsError> {
         match source {
             Source::Dns => self.addresses(host).await,
-            Source::DnsFirst => {
-                self.addresses(host).await.or_else(|error| self.listed(host).ok_or(error))
-            }
-            Source::FileFirst => match self.listed(host) {
+            Source::DnsFirst => self
+                .addresses(host)
+                .await
+                .or_else(|error| self.hosts_file_addresses(host).ok_or(error)),
+            Source::FileFirst => match self.hosts_file_addresses(host) {
                 Some(addresses) => Ok(addresses),
                 None => self.addresses(host).await,
             },
@@ -114,7 +121,7 @@ impl Lookups<'_> {
     }
 
     /// Returns the addresses that `/etc/hosts` lists for a host, if there are any.
-    fn listed(&self, host: &str) -> Option<Vec<IpAddr>> {
+    fn hosts_file_addresses(&self, host: &str) -> Option<Vec<IpAddr>> {
         let addresses = self.dns.in_hosts_file(host);
         if addresses.is_empty() {
             return None;
@@ -128,12 +135,12 @@ impl Lookups<'_> {
 
     pub(super) async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
         let found = self.dns.addresses(host).await;
-        self.note("A", host, &found, &|address: &IpAddr| address.to_string());
+        self.record_query("A", host, &found, &|address: &IpAddr| address.to_string());
         found
     }
 
     /// Records the result of a query for the record type `kind`, if a trace was requested.
-    fn note<T>(
+    fn record_query<T>(
         &self,
         kind: &str,
         name: &str,

@@ -28,8 +28,9 @@ pub(crate) enum Onward {
     Passes,
 }
 
-/// Follows a rewritten recipient for as long as its local part contains a route. `listing` has
-/// what the rules have found.
+/// Follows a rewritten recipient for as long as its local part contains a source route. `listing`
+/// says whether the rules have found the recipient in a table or list, and the routers add their
+/// own findings to it.
 pub(crate) async fn onward(
     routes: Routes<'_>,
     dns: &dyn Dns,
@@ -38,11 +39,13 @@ pub(crate) async fn onward(
     listing: &Listing,
 ) -> Onward {
     // Verify first, only to fill `listing`: a `verify-only` router may have the list of recipients.
-    let mut resolver = AddressResolver::new(routes, dns, context).verifying(true).noting(listing);
+    let mut resolver =
+        AddressResolver::new(routes, dns, context).verifying(true).with_listing(listing);
     final_results(&resolver, address).await;
 
-    resolver = AddressResolver::new(routes, dns, context).noting(listing);
+    resolver = AddressResolver::new(routes, dns, context).with_listing(listing);
     let results = final_results(&resolver, address).await;
+    // If the whole local part is listed, it is a real name that only looks like a route.
     if listing.is_whole() {
         return Onward::Ends;
     }
@@ -52,7 +55,8 @@ pub(crate) async fn onward(
         match result {
             RouteResult::Deliver(to) => match to.protocol {
                 Protocol::List | Protocol::Discard => {}
-                // This is the final delivery, so a suffix is only a note for the mailbox.
+                // The mailbox is listed without its affix. As this is the final delivery, nobody
+                // follows a route in the affix.
                 Protocol::Lmtp | Protocol::Pipe if listing.is_mailbox() => {}
                 Protocol::Smtp | Protocol::Lmtp | Protocol::Pipe => return Onward::Passes,
             },
@@ -66,8 +70,8 @@ pub(crate) async fn onward(
 /// Returns the results of all final addresses that still contain a route. Others are not followed,
 /// so that a stranger cannot have a long list expanded with each RCPT.
 async fn final_results(resolver: &AddressResolver<'_>, address: &str) -> Vec<RouteResult> {
-    let qualify = &resolver.routes.definitions.options.qualify_domain;
-    let mut waiting = Vec::from_iter(Address::new(address, qualify).filter(contains_route));
+    let qualify_domain = &resolver.routes.definitions.options.qualify_domain;
+    let mut waiting = Vec::from_iter(Address::new(address, qualify_domain).filter(contains_route));
     let mut results = Vec::new();
     let mut steps = 0;
     while let Some(address) = waiting.pop() {

@@ -26,10 +26,10 @@ pub fn listens_on(listeners: impl IntoIterator<Item = SocketAddr>, is_of_machine
 pub(crate) fn is_own(to: SocketAddr) -> bool {
     LISTENERS
         .get()
-        .is_some_and(|(listeners, is_of_machine)| comes_here(listeners, to, *is_of_machine))
+        .is_some_and(|(listeners, is_of_machine)| reaches_listener(listeners, to, *is_of_machine))
 }
 
-fn comes_here(listeners: &[SocketAddr], to: SocketAddr, is_of_machine: IsOfMachine) -> bool {
+fn reaches_listener(listeners: &[SocketAddr], to: SocketAddr, is_of_machine: IsOfMachine) -> bool {
     let address = match to.ip().to_canonical() {
         // A connection to the unspecified address reaches this machine.
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
@@ -38,8 +38,9 @@ fn comes_here(listeners: &[SocketAddr], to: SocketAddr, is_of_machine: IsOfMachi
     };
     listeners.iter().any(|listener| {
         // A listener on `[::]` accepts only IPv6 (see `node/sys/src/net.rs`).
-        let any = listener.ip().is_unspecified() && listener.is_ipv4() == address.is_ipv4();
-        listener.port() == to.port() && (listener.ip() == address || any && is_of_machine(address))
+        let is_wildcard = listener.ip().is_unspecified() && listener.is_ipv4() == address.is_ipv4();
+        listener.port() == to.port()
+            && (listener.ip() == address || (is_wildcard && is_of_machine(address)))
     })
 }
 
@@ -71,10 +72,16 @@ mod tests {
         ] {
             let listeners: Vec<SocketAddr> = listeners.iter().map(parse).collect();
             for to in own {
-                assert!(comes_here(&listeners, parse(to), is_of_machine), "{to} {listeners:?}");
+                assert!(
+                    reaches_listener(&listeners, parse(to), is_of_machine),
+                    "{to} {listeners:?}"
+                );
             }
             for to in others {
-                assert!(!comes_here(&listeners, parse(to), is_of_machine), "{to} {listeners:?}");
+                assert!(
+                    !reaches_listener(&listeners, parse(to), is_of_machine),
+                    "{to} {listeners:?}"
+                );
             }
         }
     }

@@ -46,21 +46,22 @@ impl Routes<'_> {
 
     /// Returns the id of the person who holds a mailbox, unless they have left.
     pub(crate) fn holder(&self, mailbox: &Mailbox) -> Option<String> {
-        let Some(last) = self.history(&mailbox.address).periods.pop() else {
+        let Some(last_period) = self.history(&mailbox.address).periods.pop() else {
             return Some(self.first_id(mailbox));
         };
-        // Version 0.5.0 recorded a departure for each lost password. An ended period therefore gets
-        // the stricter test, so that an upgrade does not revive that person's credentials.
-        let has_ended = last.until_ms != 0;
-        let is_here = if has_ended {
-            self.knows_as_before(mailbox, last.presence)
+        // Version 0.5.0 recorded a departure for each lost password. `still_has` overlooks a lost
+        // password if the mailbox is listed, so an ended period gets the stricter test. Otherwise,
+        // an upgrade would revive that person's credentials.
+        let has_ended = last_period.until_ms != 0;
+        let is_present = if has_ended {
+            self.knows_as_before(mailbox, last_period.presence)
         } else {
-            self.still_has(mailbox, last.presence)
+            self.still_has(mailbox, last_period.presence)
         };
-        if !is_here || last.is_pending || last.id.is_empty() {
+        if !is_present || last_period.is_pending || last_period.id.is_empty() {
             return None;
         }
-        Some(last.id)
+        Some(last_period.id)
     }
 
     /// Returns the id of a mailbox without a history. Unless that is ambiguous, it is the local
@@ -91,7 +92,7 @@ impl Routes<'_> {
     /// catch-all and the address of a predecessor name nobody.
     pub(crate) fn person_named(&self, name: &str) -> Option<Account> {
         let account = self.owner_of(name)?;
-        let own = AddrSpec::new(&account.address).local();
+        let account_local = AddrSpec::new(&account.address).local();
         let address = self.qualified(name);
         if self.was_held_by_other(&address, &account) {
             return None;
@@ -104,7 +105,7 @@ impl Routes<'_> {
             if key == account.address {
                 break;
             }
-            let next = hops.get(index + 1).map_or(own, |next| &next.address.folded);
+            let next = hops.get(index + 1).map_or(account_local, |next| &next.address.folded);
             // The managers of other domains cannot give a person further names.
             let is_alias = hop.is_named && self.is_user_domain(&hop.address.domain);
             if self.was_held_by_other(&key, &account) || (next != hop.address.folded && !is_alias) {
@@ -122,8 +123,8 @@ impl Routes<'_> {
         let address = self.qualified(name);
         let local = AddrSpec::new(&address).local();
         let hops = self.trail(&address).hops;
-        let same = hops.iter().filter(|hop| hop.address.folded == local);
-        let mut addresses = same.map(|hop| hop.address.key()).chain([address.clone()]);
+        let namesake_hops = hops.iter().filter(|hop| hop.address.folded == local);
+        let mut addresses = namesake_hops.map(|hop| hop.address.key()).chain([address.clone()]);
         addresses.any(|address| !self.history(&address).periods.is_empty())
             && self.person_named(name).is_none()
     }
@@ -135,13 +136,15 @@ impl Routes<'_> {
             return None;
         }
         let alias = self.qualified(alias);
-        let last = self.history(&alias).handovers.pop().filter(|it| !it.id.is_empty());
-        let former = last.iter().flat_map(|it| History::addresses_of(tables, &it.id));
+        let last_handover = self.history(&alias).handovers.pop().filter(|it| !it.id.is_empty());
+        let former_addresses =
+            last_handover.iter().flat_map(|it| History::addresses_of(tables, &it.id));
         let targets = self.trail(&alias).hops.into_iter().map(|hop| hop.address.key());
-        targets.chain(former).find(|address| self.has_left(address))
+        targets.chain(former_addresses).find(|address| self.has_left(address))
     }
 
-    /// See [`crate::Configuration::may_use`].
+    /// Whether a user may use a grant (a permission) that names them. They may not if they have
+    /// left, if it was meant for another holder of the address, or if it ended with a password.
     pub(crate) fn may_use(&self, user: &str, grant: &str) -> bool {
         if !self.definitions.tables.has(NAMES) {
             return true;
@@ -155,20 +158,20 @@ impl Routes<'_> {
 
     /// Whether a credential of the owner of a main address belongs to a password that they have lost.
     pub(crate) fn has_ended_with_password(&self, address: &str, credential: &str) -> bool {
-        let all = self.lost_passwords(address);
-        all.iter().flat_map(|lost| &lost.credentials).any(|it| it == credential)
+        let passwords = self.lost_passwords(address);
+        passwords.iter().flat_map(|lost| &lost.credentials).any(|it| it == credential)
     }
 
-    /// Returns the lost passwords of a main address, except one that has returned.
+    /// Returns the passwords that a main address has lost, except one that is now in use again.
     pub(crate) fn lost_passwords(&self, address: &str) -> Vec<LostPassword> {
-        let mut all = self.history(address).lost_passwords;
-        if !all.is_empty()
+        let mut passwords = self.history(address).lost_passwords;
+        if !passwords.is_empty()
             && let Some((_, hash)) = self.login_entry(address)
         {
-            let present = password_digest(hash);
-            all.retain(|lost| lost.digest != present);
+            let current_digest = password_digest(hash);
+            passwords.retain(|lost| lost.digest != current_digest);
         }
-        all
+        passwords
     }
 
     /// Returns the id of the person who got the mail for an address at a time.
@@ -193,6 +196,7 @@ impl Routes<'_> {
     fn id_on_path_at(&self, address: &str, main: Option<&str>, at_ms: u64) -> Option<String> {
         let delimiters = self.definitions.options.delimiters();
         let hops = self.trail(address).hops;
+        // Try each address in full and then, unless it is an exact alias, without its suffix.
         let forms = hops.iter().flat_map(|hop| {
             let base = split_suffix(&hop.address.folded, delimiters).filter(|_| !hop.is_named);
             let base = base.map(|(base, _)| format!("{base}@{}", hop.address.domain));
@@ -207,7 +211,7 @@ impl Routes<'_> {
     }
 
     /// Whether the target of a forwarding has left, even if somebody else gets their mail now.
-    /// `deputy` is the value of [`Record::deputy`].
+    /// `deputy` is the id of the person for whom the forwarding was meant ([`Record::deputy`]).
     pub(super) fn has_lost_deputy(&self, target: &str, deputy: Option<&str>) -> bool {
         if !self.is_routed(target) {
             return true;
@@ -216,7 +220,7 @@ impl Routes<'_> {
             return false;
         }
         // A forwarding that has recorded no deputy means the first owner of the address.
-        let meant = deputy.map(str::to_owned).or_else(|| self.id_at(target, 0));
-        self.mailbox(target).is_some_and(|mailbox| self.holder(&mailbox) != meant)
+        let intended_id = deputy.map(str::to_owned).or_else(|| self.id_at(target, 0));
+        self.mailbox(target).is_some_and(|mailbox| self.holder(&mailbox) != intended_id)
     }
 }

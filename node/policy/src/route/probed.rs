@@ -1,9 +1,10 @@
 //! Tries routers with made-up envelopes (probes), to find out whether a stranger can choose the
 //! domain, the host or the program to which mail goes.
 //!
-//! [`crate::language::probe`] generates the probes and defines the terms. For each probe, this
-//! module adds the router's affixes, tests its conditions and fills in its templates. It then looks
-//! for *open names* in the result: names that contain characters which the client has chosen.
+//! [`crate::language::probe`] generates the probes. For each of them, this module adds the router's
+//! affixes, tests its conditions and fills in its templates. It then looks for *open names* in the
+//! result: names that contain characters which the client has chosen. Such a finding is a
+//! [`Choice`]. An [`Example`] is a text that a pattern of the policy matches.
 
 use std::borrow::Cow;
 
@@ -70,15 +71,15 @@ impl ProbedRouter<'_> {
     pub(crate) fn has_slots(&self) -> bool {
         let transports = &self.routes.routing.transports;
         let mut programs = transports.iter().filter_map(|it| it.command.as_ref());
-        let has_open_program = programs.any(|command| command.program.literal().is_none());
-        let has_slots = match &self.router.action {
+        let has_variable_program = programs.any(|command| command.program.literal().is_none());
+        let uses_client_input = match &self.router.action {
             Action::Redirect { to: To::Text(to), .. } => to.literal().is_none(),
-            Action::Manual { route, .. } => route.literal().is_none() || has_open_program,
+            Action::Manual { route, .. } => route.literal().is_none() || has_variable_program,
             Action::Aliases(_) | Action::NextHop(_) => true,
-            Action::Dns(_) | Action::Accept { .. } => has_open_program,
+            Action::Dns(_) | Action::Accept { .. } => has_variable_program,
             _ => false,
         };
-        has_slots && !self.router.verify_only
+        uses_client_input && !self.router.verify_only
     }
 
     /// Returns every pair of an example prefix and an example suffix that the router removes,
@@ -99,7 +100,8 @@ impl ProbedRouter<'_> {
         pairs
     }
 
-    /// Returns what the probe has chosen, if the router takes it. `keys` records the lookups.
+    /// Returns the domain, host or program that the client can choose with this probe, if the
+    /// router takes it. `keys` records the table lookups.
     fn choice(&self, probe: &Probe, keys: &Keys) -> Option<Choice> {
         let context = MessageContext {
             sender: probe.sender.shown(),
@@ -114,7 +116,7 @@ impl ProbedRouter<'_> {
         let no_dns = FixedDns::default();
         let resolver = AddressResolver::new(self.routes, &no_dns, &context);
         let mut conditions = self.router.conditions.iter().map(|(condition, _)| condition);
-        if conditions.any(|it| follows_from_envelope(it) && !resolver.holds(it, &view)) {
+        if conditions.any(|it| is_decided_by_envelope(it) && !resolver.holds(it, &view)) {
             return None;
         }
         self.choice_of_action(&ProbeFacts { view, probe })
@@ -181,7 +183,7 @@ fn chosen_domain(addresses: &[NewAddress]) -> Option<Choice> {
 }
 
 /// Whether a probe decides a condition. A stranger is assumed to be able to meet all others.
-const fn follows_from_envelope(condition: &Precondition) -> bool {
+const fn is_decided_by_envelope(condition: &Precondition) -> bool {
     matches!(
         condition,
         Precondition::Domains(_)
@@ -195,7 +197,8 @@ const fn follows_from_envelope(condition: &Precondition) -> bool {
     )
 }
 
-/// The view of a router, in which only the chosen characters are values.
+/// Supplies the placeholders of a router's templates for a probe. Only the characters that the
+/// client is free to choose are marked as client input.
 struct ProbeFacts<'a> {
     view: View<'a>,
     probe: &'a Probe,

@@ -17,14 +17,15 @@ use super::{
 use crate::language::list::{List, Subject};
 
 /// A reserved domain that no specific list contains (RFC 2606 §2).
-const NOBODYS_DOMAIN: &str = "invalid";
+const UNLISTED_DOMAIN: &str = "invalid";
 
 /// Returns the status code for the result of a router, and the result without the code.
 pub(super) fn status_of(router: &Router, outcome: RouterOutcome) -> (RouterOutcome, Status) {
     let is_from_policy =
         matches!(router.action, Action::Redirect { .. } | Action::Aliases(_) | Action::Fail { .. });
     match outcome {
-        // The code of `error:` must reach a client, which sees only the text.
+        // A code from the policy, or from `error:` in a `nexthop` table, stays in the text, because
+        // an SMTP client sees only that.
         RouterOutcome::Fail(why)
             if is_from_policy || matches!(router.action, Action::NextHop(_)) =>
         {
@@ -63,18 +64,19 @@ fn split_status(why: Cow<'static, str>, default: Status) -> (Cow<'static, str>, 
 }
 
 impl AddressResolver<'_> {
-    /// Returns the code for an address that no router takes. `declined` is the code from the last
+    /// Returns the code for an address that no router takes. `dns_status` is the code from the last
     /// DNS lookup of its domain.
     pub(super) fn unrouteable_status(
         &self,
         address: &Address,
         why: &str,
-        declined: Option<Status>,
+        dns_status: Option<Status>,
     ) -> Status {
-        if let Some(status) = Status::split(why).0.or(declined) {
+        if let Some(status) = Status::split(why).0.or(dns_status) {
             return status;
         }
-        // Only deliveries show the code, so other callers are spared the search for the domain.
+        // Only deliveries, for which `expands` is set, show the code. Other callers are spared the
+        // search for the domain.
         if self.expands && self.routes.names_domain(&address.domain) {
             Status::UNKNOWN_USER
         } else {
@@ -100,6 +102,6 @@ impl Routes<'_> {
     /// Whether a list contains this domain without containing every domain.
     fn singles_out(&self, list: &List, domain: &str) -> bool {
         self.definitions.holds(list, Subject::Domain(domain))
-            && !self.definitions.holds(list, Subject::Domain(NOBODYS_DOMAIN))
+            && !self.definitions.holds(list, Subject::Domain(UNLISTED_DOMAIN))
     }
 }

@@ -4,6 +4,9 @@
 //! The data has the syntax of an alias file: addresses separated by commas, `:fail: text` or
 //! `:blackhole:`. One parser, [`parts`], serves two uses: [`items`] splits plain text, and
 //! [`Redirection`] reads a filled template, in which client input never counts as syntax.
+//!
+//! The *written* parts of a [`Span`] come from the administrator, and its *values* from
+//! placeholders. A [`Misfit`] is the error for a value that is not valid where it stands.
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
@@ -56,7 +59,8 @@ pub(crate) enum Redirection {
 }
 
 impl Redirection {
-    /// Reads the lines of a list table. Members put themselves there, so no line discards mail.
+    /// Reads the lines of a list table. Members can add themselves to it, so `:blackhole:` is not
+    /// allowed there.
     pub(super) fn of_lines(lines: &[String]) -> Result<Self, Misfit> {
         Self::of_parts(lines.iter().flat_map(|line| parts(line.as_str().into())))
     }
@@ -89,6 +93,7 @@ impl Redirection {
 
 impl Meaning for Redirection {
     fn read(data: Span<'_>) -> Result<Self, Misfit> {
+        // Client input must not be able to spell `:blackhole:`.
         if data.has_only_empty_values() && is_blackhole(data.shown()) {
             return Ok(Self::Blackhole);
         }
@@ -123,14 +128,14 @@ fn parts(data: Span<'_>) -> Vec<Part<'_>> {
 
 /// Classifies an item as an address, which may be written as `Name <address>`, or as forbidden.
 fn classify_address(item: Span<'_>) -> Part<'_> {
-    let inner = bracketed(item).unwrap_or(item);
-    let start = inner.written_start();
-    let has_space = inner.written_chars().any(|(_, c)| c == ' ') && !start.starts_with('"');
+    let address = bracketed(item).unwrap_or(item);
+    let start = address.written_start();
+    let has_space = address.written_chars().any(|(_, c)| c == ' ') && !start.starts_with('"');
     // The pipes, files and includes of an alias file are not supported.
     if start.starts_with(['|', '/', ':', '.']) || has_space {
         return Part::Forbidden(item);
     }
-    Part::Address(inner)
+    Part::Address(address)
 }
 
 impl Item<'_> {
@@ -205,8 +210,8 @@ fn address_fault(text: &str) -> Option<String> {
         let fault = mailbox_fault(&format!("{local}@x"))?;
         return Some(format!("{text:?} cannot be delivered to ({fault})"));
     }
-    let stray = local.chars().find(|c| needs_quotes(*c))?;
-    Some(format!("{text:?} has {stray:?} in it; separate addresses by commas"))
+    let invalid_char = local.chars().find(|c| needs_quotes(*c))?;
+    Some(format!("{text:?} has {invalid_char:?} in it; separate addresses by commas"))
 }
 
 fn needs_quotes(c: char) -> bool {

@@ -71,11 +71,12 @@ pub(super) struct AddressResolver<'a> {
     pub(super) forwards: Forwards,
     /// Addresses that are not routed by then are deferred.
     pub(super) deadline: Option<Instant>,
+    /// Records whether the routers find the address in a table or list.
     listing: Option<&'a Listing>,
     /// Hosts that were found, by router and by domain or route.
     hosts: LookupCache<(usize, String), HostOutcome>,
     /// For each address from `errors-to`, the reason why it cannot be routed, if there is one.
-    errors: LookupCache<String, Option<String>>,
+    errors_to_faults: LookupCache<String, Option<String>>,
     /// Limits the parallel work for one message.
     permits: Semaphore,
 }
@@ -85,17 +86,17 @@ pub(super) struct AddressResolver<'a> {
 pub(super) enum Forwards {
     Never,
     UnlessLooping,
-    /// For the search for a loop.
+    /// Forwarding is followed without a check for loops. That check itself uses this mode.
     Always,
 }
 
 /// A cache in which concurrent callers share one lookup.
 struct LookupCache<K, V>(Mutex<HashMap<K, Arc<OnceCell<V>>>>);
 
-/// One of the results for an address. Copies are additional ones.
+/// The result of a step for an address, or for one of its copies.
 struct StepResult {
     /// Index of the router that made this copy. `None` for the address itself.
-    copy: Option<usize>,
+    copy_router: Option<usize>,
     errors_to: Option<Arc<str>>,
     output: RouterOutput,
     /// Status code of the reason, if the address cannot be delivered.
@@ -106,11 +107,11 @@ impl StepResult {
     /// Returns a final result that does not come from a router.
     fn unrouted(address: &Address, result: RouteResult, status: Status) -> Self {
         let output = RouterOutput::Final(result);
-        Self { copy: None, errors_to: address.errors_to.clone(), output, status }
+        Self { copy_router: None, errors_to: address.errors_to.clone(), output, status }
     }
 
     /// Defers an address that was not routed before the deadline.
-    fn unanswered(address: &Address) -> Self {
+    fn timed_out(address: &Address) -> Self {
         let result = RouteResult::Defer("the DNS has not answered yet".to_owned());
         Self::unrouted(address, result, Status::DIRECTORY)
     }
@@ -143,7 +144,7 @@ impl<'a> AddressResolver<'a> {
             deadline: None,
             listing: None,
             hosts: LookupCache::default(),
-            errors: LookupCache::default(),
+            errors_to_faults: LookupCache::default(),
             permits: Semaphore::new(ROUTE_CONCURRENT),
         }
     }
@@ -157,12 +158,13 @@ impl<'a> AddressResolver<'a> {
         self.verify && !self.calls_out && !router.verifies_targets
     }
 
-    pub(super) fn expanding(self) -> Self {
+    /// Prepares the resolver for queued mail. See the field `expands`.
+    pub(super) fn for_delivery(self) -> Self {
         Self { expands: true, ..self }
     }
 
     /// Records in `listing` whether routers find an address in a table or list.
-    pub(super) fn noting(self, listing: &'a Listing) -> Self {
+    pub(super) fn with_listing(self, listing: &'a Listing) -> Self {
         Self { listing: Some(listing), ..self }
     }
 
@@ -200,23 +202,26 @@ impl<'a> AddressResolver<'a> {
         let address = rewritten.as_ref().map_or(address, |rewriting| &rewriting.new);
         let recipient = QueuedRecipient::new(address);
         let targets = self.resolve(&recipient, Some(&mut steps)).await;
+        // If the address was rewritten, step 0 shows that and is the parent of the first real step.
         if let Some(first) = steps.get_mut(1).filter(|_| rewritten.is_some()) {
             first.parent = Some(0);
         }
         (targets, steps)
     }
 
-    /// Follows an address for as long as it leads to exactly one other.
+    /// Finds out whether an address is deliverable. Follows it for as long as it leads to exactly
+    /// one other address.
     pub(super) async fn verify(&self, address: &str) -> Verified {
-        let qualify = &self.routes.definitions.options.qualify_domain;
-        let Some(mut address) = Address::new(address, qualify) else {
+        let qualify_domain = &self.routes.definitions.options.qualify_domain;
+        let Some(mut address) = Address::new(address, qualify_domain) else {
             return Verified::No(format!("{address:?} is not an address"));
         };
         for _ in 0..=limits::ROUTE_DEPTH_MAX {
             let results = self.step(&address, None).await;
             // A client must not learn about copies.
-            let original = results.into_iter().find(|result| result.copy.is_none());
+            let original = results.into_iter().find(|result| result.copy_router.is_none());
             let errors_to = original.as_ref().and_then(|result| result.errors_to.clone());
+            // `Status::DIRECTORY` is the code for a DNS lookup that has failed temporarily.
             let is_unresolved =
                 original.as_ref().is_some_and(|result| result.status == Status::DIRECTORY);
             match original.map(|result| result.output) {
@@ -257,8 +262,8 @@ impl<'a> AddressResolver<'a> {
         mut steps: Option<&mut Vec<TraceStep>>,
     ) -> Vec<Target> {
         let routing = &self.routes.routing;
-        let qualify = &self.routes.definitions.options.qualify_domain;
-        let Some(address) = Address::new(recipient.address, qualify) else {
+        let qualify_domain = &self.routes.definitions.options.qualify_domain;
+        let Some(address) = Address::new(recipient.address, qualify_domain) else {
             let why = self.with_status(
                 Status::BAD_SYNTAX,
                 format!("{:?} is not an address", recipient.address),
@@ -271,7 +276,7 @@ impl<'a> AddressResolver<'a> {
         // Two paths to the same address count as one, unless routers would treat them differently.
         let mut seen = HashSet::new();
         let mut level = vec![address];
-        let explains = steps.is_some();
+        let is_traced = steps.is_some();
         while !level.is_empty() {
             if level.iter().any(|address| address.depth() > limits::ROUTE_DEPTH_MAX) {
                 let max = limits::ROUTE_DEPTH_MAX;
@@ -279,41 +284,38 @@ impl<'a> AddressResolver<'a> {
                 return self.defer_recipient(recipient.address, Status::LOOP, why);
             }
 
-            let routed = concurrently(level, ROUTE_CONCURRENT, |address| async move {
-                // An error is impossible, because the semaphore is never closed.
-                let _permit = self.permits.acquire().await;
-                let mut tried = if explains { Some(Vec::new()) } else { None };
-                let results = match self.deadline {
-                    None => self.step(&address, tried.as_mut()).await,
-                    Some(deadline) => {
-                        // Boxed, so that the future of every address does not grow.
-                        let step = Box::pin(timeout_at(deadline, self.step(&address, None)));
-                        step.await.unwrap_or_else(|_| vec![StepResult::unanswered(&address)])
-                    }
-                };
-                (address, results, tried)
+            let routed = concurrently(level, ROUTE_CONCURRENT, |address| {
+                self.step_within_limits(address, is_traced)
             })
             .await;
 
+            // Final results become targets, and new addresses form the next level.
             level = Vec::new();
             for (address, results, tried) in routed {
                 let step = add_trace_step(steps.as_deref_mut(), &address, tried);
-                for StepResult { copy, errors_to, output, status } in results {
-                    let blind =
-                        address.blind.or_else(|| copy.filter(|at| routing.routers[*at].is_blind));
+                for StepResult { copy_router, errors_to, output, status } in results {
+                    let blind_router = address
+                        .blind
+                        .or_else(|| copy_router.filter(|at| routing.routers[*at].is_blind));
                     match output {
                         RouterOutput::Final(result) => {
-                            let result = self.finish_result(result, status, blind);
+                            let result = self.finish_result(result, status, blind_router);
                             let errors_to = errors_to.map(|text| text.to_string());
-                            let target = self.final_target(&address, result, status, copy, blind);
+                            let target = self.final_target(
+                                &address,
+                                result,
+                                status,
+                                copy_router,
+                                blind_router,
+                            );
                             targets.add(Target { errors_to, ..target });
                         }
                         RouterOutput::Children(children) => {
                             for mut child in children {
                                 child.errors_to.clone_from(&errors_to);
                                 child.step = step;
-                                child.blind = blind;
-                                if seen.insert((child.text(), child.skip.clone(), blind)) {
+                                child.blind = blind_router;
+                                if seen.insert((child.text(), child.skip.clone(), blind_router)) {
                                     level.push(child);
                                 }
                             }
@@ -330,23 +332,47 @@ impl<'a> AddressResolver<'a> {
         targets.list
     }
 
-    /// Returns the target for a final address, without `errors_to`. `copy` and `blind` are the
-    /// indexes of the routers that have made it a copy in this step, or a blind copy in any step.
+    /// Runs one step within the concurrency limit and the deadline. Returns the address, its
+    /// results and, if `is_traced` is set, the routers that were tried.
+    async fn step_within_limits(
+        &self,
+        address: Address,
+        is_traced: bool,
+    ) -> (Address, Vec<StepResult>, Option<Vec<TriedRouter>>) {
+        // An error is impossible, because the semaphore is never closed.
+        let _permit = self.permits.acquire().await;
+        let mut tried = if is_traced { Some(Vec::new()) } else { None };
+        let results = match self.deadline {
+            None => self.step(&address, tried.as_mut()).await,
+            Some(deadline) => {
+                // Boxed, so that the future of every address does not grow.
+                let step = Box::pin(timeout_at(deadline, self.step(&address, None)));
+                step.await.unwrap_or_else(|_| vec![StepResult::timed_out(&address)])
+            }
+        };
+        (address, results, tried)
+    }
+
+    /// Returns the target for a final address, without `errors_to`. `copy_router` is the index of
+    /// the router that has copied it in this step, and `blind_router` that of the router that has
+    /// made a blind copy in any step.
     fn final_target(
         &self,
         address: &Address,
         result: RouteResult,
         status: Status,
-        copy: Option<usize>,
-        blind: Option<usize>,
+        copy_router: Option<usize>,
+        blind_router: Option<usize>,
     ) -> Target {
-        // An expansion is recorded under its own key.
-        let blind = blind.filter(|_| !matches!(result, RouteResult::Expand(_)));
-        let copy = copy.or(blind).and_then(|index| self.routes.routing.routers.get(index));
+        // An expansion is not marked as a blind copy, because that would change the key under which
+        // it is recorded.
+        let blind_router = blind_router.filter(|_| !matches!(result, RouteResult::Expand(_)));
+        let copy_router =
+            copy_router.or(blind_router).and_then(|index| self.routes.routing.routers.get(index));
         Target {
             address: address.text(),
-            copy: copy.map(|router| router.name.clone()),
-            is_blind: blind.is_some(),
+            copy: copy_router.map(|router| router.name.clone()),
+            is_blind: blind_router.is_some(),
             parents: address.parents(),
             errors_to: None,
             result,
@@ -360,19 +386,21 @@ impl<'a> AddressResolver<'a> {
         vec![Target { status: Some(status), ..direct_target(address, result) }]
     }
 
-    /// Completes a final result. `blind` is the index of the router whose blind copy led to it.
+    /// Completes a final result. `blind_router` is the index of the router whose blind copy led
+    /// to it.
     fn finish_result(
         &self,
         result: RouteResult,
         status: Status,
-        blind: Option<usize>,
+        blind_router: Option<usize>,
     ) -> RouteResult {
         match result {
             RouteResult::Fail(why) => RouteResult::Fail(self.with_status(status, why)),
             RouteResult::Defer(why) => RouteResult::Defer(self.with_status(status, why)),
             RouteResult::Deliver(mut to) => {
                 let routers = &self.routes.routing.routers;
-                to.client.names_envelope = blind.is_some_and(|index| routers[index].names_envelope);
+                to.client.names_envelope =
+                    blind_router.is_some_and(|index| routers[index].names_envelope);
                 RouteResult::Deliver(to)
             }
             RouteResult::Expand(_) => result,
@@ -391,7 +419,7 @@ impl<'a> AddressResolver<'a> {
         for result in results {
             if !awaited.is_empty()
                 && matches!(result.output, RouterOutput::Final(RouteResult::Fail(_)))
-                && self.seeks_in(address, awaited)
+                && self.searches_any_table(address, awaited)
             {
                 result.output = RouterOutput::Final(RouteResult::Defer(TABLE_AWAITED.to_owned()));
                 result.status = Status::CONFIGURATION;
@@ -418,13 +446,13 @@ impl<'a> AddressResolver<'a> {
         let mut trace = RouteTrace { tried, notes };
         let mut results = Vec::with_capacity(1);
         // The routers that have taken a copy, followed by the one that is being asked.
-        let mut taken = Vec::new();
+        let mut taking_routers = Vec::new();
         let mut declines = DeclineReasons::default();
         let mut last_router = None;
-        let mut next = 0;
-        while let Some(router) = routers.get(next) {
-            let index = next;
-            next += 1;
+        let mut next_index = 0;
+        while let Some(router) = routers.get(next_index) {
+            let index = next_index;
+            next_index += 1;
             last_router = Some(router);
             let view = match self.view(index, router, self.unaltered(address, notes)) {
                 Ok(view) => view,
@@ -434,8 +462,9 @@ impl<'a> AddressResolver<'a> {
                 }
             };
 
-            taken.push(index);
-            let (outcome, status) = status_of(router, self.ask(index, router, &view, &taken).await);
+            taking_routers.push(index);
+            let (outcome, status) =
+                status_of(router, self.ask(index, router, &view, &taking_routers).await);
             let output = match outcome {
                 RouterOutcome::Take(output) => output,
                 RouterOutcome::Fail(why) => RouterOutput::Final(RouteResult::Fail(why)),
@@ -448,7 +477,7 @@ impl<'a> AddressResolver<'a> {
                     if matches!(router.action, Action::Dns(_)) {
                         declines.dns_status = Some(status);
                     }
-                    taken.pop();
+                    taking_routers.pop();
                     if router.no_more {
                         break;
                     }
@@ -456,18 +485,18 @@ impl<'a> AddressResolver<'a> {
                 }
                 RouterOutcome::Pass(why) => {
                     trace.record(router, false, || format!("passes: {why}"));
-                    next = router.pass_router.unwrap_or(next);
-                    taken.pop();
+                    next_index = router.pass_router.unwrap_or(next_index);
+                    taking_routers.pop();
                     continue;
                 }
             };
 
             // A copy that cannot be made must not delay the delivery to the address itself.
-            let is_copy = router.is_blind || (router.unseen && next < routers.len());
+            let is_copy = router.is_blind || (router.unseen && next_index < routers.len());
             let errors_to = self.errors_to(router, &view).await;
             trace.record(router, !is_copy, || describe_output(&output, is_copy));
-            let copy = if is_copy { Some(index) } else { None };
-            results.push(StepResult { copy, errors_to, output, status });
+            let copy_router = if is_copy { Some(index) } else { None };
+            results.push(StepResult { copy_router, errors_to, output, status });
             if !is_copy {
                 self.defer_if_table_awaited(address, &mut results);
                 return results;
@@ -518,19 +547,19 @@ impl<'a> AddressResolver<'a> {
     /// Returns the envelope sender for the results of a router: its `errors-to` if that can be
     /// routed, else the previous one.
     async fn errors_to(&self, router: &Router, view: &View<'_>) -> Option<Arc<str>> {
-        let before = view.address.errors_to.clone();
-        let qualify = &self.routes.definitions.options.qualify_domain;
-        let Some(template) = &router.errors_to else { return before };
+        let previous_sender = view.address.errors_to.clone();
+        let qualify_domain = &self.routes.definitions.options.qualify_domain;
+        let Some(template) = &router.errors_to else { return previous_sender };
         let text = match template.value(view) {
-            None => return before,
+            None => return previous_sender,
             // An empty `errors-to` asks for the null sender.
             Some(Ok(new)) if new.is_empty() => return Some("".into()),
-            Some(Ok(new)) => new.text(qualify),
+            Some(Ok(new)) => new.text(qualify_domain),
             Some(Err(misfit)) => {
                 if let Some(notes) = view.notes {
                     notes.add(format!("errors-to is left out: {misfit}"));
                 }
-                return before;
+                return previous_sender;
             }
         };
         if self.verify {
@@ -546,13 +575,13 @@ impl<'a> AddressResolver<'a> {
                 Verified::No(why) | Verified::Later(why) | Verified::Unresolved(why) => Some(why),
             }
         });
-        match self.errors.get(text.clone(), verification).await {
+        match self.errors_to_faults.get(text.clone(), verification).await {
             None => Some(text.as_str().into()),
             Some(why) => {
                 if let Some(notes) = view.notes {
                     notes.add(format!("errors-to {text} is left out, it cannot be routed: {why}"));
                 }
-                before
+                previous_sender
             }
         }
     }
@@ -566,14 +595,14 @@ impl<'a> AddressResolver<'a> {
         key: &str,
         search: Pin<&mut (impl Future<Output = HostOutcome> + Send)>,
     ) -> HostOutcome {
-        let copies = match &router.action {
+        let is_shared = match &router.action {
             Action::Manual { same_domain_copy, .. } => *same_domain_copy,
             Action::Dns(options) => options.same_domain_copy,
-            Action::NextHop(options) => options.usual.same_domain_copy,
+            Action::NextHop(options) => options.defaults.same_domain_copy,
             _ => false,
         };
         // A verification follows one address, so it has nobody to share with.
-        if copies && !self.verify {
+        if is_shared && !self.verify {
             self.hosts.get((index, key.to_owned()), search).await
         } else {
             search.await
@@ -585,8 +614,8 @@ impl<K: std::hash::Hash + Eq, V: Clone> LookupCache<K, V> {
     /// Returns the value for a key. `find` runs only if no other caller provides it.
     async fn get(&self, key: K, find: impl Future<Output = V>) -> V {
         let cell = {
-            let mut known = self.0.locked();
-            Arc::clone(known.entry(key).or_default())
+            let mut cells = self.0.locked();
+            Arc::clone(cells.entry(key).or_default())
         };
         cell.get_or_init(|| find).await.clone()
     }
@@ -631,11 +660,11 @@ impl Targets {
     fn add(&mut self, target: Target) {
         let key = target.key();
         match self.keys.get(&key).and_then(|at| self.list.get_mut(*at)) {
-            Some(known) => {
-                if !matches!(known.result, RouteResult::Deliver(_))
+            Some(existing) => {
+                if !matches!(existing.result, RouteResult::Deliver(_))
                     && matches!(target.result, RouteResult::Deliver(_))
                 {
-                    *known = target;
+                    *existing = target;
                 }
             }
             None => {

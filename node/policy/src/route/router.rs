@@ -53,7 +53,7 @@ impl<'a> Routes<'a> {
         self.rewrites.apply_to_recipient(&RuleSet::default(), self.definitions, address)
     }
 
-    /// Whether a router has this domain in `widen`.
+    /// Whether a `dnslookup` router tries this suffix on domains that do not exist (`widen`).
     pub fn widens_by(&self, suffix: &str) -> bool {
         self.routing.routers.iter().any(|router| {
             matches!(&router.action, Action::Dns(dns) if dns.widen.iter().any(|it| it == suffix))
@@ -86,11 +86,11 @@ pub(crate) struct Router {
     pub(crate) unseen: bool,
     /// The sender must not learn about the copies of this router.
     pub(crate) is_blind: bool,
-    /// Its blind copies name the envelope of the message.
+    /// This router's blind copies are journal copies, whose header names the original envelope.
     pub(crate) names_envelope: bool,
     /// In a verification, also find out whether the new addresses or the hosts exist.
     pub(crate) verifies_targets: bool,
-    /// Also ask this router about addresses that were made from one that it took.
+    /// Ask this router again about addresses that descend from one that it has already taken.
     pub(crate) repeat_use: bool,
     /// New addresses without a domain get that of the old address, instead of `qualify_domain`.
     pub(crate) keeps_domain: bool,
@@ -185,9 +185,10 @@ pub(crate) enum Precondition {
         negated: bool,
         name: Template<TableName>,
     },
-    /// Whether the last redirection of the address was from this one.
+    /// Whether the address was redirected directly from the address that the template yields.
     FromParent(Template<NewAddress>),
-    /// Whether no router has made the address, and we have not made the message.
+    /// Whether this is an original recipient, and not the result of a redirection, of a message
+    /// that we have not generated ourselves.
     Original,
     /// Whether the recipient of a queued message has yet to pass a content filter.
     AwaitsFilter,
@@ -332,8 +333,8 @@ pub(crate) struct DnsLookup {
 /// Options of `nexthop`.
 #[derive(Debug)]
 pub(crate) struct NextHop {
-    /// The transport and the options for addresses that nothing else decides about.
-    pub(crate) usual: DnsLookup,
+    /// The transport for addresses for which no table names one, and the options for finding hosts.
+    pub(crate) defaults: DnsLookup,
     /// The option `tables`, which maps recipients to `TRANSPORT:NEXTHOP`.
     pub(crate) routes: Option<Search>,
     pub(crate) relayhost: Option<String>,
@@ -386,11 +387,11 @@ pub(crate) struct Command {
     pub(crate) program: Template<ProgramPath>,
     /// The arguments up to and including `--`.
     pub(crate) arguments: Vec<Template<Argument>>,
-    /// The arguments after it.
+    /// The arguments after `--`.
     pub(crate) operands: Vec<Template<Operand>>,
     /// The user that runs the program, as `USER` or `UID:GID`.
     pub(crate) user: Option<String>,
-    /// See [`super::Program::via`].
+    /// The node that runs the program. The default is the one that delivers.
     pub(crate) via: Option<String>,
     pub(crate) timeout: Duration,
     /// Maximum number of output bytes that are kept.

@@ -120,7 +120,7 @@ impl<'a> QueuedRecipient<'a> {
     }
 }
 
-/// For whom a recipient was accepted, and when.
+/// The owner that a recipient address had when the message was accepted, and the time of that.
 #[derive(Clone, Copy, Debug)]
 pub struct Acceptance<'a> {
     pub owner: &'a Owner,
@@ -132,6 +132,7 @@ pub struct Acceptance<'a> {
 pub enum Verified {
     /// The final address and its destination. `None` if there are several addresses.
     Yes(Option<Reached>),
+    /// A permanent failure, with its reason.
     No(String),
     /// A temporary failure, with its reason.
     Later(String),

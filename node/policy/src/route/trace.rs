@@ -9,7 +9,8 @@ pub(super) struct RouteTrace<'a, 'n> {
 }
 
 impl RouteTrace<'_, '_> {
-    /// Records a router with its lookups. `outcome` is called only if a trace was requested.
+    /// Records a router with its lookups. `decides` means that no further router is asked.
+    /// `outcome` is called only if a trace was requested.
     pub(super) fn record(
         &mut self,
         router: &Router,

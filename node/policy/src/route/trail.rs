@@ -41,7 +41,7 @@ pub(super) struct Trail {
 
 impl AddressResolver<'_> {
     /// Whether a router looks for an address in one of `tables`, up to the router that decides.
-    pub(super) fn seeks_in(&self, address: &Address, tables: &[String]) -> bool {
+    pub(super) fn searches_any_table(&self, address: &Address, tables: &[String]) -> bool {
         let keys = Keys::with_tables();
         for (index, router) in self.routes.routing.routers.iter().enumerate() {
             let whole = View { keys: Some(&keys), listing: None, ..self.unaltered(address, None) };
@@ -76,13 +76,13 @@ impl Routes<'_> {
         let mut next = Address::new(text, &self.definitions.options.qualify_domain);
         let mut trail = Trail { hops: Vec::new(), end: End::Unknown };
         while let Some(address) = next.take().filter(|it| it.depth() <= limits::ROUTE_DEPTH_MAX) {
-            let aliases = Keys::default();
-            match self.first_answer(&address, Some(&aliases)) {
+            let alias_keys = Keys::default();
+            match self.first_answer(&address, Some(&alias_keys)) {
                 End::Redirected(mut children) if children.len() == 1 => next = children.pop(),
                 end => trail.end = end,
             }
-            let is_named = aliases
-                .found()
+            let is_named = alias_keys
+                .take_found()
                 .iter()
                 .any(|entry| AddrSpec::new(&entry.key).local() == address.folded);
             trail.hops.push(Hop { address, is_named });
@@ -90,8 +90,8 @@ impl Routes<'_> {
         trail
     }
 
-    /// Returns the entries of a mailbox that an alias with the same address hides.
-    pub(super) fn hidden_mailbox(&self, address: &Address) -> Vec<TableKey> {
+    /// Returns the table entries by which an address would be delivered if no router redirected it.
+    pub(super) fn mailbox_keys_ignoring_aliases(&self, address: &Address) -> Vec<TableKey> {
         match self.first_answer(address, None) {
             End::Delivered(keys) => keys,
             _ => Vec::new(),
@@ -101,6 +101,7 @@ impl Routes<'_> {
     /// Returns the tables in which the aliases of a domain are looked up.
     pub(crate) fn alias_tables(&self, domain: &str) -> Vec<String> {
         let keys = Keys::with_tables();
+        // Route a made-up address only to record the tables that are searched for it.
         if let Some(address) = Address::new("no.such.name", domain) {
             self.first_answer(&address, Some(&keys));
         }
@@ -108,21 +109,22 @@ impl Routes<'_> {
     }
 
     /// Asks the routers as a verification does, and returns the answer of the first that decides.
-    /// `aliases` records the lookups of redirecting routers. If it is `None`, they are skipped.
-    fn first_answer(&self, address: &Address, aliases: Option<&Keys>) -> End {
+    /// `alias_keys` records the lookups of redirecting routers. If it is `None`, they are skipped.
+    fn first_answer(&self, address: &Address, alias_keys: Option<&Keys>) -> End {
         let context = MessageContext::default();
         let no_dns = FixedDns::default();
         let mut resolver = AddressResolver::new(*self, &no_dns, &context).verifying(true);
         // No callout is made. The flag only makes routers ignore `verify-targets=#false`.
         resolver.calls_out = true;
-        let mailboxes = Keys::default();
+        let mailbox_keys = Keys::default();
 
         for (index, router) in self.routing.routers.iter().enumerate() {
             let redirects = matches!(router.action, Action::Redirect { .. } | Action::Aliases(_));
-            let keys = if redirects { aliases } else { Some(&mailboxes) };
-            // Such a router only checks another address, as that of a list checks its managers.
-            let is_check = redirects && router.verify_only;
-            if keys.is_none() || router.unseen || router.is_blind || is_check {
+            let keys = if redirects { alias_keys } else { Some(&mailbox_keys) };
+            // A `verify-only` redirection moves no mail. It only checks another address, such as
+            // that of the managers of a list.
+            let only_verifies = redirects && router.verify_only;
+            if keys.is_none() || router.unseen || router.is_blind || only_verifies {
                 continue;
             }
 
@@ -139,7 +141,7 @@ impl Routes<'_> {
                 }
                 Action::Manual { route, .. } => match route.value(&view) {
                     Some(Ok(route)) if !route.is_blank() => {
-                        return End::Delivered(mailboxes.found());
+                        return End::Delivered(mailbox_keys.take_found());
                     }
                     Some(Err(_)) => return End::Unknown,
                     _ => None,
@@ -148,7 +150,7 @@ impl Routes<'_> {
                 Action::NextHop(options) if resolver.is_refused(options, &view) => {
                     return End::Unknown;
                 }
-                _ => return End::Delivered(mailboxes.found()),
+                _ => return End::Delivered(mailbox_keys.take_found()),
             };
 
             match outcome {
@@ -162,6 +164,7 @@ impl Routes<'_> {
             }
         }
 
+        // Without any routers, mail waits for a policy, so no address counts as unknown.
         if self.routing.routers.is_empty() { End::Delivered(Vec::new()) } else { End::Unknown }
     }
 }

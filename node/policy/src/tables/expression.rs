@@ -66,7 +66,8 @@ impl Flags {
             ('s', Syntax::Pcre) => self.dot_all ^= true,
             ('A', Syntax::Pcre) => self.anchored ^= true,
             ('U', Syntax::Pcre) => self.ungreedy ^= true,
-            // No key ends with a line break, and unknown escapes are always errors.
+            // `E` (`$` matches only at the very end) and `X` (unknown escapes are errors) change
+            // nothing: no key ends with a line break, and such escapes are always errors here.
             ('E' | 'X', Syntax::Pcre) => {}
             (_, Syntax::Pcre) => {
                 return Err(BadExpression::Flag(letter, "i, m, s, x, A, E, U or X"));
@@ -116,15 +117,17 @@ impl Expression {
             Translation { rest: text, out: String::new(), syntax: flags.syntax }.run()?;
         let mut guards = Vec::new();
         // An empty group stands in for each group of a guard, so that later ones keep their numbers.
-        let mut groups = String::new();
+        let mut placeholder_groups = String::new();
+        // In multi-line mode, a guard and the rest could match on different lines, so no
+        // assertion is split off.
         while let Some(LookAhead { assertion, must_match, rest }) =
-            look_ahead(&text).filter(|_| !flags.multi_line)
+            split_look_ahead(&text).filter(|_| !flags.multi_line)
         {
             let guard = build(&format!("^(?:{assertion})"), flags)?;
             if must_match && guard.captures_len() > 1 {
                 return Err(BadExpression::LookAround);
             }
-            groups.push_str(&"()".repeat(guard.captures_len() - 1));
+            placeholder_groups.push_str(&"()".repeat(guard.captures_len() - 1));
             guards.push((guard, must_match));
             text = format!("^{rest}");
         }
@@ -132,7 +135,7 @@ impl Expression {
             return Err(BadExpression::LookAround);
         }
         let text = if flags.anchored { format!("\\A(?:{text})") } else { text };
-        Ok(Self { regex: build(&(groups + &text), flags)?, guards: guards.into() })
+        Ok(Self { regex: build(&(placeholder_groups + &text), flags)?, guards: guards.into() })
     }
 
     /// Whether the expression matches anywhere in the text.
@@ -176,8 +179,8 @@ fn build(text: &str, flags: Flags) -> Result<Regex, BadExpression> {
     built.map_err(|error| match error {
         // The lines before the last show the translation, which the author does not know.
         regex::Error::Syntax(report) => {
-            let what = report.lines().last().unwrap_or_default();
-            BadExpression::Invalid(what.trim_start_matches("error: ").to_owned())
+            let reason = report.lines().last().unwrap_or_default();
+            BadExpression::Invalid(reason.trim_start_matches("error: ").to_owned())
         }
         _ => BadExpression::TooLarge,
     })
@@ -192,7 +195,7 @@ struct LookAhead<'t> {
 }
 
 /// Splits off a leading assertion. In a translation, every parenthesis and bar is an operator.
-fn look_ahead(text: &str) -> Option<LookAhead<'_>> {
+fn split_look_ahead(text: &str) -> Option<LookAhead<'_>> {
     let must_match = text.starts_with("^(?=");
     let after = text.strip_prefix(if must_match { "^(?=" } else { "^(?!" })?;
     let mut depth = 1_usize;
@@ -238,8 +241,8 @@ impl Translation<'_> {
             let is_escaped = c == '\\';
             let c = if is_escaped { self.next_char()? } else { c };
             // In the basic syntax, these are operators with a backslash and literals without one.
-            let is_swapped = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
-            if is_escaped == is_swapped {
+            let is_escape_reversed = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
+            if is_escaped == is_escape_reversed {
                 self.translate_unescaped(c)?;
             } else {
                 self.translate_escaped(c)?;
@@ -279,14 +282,14 @@ impl Translation<'_> {
     }
 
     /// Copies the next `length` bytes of the input unchanged.
-    fn copy(&mut self, length: usize) {
+    fn copy_input(&mut self, length: usize) {
         let (copied, rest) = self.rest.split_at(length);
         self.out.push_str(copied);
         self.rest = rest;
     }
 
     /// Writes a character that stands for itself. Punctuation is written in hexadecimal, so that
-    /// [`look_ahead`] cannot take it for an operator.
+    /// [`split_look_ahead`] cannot take it for an operator.
     fn push_literal(&mut self, c: char) {
         match u8::try_from(c) {
             Ok(byte) if byte.is_ascii() && !byte.is_ascii_alphanumeric() => self.push_byte(byte),
@@ -320,7 +323,7 @@ impl Translation<'_> {
             'e' => self.push_byte(0x1b),
             'b' if in_class => self.push_byte(0x08),
             'Z' => self.out.push_str("\\z"),
-            // Other digits are back references.
+            // This is an octal escape. Other digits are back references.
             '0'..='3' if c == '0' || in_class || leading_digits(self.rest, 8) == 2 => {
                 let (digits, rest) = self.rest.split_at(leading_digits(self.rest, 8));
                 self.rest = rest;
@@ -333,7 +336,7 @@ impl Translation<'_> {
             }
             'x' | 'p' | 'P' if self.rest.starts_with('{') => {
                 self.out.extend(['\\', c]);
-                self.copy(self.rest.find('}').map_or(0, |end| end + 1));
+                self.copy_input(self.rest.find('}').map_or(0, |end| end + 1));
             }
             _ if c.is_ascii_alphanumeric() => self.out.extend(['\\', c]),
             _ => self.push_literal(c),
@@ -344,9 +347,10 @@ impl Translation<'_> {
     fn translate_repetition(&mut self) {
         let close = if self.syntax == Syntax::Basic { "\\}" } else { "}" };
         let count = self.rest.split_once(close).filter(|(count, _)| {
-            let (least, most) = count.split_once(',').unwrap_or((count, ""));
-            let has_least = !least.is_empty() || self.syntax != Syntax::Pcre && !most.is_empty();
-            has_least && has_only_digits(least) && has_only_digits(most)
+            let (min, max) = count.split_once(',').unwrap_or((count, ""));
+            // POSIX syntax allows `{,MAX}`, whose lower bound is 0.
+            let has_lower_bound = !min.is_empty() || self.syntax != Syntax::Pcre && !max.is_empty();
+            has_lower_bound && has_only_digits(min) && has_only_digits(max)
         });
         let Some((count, rest)) = count else { return self.push_literal('{') };
         self.out.extend(["{", if count.starts_with(',') { "0" } else { "" }, count, "}"]);
@@ -356,7 +360,11 @@ impl Translation<'_> {
     /// Translates what follows `[`.
     fn translate_class(&mut self) -> Result<(), BadExpression> {
         self.out.push('[');
-        self.copy(usize::from(self.rest.starts_with('^')));
+        if self.rest.starts_with('^') {
+            self.copy_input(1);
+        }
+        // A `]` in first place is a literal. A `-` forms a range only after a single character that
+        // does not itself end a range.
         let mut is_first = true;
         let mut may_begin_range = false;
         let mut ends_range = false;
@@ -365,7 +373,7 @@ impl Translation<'_> {
             let name_length = self.rest.strip_prefix("[:").and_then(|rest| rest.find(":]"));
             let mut is_single_char = name_length.is_none();
             match name_length {
-                Some(length) => self.copy(length + "[::]".len()),
+                Some(length) => self.copy_input(length + "[::]".len()),
                 None => match self.next_char()? {
                     ']' if !is_first => break,
                     '-' if may_begin_range && !self.rest.starts_with(']') => {

@@ -51,20 +51,20 @@ pub fn content(line: &str, kind: Kind) -> Result<&str, &'static str> {
         Kind::Map | Kind::List | Kind::History => without_comment(line),
     };
     let text = text.trim_end();
-    let inner = text.trim_start();
+    let trimmed = text.trim_start();
     // The author may have meant to continue the entry of the line before. In a map, the text would
     // become a key instead.
-    let continues = match kind {
+    let looks_like_continuation = match kind {
         Kind::Map => true,
-        Kind::Aliases => !inner.contains(':'),
+        Kind::Aliases => !trimmed.contains(':'),
         Kind::List | Kind::History => false,
     };
-    if text.starts_with([' ', '\t']) && continues {
+    if text.starts_with([' ', '\t']) && looks_like_continuation {
         return Err(
             "begins with a space; only an entry in tables/ that ends with a comma can be continued",
         );
     }
-    Ok(inner)
+    Ok(trimmed)
 }
 
 /// Splits a line into key and value: `key value`, `key: value` or `key : value`. The colons of a
@@ -149,11 +149,10 @@ fn without_comment(line: &str) -> &str {
 /// begins there. But the text after `:fail:` may contain one.
 fn without_comment_of_alias(line: &str) -> &str {
     let mut marks = line.match_indices('#');
-    match marks.find(|(at, _)| *at == 0 || line[..*at].ends_with(char::is_whitespace)) {
-        Some((at, _)) if !begins_with_special(split(line[..at].trim_start()).1) => &line[..at],
-        Some(_) => without_comment(line),
-        None => line,
-    }
+    let comment = marks.find(|(at, _)| *at == 0 || line[..*at].ends_with(char::is_whitespace));
+    let Some((at, _)) = comment else { return line };
+    let (_, value) = split(line[..at].trim_start());
+    if begins_with_special(value) { without_comment(line) } else { &line[..at] }
 }
 
 #[cfg(test)]

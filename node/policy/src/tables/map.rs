@@ -18,7 +18,7 @@ use super::line::folded;
 use crate::limits;
 
 /// Marks an unused slot.
-const FREE: u32 = u32::MAX;
+const FREE_SLOT: u32 = u32::MAX;
 
 /// The bits of a slot that hold the number of its entry. The others hold its [`tag`].
 /// For example, the slot `0xab00_0005` refers to entry 5, whose hash has the tag `0xab`.
@@ -40,12 +40,13 @@ impl Keys {
         if ascii::is_lowercase(key) && !key.ends_with('.') {
             return Cow::Borrowed(key);
         }
-        self.convert(key)
+        self.canonicalize(key)
     }
 
-    /// This is apart from [`Self::form`], which then is small enough to be inlined.
+    /// Converts a key to its stored form. This is the slow path of [`Self::form`], kept separate so
+    /// that the fast path can be inlined.
     #[cold]
-    fn convert(self, key: &str) -> Cow<'_, str> {
+    fn canonicalize(self, key: &str) -> Cow<'_, str> {
         match AddrSpec::new(key).parts() {
             Some((local, domain)) => {
                 Cow::Owned([&folded(local), "@", &*canonical(domain)].concat())
@@ -95,7 +96,8 @@ struct Entry {
 pub(super) struct DuplicateKey {
     /// The line of the existing entry.
     pub(super) first: u32,
-    /// One of the two lines has another form of the key.
+    /// At least one of the two lines spells the key differently from its stored form, ignoring
+    /// ASCII case.
     pub(super) differs: bool,
     /// The index of the existing entry.
     number: u32,
@@ -117,7 +119,7 @@ impl Map {
             keys,
             text: String::with_capacity(bytes),
             entries: Vec::with_capacity(entries),
-            slots: vec![FREE; slots].into(),
+            slots: vec![FREE_SLOT; slots].into(),
             hasher: RandomState::default(),
         }
     }
@@ -168,7 +170,7 @@ impl Map {
 
     /// All entries, in the order of the file.
     pub(super) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
-        // Cannot overflow: the number of entries is less than `FREE`.
+        // Cannot overflow: the number of entries is less than `FREE_SLOT`.
         (0..self.entries.len() as u32).filter_map(|number| self.entry_at(number))
     }
 
@@ -209,9 +211,9 @@ impl Builder {
         let hash = self.hasher.hash_one(key);
         match probe(&self.slots, hash, |number| self.has_key(number, key)) {
             Slot::Occupied { number } => {
-                let first = self.entries.get(number as usize);
-                let differs = rewritten || first.is_some_and(|entry| entry.rewritten);
-                let first = first.map_or(0, |entry| entry.line);
+                let existing = self.entries.get(number as usize);
+                let differs = rewritten || existing.is_some_and(|entry| entry.rewritten);
+                let first = existing.map_or(0, |entry| entry.line);
                 self.text.truncate(offset);
                 Err(DuplicateKey { first, differs, number })
             }
@@ -238,18 +240,20 @@ impl Builder {
         entry.is_some_and(|entry| entry.key == key)
     }
 
-    /// Replaces the entry that `insert` has reported.
+    /// Replaces the entry that `insert` has reported as a duplicate. A value must directly follow
+    /// its key, so both are appended to the text, and the old bytes remain unused.
     pub(super) fn replace(&mut self, duplicate: DuplicateKey, value: &str, line: u32) {
         let Some(entry) = self.entries.get_mut(duplicate.number as usize) else { return };
-        let key = entry.offset as usize..entry.offset as usize + usize::from(entry.key_length);
+        let key_range =
+            entry.offset as usize..entry.offset as usize + usize::from(entry.key_length);
         let offset = self.text.len() as u32;
-        self.text.extend_from_within(key);
+        self.text.extend_from_within(key_range);
         self.text.push_str(value);
         *entry = Entry { offset, value_length: value.len() as u32, line, ..*entry };
     }
 
-    /// Completes the map. `net` parses a key as a network.
-    pub(super) fn finish(self, net: impl Fn(&str) -> Option<IpNet>) -> Map {
+    /// Completes the map. `parse_net` parses a key as a network.
+    pub(super) fn finish(self, parse_net: impl Fn(&str) -> Option<IpNet>) -> Map {
         let map = Map {
             keys: self.keys,
             text: self.text.into(),
@@ -263,7 +267,7 @@ impl Builder {
         let mut trie = JointPrefixMap::new();
         let mut net_count = 0;
         for (number, entry) in (0_u32..).zip(map.entries()) {
-            if let Some(net) = net(entry.key) {
+            if let Some(net) = parse_net(entry.key) {
                 trie.insert(net, number);
                 net_count += 1;
             }
@@ -301,11 +305,11 @@ fn probe(slots: &[u32], hash: u64, has_key: impl Fn(u32) -> bool) -> Slot {
     let mut slot = hash as usize & mask;
     loop {
         let stored = slots[slot];
-        if stored == FREE {
+        if stored == FREE_SLOT {
             return Slot::Free { index: slot };
         }
         let number = stored & NUMBER_MASK;
-        if stored == tag(hash) | number && has_key(number) {
+        if stored == (tag(hash) | number) && has_key(number) {
             return Slot::Occupied { number };
         }
         slot = (slot + 1) & mask;

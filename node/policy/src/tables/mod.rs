@@ -3,9 +3,9 @@
 //! A *map* has keys with values, where a key may also be a wildcard domain or a network. A
 //! *pattern table* has rules that are tried in order. A *list* has only lines.
 //!
-//! All tables of a version are in memory. A lookup compares names with those of loaded tables and
-//! never accesses a file, so a domain or local part with `/` or `..` from outside cannot select
-//! another file.
+//! A *version* is one state of the configuration files, and all its tables are in memory. A lookup
+//! compares names with those of loaded tables and never accesses a file, so a domain or local part
+//! with `/` or `..` from outside cannot select another file.
 
 mod expression;
 pub mod line;
@@ -37,7 +37,7 @@ pub use tidy::tidy;
 #[derive(Debug, Default)]
 pub struct Tables {
     tables: Shards<Table>,
-    /// `None` until the policy has been compiled.
+    /// The policy's settings that affect searches. `None` until the policy has been compiled.
     conventions: Option<Arc<dyn Conventions>>,
 }
 
@@ -80,7 +80,7 @@ impl SharedTable {
 /// A result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableMatch<'a> {
-    /// `exact`, `wildcard`, `network`, `pattern` or `line`.
+    /// The kind of match: `exact`, `wildcard`, `network`, `pattern` or `line`.
     pub how: &'static str,
     /// The key or the pattern of the entry.
     pub key: &'a str,
@@ -96,8 +96,9 @@ pub struct TableMatch<'a> {
 /// A part of a key that a pattern has captured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Capture {
-    /// Its position in the value.
+    /// The offset at which the captured text begins in the value.
     pub(crate) start: usize,
+    /// The range of the captured text in the key that was looked up.
     pub(crate) in_key: Range<usize>,
 }
 
@@ -202,7 +203,8 @@ impl Tables {
         self.patterns(table).is_some()
     }
 
-    /// Like [`Self::entries`], but also for pattern tables, whose values are as they are written.
+    /// Returns the key or pattern, the value and the line number of each entry of a map or a
+    /// pattern table. References to captures are not filled in.
     pub fn values(&self, table: &str) -> impl Iterator<Item = (&str, &str, usize)> {
         self.entries(table).chain(self.patterns(table).into_iter().flat_map(Patterns::values))
     }
@@ -231,7 +233,7 @@ impl Tables {
         self.map(table)?.net(address).map(|entry| entry.value)
     }
 
-    /// Whether both have the very same parsed file for a table.
+    /// Whether `self` and `other` share one parsed file for a table. Contents are not compared.
     pub(crate) fn shares(&self, other: &Self, table: &str) -> bool {
         self.table(table).zip(other.table(table)).is_some_and(|(a, b)| std::ptr::eq(a, b))
     }
@@ -319,10 +321,10 @@ fn best_wildcard<'m>(map: &'m Map, domain: &str) -> Option<map::EntryRef<'m>> {
         return None;
     }
     // As in Exim, `*.example` does not match the bare `example`.
-    let own = Some(domain).filter(|domain| domain.contains('.'));
+    let domain_itself = Some(domain).filter(|domain| domain.contains('.'));
     let parents = domain.match_indices('.').map(|(dot, _)| &domain[dot + 1..]);
     let mut pattern = String::with_capacity(domain.len() + 2);
-    for name in own.into_iter().chain(parents) {
+    for name in domain_itself.into_iter().chain(parents) {
         pattern.clear();
         pattern.push_str("*.");
         pattern.push_str(name);

@@ -20,7 +20,8 @@ use crate::{
 /// Default timeout for the program, the same as for a server after the final dot.
 const PIPE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Maximum for `timeout`, which is Exim's default. A drain waits for running programs.
+/// Maximum for `timeout`, which is Exim's default. A node that is draining has to wait for
+/// its running programs.
 const PIPE_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Maximum for `max-output`, which is Exim's default. The program's further output is discarded.
@@ -42,6 +43,7 @@ pub(super) const WORDS: [&str; 9] = [
 /// `EX_CANTCREAT` and `EX_TEMPFAIL` of `sysexits.h`, as in Exim.
 const TEMP_ERRORS: [i32; 2] = [73, 75];
 
+/// Compiles the options of the `pipe` transport in `node`, and reports errors to `compiler`.
 pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Command> {
     let mut compiled = Command {
         program: Template::of_pieces(Vec::new()).typed(),
@@ -63,13 +65,13 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
         match setting.name {
             "command" => {
                 let source = owned_text(&setting, "a program and its arguments", compiler)?;
-                command = words(&source, setting.span, compiler);
-                let warning = interpreted_value(&command).map(str::to_owned);
+                command = compile_words(&source, setting.span, compiler);
+                let warning = injection_warning(&command).map(str::to_owned);
                 compiler.warn(setting.span, &source, warning);
             }
             "user" => compiled.user = owned_text(&setting, "a user, or UID:GID", compiler),
             "via" => compiled.via = owned_text(&setting, "the name of a node", compiler),
-            "timeout" => compiled.timeout = time(&setting, compiler)?,
+            "timeout" => compiled.timeout = parse_timeout(&setting, compiler)?,
             "max-output" => {
                 let entry = setting.value("a size", &mut compiler.errors)?;
                 let size = size(entry, &mut compiler.errors)?;
@@ -114,7 +116,7 @@ fn owned_text(
     setting.text(expected, &mut compiler.errors).map(str::to_owned)
 }
 
-fn time(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Duration> {
+fn parse_timeout(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Duration> {
     let entry = setting.value("a time", &mut compiler.errors)?;
     let time = duration(entry, &mut compiler.errors)?;
     if time.is_zero() || time > PIPE_TIMEOUT_MAX {
@@ -124,9 +126,10 @@ fn time(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Duration> 
     Some(time)
 }
 
-/// Splits a command at blanks, except inside `"…"` and `'…'`. No shell is involved.
-fn words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Template> {
-    let Some(words) = split(source) else {
+/// Compiles each word of a command into a template. Returns no words if a quote is not closed or a
+/// template is invalid.
+fn compile_words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Template> {
+    let Some(words) = split_words(source) else {
         compiler.errors.at(span, "this command has an unclosed quote");
         return Vec::new();
     };
@@ -139,27 +142,27 @@ fn words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Tem
 
 /// Returns a warning if the program would execute a value from the client, as `sh -c` and `env` do.
 /// Keeping the value within one argument is no protection then.
-fn interpreted_value(command: &[Template]) -> Option<&'static str> {
+fn injection_warning(command: &[Template]) -> Option<&'static str> {
     let (_, program) = command.first()?.literal()?.rsplit_once('/')?;
     let mut arguments = command.iter().skip(1);
-    // `run` is the argument that gets executed: the script of a shell, or the program of a wrapper.
-    let (run, fault) = match program {
+    // A shell executes the script after `-c`, and a wrapper executes the program that it is given.
+    let (executed_argument, warning) = match program {
         "sh" | "bash" | "dash" | "ksh" | "zsh" => (
             arguments.skip_while(|word| !word.literal().is_some_and(is_script_option)).nth(1)?,
             "the shell parses this placeholder, so a client can run commands; use the variables of \
              the environment in the script, as in \"$LOCAL_PART\"",
         ),
         "env" | "nice" | "nohup" => (
-            arguments.find(|word| !is_setting(word))?,
+            arguments.find(|word| !is_option_or_assignment(word))?,
             "a client can choose the program that this one runs; take it from a table",
         ),
         _ => return None,
     };
 
-    let mut pieces = run.pieces().iter();
-    let has_value =
+    let mut pieces = executed_argument.pieces().iter();
+    let has_client_input =
         pieces.any(|piece| matches!(piece, Piece::Placeholder(it) if !it.facts().is_empty()));
-    if has_value { Some(fault) } else { None }
+    if has_client_input { Some(warning) } else { None }
 }
 
 /// Whether a word is a shell's `-c`, alone or combined with other options as in `-ec`.
@@ -168,12 +171,12 @@ fn is_script_option(word: &str) -> bool {
 }
 
 /// Whether a word is an option, or sets a variable.
-fn is_setting(word: &Template) -> bool {
+fn is_option_or_assignment(word: &Template) -> bool {
     matches!(word.pieces().first(), Some(Piece::Text(text)) if text.starts_with('-') || text.contains('='))
 }
 
 /// Splits a command into words and removes their quotes. Returns `None` if a quote is not closed.
-fn split(source: &str) -> Option<Vec<String>> {
+fn split_words(source: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     // This is `None` between words, so that `""` can make an empty word.
     let mut word: Option<String> = None;
@@ -219,10 +222,10 @@ mod tests {
             ("/bin/sh /opt/ticket {local_part}", false),
             ("/usr/bin/env QUEUE={local_part} /opt/ticket {sender}", false),
         ] {
-            let words = split(source).unwrap();
+            let words = split_words(source).unwrap();
             let words: Vec<_> =
                 words.iter().map(|word| Template::parse(word, Scope::Router).unwrap()).collect();
-            assert_eq!(interpreted_value(&words).is_some(), is_noticed, "{source}");
+            assert_eq!(injection_warning(&words).is_some(), is_noticed, "{source}");
         }
     }
 
@@ -240,7 +243,7 @@ mod tests {
             ("", Some(vec![])),
         ] {
             let expected = expected.map(|words| words.into_iter().map(str::to_owned).collect());
-            assert_eq!(split(source), expected, "{source}");
+            assert_eq!(split_words(source), expected, "{source}");
         }
     }
 }

@@ -26,10 +26,11 @@ use crate::{
     route::router::{Action, Affix, Precondition, Prefix, Router, Suffix, To},
 };
 
+// These are templates for the names of a list's tables, and for the address of its owner.
 const MEMBERS: &str = "lists/{local_part}/members";
 const MODERATORS: &str = "lists/{local_part}/moderators";
 const MANAGERS: &str = "lists/{local_part}/managers";
-const OWNER: &str = "{local_part}-owner@{domain}";
+const OWNER_ADDRESS: &str = "{local_part}-owner@{domain}";
 
 /// Returns the routers that a `lists` router stands for, in order. `transport` is the index of
 /// [`TRANSPORT`]. Returns `None` after it has reported an error.
@@ -56,7 +57,7 @@ pub(super) fn routers(
         return None;
     };
     let place = place(node, &compiler.errors);
-    Builder { name, place, span, domains, transport, compiler }.all()
+    Builder { name, place, span, domains, transport, compiler }.build_routers()
 }
 
 /// The settings of a `lists` router, which all routers that are built from it share.
@@ -72,9 +73,9 @@ struct Builder<'a, 'b> {
 
 impl Builder<'_, '_> {
     /// Builds all routers, in the order in which they are asked.
-    fn all(&mut self) -> Option<Vec<Router>> {
+    fn build_routers(&mut self) -> Option<Vec<Router>> {
         let bounces = "{local_part}-bounces@{domain}";
-        let mut members = self.expansion("_members", &[OUTGOING], MEMBERS, bounces)?;
+        let mut members = self.expansion_router("_members", &[OUTGOING], MEMBERS, bounces)?;
         members.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
 
         // `members` declines if the list is empty. Without this router, the author of a post would
@@ -84,40 +85,46 @@ impl Builder<'_, '_> {
         empty.affix = Some(with_suffixes(&[OUTGOING]));
         empty.conditions.push((Precondition::ListApproved(true), "list-approved=#true".into()));
 
-        let mut moderators = self.expansion("_moderators", &["-moderators"], MODERATORS, OWNER)?;
+        let mut moderators =
+            self.expansion_router("_moderators", &["-moderators"], MODERATORS, OWNER_ADDRESS)?;
         let has_moderators =
             Precondition::HasLines { negated: false, name: self.template(MODERATORS)? };
         moderators.conditions.push((has_moderators, format!("has-lines={MODERATORS:?}").into()));
 
-        let mut owner = self.owner("_owner")?;
+        let mut owner = self.owner_router("_owner")?;
         let prefixes = vec![Prefix::parse(OWNER_PREFIX)];
         owner.affix = Some(Affix { prefixes, suffixes: Vec::new(), optional: false });
 
-        let managers = self.expansion("_managers", &PEOPLE, MANAGERS, "postmaster@{domain}")?;
+        let managers =
+            self.expansion_router("_managers", &PEOPLE, MANAGERS, "postmaster@{domain}")?;
 
-        let mut commands = self.router("_commands", self.program());
+        let mut commands = self.router("_commands", self.deliver_to_list_program());
         commands.affix = Some(with_suffixes(&COMMANDS));
 
         // A list fails verification unless its managers can be reached: its bounces must go somewhere.
-        let mut verify = Router { verify_only: true, ..self.owner("_verify")? };
-        let mut posts = self.router("", self.program());
+        let mut verify = Router { verify_only: true, ..self.owner_router("_verify")? };
+        let mut posts = self.router("", self.deliver_to_list_program());
+
+        // These routers apply only if the list exists, which means that it has a table of members.
         for router in [&mut empty, &mut commands, &mut verify, &mut posts] {
             let exists = Precondition::HasTable { negated: false, name: self.template(MEMBERS)? };
             router.conditions.push((exists, format!("has-table={MEMBERS:?}").into()));
         }
 
         // Only the list program can tell which list a short name stands for.
-        let mut replies = self.router("_replies", self.program());
+        let mut replies = self.router("_replies", self.deliver_to_list_program());
         let prefixes = vec![Prefix::parse(SHORT_NAME_PREFIX)];
         replies.affix = Some(Affix { prefixes, ..with_suffixes(&["-confirm+*", "-moderate+*"]) });
 
         Some(vec![members, empty, moderators, owner, managers, commands, verify, posts, replies])
     }
 
-    /// Builds a router that replaces an address, once, by the lines of a table.
-    fn expansion(
+    /// Builds a router that replaces an address with one of `suffixes` by the lines of `table`. The
+    /// result is recorded with the message, so a retry does not read the table again. `errors_to`
+    /// becomes the envelope sender.
+    fn expansion_router(
         &mut self,
-        part: &str,
+        name_suffix: &str,
         suffixes: &[&str],
         table: &str,
         errors_to: &str,
@@ -132,12 +139,12 @@ impl Builder<'_, '_> {
         };
         let affix = Some(with_suffixes(suffixes));
         let errors_to = Some(self.template(errors_to)?);
-        Some(Router { affix, errors_to, ..self.router(part, action) })
+        Some(Router { affix, errors_to, ..self.router(name_suffix, action) })
     }
 
     /// Builds a router that redirects to the `-owner` address of the list.
-    fn owner(&mut self, part: &str) -> Option<Router> {
-        let to = To::Text(self.template(OWNER)?);
+    fn owner_router(&mut self, name_suffix: &str) -> Option<Router> {
+        let to = To::Text(self.template(OWNER_ADDRESS)?);
         let action = Action::Redirect {
             to,
             allow_fail: false,
@@ -145,18 +152,19 @@ impl Builder<'_, '_> {
             one_time: false,
             keeps_suffix: false,
         };
-        Some(self.router(part, action))
+        Some(self.router(name_suffix, action))
     }
 
     /// Returns the action that hands mail to the list program.
-    const fn program(&self) -> Action {
+    const fn deliver_to_list_program(&self) -> Action {
         Action::Accept { transport: self.transport }
     }
 
-    /// Builds a router for the list domains. Its name is that of the `lists` router plus `part`.
-    fn router(&self, part: &str, action: Action) -> Router {
+    /// Builds a router for the list domains. Its name is that of the `lists` router, followed by
+    /// `name_suffix`.
+    fn router(&self, name_suffix: &str, action: Action) -> Router {
         let (list, text) = self.domains.clone();
-        let router = Router::new(format!("{}{part}", self.name), self.place.clone(), action);
+        let router = Router::new(format!("{}{name_suffix}", self.name), self.place.clone(), action);
         Router { conditions: vec![(Precondition::Domains(list), text)], ..router }
     }
 

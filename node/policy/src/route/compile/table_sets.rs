@@ -10,6 +10,7 @@ use crate::language::{
     source::{Setting, text},
 };
 
+/// The keyword of the statement.
 pub(super) const WORD: &str = "table-set";
 
 /// The names of the tables in each set.
@@ -25,6 +26,7 @@ impl<'a> TableSets<'a> {
             let setting = Setting::node(node);
             setting.only(&[], &mut compiler.errors);
             let mut tables = Vec::new();
+            // The first value is the name of the set. `compiler.table` reports unknown tables.
             for entry in setting.values.iter().skip(1) {
                 let names = text(entry, "the names of tables", &mut compiler.errors);
                 for table in names.unwrap_or_default().split_whitespace() {
@@ -39,15 +41,15 @@ impl<'a> TableSets<'a> {
                     .at(setting.span, "expected the names of tables after that of the set");
             }
             if sets.0.insert(name, tables).is_some() {
-                let what = format!("table-set {name:?} is defined twice");
-                compiler.errors.at(node.span_of_name(), what);
+                let message = format!("table-set {name:?} is defined twice");
+                compiler.errors.at(node.span_of_name(), message);
             }
         }
         sets
     }
 
     /// Replaces each `+NAME` among the names of tables by the tables of that set.
-    pub(super) fn expanded(
+    pub(super) fn expand_references(
         &self,
         names: &str,
         span: SourceSpan,

@@ -66,12 +66,13 @@ const fn redirect(to: To, allow_fail: bool) -> Action {
     Action::Redirect { to, allow_fail, check_ancestor: false, one_time: false, keeps_suffix: false }
 }
 
-/// The settings of a router whose names are in [`WORDS`].
+/// A router of one of the [`KINDS`] that is being compiled.
 pub(super) struct TabledRouter<'a> {
     /// The kind of the router.
     pub(super) kind: &'a str,
     pub(super) span: SourceSpan,
     pub(super) sets: &'a TableSets<'a>,
+    /// The settings whose names are in [`WORDS`]. The others arrive as [`RouterOptions`].
     pub(super) settings: Vec<Setting<'a>>,
 }
 
@@ -83,30 +84,25 @@ impl TabledRouter<'_> {
         options: RouterOptions,
         compiler: &mut Compiler<'_>,
     ) -> Option<()> {
-        for (at, setting) in self.settings.iter().enumerate() {
-            if self.settings[..at].iter().any(|earlier| earlier.name == setting.name) {
-                compiler.errors.at(setting.span, format!("{:?} is given twice", setting.name));
-            }
-        }
+        self.report_duplicate_settings(compiler);
 
         router.verifies_targets = self.flag_or("verify-targets", true, compiler);
         router.action = match self.kind {
             "aliases" => {
-                let search = self.tables(compiler)?;
+                let search = self.required_address_search(compiler)?;
                 Action::Aliases(Mapping {
                     search,
                     keeps_suffix: self.flag_or("keep-suffix", true, compiler),
                 })
             }
             "relocated" => {
-                let tables = self.tables(compiler)?.tables.join(" ");
+                let tables = self.required_address_search(compiler)?.tables.join(" ");
                 let text = format!(
                     ":fail: 5.1.6 User has moved to {{search:address:{tables}:{{address}}}}"
                 );
-                redirect(
-                    To::Text(compiler.template(self.span, &text, Scope::Router)?.typed()),
-                    true,
-                )
+                let to = To::Text(compiler.template(self.span, &text, Scope::Router)?.typed());
+                let allow_fail = true;
+                redirect(to, allow_fail)
             }
             "bcc" => {
                 router.names_envelope = self.flag_or("envelope", false, compiler);
@@ -115,7 +111,8 @@ impl TabledRouter<'_> {
                 router.is_blind = true;
                 let why = "only for the original recipients of mail that came from outside";
                 router.conditions.insert(0, (Precondition::Original, why.into()));
-                redirect(self.required(options.to, "to", compiler)?, false)
+                let allow_fail = false;
+                redirect(self.required(options.to, "to", compiler)?, allow_fail)
             }
             "nexthop" => Action::NextHop(Box::new(self.next_hop(options, compiler)?)),
             "forwarding" => {
@@ -128,14 +125,23 @@ impl TabledRouter<'_> {
         Some(())
     }
 
+    fn report_duplicate_settings(&self, compiler: &mut Compiler<'_>) {
+        for (at, setting) in self.settings.iter().enumerate() {
+            if self.settings[..at].iter().any(|earlier| earlier.name == setting.name) {
+                compiler.errors.at(setting.span, format!("{:?} is given twice", setting.name));
+            }
+        }
+    }
+
     /// Compiles the options of a `nexthop` router.
     fn next_hop(&self, options: RouterOptions, compiler: &mut Compiler<'_>) -> Option<NextHop> {
         let order = self.search_order(compiler)?;
         let relayhost = self.relayhost(compiler);
         let tables_only = self.flag_or("tables-only", false, compiler);
+        // Without a table that can name a transport, such a router would decline every address.
         if tables_only {
             self.required(
-                self.get("tables").or_else(|| self.get("sender-transports")),
+                self.setting("tables").or_else(|| self.setting("sender-transports")),
                 "tables",
                 compiler,
             )?;
@@ -149,7 +155,7 @@ impl TabledRouter<'_> {
             sender_transports: self.search("sender-transports", Order::Address, compiler),
             tls_levels: self.search("tls-tables", Order::Domain(Parents::Dotted), compiler),
             not_found: options.not_found.unwrap_or(NotFound::Defer),
-            usual: DnsLookup {
+            defaults: DnsLookup {
                 mx_domains: List::default(),
                 widen: Vec::new(),
                 ignore_hosts: options.ignore_hosts,
@@ -161,7 +167,7 @@ impl TabledRouter<'_> {
 
     /// Compiles the option `search`, whose default is the order of Postfix's transport(5).
     fn search_order(&self, compiler: &mut Compiler<'_>) -> Option<Order> {
-        let Some(setting) = self.get("search") else {
+        let Some(setting) = self.setting("search") else {
             return Some(Order::Transport(Parents::Dotted));
         };
         let name = setting.text("a search order", &mut compiler.errors)?;
@@ -174,7 +180,7 @@ impl TabledRouter<'_> {
 
     /// Returns the option `relayhost`, and reports an error if it is not a list of next hops.
     fn relayhost(&self, compiler: &mut Compiler<'_>) -> Option<String> {
-        let setting = self.get("relayhost")?;
+        let setting = self.setting("relayhost")?;
         let text =
             setting.text("a next hop like \"[smtp.example.org]:587\"", &mut compiler.errors)?;
         if let Err(error) = hops(text.into()) {
@@ -183,27 +189,27 @@ impl TabledRouter<'_> {
         Some(text.trim().to_owned())
     }
 
-    fn get(&self, name: &str) -> Option<&Setting<'_>> {
+    fn setting(&self, name: &str) -> Option<&Setting<'_>> {
         self.settings.iter().find(|setting| setting.name == name)
     }
 
     /// Returns the value of a switch, or `default` if it is absent.
     fn flag_or(&self, name: &str, default: bool, compiler: &mut Compiler<'_>) -> bool {
-        self.get(name).map_or(default, |setting| setting.flag(&mut compiler.errors))
+        self.setting(name).map_or(default, |setting| setting.flag(&mut compiler.errors))
     }
 
     /// Compiles a search in the tables and table sets that the option `name` lists. Returns `None`
     /// if the option is absent or invalid.
     fn search(&self, name: &str, order: Order, compiler: &mut Compiler<'_>) -> Option<Search> {
-        let setting = self.get(name)?;
+        let setting = self.setting(name)?;
         let names = setting.text("the names of tables", &mut compiler.errors)?;
-        let names = self.sets.expanded(names, setting.span, compiler)?;
+        let names = self.sets.expand_references(names, setting.span, compiler)?;
         compiler.search(order, &names, setting.span)
     }
 
     /// Compiles the required option `tables` as a search by address.
-    fn tables(&self, compiler: &mut Compiler<'_>) -> Option<Search> {
-        self.required(self.get("tables"), "tables", compiler)?;
+    fn required_address_search(&self, compiler: &mut Compiler<'_>) -> Option<Search> {
+        self.required(self.setting("tables"), "tables", compiler)?;
         self.search("tables", Order::Address, compiler)
     }
 

@@ -59,8 +59,9 @@ pub(crate) fn entry<'v>(
     value: Span<'v>,
     transports: &[Transport],
 ) -> Result<(Option<Disposition>, Span<'v>), BadValue> {
-    let (first, rest) = value.split_once(&[':']).unwrap_or_else(|| (value, Span::default()));
-    let name = first.shown();
+    let (transport_part, rest) =
+        value.split_once(&[':']).unwrap_or_else(|| (value, Span::default()));
+    let name = transport_part.shown();
     if let Some(index) = transports.iter().position(|transport| transport.name == name) {
         return Ok((Some(Disposition::Transport(index)), rest.trim()));
     }
@@ -72,7 +73,8 @@ pub(crate) fn entry<'v>(
         "discard" => Some(Disposition::Discard),
         // In a map, the colon of `KEY :NEXTHOP` separates the value from the key, and is lost.
         _ if name.contains(['[', '.']) => return Ok((None, value)),
-        _ if first.written().is_none() => {
+        // The unknown name contains client input, so the table is not at fault.
+        _ if transport_part.written().is_none() => {
             return Err(Misfit::new(name, "the name of a transport").into());
         }
         _ => return Err(BadValue::Transport(name.to_owned())),
@@ -83,7 +85,7 @@ pub(crate) fn entry<'v>(
 /// A next hop.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Hop {
-    /// As it is written, which is also its key in tables of TLS levels.
+    /// The next hop as it is written, which is also its key in tables of TLS levels.
     pub(crate) text: String,
     pub(crate) host: String,
     pub(crate) port: Option<u16>,
@@ -111,8 +113,9 @@ pub(crate) fn hops(text: Span<'_>) -> Result<Vec<Hop>, BadValue> {
 /// Returns the error for a word that is not a valid next hop.
 fn invalid_hop_error(word: Span<'_>) -> BadValue {
     // If the word is valid with "1" in place of each value from the client, the table is correct.
-    let plain: String = word.runs().map(|run| run.origin.map_or(run.text, |_| "1")).collect();
-    if parse_hop(&plain).is_some() {
+    let with_dummy_values: String =
+        word.runs().map(|run| run.origin.map_or(run.text, |_| "1")).collect();
+    if parse_hop(&with_dummy_values).is_some() {
         Misfit::new(word.shown(), "a next hop").into()
     } else if word.written_start().starts_with("unix:") {
         BadValue::Socket(word.shown().to_owned())
@@ -130,11 +133,11 @@ fn parse_hop(text: &str) -> Option<Hop> {
         Some(port) => Some(port_number(port)?),
     };
 
-    let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    let name = canonical(inner.unwrap_or(host));
+    let in_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let name = canonical(in_brackets.unwrap_or(host));
     if let Ok(address) = name.strip_prefix("ipv6:").unwrap_or(&name).parse::<IpAddr>() {
         // Without brackets, the end of an IPv6 address could be a port.
-        if inner.is_none() && address.is_ipv6() {
+        if in_brackets.is_none() && address.is_ipv6() {
             return None;
         }
         let host = address.to_string();
@@ -144,7 +147,7 @@ fn parse_hop(text: &str) -> Option<Hop> {
     if !name.split('.').all(is_label) {
         return None;
     }
-    let by_mx = inner.is_none();
+    let by_mx = in_brackets.is_none();
     Some(Hop { text: text.to_owned(), host: name.into_owned(), port, by_mx, open_name: None })
 }
 
