@@ -16,7 +16,7 @@ use crate::{
 /// Name and path of the table.
 pub const TABLE: &str = "users/passwd";
 
-/// Most iterations of PBKDF2: they cost a tenth of a second.
+/// The maximum number of PBKDF2 iterations. So many take about a tenth of a second.
 const ITERATIONS_MAX: u32 = 1_000_000;
 
 /// A plain hash function.
@@ -29,7 +29,7 @@ pub enum Algorithm {
 }
 
 impl Algorithm {
-    const fn bytes(self) -> usize {
+    const fn digest_length(self) -> usize {
         match self {
             Self::Md5 => 16,
             Self::Sha1 => 20,
@@ -55,7 +55,7 @@ const DIGESTS: [(&str, Algorithm, bool); 11] = [
 ];
 
 /// Dovecot's schemes whose hashes name their own type between dollar signs.
-const CRYPTS: [&str; 8] = [
+const CRYPT_SCHEMES: [&str; 8] = [
     "CRYPT",
     "MD5-CRYPT",
     "SHA256-CRYPT",
@@ -66,7 +66,8 @@ const CRYPTS: [&str; 8] = [
     "ARGON2ID",
 ];
 
-/// A hash whose form is valid. Texts have no `{SCHEME}`. It lacks `Debug`, because it is a secret.
+/// A well-formed password hash, without its `{SCHEME}` prefix. It does not implement `Debug`,
+/// because it is a secret.
 pub enum Hash<'a> {
     Md5Crypt {
         salt: &'a str,
@@ -88,7 +89,7 @@ pub enum Hash<'a> {
         salt: &'a str,
         key: Vec<u8>,
     },
-    /// The digest of the password, followed by the salt.
+    /// `digest` is computed over the password with `salt` appended. The salt may be empty.
     Digest {
         algorithm: Algorithm,
         digest: Vec<u8>,
@@ -123,7 +124,7 @@ impl<'a> Hash<'a> {
         };
         let scheme = scheme.to_ascii_uppercase();
         let hash = match scheme.as_str() {
-            name if CRYPTS.contains(&name) => return parse_crypt(rest),
+            name if CRYPT_SCHEMES.contains(&name) => return parse_crypt(rest),
             "MD5" if rest.starts_with('$') => return parse_crypt(rest),
             "PLAIN" | "CLEAR" | "CLEARTEXT" if rest.is_empty() => None,
             "PLAIN" | "CLEAR" | "CLEARTEXT" => Some(Self::Plain(rest)),
@@ -144,6 +145,7 @@ pub fn faults(tables: &Tables) -> Vec<TableError> {
     faults
 }
 
+/// Returns the fault of one entry. An empty hash, like a lock, is not reported.
 fn entry_fault(user: &str, hash: &str, line: usize) -> Option<TableError> {
     match Hash::parse(hash) {
         Err(error @ (BadHash::Unknown | BadHash::Damaged)) if !hash.is_empty() => {
@@ -232,7 +234,7 @@ fn parse_scram(text: &str) -> Option<Hash<'_>> {
     let stored_key = STANDARD.decode(fields.next()?).ok()?;
     let server_key = STANDARD.decode(fields.next()?).ok()?;
 
-    let key_length = Algorithm::Sha256.bytes();
+    let key_length = Algorithm::Sha256.digest_length();
     if stored_key.len() != key_length || server_key.len() != key_length {
         return None;
     }
@@ -243,7 +245,7 @@ fn parse_scram(text: &str) -> Option<Hash<'_>> {
 fn parse_pbkdf2(text: &str) -> Option<Hash<'_>> {
     let (salt, rest) = text.strip_prefix("$1$")?.split_once('$')?;
     let (count, key) = rest.split_once('$')?;
-    let key = hex(key).filter(|key| key.len() == Algorithm::Sha1.bytes())?;
+    let key = decode_hex(key).filter(|key| key.len() == Algorithm::Sha1.digest_length())?;
     Some(Hash::Pbkdf2 { iterations: parse_iterations(count)?, salt, key })
 }
 
@@ -256,24 +258,24 @@ fn parse_digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
     let (name, encoding) = scheme.split_once('.').unwrap_or((scheme, ""));
     let found = DIGESTS.into_iter().find(|(known, ..)| *known == name);
     let (_, algorithm, is_salted) = found.ok_or(BadHash::Unknown)?;
-    let length = algorithm.bytes();
+    let length = algorithm.digest_length();
     let bytes = match encoding {
-        "HEX" => hex(text),
-        "" if !is_salted && text.len() == 2 * length => hex(text),
+        "HEX" => decode_hex(text),
+        "" if !is_salted && text.len() == 2 * length => decode_hex(text),
         "" | "B64" | "BASE64" => STANDARD.decode(text).ok(),
         _ => return Err(BadHash::Unknown),
     };
 
     let mut digest = bytes.ok_or(BadHash::Damaged)?;
-    let has_length = if is_salted { digest.len() > length } else { digest.len() == length };
-    if !has_length {
+    let has_valid_length = if is_salted { digest.len() > length } else { digest.len() == length };
+    if !has_valid_length {
         return Err(BadHash::Damaged);
     }
     let salt = digest.split_off(length);
     Ok(Hash::Digest { algorithm, digest, salt })
 }
 
-fn hex(text: &str) -> Option<Vec<u8>> {
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
 

@@ -1,10 +1,12 @@
-//! Counts events for `rate-over` in rules.
+//! Enforces the rate limits of the policy (`rate-over`) across the cluster.
 //!
-//! All nodes together let through what the rate says, bursts included. Each node has a share of every
-//! limit, which it may use without asking. When a key (a client, sender or user) needs more, the node
-//! borrows from the others in advance. An event waits for other nodes only if it would otherwise be
-//! refused. [`table`] has the counters, [`counter`] the arithmetic, and [`search`] the waiting. The
-//! node that uses this crate carries the requests, and saves the counters.
+//! An *event* is whatever a rule limits, such as a message or a recipient. Events are counted by
+//! *key*, such as a client, sender or user, and each needs a *token*. Every node owns a part of the
+//! tokens of each key, which it may use without asking. When it runs low, it borrows tokens from
+//! the others in advance. An event waits for other nodes only if it would otherwise be refused.
+//!
+//! [`table`] holds the counters, [`counter`] does the arithmetic, and [`search`] looks for tokens
+//! on other nodes. The caller carries the requests between the nodes, and saves the counters.
 
 mod counter;
 mod search;
@@ -36,7 +38,7 @@ pub struct Rate {
 /// Identifies a rate and a key on all nodes.
 pub type CounterId = [u8; 16];
 
-/// An event of one key, as a rate counts it.
+/// Names the counter to which an event is charged, so that the event can be refunded later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Charge {
     rate: Rate,
@@ -76,20 +78,20 @@ pub struct Rates {
 }
 
 impl Rate {
-    /// Parses a rate such as `100/1h`. `time` parses the part after the slash.
-    pub fn parse(text: &str, time: impl Fn(&str) -> Option<Duration>) -> Option<Self> {
+    /// Parses a rate such as `100/1h`. `parse_period` parses the part after the slash.
+    pub fn parse(text: &str, parse_period: impl Fn(&str) -> Option<Duration>) -> Option<Self> {
         let (times, period) = text.split_once('/')?;
-        Self::new(times.parse().ok()?, time(period)?)
+        Self::new(times.parse().ok()?, parse_period(period)?)
     }
 
     /// Returns `None` if `times` is 0, or leaves less than a nanosecond for each event.
     pub fn new(times: u32, time: Duration) -> Option<Self> {
         let rate = Self { times: NonZeroU32::new(times)?, time };
-        if rate.each().is_zero() { None } else { Some(rate) }
+        if rate.event_interval().is_zero() { None } else { Some(rate) }
     }
 
     /// Returns the interval between two events at the sustained rate.
-    fn each(&self) -> Duration {
+    fn event_interval(&self) -> Duration {
         self.time / self.times.get()
     }
 
@@ -121,7 +123,7 @@ impl Rates {
 
     /// Takes back an event, because its mail was not accepted.
     pub fn refund(&self, Charge { rate, id }: Charge) {
-        self.with(|table, now| table.refund(rate, id, now));
+        self.with_table(|table, now| table.refund(rate, id, now));
     }
 
     /// Counts an event if it is within the rate. While the outcome depends on answers from other
@@ -129,7 +131,7 @@ impl Rates {
     pub(crate) async fn charge(&self, Charge { rate, id }: Charge) -> RateOutcome {
         let deadline = SystemClock.instant() + WAIT_MAX;
         loop {
-            if let Some(outcome) = self.with(|table, now| table.charge(rate, id, now)) {
+            if let Some(outcome) = self.with_table(|table, now| table.charge(rate, id, now)) {
                 return outcome;
             }
             if SystemClock.instant() >= deadline {
@@ -142,53 +144,56 @@ impl Rates {
     /// Counts an event that happens although its outcome is [`RateOutcome::Unknown`], so that this node
     /// at least keeps to the rate by itself.
     pub(crate) fn overdraw(&self, Charge { id, .. }: Charge) {
-        self.with(|table, _| table.overdraw(id));
+        self.with_table(|table, _| table.overdraw(id));
     }
 
-    /// Prepares for events of `key`, so that other nodes lend their shares before a burst begins.
+    /// Starts to borrow tokens for `key` if this node has few, so that expected events need not
+    /// wait for them. No event is counted.
     pub fn expect(&self, rate: Rate, key: &str) {
         let id = rate.id(key);
-        self.with(|table, now| table.expect(rate, id, now));
+        self.with_table(|table, now| table.expect(rate, id, now));
     }
 
-    /// Divides all limits among these nodes, of which `own` is this one. All must get the same order.
+    /// Divides all limits among `nodes`, which every node must list in the same order. `own` is the
+    /// id of this node.
     pub fn share_among(&self, nodes: &[NodeId], own: NodeId) {
-        self.with(|table, _| table.share_among(nodes, own));
+        self.with_table(|table, _| table.share_among(nodes, own));
     }
 
-    /// Waits until other nodes should be asked.
+    /// Waits until [`Self::requests`] may have something to send to other nodes.
     pub async fn wanted(&self) {
         self.wanted.notified().await;
     }
 
-    /// Returns what to ask other nodes for, and what to give back to them.
+    /// Takes the pending requests, which ask other nodes for tokens or return unused ones.
     pub fn requests(&self) -> Requests {
-        self.with(Table::requests)
+        self.with_table(Table::requests)
     }
 
-    /// Answers the request of another node, for each share.
+    /// Lends tokens to another node. Each [`Share`] of its request names one counter, and gets one
+    /// answer.
     pub fn lend(&self, shares: &[Share]) -> Vec<Answer> {
-        self.with(|table, now| shares.iter().map(|share| table.lend(share, now)).collect())
+        self.with_table(|table, now| shares.iter().map(|share| table.lend(share, now)).collect())
     }
 
-    /// Takes the answer of another node to a request.
+    /// Credits the counters with the tokens that the node `from` has lent in answer to `request`.
     pub fn borrow(&self, from: NodeId, request: &Request, answers: &[Answer]) {
-        self.with(|table, now| table.borrow(from, request, answers, now));
+        self.with_table(|table, now| table.borrow(from, request, answers, now));
     }
 
     /// Returns the counters that should outlast a restart, or only those that have changed since
     /// the last call.
     pub fn save(&self, only_changed: bool) -> Vec<Saved> {
-        self.with(|table, now| table.save(only_changed, now))
+        self.with_table(|table, now| table.save(only_changed, now))
     }
 
     /// Takes over the counters of an earlier process. Of several with one id, the last one counts.
     pub fn restore(&self, saved: impl IntoIterator<Item = Saved>) {
-        self.with(|table, now| saved.into_iter().for_each(|saved| table.restore(saved, now)));
+        self.with_table(|table, now| saved.into_iter().for_each(|saved| table.restore(saved, now)));
     }
 
     /// Runs `act` under the lock, and wakes [`Self::wanted`] if that has left requests to send.
-    fn with<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {
+    fn with_table<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {
         let mut table = self.table.locked();
         let now = SystemClock.instant();
         let result = act(&mut table, now);

@@ -138,7 +138,7 @@ pub(crate) enum ErrorPattern {
 }
 
 impl ErrorPattern {
-    /// Examples for suggestions.
+    /// The patterns that are suggested when the policy has an unknown one.
     pub(crate) const NAMES: [&str; 16] = [
         "*",
         "refused",
@@ -245,20 +245,20 @@ impl BadRetryRule {
 
 impl RetryRule {
     /// Returns the time until the next attempt, after one has failed at this `age` of the message.
-    /// `None` means giving up. The last wait ends with the rule, so that this happens on time.
+    /// `None` means giving up. The last wait is shortened, so that the message expires on time.
     #[must_use]
     pub fn next(&self, age: Duration) -> Option<Duration> {
         let end = self.expires_after();
         if age >= end {
             return None;
         }
-        let mut start = Duration::ZERO;
+        let mut step_start = Duration::ZERO;
         for step in &self.steps {
             if age < step.until {
-                let interval = step.interval_at(age.saturating_sub(start));
+                let interval = step.interval_at(age.saturating_sub(step_start));
                 return Some(interval.min(end.saturating_sub(age)).max(RETRY_INTERVAL_MIN));
             }
-            start = step.until;
+            step_start = step.until;
         }
         None
     }
@@ -271,17 +271,19 @@ impl RetryRule {
 }
 
 impl Step {
-    /// Returns the interval that applies at a time `within` the step.
+    /// Returns the interval that applies once `time_in_step` has passed since the step began.
     /// With `G,16h,30m,1.5`, it is 30 minutes at first, 45 from minute 30, and 67.5 from minute 75.
-    fn interval_at(&self, within: Duration) -> Duration {
+    fn interval_at(&self, time_in_step: Duration) -> Duration {
         let mut interval = self.interval;
-        let mut begin = Duration::ZERO;
+        let mut interval_start = Duration::ZERO;
         if self.factor <= 1.0 {
             return interval;
         }
         // The loop ends, because the interval grows until it reaches `RETRY_INTERVAL_MAX`.
-        while interval < RETRY_INTERVAL_MAX && begin.saturating_add(interval) <= within {
-            begin = begin.saturating_add(interval);
+        while interval < RETRY_INTERVAL_MAX
+            && interval_start.saturating_add(interval) <= time_in_step
+        {
+            interval_start = interval_start.saturating_add(interval);
             interval = Duration::try_from_secs_f64(interval.as_secs_f64() * self.factor)
                 .unwrap_or(RETRY_INTERVAL_MAX);
         }

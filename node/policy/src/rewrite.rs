@@ -7,6 +7,9 @@
 //!
 //! Before its first rule, the default block decodes a recipient that is one of our SRS or BATV
 //! addresses.
+//!
+//! Addresses are matched as [`Span`]s of [`Filled`] texts, which remember the characters that came
+//! from the client. A [`Misfit`] is such input that is not allowed where a replacement puts it.
 
 mod maps;
 mod probed;
@@ -53,7 +56,8 @@ const REWRITE_RULES_MAX: usize = 64;
 /// Maximum number of times that a rule with the flag `R` is applied to its own result, as in Exim.
 const REWRITE_REPEATS_MAX: usize = 10;
 
-/// Longest header whose addresses get a domain. Every second byte could be an address.
+/// The size of the largest header in which addresses without a domain are completed. This bounds
+/// its growth, since every second byte could be such an address.
 const QUALIFIED_BYTES_MAX: usize = 128 * 1024;
 
 /// The value of [`Rewriting::rule`] for an address that only lost its SRS or BATV encoding.
@@ -94,6 +98,7 @@ pub(crate) struct Rewrites {
 #[derive(Debug)]
 struct Rule {
     set: RuleSet,
+    /// The position of the rule in the policy file.
     place: Place,
     pattern: Pattern,
     /// The replacement for a pattern, or `None` if a match leaves the address as it is.
@@ -195,7 +200,8 @@ impl Rewrites {
         self.apply_set(&RuleSet::default(), definitions, address, place)
     }
 
-    /// Like [`Self::apply`], for any block. A rule is skipped if a value does not fit its result.
+    /// Applies the block `set` to an address. Returns `None` if it does not change. A rule that
+    /// results in a [`Misfit`] leaves the address as it is.
     pub(crate) fn apply_set(
         &self,
         set: &RuleSet,
@@ -203,11 +209,11 @@ impl Rewrites {
         address: &str,
         place: AddressPlace,
     ) -> Option<Rewriting> {
-        self.apply_all(set, definitions, address, place, &mut None)
+        self.apply_noting_misfit(set, definitions, address, place, &mut None)
     }
 
-    /// Applies a block to a recipient. A recipient that a rule cannot rewrite must not go where it was
-    /// addressed, because the rule may exist to prevent just that.
+    /// Applies a block to a recipient, and fails if any rule results in a [`Misfit`]. The mail must
+    /// not go to the unchanged address then, because the rule may exist to prevent just that.
     pub(crate) fn apply_to_recipient(
         &self,
         set: &RuleSet,
@@ -216,12 +222,12 @@ impl Rewrites {
     ) -> Result<Option<Rewriting>, Misfit> {
         let mut misfit = None;
         let place = AddressPlace::EnvelopeRecipient;
-        let rewriting = self.apply_all(set, definitions, address, place, &mut misfit);
+        let rewriting = self.apply_noting_misfit(set, definitions, address, place, &mut misfit);
         misfit.map_or(Ok(rewriting), Err)
     }
 
     /// Applies the rules of a block in order. `misfit` receives the first value that does not fit.
-    fn apply_all(
+    fn apply_noting_misfit(
         &self,
         set: &RuleSet,
         definitions: &Definitions,
@@ -229,7 +235,6 @@ impl Rewrites {
         place: AddressPlace,
         misfit: &mut Option<Misfit>,
     ) -> Option<Rewriting> {
-        let rules = &self.rules;
         let mut current = Cow::Borrowed(address);
         let mut last_rule = None;
         let mut whole = false;
@@ -244,28 +249,28 @@ impl Rewrites {
             reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
         }
 
-        for (number, rule) in rules.iter().enumerate() {
+        for (index, rule) in self.rules.iter().enumerate() {
             if rule.flags.places & place.bit() == 0 || rule.set != *set {
                 continue;
             }
             let mut matched = false;
             let rounds = if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 };
             for _ in 0..rounds {
-                let Some(new) = rule.apply(&current, definitions) else { break };
+                let Some(replaced) = rule.apply(&current, definitions) else { break };
                 matched = true;
-                let new = match new {
-                    Ok(new) => new.map(|new| new.text(&definitions.options.qualify_domain)),
+                let new = match replaced {
+                    Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
+                    Ok(None) => break,
                     Err(error) => {
                         misfit.get_or_insert(error);
-                        None
+                        break;
                     }
                 };
-                let Some(new) = new.filter(|new| may_replace(new, address) && **new != *current)
-                else {
+                if !may_replace(&new, address) || *new == *current {
                     break;
-                };
+                }
                 current = Cow::Owned(new);
-                last_rule = Some(number + 1);
+                last_rule = Some(index + 1);
                 whole |= rule.flags.whole;
             }
             if matched && rule.flags.quit {
@@ -283,7 +288,7 @@ impl Rewrites {
 
     /// Whether any rule of a block applies to headers.
     pub(crate) fn are_for_headers(&self, set: &RuleSet) -> bool {
-        self.qualify.iter().any(|(own, _)| own == set)
+        self.qualify.iter().any(|(block, _)| block == set)
             || self
                 .rules
                 .iter()
@@ -292,7 +297,7 @@ impl Rewrites {
 
     /// Applies the rule `qualify` of a block to a header. Returns `None` if nothing changes.
     pub(crate) fn qualified(&self, set: &RuleSet, header: &[u8]) -> Option<Vec<u8>> {
-        let (_, domain) = self.qualify.iter().find(|(own, _)| own == set)?;
+        let (_, domain) = self.qualify.iter().find(|(block, _)| block == set)?;
         edited_within_limit(header, || {
             qualified_header(header, domain, Recipients::MayHaveUnquotedNames)
         })
@@ -311,16 +316,17 @@ impl Rewrites {
         })
     }
 
-    /// Returns the address that the first of those maps has for a name.
+    /// Looks up an address without a domain in the `map` rules of a block that apply to the whole
+    /// header, and returns the first usable result.
     fn mapped_name(&self, set: &RuleSet, definitions: &Definitions, name: &str) -> Option<String> {
         let name = Filled::of_address(name, Origin::OTHER);
-        let found = Match::new(definitions, name.span());
+        let candidate = Match::new(definitions, name.span());
         for rule in &self.rules {
             if rule.set != *set || rule.flags.places & HEADER_PLACES != HEADER_PLACES {
                 continue;
             }
             let Pattern::Replacer(map @ Replacer::Map(_)) = &rule.pattern else { continue };
-            let Some(Ok(new)) = map.apply(&found) else { continue };
+            let Some(Ok(new)) = map.apply(&candidate) else { continue };
             let new = new.text(&definitions.options.qualify_domain);
             if may_replace(&new, name.shown()) {
                 return Some(new);
@@ -365,7 +371,8 @@ impl Rewrites {
     }
 }
 
-/// Returns the header that `edit` makes, if it differs and both are within the limit.
+/// Returns the header that `edit` makes, unless it is unchanged, or the old or the new header
+/// exceeds [`QUALIFIED_BYTES_MAX`].
 fn edited_within_limit(header: &[u8], edit: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8>> {
     if header.len() > QUALIFIED_BYTES_MAX {
         return None;
@@ -377,7 +384,8 @@ fn edited_within_limit(header: &[u8], edit: impl FnOnce() -> Vec<u8>) -> Option<
 /// Whether `new` may replace `old`: it must be a valid address, and must not require SMTPUTF8 if
 /// `old` does not.
 fn may_replace(new: &str, old: &str) -> bool {
-    // A header may have a malformed local part, whose meaning is not known. Quotes would make one up.
+    // A header may have a malformed local part, which must not be made valid by quoting it. The
+    // dummy domain `x` lets the old local part be checked on its own.
     let quotes_malformed = new.starts_with('"')
         && mailbox_fault(&format!("{}@x", AddrSpec::new(old).local())).is_some();
     mailbox_fault(new).is_none() && (new.is_ascii() || !old.is_ascii()) && !quotes_malformed
@@ -387,8 +395,8 @@ fn may_replace(new: &str, old: &str) -> bool {
 type Replaced = Result<Option<NewAddress>, Misfit>;
 
 impl Rule {
-    /// Returns `None` if the pattern does not match. Quotes must not take an address past a rule, so
-    /// each of its spellings is tried.
+    /// Applies the rule once. Returns `None` if the pattern does not match. Each spelling of the
+    /// address is tried, so that a client cannot evade the rule by quoting the local part.
     fn apply(&self, address: &str, definitions: &Definitions) -> Option<Replaced> {
         let (local, domain) = AddrSpec::new(address).parts()?;
         // Most addresses are in other domains, and then need no copy.
@@ -401,12 +409,14 @@ impl Rule {
 
         // Try the address without needless quotes, then as it was given, then without any quotes.
         let origin = Origin::of_recipient(Role::At);
-        let usual = AddrSpec::new(address).without_needless_quotes();
-        let replaced = self.apply_to(Filled::of_address(&usual, origin).span(), definitions);
+        let normalized = AddrSpec::new(address).without_needless_quotes();
+        let replaced =
+            self.apply_to_spelling(Filled::of_address(&normalized, origin).span(), definitions);
         if replaced.is_some() || !local.starts_with('"') {
             return replaced;
         }
-        let replaced = self.apply_to(Filled::of_address(address, origin).span(), definitions);
+        let replaced =
+            self.apply_to_spelling(Filled::of_address(address, origin).span(), definitions);
         // A regular expression could not tell the end of a bare local part.
         if replaced.is_some() || !matches!(self.pattern, Pattern::Parts { .. }) {
             return replaced;
@@ -414,39 +424,46 @@ impl Rule {
         let mut bare = Filled::default();
         bare.push(&unquoted(local), Some(Origin::of_recipient(Role::Local)));
         bare.push_address(&format!("@{domain}"), origin);
-        self.apply_to(bare.span(), definitions)
+        self.apply_to_spelling(bare.span(), definitions)
     }
 
     /// Matches one spelling of an address, and fills in the replacement with its captures.
-    fn apply_to(&self, address: Span<'_>, definitions: &Definitions) -> Option<Replaced> {
-        let mut found = Match::new(definitions, address);
+    fn apply_to_spelling(&self, address: Span<'_>, definitions: &Definitions) -> Option<Replaced> {
+        let mut candidate = Match::new(definitions, address);
         // Patterns contain the canonical form of domains, and ignore case.
-        let mut in_ascii = Filled::default();
-        if !found.domain.shown().is_ascii() {
-            in_ascii
-                .push(&canonical(found.domain.shown()), Some(Origin::of_recipient(Role::Domain)));
-            found.domain = in_ascii.span();
+        let mut ascii_domain = Filled::default();
+        if !candidate.domain.shown().is_ascii() {
+            ascii_domain.push(
+                &canonical(candidate.domain.shown()),
+                Some(Origin::of_recipient(Role::Domain)),
+            );
+            candidate.domain = ascii_domain.span();
         }
         match &self.pattern {
             Pattern::Parts { local, domain: DomainPattern::Wild(domain) } => {
-                let of_domain = captures(domain, found.domain)?;
-                found.captures = captures(local, found.local)?;
-                found.captures.extend(of_domain);
+                let domain_captures = captures(domain, candidate.domain)?;
+                candidate.captures = captures(local, candidate.local)?;
+                candidate.captures.extend(domain_captures);
             }
             Pattern::Parts { local, domain: DomainPattern::Listed(list) } => {
-                if !list.holds(Subject::Domain(found.domain.shown()), &definitions.world(&found)) {
+                if !list.holds(
+                    Subject::Domain(candidate.domain.shown()),
+                    &definitions.world(&candidate),
+                ) {
                     return None;
                 }
-                found.captures = captures(local, found.local)?;
+                candidate.captures = captures(local, candidate.local)?;
             }
-            Pattern::Replacer(replacer) => return replacer.apply(&found).map(|new| new.map(Some)),
+            Pattern::Replacer(replacer) => {
+                return replacer.apply(&candidate).map(|new| new.map(Some));
+            }
             Pattern::Whole(regex) => {
                 let groups = regex.captures(address.shown())?;
                 let ranges = groups.iter().skip(1).map(|group| group.map_or(0..0, |it| it.range()));
-                found.captures.extend(ranges.map(|range| address.slice(range)));
+                candidate.captures.extend(ranges.map(|range| address.slice(range)));
             }
         }
-        let new = self.to.as_ref().and_then(|to| to.value(&found));
+        let new = self.to.as_ref().and_then(|to| to.value(&candidate));
         Some(new.map_or(Ok(None), |new| new.map(OneAddress::valid)))
     }
 }
@@ -456,7 +473,7 @@ fn captures<'t>(pattern: &Glob, text: Span<'t>) -> Option<Vec<Span<'t>>> {
     Some(pattern.captures(text.shown())?.into_iter().map(|range| text.slice(range)).collect())
 }
 
-/// An address that matches a pattern, with the texts of its wildcards.
+/// An address that is being matched against a rule, with the texts that wildcards have captured.
 struct Match<'a> {
     definitions: &'a Definitions,
     address: Span<'a>,
@@ -573,7 +590,7 @@ fn compile_qualify(
     if !is_domain(&domain) {
         compiler.errors.at(setting.span, format!("expected a domain, but found {domain:?}"));
     }
-    if rewrites.qualify.iter().any(|(own, _)| own == set) {
+    if rewrites.qualify.iter().any(|(block, _)| block == set) {
         compiler.errors.at(setting.span, "a block can have only one qualify");
     }
     rewrites.qualify.push((set.clone(), domain));
@@ -593,9 +610,9 @@ pub(crate) fn flag_letters() -> impl Iterator<Item = char> {
 fn compile_rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let setting = Setting::node(node);
     let (pattern, to) = match setting.name {
-        "address" => address_rule(&setting, compiler)?,
-        "map" => (Pattern::Replacer(maps::map(&setting, compiler)?), None),
-        "masquerade" => (Pattern::Replacer(maps::masquerade(&setting, compiler)?), None),
+        "address" => compile_address_rule(&setting, compiler)?,
+        "map" => (Pattern::Replacer(maps::compile_map(&setting, compiler)?), None),
+        "masquerade" => (Pattern::Replacer(maps::compile_masquerade(&setting, compiler)?), None),
         other => {
             let known = ["address", "map", "masquerade", "qualify"];
             compiler.errors.unknown(setting.span, "kind of rewriting rule", other, known);
@@ -619,7 +636,7 @@ fn compile_rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> O
 }
 
 /// Compiles the pattern and the replacement of a rule `address`. `to="*"` means no replacement.
-fn address_rule(
+fn compile_address_rule(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<(Pattern, Option<Template<OneAddress>>)> {
@@ -686,10 +703,10 @@ fn compile_replacement(
         Pattern::Whole(regex) => regex.captures_len() - 1,
         Pattern::Replacer(_) => 0,
     };
-    if let Some(most) = template.wildcards().filter(|most| *most > capture_count) {
+    if let Some(highest) = template.wildcards().filter(|highest| *highest > capture_count) {
         compiler
             .errors
-            .at(span, format!("{{{most}}}: the pattern has only {capture_count} captures"));
+            .at(span, format!("{{{highest}}}: the pattern has only {capture_count} captures"));
     }
     if template.literal().is_some_and(|text| mailbox_fault(text).is_some()) {
         compiler.errors.at(span, format!("{text:?} is not an address; expected local-part@domain"));

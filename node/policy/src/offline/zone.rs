@@ -1,4 +1,7 @@
 //! The DNS of an offline evaluation: the records that were given, and assumptions for other names.
+//!
+//! An offline evaluation runs the policy without a network. This module also describes the
+//! resulting routes, in which an assumed mail server appears as "the MX of" its domain.
 
 use std::{
     collections::BTreeSet,
@@ -15,11 +18,11 @@ use crate::{
     route::{Host, Protocol, RouteResult, Target},
 };
 
-/// The address of every host that is assumed to exist. It is no answer of a DNS list, and lists of
-/// bad networks do not contain it, as they would an address for documentation.
+/// The address of every host that is assumed to exist. It is a public one, so that it neither looks
+/// like a hit on a DNS list nor matches a list of reserved networks.
 pub const ASSUMED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 10));
 
-/// Ends the name of an assumed mail server, which begins with its domain.
+/// The suffix that turns a domain into the name of its assumed mail server.
 const ASSUMED_MX: &str = ".mx.invalid";
 
 /// Given DNS records. Other names exist, have a mail server, and are on no DNS list.
@@ -32,7 +35,7 @@ pub struct Zone {
 
 impl Zone {
     /// Whether a name or one of its parent domains is declared as `missing`.
-    fn lacks(&self, name: &str) -> bool {
+    fn is_declared_missing(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let mut parents = std::iter::successors(Some(&*name), |name| Some(name.split_once('.')?.1));
         self.missing.contains("*") || parents.any(|name| self.missing.contains(name))
@@ -47,20 +50,24 @@ enum DnsFault {
     NullMx,
 }
 
-/// Answers from a zone.
+/// A resolver that answers from a [`Zone`], and can simulate a failure for one name.
 #[derive(Default)]
 pub(super) struct OfflineDns {
     pub(super) zone: Arc<Zone>,
     /// Chooses the kind of fault for the name in `faulty`.
     pub(super) guesses: Arc<Guesses>,
-    /// A name, or the address of a client, about which the DNS has had no good answer.
+    /// The name or client address whose lookups are made to fail, if any.
     pub(super) faulty: Mutex<Option<String>>,
 }
 
 impl OfflineDns {
     /// Guesses how lookups of a name fail. Returns `None` unless it is the `faulty` one.
-    fn fault(&self, name: &str) -> Option<DnsFault> {
-        self.faulty.locked().as_ref().filter(|faulty| faulty.eq_ignore_ascii_case(name))?;
+    fn guess_fault(&self, name: &str) -> Option<DnsFault> {
+        let is_faulty =
+            self.faulty.locked().as_ref().is_some_and(|faulty| faulty.eq_ignore_ascii_case(name));
+        if !is_faulty {
+            return None;
+        }
         self.guesses
             .choose(Unknown::Dns, 0, &[DnsFault::Missing, DnsFault::NoAnswer, DnsFault::NullMx])
             .copied()
@@ -70,15 +77,15 @@ impl OfflineDns {
     fn answer<T>(
         &self,
         name: &str,
-        given: Result<T, DnsError>,
+        zone_answer: Result<T, DnsError>,
         assumed: impl FnOnce() -> Result<T, DnsError>,
     ) -> Result<T, DnsError> {
-        match (self.fault(name), given) {
+        match (self.guess_fault(name), zone_answer) {
             (Some(DnsFault::Missing), _) => Err(DnsError::NoName),
             (Some(DnsFault::NoAnswer), _) => Err(DnsError::Temporary("SERVFAIL".to_owned())),
             (Some(DnsFault::NullMx), _) => Err(DnsError::NoRecord),
-            (None, Err(DnsError::NoName)) if !self.zone.lacks(name) => assumed(),
-            (None, given) => given,
+            (None, Err(DnsError::NoName)) if !self.zone.is_declared_missing(name) => assumed(),
+            (None, zone_answer) => zone_answer,
         }
     }
 }
@@ -86,11 +93,11 @@ impl OfflineDns {
 #[async_trait]
 impl Dns for OfflineDns {
     async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError> {
-        if matches!(self.fault(domain), Some(DnsFault::NullMx)) {
+        if matches!(self.guess_fault(domain), Some(DnsFault::NullMx)) {
             return Ok(vec![Mx { preference: 0, host: String::new() }]);
         }
-        let given = self.zone.records.mx(domain).await;
-        self.answer(domain, given, || {
+        let zone_answer = self.zone.records.mx(domain).await;
+        self.answer(domain, zone_answer, || {
             Ok(vec![Mx { preference: 10, host: format!("{domain}{ASSUMED_MX}") }])
         })
     }
@@ -100,9 +107,9 @@ impl Dns for OfflineDns {
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
-        let given = self.zone.records.names(address).await;
+        let zone_answer = self.zone.records.names(address).await;
         // The assumed name does not lead back to the address, so the client stays unverified.
-        self.answer(&address.to_string(), given, || Ok(vec!["client.ptr.invalid".to_owned()]))
+        self.answer(&address.to_string(), zone_answer, || Ok(vec!["client.ptr.invalid".to_owned()]))
     }
 
     async fn texts(&self, name: &str) -> Result<Vec<String>, DnsError> {

@@ -9,6 +9,9 @@
 //! [`Loan`]. A node borrows ahead of need, and returns what is left when the loan ends. If it has no
 //! token at all, the event waits while a [`Search`] asks the other nodes. No timer runs: the
 //! counter catches up with the time that has passed whenever it is used.
+//!
+//! An event *on credit* is let through without a token, which leaves the pool in debt. This happens
+//! only on a node whose quota is empty, and which has not heard from the owners of the tokens.
 
 use std::time::{Duration, Instant};
 
@@ -47,7 +50,7 @@ pub(super) struct Quota {
     /// Tokens of all nodes.
     cluster_tokens: f64,
     /// There are fewer tokens than nodes.
-    scarce: bool,
+    is_scarce: bool,
 }
 
 impl Quota {
@@ -58,10 +61,10 @@ impl Quota {
     pub(super) fn new(rate: Rate, nodes: u64, node_index: u64, seed: u64) -> Self {
         let times = u64::from(rate.times.get());
         let nodes = nodes.max(1);
-        let all = if nodes == 1 { times } else { times + times / EVENTS_PER_SPARE_TOKEN };
+        let total = if nodes == 1 { times } else { times + times / EVENTS_PER_SPARE_TOKEN };
         let rank = node_index.wrapping_add(seed) % nodes;
-        let tokens = all / nodes + u64::from(rank < all % nodes);
-        Self { tokens: tokens as f64, cluster_tokens: all as f64, scarce: all < nodes }
+        let tokens = total / nodes + u64::from(rank < total % nodes);
+        Self { tokens: tokens as f64, cluster_tokens: total as f64, is_scarce: total < nodes }
     }
 
     /// This node never has a token of its own, because there are fewer tokens than nodes.
@@ -76,10 +79,10 @@ pub(super) struct Counter {
     rate: Rate,
     /// When `used` and `tokens` were computed.
     updated_at: Instant,
-    /// Events of this node that still count.
+    /// The events of this node that still count. The number falls steadily at the pace of the rate.
     used: f64,
-    /// The same events, fading exponentially. Unlike `used`, this can be summed over the nodes: both
-    /// a full burst and a steady stream at the rate add up to the rate's count.
+    /// The events of this node, fading exponentially. Unlike `used`, this can be summed over the
+    /// nodes: both a full burst and a steady stream at the rate add up to the rate's count.
     recent: f64,
     /// The pool of tokens that this node may use or lend. It is negative after events on credit.
     tokens: f64,
@@ -87,11 +90,12 @@ pub(super) struct Counter {
     /// dwindles as fast as their owners refill them.
     extra_room: f64,
     loans: Vec<Loan>,
-    /// Last event here, or preparation for one.
+    /// When an event last happened or was expected here. With an empty quota, a request from
+    /// another node counts too.
     last_active: Option<Instant>,
     /// When other nodes may be asked again.
     next_request_at: Instant,
-    /// Boxed, because few counters have one.
+    /// The latest search for tokens on other nodes. It is boxed, because few counters have one.
     search: Option<Box<Search>>,
     /// An event waits for the next token.
     has_waiting_event: bool,
@@ -106,9 +110,13 @@ pub(super) struct Counter {
 pub struct Balance {
     /// The time since the other fields were computed.
     pub age: Duration,
+    /// The events of this node that still count.
     pub used: f64,
+    /// The events of this node, fading exponentially.
     pub recent: f64,
+    /// The unused tokens, including borrowed ones.
     pub tokens: f64,
+    /// The number of tokens that the pool may hold beyond the quota.
     pub extra_room: f64,
 }
 
@@ -117,7 +125,7 @@ pub struct Balance {
 struct Loan {
     from: NodeId,
     /// The tokens that have not been used yet.
-    left: u32,
+    unused_tokens: u32,
     until: Instant,
 }
 
@@ -178,7 +186,7 @@ impl Counter {
             return None;
         }
         // A restart ends the loans, so their tokens stay here, like refunded ones.
-        let borrowed: f64 = self.loans.iter().map(|loan| f64::from(loan.left)).sum();
+        let borrowed: f64 = self.loans.iter().map(|loan| f64::from(loan.unused_tokens)).sum();
         let tokens = self.tokens + borrowed;
         Some(Balance {
             age: now.saturating_duration_since(self.updated_at),
@@ -189,7 +197,8 @@ impl Counter {
         })
     }
 
-    /// Counts an event if it is within the rate. Unless that is decided, try again a little later.
+    /// Counts an event if it is within the rate. Unless the result is [`Progress::Ended`], other
+    /// nodes must answer first, and the caller tries again a little later.
     pub(super) fn charge(&mut self, quota: Quota, peers: &Peers, now: Instant) -> Progress {
         self.advance(quota, now);
         let progress = if self.used + 1.0 > self.event_limit() + EPSILON {
@@ -200,14 +209,14 @@ impl Counter {
             self.search(quota, peers, now)
         };
         if progress == Progress::Ended(RateOutcome::Within) {
-            self.count();
+            self.count_event();
         }
         self.has_waiting_event = !matches!(progress, Progress::Ended(_));
         progress
     }
 
     /// Counts an event, without taking a token.
-    pub(super) fn count(&mut self) {
+    pub(super) fn count_event(&mut self) {
         self.used += 1.0;
         self.recent += 1.0;
         self.is_unsaved = true;
@@ -216,10 +225,10 @@ impl Counter {
     /// Takes back an event, as far as it still counts.
     pub(super) fn refund(&mut self, quota: Quota, now: Instant) {
         self.advance(quota, now);
-        let event = self.used.min(1.0);
-        self.used -= event;
-        self.recent = (self.recent - event).max(0.0);
-        self.tokens += event;
+        let refunded = self.used.min(1.0);
+        self.used -= refunded;
+        self.recent = (self.recent - refunded).max(0.0);
+        self.tokens += refunded;
         self.extra_room = self.extra_room.max(self.tokens - quota.tokens);
         self.is_unsaved = true;
     }
@@ -238,8 +247,10 @@ impl Counter {
             self.tokens -= 1.0;
             return true;
         }
-        if let Some(loan) = self.loans.iter_mut().find(|loan| loan.left > 0 && now < loan.until) {
-            loan.left -= 1;
+        if let Some(loan) =
+            self.loans.iter_mut().find(|loan| loan.unused_tokens > 0 && now < loan.until)
+        {
+            loan.unused_tokens -= 1;
             return true;
         }
         false
@@ -270,52 +281,60 @@ impl Counter {
         progress
     }
 
-    /// Whether other nodes should be asked for tokens now, because events happen or are about to.
-    /// After returning true, it assumes that the request is made, and pauses.
-    pub(super) fn should_ask(&mut self, quota: Quota, now: Instant) -> bool {
+    /// Marks the counter as active, and returns whether the caller must now ask other nodes for
+    /// tokens. If so, the next request is put off by [`ASK_PAUSE`].
+    pub(super) fn begin_request_if_due(&mut self, quota: Quota, now: Instant) -> bool {
         self.advance(quota, now);
         self.last_active = Some(now);
         // Loans that end soon do not count, so that they are replaced in time.
         let soon = now + self.loan_time() / 4;
-        let lent = self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.left);
+        let lent =
+            self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.unused_tokens);
         let available = self.tokens + f64::from(lent.sum::<u32>());
-        let useful = (self.event_limit() - self.used).min(BURST).floor();
-        let runs_low = useful >= 1.0 && available < useful;
+        let wanted_tokens = (self.event_limit() - self.used).min(BURST).floor();
+        let runs_low = wanted_tokens >= 1.0 && available < wanted_tokens;
         // Where tokens are scarce, nodes without any must hear that others use theirs.
-        let asks = (quota.scarce || runs_low) && self.next_request_at <= now;
-        if asks {
+        let is_due = (quota.is_scarce || runs_low) && self.next_request_at <= now;
+        if is_due {
             self.next_request_at = now + ASK_PAUSE;
         }
-        asks
+        is_due
     }
 
     /// Ends the loans that this node holds, because another one needs tokens. Returns whether there
     /// are any to give back.
-    pub(super) fn recall(&mut self, now: Instant) -> bool {
+    pub(super) fn recall_loans(&mut self, now: Instant) -> bool {
         // Otherwise two nodes could take the last token from each other again and again.
         if self.has_waiting_event {
             return false;
         }
-        let running = self.loans.iter_mut().filter(|loan| loan.left > 0 && now < loan.until);
-        let mut were_any = false;
+        let running =
+            self.loans.iter_mut().filter(|loan| loan.unused_tokens > 0 && now < loan.until);
+        let mut has_recalled = false;
         for loan in running {
             loan.until = now;
-            were_any = true;
+            has_recalled = true;
         }
-        were_any
+        has_recalled
     }
 
-    /// Answers another node: takes `back` tokens that it returns, and lends some if it `wants` them.
-    pub(super) fn lend(&mut self, quota: Quota, back: u32, wants: bool, now: Instant) -> Answer {
+    /// Answers another node: takes back the tokens that it returns, and lends some if it wants any.
+    pub(super) fn lend(
+        &mut self,
+        quota: Quota,
+        returned_tokens: u32,
+        wants_tokens: bool,
+        now: Instant,
+    ) -> Answer {
         self.advance(quota, now);
         self.has_heard_from_peers = true;
-        self.refill(quota, f64::from(back));
-        self.is_unsaved |= back > 0;
+        self.refill(quota, f64::from(returned_tokens));
+        self.is_unsaved |= returned_tokens > 0;
         if quota.is_empty() {
-            // Remember this for the time of the rate.
+            // This keeps `has_heard_from_peers` set for one period of the rate.
             self.last_active = Some(now);
         }
-        if !wants {
+        if !wants_tokens {
             return Answer { lent: 0, recent: self.recent };
         }
         // Lend only half of the tokens, because the next client may come to this node.
@@ -326,22 +345,23 @@ impl Counter {
         Answer { lent, recent: self.recent }
     }
 
-    /// Takes tokens from another node, which owns `quota`, as its answer to a request from the time
-    /// `asked`. Returns when they have to go back.
+    /// Records the answer of the node `from`, which owns `quota`, to a request for tokens. Returns
+    /// when the new loan ends, or `None` if nothing was lent.
     pub(super) fn borrow(
         &mut self,
         from: NodeId,
         quota: Quota,
         Answer { lent, recent }: Answer,
-        asked: Instant,
+        requested_at: Instant,
         now: Instant,
     ) -> Option<Instant> {
         self.has_heard_from_peers |= !quota.is_empty();
-        // At a high rate, even a node that has run out can lend what has been refilled just now.
-        if f64::from(lent) > self.events_in(now.saturating_duration_since(asked)) {
+        // At a high rate, even a node that has run out can lend what has been refilled since the
+        // request. Only a larger loan shows that tokens are left, and ends the search.
+        if f64::from(lent) > self.events_in(now.saturating_duration_since(requested_at)) {
             self.search = None;
         } else if let Some(search) = &mut self.search {
-            search.found_nothing(from, recent, asked, now);
+            search.record_empty_answer(from, recent, requested_at, now);
         }
         if lent == 0 {
             return None;
@@ -353,7 +373,7 @@ impl Counter {
         let debt = (-self.tokens).max(0.0).min(f64::from(lent));
         self.tokens += debt;
         let until = now + self.loan_time();
-        self.loans.push(Loan { from, left: lent - debt as u32, until });
+        self.loans.push(Loan { from, unused_tokens: lent - debt as u32, until });
         Some(until)
     }
 
@@ -361,7 +381,10 @@ impl Counter {
     pub(super) fn give_back(&mut self, now: Instant) -> Vec<(NodeId, u32)> {
         self.is_unsaved = true;
         let ended = self.loans.extract_if(.., |loan| loan.until <= now);
-        ended.filter(|loan| loan.left > 0).map(|loan| (loan.from, loan.left)).collect()
+        ended
+            .filter(|loan| loan.unused_tokens > 0)
+            .map(|loan| (loan.from, loan.unused_tokens))
+            .collect()
     }
 
     /// Brings the counter up to `now`, and returns whether a new one would behave the same.
@@ -373,16 +396,16 @@ impl Counter {
         self.loans.is_empty() && !must_remember && (full || quota.is_empty())
     }
 
-    /// Whether the counter is blank, and no session has prepared it for an event lately.
+    /// Whether the counter behaves like a new one, and has been inactive for a whole period.
     pub(super) fn is_obsolete(&mut self, quota: Quota, now: Instant) -> bool {
         !self.was_active(self.rate.time, now) && self.is_blank(quota, now)
     }
 
     /// Brings the counter up to `now`: events fade, and tokens are refilled.
     fn advance(&mut self, quota: Quota, now: Instant) {
-        let passed = now.saturating_duration_since(self.updated_at);
+        let elapsed = now.saturating_duration_since(self.updated_at);
         self.updated_at = self.updated_at.max(now);
-        let events = self.events_in(passed);
+        let events = self.events_in(elapsed);
         self.used = (self.used - events).max(0.0);
         self.recent *= (-events / self.event_limit()).exp();
         let refilled_here = events * quota.tokens / quota.cluster_tokens;

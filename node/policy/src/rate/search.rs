@@ -1,5 +1,5 @@
 //! Finds out whether a key has exceeded its rate when this node has no token left. The caller
-//! supplies the time.
+//! supplies the time. A token permits one event, and the nodes lend tokens to each other.
 //!
 //! The tokens may be on other nodes, on loan, or on their way between two nodes. So the search asks
 //! all other nodes in rounds, until they all keep answering with nothing. Even then, the tokens may
@@ -38,11 +38,12 @@ impl Peers {
         self.0.keys().copied()
     }
 
-    pub(super) fn asked(&mut self, node: NodeId, now: Instant) {
+    /// Notes that a node owes an answer. If it owes one already, the earlier time is kept.
+    pub(super) fn record_request(&mut self, node: NodeId, now: Instant) {
         self.0.entry(node).and_modify(|since| *since = since.or(Some(now)));
     }
 
-    pub(super) fn answered(&mut self, node: NodeId) {
+    pub(super) fn record_answer(&mut self, node: NodeId) {
         self.0.entry(node).and_modify(|since| *since = None);
     }
 
@@ -59,17 +60,17 @@ pub(super) struct Search {
     /// The number of rounds begun so far.
     rounds: u8,
     /// When the current round began.
-    asked: Instant,
+    round_started_at: Instant,
     /// Nodes that have not answered in the current round.
     pending: Vec<NodeId>,
     /// The recent events that the other nodes have reported in the current round.
-    recent: f64,
+    recent_events: f64,
     /// A node has missed a round, and may have tokens.
     is_incomplete: bool,
     /// How long the answers of a round remain valid.
     lifetime: Duration,
     /// When a new search has to begin.
-    expires: Instant,
+    expires_at: Instant,
 }
 
 /// The next step of a search.
@@ -87,66 +88,72 @@ impl Search {
         let pending = Vec::new();
         Self {
             rounds: 0,
-            asked: now,
+            round_started_at: now,
             pending,
-            recent: 0.0,
+            recent_events: 0.0,
             is_incomplete: false,
             lifetime,
-            expires: now,
+            expires_at: now,
         }
     }
 
     pub(super) fn has_expired(&self, now: Instant) -> bool {
-        self.expires < now
+        self.expires_at < now
     }
 
     /// Starts the next round once all answers are in, or ends the search after the last one.
-    /// The rate is exceeded if the other nodes have had more than `room` recent events.
-    pub(super) fn step(&mut self, peers: &Peers, room: f64, now: Instant) -> Progress {
+    /// The rate is exceeded if the other nodes have had more than `events_allowed` recent events.
+    pub(super) fn step(&mut self, peers: &Peers, events_allowed: f64, now: Instant) -> Progress {
         self.skip_silent(peers, now);
         if !self.pending.is_empty() {
             return Progress::Wait;
         }
         if self.rounds == ROUNDS {
-            let is_over = !self.is_incomplete && self.recent > room;
+            let is_over = !self.is_incomplete && self.recent_events > events_allowed;
             return Progress::Ended(if is_over { RateOutcome::Over } else { RateOutcome::Unknown });
         }
 
         self.rounds += 1;
-        self.asked = now;
-        self.recent = 0.0;
+        self.round_started_at = now;
+        self.recent_events = 0.0;
         self.pending = peers.nodes().collect();
         // A request can get lost although its node answers later ones.
-        self.expires = now + 2 * ANSWER_TIME_MAX;
+        self.expires_at = now + 2 * ANSWER_TIME_MAX;
         self.skip_silent(peers, now);
         Progress::Ask
     }
 
-    /// Notes that a node had nothing to lend when it answered a request from the time `asked`.
-    /// Late answers to earlier rounds are ignored.
-    pub(super) fn found_nothing(
+    /// Notes that a node had nothing to lend in answer to a request made at `requested_at`. Late
+    /// answers to earlier rounds are ignored.
+    pub(super) fn record_empty_answer(
         &mut self,
         node: NodeId,
-        recent: f64,
-        asked: Instant,
+        recent_events: f64,
+        requested_at: Instant,
         now: Instant,
     ) {
-        if asked >= self.asked && self.strike_off(|pending| pending == node, now) {
-            self.recent += recent;
+        if requested_at < self.round_started_at {
+            return;
+        }
+        let was_pending = self.remove_pending(|pending| pending == node, now);
+        if was_pending {
+            self.recent_events += recent_events;
         }
     }
 
     /// Stops waiting for unresponsive nodes. If there are any, the search becomes incomplete.
     fn skip_silent(&mut self, peers: &Peers, now: Instant) {
-        self.is_incomplete |= self.strike_off(|node| !peers.is_responsive(node, now), now);
+        let has_skipped = self.remove_pending(|node| !peers.is_responsive(node, now), now);
+        self.is_incomplete |= has_skipped;
     }
 
-    /// Stops waiting for some nodes. Returns whether there were any.
-    fn strike_off(&mut self, is_meant: impl Fn(NodeId) -> bool, now: Instant) -> bool {
-        let were_any = self.pending.extract_if(.., |node| is_meant(*node)).count() > 0;
-        if were_any && self.pending.is_empty() {
-            self.expires = now + self.lifetime;
+    /// Stops waiting for the selected nodes, and returns whether there were any. If this completes
+    /// the round, its answers remain valid for `lifetime` from now.
+    fn remove_pending(&mut self, should_remove: impl Fn(NodeId) -> bool, now: Instant) -> bool {
+        let has_removed = self.pending.extract_if(.., |node| should_remove(*node)).count() > 0;
+        if has_removed && self.pending.is_empty() {
+            self.expires_at = now + self.lifetime;
         }
-        were_any
+        has_removed
     }
 }

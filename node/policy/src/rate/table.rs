@@ -29,7 +29,7 @@ pub(super) const COUNTERS_MAX: usize = 200_000;
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Counters in one request to each node, which takes less than a millisecond to answer.
-const REQUEST_MAX: usize = 1_000;
+const COUNTERS_PER_REQUEST_MAX: usize = 1_000;
 
 /// Counters of shorter rates are not saved, because they would have expired after a restart.
 const SAVED_TIME_MIN: Duration = Duration::from_secs(60);
@@ -42,7 +42,7 @@ pub struct Saved {
     pub balance: Balance,
 }
 
-/// A counter about which a node asks another one.
+/// One item of a [`Request`]. It asks for tokens of one counter, or returns some.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     pub rate: Rate,
@@ -57,12 +57,13 @@ pub struct Share {
 #[derive(Debug)]
 pub struct Request {
     pub shares: Vec<Share>,
-    made: Instant,
+    created_at: Instant,
 }
 
 /// Requests by node.
 pub type Requests = BTreeMap<NodeId, Request>;
 
+/// The event counters of a node, one for each rate and key. Each event needs one token.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     counters: HashMap<CounterId, Counter>,
@@ -73,7 +74,7 @@ pub(super) struct Table {
     peers: Peers,
     /// Counters that need tokens of others.
     needing_tokens: VecDeque<CounterId>,
-    /// When borrowed tokens go back.
+    /// The end of each loan, with the counter that must then return its unused tokens.
     loan_ends: VecDeque<(Instant, CounterId)>,
     /// When [`Self::sweep`] last ran.
     swept_at: Option<Instant>,
@@ -106,8 +107,8 @@ impl Table {
             return Some(RateOutcome::Within);
         };
         let progress = counter.charge(quota, peers, now);
-        let runs_low = !peers.is_empty() && counter.should_ask(quota, now);
-        if runs_low || progress == Progress::Ask {
+        let is_request_due = !peers.is_empty() && counter.begin_request_if_due(quota, now);
+        if is_request_due || progress == Progress::Ask {
             self.needing_tokens.push_back(id);
         }
         match progress {
@@ -118,7 +119,7 @@ impl Table {
 
     /// Counts an event that happens without a token.
     pub(super) fn overdraw(&mut self, id: CounterId) {
-        self.counters.entry(id).and_modify(Counter::count);
+        self.counters.entry(id).and_modify(Counter::count_event);
     }
 
     /// Takes back an event that was counted.
@@ -132,11 +133,11 @@ impl Table {
     /// Borrows tokens ahead of an event, so that it need not wait for them.
     pub(super) fn expect(&mut self, rate: Rate, id: CounterId, now: Instant) {
         let quota = self.quota(rate, id, self.own_index);
-        if !self.peers.is_empty()
-            && self
-                .get_or_create(rate, id, now)
-                .is_some_and(|(counter, _)| counter.should_ask(quota, now))
-        {
+        if self.peers.is_empty() {
+            return;
+        }
+        let Some((counter, _)) = self.get_or_create(rate, id, now) else { return };
+        if counter.begin_request_if_due(quota, now) {
             self.needing_tokens.push_back(id);
         }
     }
@@ -152,13 +153,13 @@ impl Table {
         let mut requests = Requests::new();
         self.add_token_requests(&mut requests, now);
         self.add_loan_returns(&mut requests, now);
-        requests.keys().for_each(|node| self.peers.asked(*node, now));
+        requests.keys().for_each(|node| self.peers.record_request(*node, now));
         requests
     }
 
     /// Asks every peer about the counters that need tokens.
     fn add_token_requests(&mut self, requests: &mut Requests, now: Instant) {
-        let count = self.needing_tokens.len().min(REQUEST_MAX);
+        let count = self.needing_tokens.len().min(COUNTERS_PER_REQUEST_MAX);
         for id in self.needing_tokens.drain(..count) {
             let Some(counter) = self.counters.get(&id) else { continue };
             for node in self.peers.nodes() {
@@ -173,7 +174,7 @@ impl Table {
 
     /// Gives the unused tokens of the loans that have ended back to their lenders.
     fn add_loan_returns(&mut self, requests: &mut Requests, now: Instant) {
-        for _ in 0..REQUEST_MAX {
+        for _ in 0..COUNTERS_PER_REQUEST_MAX {
             let Some((_, id)) = self.loan_ends.pop_front_if(|(until, _)| *until <= now) else {
                 break;
             };
@@ -193,7 +194,11 @@ impl Table {
             return Answer::default();
         };
         let answer = counter.lend(quota, share.back, share.wants, now);
-        if share.wants && counter.recall(now) {
+        if !share.wants {
+            return answer;
+        }
+        let has_tokens_to_return = counter.recall_loans(now);
+        if has_tokens_to_return {
             self.loan_ends.push_front((now, share.id));
         }
         answer
@@ -212,11 +217,11 @@ impl Table {
         if answers.len() != request.shares.len() {
             return;
         }
-        self.peers.answered(from);
+        self.peers.record_answer(from);
         for (share, answer) in request.shares.iter().zip(answers).filter(|(share, _)| share.wants) {
             let quota = self.quota(share.rate, share.id, node_index);
             let Some(counter) = self.counters.get_mut(&share.id) else { continue };
-            if let Some(until) = counter.borrow(from, quota, *answer, request.made, now) {
+            if let Some(until) = counter.borrow(from, quota, *answer, request.created_at, now) {
                 self.loan_ends.push_back((until, share.id));
             }
         }
@@ -224,14 +229,18 @@ impl Table {
 
     /// Returns the counters to keep over a restart, or only those changed since the last call.
     pub(super) fn save(&mut self, only_changed: bool, now: Instant) -> Vec<Saved> {
-        let lasting =
-            self.counters.iter_mut().filter(|(_, counter)| counter.rate().time >= SAVED_TIME_MIN);
-        let saved = lasting.filter_map(|(id, counter)| {
+        let mut saved = Vec::new();
+        for (id, counter) in &mut self.counters {
             let rate = counter.rate();
-            let quota = quota_of(rate, *id, &self.nodes, self.own_index);
-            Some(Saved { rate, id: *id, balance: counter.save(quota, only_changed, now)? })
-        });
-        saved.collect()
+            if rate.time < SAVED_TIME_MIN {
+                continue;
+            }
+            let quota = compute_quota(rate, *id, &self.nodes, self.own_index);
+            if let Some(balance) = counter.save(quota, only_changed, now) {
+                saved.push(Saved { rate, id: *id, balance });
+            }
+        }
+        saved
     }
 
     /// Replaces a counter by its saved state. One that has expired is dropped.
@@ -245,9 +254,9 @@ impl Table {
         }
     }
 
-    /// Returns what the node at `node_index` owns.
+    /// Returns the part of a counter's tokens that the node at `node_index` owns.
     fn quota(&self, rate: Rate, id: CounterId, node_index: usize) -> Quota {
-        quota_of(rate, id, &self.nodes, node_index)
+        compute_quota(rate, id, &self.nodes, node_index)
     }
 
     /// Returns a counter, which is created if there is none, and the nodes that it can ask. Returns
@@ -265,7 +274,8 @@ impl Table {
             }
         }
         sweep_before_growth(&mut self.counters, |id, counter| {
-            !counter.is_obsolete(quota_of(counter.rate(), *id, &self.nodes, self.own_index), now)
+            !counter
+                .is_obsolete(compute_quota(counter.rate(), *id, &self.nodes, self.own_index), now)
         });
         let quota = self.quota(rate, id, self.own_index);
         let counter = self.counters.entry(id).or_insert_with(|| Counter::new(rate, quota, now));
@@ -279,18 +289,20 @@ impl Table {
         }
         self.swept_at = Some(now);
         self.counters.retain(|id, counter| {
-            !counter.is_blank(quota_of(counter.rate(), *id, &self.nodes, self.own_index), now)
+            !counter.is_blank(compute_quota(counter.rate(), *id, &self.nodes, self.own_index), now)
         });
     }
 }
 
 fn add_share(requests: &mut Requests, node: NodeId, share: Share, now: Instant) {
-    let request = requests.entry(node).or_insert_with(|| Request { shares: Vec::new(), made: now });
+    let request =
+        requests.entry(node).or_insert_with(|| Request { shares: Vec::new(), created_at: now });
     request.shares.push(share);
 }
 
-/// Returns what the node at `node_index` owns. The id decides which nodes get the odd tokens.
-fn quota_of(rate: Rate, id: CounterId, nodes: &[NodeId], node_index: usize) -> Quota {
+/// Computes the quota of a node without borrowing the whole table. The id of the counter decides
+/// which nodes get the tokens that cannot be divided evenly.
+fn compute_quota(rate: Rate, id: CounterId, nodes: &[NodeId], node_index: usize) -> Quota {
     let [a, b, c, d, ..] = id;
     let seed = u32::from_be_bytes([a, b, c, d]);
     Quota::new(rate, nodes.len() as u64, node_index as u64, seed.into())

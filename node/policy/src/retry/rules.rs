@@ -27,6 +27,7 @@ pub(crate) struct RetryRules {
     lines: Vec<Line>,
 }
 
+/// One `rule` statement: a retry schedule and the conditions under which it applies.
 #[derive(Debug)]
 struct Line {
     domains: Option<List>,
@@ -70,14 +71,15 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
             compiler.errors.unknown(setting.span, "statement", setting.name, ["rule"]);
             continue;
         }
-        lines.extend(line(&setting, compiler));
+        lines.extend(compile_line(&setting, compiler));
     }
 
     let last = lines.last();
-    let for_all = last.is_some_and(|line| {
+    let ends_with_catch_all = last.is_some_and(|line| {
         line.domains.is_none() && line.addresses.is_none() && line.errors.is_empty()
     });
-    if !for_all && compiler.errors.is_empty() {
+    // After another error, the catch-all may be missing only because it did not compile.
+    if !ends_with_catch_all && compiler.errors.is_empty() {
         let what = "expected a last rule without domains, addresses and errors: without a catch-all, other mail would fail at once";
         compiler.errors.at(node.name().span(), what);
     }
@@ -89,7 +91,7 @@ pub(crate) fn compile(node: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> Re
 }
 
 /// Compiles `rule "SCHEDULE"` with its optional conditions.
-fn line(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Line> {
+fn compile_line(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Line> {
     setting.only(&["domains", "addresses", "errors"], &mut compiler.errors);
     let entry = setting.value("a rule like \"F,2h,15m; F,5d,8h\"", &mut compiler.errors)?;
     let rule = text(entry, "a rule like \"F,2h,15m; F,5d,8h\"", &mut compiler.errors)?;

@@ -12,7 +12,7 @@ use super::PathSecret;
 const VALID_DAYS: u64 = 7;
 
 /// Days are counted modulo this number.
-const DAYS: u64 = 1_000;
+const DAY_MODULUS: u64 = 1_000;
 
 const PREFIX: &str = "prvs=";
 
@@ -33,19 +33,19 @@ fn strip_prefix(local: &str) -> Option<&str> {
 }
 
 /// Returns the tagged sender, or `None` if it has no domain or is tagged already.
-pub(super) fn encode(secret: &PathSecret, day: u64, sender: &str) -> Option<String> {
+pub(super) fn encode(secret: &PathSecret, today: u64, sender: &str) -> Option<String> {
     let (local, _) = AddrSpec::new(sender).parts()?;
     if is_tagged(local) {
         return None;
     }
-    let tag = format!("{}{:03}", secret.number % 10, (day + VALID_DAYS) % DAYS);
+    let tag = format!("{}{:03}", secret.number % 10, (today + VALID_DAYS) % DAY_MODULUS);
     Some(format!("{PREFIX}{tag}{}={sender}", signature(secret, &tag, sender)))
 }
 
 /// Returns the address without its tag, or `None` if the tag is malformed, expired or forged.
 pub(super) fn decode(
     secrets: &[PathSecret],
-    day: u64,
+    today: u64,
     local: &str,
     domain: &str,
 ) -> Option<String> {
@@ -56,7 +56,7 @@ pub(super) fn decode(
     let expiry_day: u64 = expiry_day.parse().ok()?;
 
     // Allow one more day, in case the clock of the node that made the tag is ahead.
-    let days_left = (expiry_day + DAYS - day % DAYS) % DAYS;
+    let days_left = (expiry_day + DAY_MODULUS - today % DAY_MODULUS) % DAY_MODULUS;
     if days_left > VALID_DAYS + 1 {
         return None;
     }

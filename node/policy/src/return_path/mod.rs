@@ -34,7 +34,8 @@ const DAY_MS: u64 = 24 * 3_600 * 1_000;
 pub struct ReturnPaths(Arc<Shared>);
 
 struct Shared {
-    /// The last one signs; all are accepted. Without any, nothing is tagged.
+    /// The secrets, oldest first. The newest signs new tags, and any of them can verify a tag.
+    /// While there are none, nothing is tagged.
     secrets: RwLock<Vec<PathSecret>>,
     /// See [`ReturnPaths::allow_escaping`].
     may_escape: AtomicBool,
@@ -61,6 +62,7 @@ impl PathSecret {
         Self { number, key: hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret) }
     }
 
+    /// Signs a text in lower case, because some servers change the case of addresses.
     fn sign(&self, text: &str) -> hmac::Tag {
         hmac::sign(&self.key, text.to_ascii_lowercase().as_bytes())
     }

@@ -19,14 +19,14 @@ use super::PathSecret;
 const VALID_DAYS: u64 = 21;
 
 /// Days are counted modulo this number.
-const DAYS: u64 = 1 << 10;
+const DAY_MODULUS: u64 = 1 << 10;
 
 /// The most days by which an address is backdated. One hash in 16 contains a `/`, so fewer than one
 /// sender in a billion has no usable day.
 const BACKDATED_DAYS_MAX: u64 = 7;
 
 /// Follows the day if the local part is escaped as in RFC 3461 §4 (`+2F` for `/`).
-const ESCAPED: &str = "X";
+const ESCAPE_MARKER: &str = "X";
 
 /// The characters that may follow `SRS0` or `SRS1`.
 const SEPARATORS: [char; 3] = ['=', '-', '+'];
@@ -72,7 +72,7 @@ pub(super) fn encode(
     }
 
     let address = if may_escape && local.contains(['/', '"']) {
-        format!("{ESCAPED}={domain}={}", escape(local))
+        format!("{ESCAPE_MARKER}={domain}={}", escape(local))
     } else {
         ["=", domain, "=", local].concat()
     };
@@ -91,13 +91,14 @@ fn first_forwarder<'a>(local: &'a str, domain: &'a str) -> Option<(&'a str, &'a 
 /// Dates and signs `address`, which is the whole text that follows the day.
 fn encode_srs0(secret: &PathSecret, today: u64, address: &str) -> String {
     for days_back in 0..=BACKDATED_DAYS_MAX {
-        let text = prepend_day(today + DAYS - days_back, address);
+        let text = prepend_day(today + DAY_MODULUS - days_back, address);
         let hash = hash(secret, &text);
         if !hash.contains('/') {
             return format!("SRS0={hash}={text}");
         }
     }
 
+    // Every day gives a hash with a `/`, so use today's in spite of it.
     let text = prepend_day(today, address);
     format!("SRS0={}={text}", hash(secret, &text))
 }
@@ -129,7 +130,7 @@ fn decode_srs0(secrets: &[PathSecret], today: u64, payload: &str) -> Option<Stri
     let (timestamp, address) = text.split_once('=')?;
     let (day, marker) = timestamp.split_at_checked(2)?;
     // Count from tomorrow, in case the clock of the node that made the address is ahead.
-    let age = (today + 1 + DAYS - parse_day(day)?) % DAYS;
+    let age = (today + 1 + DAY_MODULUS - parse_day(day)?) % DAY_MODULUS;
     if age > VALID_DAYS + 1 {
         return None;
     }
@@ -137,7 +138,7 @@ fn decode_srs0(secrets: &[PathSecret], today: u64, payload: &str) -> Option<Stri
     let (domain, local) = address.split_once('=')?;
     if marker.is_empty() {
         Some(format!("{local}@{domain}"))
-    } else if marker.eq_ignore_ascii_case(ESCAPED) {
+    } else if marker.eq_ignore_ascii_case(ESCAPE_MARKER) {
         Some(format!("{}@{domain}", unescape(local)?))
     } else {
         None
@@ -185,7 +186,7 @@ fn unescape(local: &str) -> Option<String> {
 
 /// Puts a day before `address`, as two digits of base32.
 fn prepend_day(day: u64, address: &str) -> String {
-    let day = usize::try_from(day % DAYS).unwrap_or_default();
+    let day = usize::try_from(day % DAY_MODULUS).unwrap_or_default();
     let high = char::from(BASE32[day / BASE32.len()]);
     let low = char::from(BASE32[day % BASE32.len()]);
     format!("{high}{low}{address}")

@@ -1,5 +1,8 @@
 //! The rewriting rules `map` and `masquerade`, which work like Postfix's `canonical_maps` and
 //! `masquerade_domains`.
+//!
+//! `map` looks the new address up in tables. `masquerade` replaces a subdomain by a listed parent,
+//! so that `ann@host.example.org` becomes `ann@example.org`.
 
 use ppsw_mail::{canonical, local_part::unquoted};
 
@@ -20,33 +23,33 @@ use crate::{
 pub(super) enum Replacer {
     Map(Mapping),
     Masquerade {
-        /// Domains, and whether their subdomains are exempt. The first that matches decides.
+        /// Pairs of `(is_exempt, parent)`, where a leading `!` in the policy exempts the subdomains
+        /// of that parent. The first pair that matches decides.
         domains: Vec<(bool, String)>,
+        /// The local parts whose addresses keep their domain.
         except: List,
     },
 }
 
 impl Replacer {
     /// Returns the new address, or `None` if the rule does not match.
-    pub(super) fn apply(&self, found: &Match<'_>) -> Option<Result<NewAddress, Misfit>> {
-        let definitions = found.definitions;
+    pub(super) fn apply(&self, candidate: &Match<'_>) -> Option<Result<NewAddress, Misfit>> {
+        let definitions = candidate.definitions;
         match self {
-            Self::Map(mapping) => match mapping.apply(found, found.address)? {
+            Self::Map(mapping) => match mapping.apply(candidate, candidate.address)? {
                 Ok(Mapped::Addresses(addresses)) => addresses.into_iter().next().map(Ok),
                 Ok(Mapped::Fail(_)) => None,
                 Err(misfit) => Some(Err(misfit)),
             },
             Self::Masquerade { domains, except } => {
-                let local = found.local.shown();
-                let domain = canonical(found.domain.shown());
-                let (is_exempt, parent) = domains.iter().find(|(_, parent)| {
-                    let start = domain.strip_suffix(parent.as_str());
-                    start.is_some_and(|start| start.is_empty() || start.ends_with('.'))
-                })?;
-                let stays = *is_exempt
+                let local = candidate.local.shown();
+                let domain = canonical(candidate.domain.shown());
+                let (is_exempt, parent) =
+                    domains.iter().find(|(_, parent)| is_at_or_below(&domain, parent))?;
+                let is_unchanged = *is_exempt
                     || *parent == domain
                     || definitions.holds(except, Subject::LocalPart(&unquoted(local)));
-                if stays {
+                if is_unchanged {
                     return None;
                 }
                 let domain = Some(parent.clone());
@@ -56,7 +59,7 @@ impl Replacer {
     }
 }
 
-pub(super) fn map(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
+pub(super) fn compile_map(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
     setting.only(&["keep-suffix", "repeat", "flags"], &mut compiler.errors);
     let names = setting.text("the names of tables", &mut compiler.errors)?;
     let search = compiler.search(Order::Address, names, setting.span)?;
@@ -65,7 +68,10 @@ pub(super) fn map(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
     Some(Replacer::Map(Mapping { search, keeps_suffix }))
 }
 
-pub(super) fn masquerade(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
+pub(super) fn compile_masquerade(
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Replacer> {
     setting.only(&["except", "flags"], &mut compiler.errors);
     let entry = setting.value("domains", &mut compiler.errors)?;
     let words = text(entry, "domains", &mut compiler.errors)?.split_whitespace().map(negation);
@@ -80,6 +86,12 @@ pub(super) fn masquerade(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> 
         compiler.words(Kind::LocalParts, entry, &mut except.items);
     }
     Some(Replacer::Masquerade { domains, except })
+}
+
+/// Whether `domain` is `parent` or one of its subdomains.
+fn is_at_or_below(domain: &str, parent: &str) -> bool {
+    let start = domain.strip_suffix(parent);
+    start.is_some_and(|start| start.is_empty() || start.ends_with('.'))
 }
 
 fn is_label(label: &str) -> bool {

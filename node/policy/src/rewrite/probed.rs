@@ -1,4 +1,8 @@
-//! Tries rewriting rules with the recipients of strangers, to find the domains that they can choose.
+//! Finds rewriting rules that let an untrusted client choose the domain to which mail goes.
+//!
+//! A [`Probe`] is a made-up envelope in which the characters that a client can choose are marked.
+//! Probes are built from [`Example`]s, which are texts that a rule's pattern matches. A [`Trial`]
+//! records the tables that the rule consults, and whether marked characters decide the new domain.
 
 use super::{AddressPlace, DomainPattern, Pattern, Replacer, Rewrites, Rule, RuleSet};
 use crate::language::{
@@ -8,7 +12,7 @@ use crate::language::{
     probe::{Choice, Chosen, Probe, Probed, Trial, examples_of},
 };
 
-/// A rule for recipients.
+/// A rewriting rule for recipients, with the lists and tables needed to run it on a probe.
 pub(crate) struct ProbedRewriting<'a> {
     rule: &'a Rule,
     definitions: &'a Definitions,
@@ -21,8 +25,8 @@ impl Rewrites {
         sets: &[&RuleSet],
         definitions: &'a Definitions,
     ) -> Vec<ProbedRewriting<'a>> {
-        let bit = AddressPlace::EnvelopeRecipient.bit();
-        let rules = self.rules.iter().filter(|it| it.flags.places & bit != 0);
+        let recipient_bit = AddressPlace::EnvelopeRecipient.bit();
+        let rules = self.rules.iter().filter(|rule| rule.flags.places & recipient_bit != 0);
         let rules = rules.filter(|rule| sets.contains(&&rule.set));
         rules.map(|rule| ProbedRewriting { rule, definitions }).collect()
     }
@@ -49,20 +53,24 @@ impl Probed for ProbedRewriting<'_> {
                 ));
                 examples
             }
-            Pattern::Whole(regex) => Example::of_regex(regex.as_str()).0,
+            Pattern::Whole(regex) => {
+                let (examples, _is_complete) = Example::of_regex(regex.as_str());
+                examples
+            }
             Pattern::Replacer(_) => Vec::new(),
         }
     }
 
     fn try_probe(&self, probe: &Probe) -> Trial {
         let mut trial = Trial::default();
-        let replaced = self.rule.apply_to(probe.recipient.span(), self.definitions);
+        let replaced = self.rule.apply_to_spelling(probe.recipient.span(), self.definitions);
         if let Pattern::Replacer(Replacer::Map(mapping)) = &self.rule.pattern {
             trial.tables.extend(mapping.search.tables.iter().map(ToString::to_string));
         }
         if let Some(to) = self.rule.to.as_ref().filter(|_| replaced.is_some()) {
             trial.tables.extend(to.table_names().into_iter().map(str::to_owned));
         }
+        // `open_names` has the domain and any source route, if they contain marked characters.
         if let Some(Ok(Some(new))) = replaced
             && let Some(choice) = Choice::first_of(Chosen::Domain, &new.open_names)
         {

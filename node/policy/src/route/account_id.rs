@@ -2,6 +2,9 @@
 //!
 //! An address can pass from one person to another. An [`AccountId`] therefore pairs it with a time,
 //! and the [`History`] of the address tells who held it then.
+//!
+//! A history consists of [`Period`]s, each with the id of the person who held the address. The
+//! table [`NAMES`] stores all histories. Erasing a person replaces their id by [`NOBODY`].
 
 use ppsw_base::{AccountId, Owner};
 
@@ -14,7 +17,7 @@ const RENAMES_MAX: usize = 8;
 /// The person for whom an account id stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Person {
-    /// See [`crate::accounts::Account::id`]. They may have left.
+    /// The id of the person (see [`crate::accounts::Account::id`]), who may have left since.
     Known(String),
     /// `ppswctl user remove` has erased them.
     Removed,
@@ -37,33 +40,34 @@ impl Routes<'_> {
         Owner::Account(AccountId { address: mailbox.address, since_ms: history.held_since() })
     }
 
-    /// Returns the mailbox whose holder gets the mail for an address. Behind a gateway, no table
-    /// says that a former address is now an alias, so this follows renames.
+    /// Returns the mailbox whose holder gets the mail for an address. If we accept a whole domain
+    /// without listing its users, no table says that a former address is now an alias. In that
+    /// case, this follows the renames in the history.
     pub(crate) fn mailbox_for_mail(&self, address: &str) -> Option<Mailbox> {
         let mailbox = self.mailbox(address)?;
         if mailbox.is_listed() || !mailbox.is_store {
             return Some(mailbox);
         }
-        Some(self.after_rename(&mailbox.address).unwrap_or(mailbox))
+        Some(self.mailbox_after_rename(&mailbox.address).unwrap_or(mailbox))
     }
 
     /// Returns the present mailbox of the person who has given up an address.
-    fn after_rename(&self, address: &str) -> Option<Mailbox> {
+    fn mailbox_after_rename(&self, address: &str) -> Option<Mailbox> {
         let history = self.history(address);
         let period = history.period_ended_by_rename(&self.definitions.tables)?;
-        let mut next = period.moved_to.clone()?;
+        let mut next_address = period.moved_to.clone()?;
         for _ in 0..RENAMES_MAX {
-            if let Some(mailbox) = self.mailbox_of(&period.id, &next) {
+            if let Some(mailbox) = self.mailbox_if_held_by(&period.id, &next_address) {
                 return Some(mailbox);
             }
-            let periods = self.history(&next).periods;
-            next = periods.into_iter().rfind(|it| it.id == period.id)?.moved_to?;
+            let periods = self.history(&next_address).periods;
+            next_address = periods.into_iter().rfind(|it| it.id == period.id)?.moved_to?;
         }
         None
     }
 
     /// Returns the mailbox with this main address, if this person holds it.
-    fn mailbox_of(&self, person: &str, address: &str) -> Option<Mailbox> {
+    fn mailbox_if_held_by(&self, person: &str, address: &str) -> Option<Mailbox> {
         let mailbox = self.own_mailbox(address)?;
         if self.holder(&mailbox)? == person { Some(mailbox) } else { None }
     }
@@ -79,16 +83,17 @@ impl Routes<'_> {
         let person = match history.id_at(id.since_ms) {
             Some(NOBODY) if is_erased_at(&history.periods, id.since_ms) => return Person::Removed,
             Some(NOBODY) => None,
-            Some(person) => self.heir(&history, id).or_else(|| Some(person.to_owned())),
+            Some(person) => self.renamed_owner(&history, id).or_else(|| Some(person.to_owned())),
             None if history.periods.is_empty() => self.recipient_id(&id.address),
             None => None,
         };
         person.map_or(Person::Unknown, Person::Known)
     }
 
-    /// Returns the renamed person whose old address has stayed in the tables for a while, and then
-    /// became their alias. The mail that it got in between is theirs.
-    fn heir(&self, history: &History, id: &AccountId) -> Option<String> {
+    /// Handles an account id that dates from after a rename, while the old address was still in the
+    /// tables. Returns the renamed person if that address now leads to them, since the mail that it
+    /// got in between is theirs.
+    fn renamed_owner(&self, history: &History, id: &AccountId) -> Option<String> {
         let renamed = history.period_ended_by_rename(&self.definitions.tables)?;
         if id.since_ms < renamed.until_ms {
             return None;
@@ -96,11 +101,11 @@ impl Routes<'_> {
         self.recipient_id(&id.address).filter(|person| *person == renamed.id)
     }
 
-    /// Returns the present main address of a person, unless they have left. `known` is one that they
-    /// have had.
-    pub(crate) fn present_address(&self, person: &str, known: &str) -> Option<String> {
+    /// Returns the present main address of a person, unless they have left. `known_address` is one
+    /// that they have had, and is tried first.
+    pub(crate) fn present_address(&self, person: &str, known_address: &str) -> Option<String> {
         let tables = &self.definitions.tables;
-        if let Some(mailbox) = self.mailbox(known)
+        if let Some(mailbox) = self.mailbox(known_address)
             && self.holder(&mailbox).is_some_and(|holder| holder == person)
         {
             return Some(mailbox.address);
@@ -108,7 +113,8 @@ impl Routes<'_> {
         if !tables.has(NAMES) {
             return None;
         }
-        History::addresses_of(tables, person).find(|it| self.mailbox_of(person, it).is_some())
+        History::addresses_of(tables, person)
+            .find(|it| self.mailbox_if_held_by(person, it).is_some())
     }
 }
 

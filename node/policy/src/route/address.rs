@@ -2,6 +2,9 @@
 //!
 //! A redirection replaces an [`Address`] by its children, and becomes their [`Ancestor`]. Each
 //! router sees the address through a [`View`], which also fills the placeholders of its templates.
+//!
+//! A router *takes* an address when it redirects it or chooses its destination. An *affix* is a
+//! prefix or suffix of the local part, such as `+tag`, which a router removes before its lookups.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -64,10 +67,10 @@ pub(super) struct Ancestor {
 }
 
 impl Address {
-    /// Parses the address of a recipient. A bare local part gets the domain `qualify`. Returns
-    /// `None` if the address is invalid.
-    pub(super) fn new(text: &str, qualify: &str) -> Option<Self> {
-        let (local, domain) = AddrSpec::new(text).parts_or(qualify);
+    /// Parses the address of a recipient. A bare local part gets `default_domain`. Returns `None`
+    /// if the address is invalid.
+    pub(super) fn new(text: &str, default_domain: &str) -> Option<Self> {
+        let (local, domain) = AddrSpec::new(text).parts_or(default_domain);
         if local.is_empty()
             || domain.is_empty()
             || text.len() > crate::limits::ROUTE_ADDRESS_BYTES_MAX
@@ -91,8 +94,8 @@ impl Address {
         }
     }
 
-    /// Adds the history of an address that comes from recorded expansions. `ancestors` are the
-    /// expanded addresses, oldest first.
+    /// Restores the history of an address that a `one-time` router made in an earlier delivery
+    /// attempt. `ancestors` are the addresses that were expanded then, oldest first.
     pub(super) fn expanded(mut self, ancestors: &[&str], routers: &[Router]) -> Self {
         if ancestors.is_empty() {
             return self;
@@ -180,13 +183,13 @@ impl Address {
         if self.from.is_none() {
             return Vec::new();
         }
-        let mut next = self.text();
+        let mut child_text = self.text();
         let mut parents = Vec::new();
         for ancestor in self.ancestors() {
-            if ancestor.text != next {
+            if ancestor.text != child_text {
                 parents.push(ancestor.text.clone());
             }
-            next.clone_from(&ancestor.text);
+            child_text.clone_from(&ancestor.text);
         }
         parents.reverse();
         parents
@@ -208,16 +211,16 @@ impl Address {
     /// `repeat-use=#false` that took any ancestor.
     fn routers_to_skip(&self, routers: &[Router]) -> Vec<usize> {
         let key = self.key();
-        let mut seen = Vec::new();
+        let mut skipped = Vec::new();
         for ancestor in self.ancestors() {
             let taken = ancestor.routers.iter().copied();
-            seen.extend(taken.filter(|index| {
+            skipped.extend(taken.filter(|index| {
                 ancestor.key == key || routers.get(*index).is_some_and(|router| !router.repeat_use)
             }));
         }
-        seen.sort_unstable();
-        seen.dedup();
-        seen
+        skipped.sort_unstable();
+        skipped.dedup();
+        skipped
     }
 }
 
@@ -235,8 +238,10 @@ pub(super) struct View<'a> {
     pub(super) local: &'a str,
     pub(super) prefix: &'a str,
     pub(super) suffix: &'a str,
-    /// Whether the policy spells out the prefix, so that it is no value from the client.
+    /// Whether the prefix matched without a wildcard, so that it counts as text of the policy and
+    /// not as client input.
     pub(super) is_prefix_written: bool,
+    /// Whether the suffix matched exactly, so that it counts as text of the policy.
     pub(super) is_suffix_written: bool,
     /// Records lookups for a route trace, if one was requested.
     pub(super) notes: Option<&'a Notes>,
@@ -330,7 +335,7 @@ impl Facts for View<'_> {
             Placeholder::LocalPart => Cow::Borrowed(self.local),
             Placeholder::Prefix => Cow::Borrowed(self.prefix),
             Placeholder::Suffix => Cow::Borrowed(self.suffix),
-            // As in rules, quotes must not get an address past an entry that names it.
+            // Needless quotes are removed, so that a client cannot use them to evade a table entry.
             Placeholder::Address => Cow::Owned(
                 AddrSpec::new(&self.address.text()).without_needless_quotes().into_owned(),
             ),
@@ -349,7 +354,8 @@ impl Facts for View<'_> {
         let is_of_local_part =
             matches!(field, Placeholder::LocalPart | Placeholder::Prefix | Placeholder::Suffix);
         if is_of_local_part && self.address.local.starts_with('"') {
-            // An address that is made from it is quoted too, if the standard requires that.
+            // This empty piece marks the local part as quoted, so that an address that is made from
+            // it is quoted too, if the standard requires that.
             out.push("", Some(Origin::of_recipient(Role::Quoting)));
         }
         match field {

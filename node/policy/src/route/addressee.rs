@@ -22,7 +22,8 @@ use super::{
 use crate::{accounts::history::NAMES, dns::concurrently, tables::local_part::split_suffix};
 
 /// The sender may read this reason, so it names nobody.
-const HAS_LEFT: &str = "the address has passed to another person since the message was accepted";
+const OWNER_CHANGED_REASON: &str =
+    "the address has passed to another person since the message was accepted";
 
 /// The reason why an address must not be routed as for new mail.
 enum Detour {
@@ -58,23 +59,24 @@ impl AddressResolver<'_> {
 
         // The recipient itself needs no detour, but an address to which it is redirected may.
         let mut targets: Vec<Target> = Vec::new();
-        let mut followed: Vec<Vec<String>> = Vec::new();
+        let mut followed_paths: Vec<Vec<String>> = Vec::new();
         for target in self.route(recipient).await {
             let Some((path, detour)) = routes.detour_on_path(&target, accepted) else {
                 targets.push(target);
                 continue;
             };
-            if !followed.contains(&path) {
-                for mut replacement in Box::pin(self.follow_detour(&detour, &path)).await {
-                    replacement.errors_to =
-                        replacement.errors_to.or_else(|| target.errors_to.clone());
-                    targets.push(replacement);
-                }
-                followed.push(path);
+            // Several targets can descend from one address, whose detour is followed only once.
+            if followed_paths.contains(&path) {
+                continue;
             }
+            for mut replacement in Box::pin(self.follow_detour(&detour, &path)).await {
+                replacement.errors_to = replacement.errors_to.or_else(|| target.errors_to.clone());
+                targets.push(replacement);
+            }
+            followed_paths.push(path);
         }
 
-        if !followed.is_empty() {
+        if !followed_paths.is_empty() {
             // A group may name a renamed member by both addresses.
             let mut keys = HashSet::new();
             targets.retain(|target| keys.insert(target.key()));
@@ -88,7 +90,7 @@ impl AddressResolver<'_> {
             Detour::Moved(address) => (self.route(&QueuedRecipient::new(address)).await, path),
             Detour::Withheld => {
                 let Some((address, parents)) = path.split_last() else { return Vec::new() };
-                (vec![withheld(address)], parents)
+                (vec![withheld_target(address)], parents)
             }
         };
         for target in &mut targets {
@@ -100,13 +102,14 @@ impl AddressResolver<'_> {
 
 /// Defers an address whose owner has left. The reason begins with its status code, as it must for
 /// queued mail.
-fn withheld(address: &str) -> Target {
-    let result = RouteResult::Defer(format!("{} {HAS_LEFT}", Status::OWNER_CHANGED));
+fn withheld_target(address: &str) -> Target {
+    let result = RouteResult::Defer(format!("{} {OWNER_CHANGED_REASON}", Status::OWNER_CHANGED));
     Target { status: Some(Status::OWNER_CHANGED), ..direct_target(address, result) }
 }
 
 impl Routes<'_> {
-    /// Whether the history of addresses must be consulted for mail with this recorded owner.
+    /// Whether the history of addresses, which the table [`NAMES`] stores, must be consulted for
+    /// mail with this recorded owner.
     fn may_have_changed_hands(&self, owner: &Owner) -> bool {
         *owner != Owner::Redirected && self.definitions.tables.has(NAMES)
     }
@@ -119,7 +122,7 @@ impl Routes<'_> {
         }
 
         let current_owner = self.recipient_id(address);
-        let present = match self.person_of(id) {
+        let present_address = match self.person_of(id) {
             Person::Known(person) if current_owner.as_ref() == Some(&person) => return None,
             Person::Known(person) => self.present_address(&person, &id.address),
             Person::Removed => None,
@@ -127,15 +130,23 @@ impl Routes<'_> {
         };
 
         let path = self.addresses_on_path(address);
-        let is_own_name = path.contains(&id.address);
-        if let Some(present) = present {
-            let is_renamed = present != id.address && (is_own_name || !self.is_routed(address));
-            let is_former_name = path.first().is_some_and(|name| self.was_renamed(name, &present));
-            return if is_renamed || is_former_name { Some(Detour::Moved(present)) } else { None };
+        let leads_through_main_address = path.contains(&id.address);
+        // The person still has an account, so the mail follows them if they were renamed.
+        if let Some(present_address) = present_address {
+            let is_renamed = present_address != id.address
+                && (leads_through_main_address || !self.is_routed(address));
+            let is_former_name =
+                path.first().is_some_and(|name| self.was_renamed(name, &present_address));
+            return if is_renamed || is_former_name {
+                Some(Detour::Moved(present_address))
+            } else {
+                None
+            };
         }
 
-        // The person has left.
-        let is_withheld = if is_own_name {
+        // The person has left. Their mail is withheld if somebody else would now get it, unless it
+        // has been passed on deliberately.
+        let is_withheld = if leads_through_main_address {
             !history.passes_mail_on(id.since_ms)
                 && current_owner.is_some()
                 && !self.has_successor(&id.address)
@@ -155,7 +166,8 @@ impl Routes<'_> {
         hops.iter().flat_map(|hop| self.forms(&hop.address.key())).chain(mailbox).collect()
     }
 
-    /// Returns an address as the key of its history, and then the same without its suffix.
+    /// Returns the keys under which an address may have a history: first the whole address, and
+    /// then the address without its suffix (such as `+tag`), if it has one.
     pub(crate) fn forms(&self, address: &str) -> Vec<String> {
         let key = AddrSpec::new(address).key();
         let (local, domain) = AddrSpec::new(&key).parts_or("");
@@ -229,8 +241,9 @@ impl Routes<'_> {
         has_original_local_part: bool,
     ) -> Option<Detour> {
         let mut forms = self.forms(address).into_iter();
-        let id = forms
-            .find_map(|main| self.former_owner(address, main, accepted, has_original_local_part))?;
+        let id = forms.find_map(|main_address| {
+            self.former_owner(address, main_address, accepted, has_original_local_part)
+        })?;
         let detour = self.detour(address, &id, accepted)?;
 
         let current_owner = self.recipient_id(address).map(Person::Known);
@@ -240,31 +253,36 @@ impl Routes<'_> {
         Some(detour)
     }
 
-    /// Returns whoever had the address `main` when a message arrived, unless they still have it. If
-    /// it was vacant then, its last owner counts only for a sender who has used that name. A group
-    /// may gain a member whose name somebody had long ago.
+    /// Returns whoever held `main_address`, one of the [`Self::forms`] of `address`, when a message
+    /// arrived, unless they still hold it. If it was vacant then, its previous owner counts only if
+    /// the sender has used that local part and the address has been given out since. Otherwise, a
+    /// new member of a group could be mistaken for somebody who had the name long ago.
     fn former_owner(
         &self,
         address: &str,
-        main: String,
+        main_address: String,
         accepted: Acceptance<'_>,
         has_original_local_part: bool,
     ) -> Option<AccountId> {
         let at_ms = accepted.received_ms;
-        let periods = self.history(&main).periods;
-        let then = periods.iter().rfind(|period| period.since_ms <= at_ms)?;
-        let has_newcomer = periods.last().is_some_and(|last| last.since_ms > at_ms);
-        let was_meant = then.contains(at_ms) || (has_original_local_part && has_newcomer);
-        let is_still_held = then.until_ms == 0;
-        if is_still_held || !was_meant {
+        let periods = self.history(&main_address).periods;
+        let period_at_arrival = periods.iter().rfind(|period| period.since_ms <= at_ms)?;
+        let has_later_owner = periods.last().is_some_and(|last| last.since_ms > at_ms);
+        let was_intended =
+            period_at_arrival.contains(at_ms) || (has_original_local_part && has_later_owner);
+        let is_still_held = period_at_arrival.until_ms == 0;
+        if is_still_held || !was_intended {
             return None;
         }
-        // What looks like a suffix may be part of another person's name.
+        // An apparent suffix may be part of another person's name.
         let own = self.own_mailbox(&AddrSpec::new(address).key());
-        if own.is_some_and(|own| own.address != main) {
+        if own.is_some_and(|own| own.address != main_address) {
             return None;
         }
         // The address may have been an alias in the early part of the first period.
-        Some(AccountId { address: main, since_ms: at_ms.min(then.until_ms - 1) })
+        Some(AccountId {
+            address: main_address,
+            since_ms: at_ms.min(period_at_arrival.until_ms - 1),
+        })
     }
 }

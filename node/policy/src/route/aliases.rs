@@ -3,7 +3,6 @@
 use super::{
     address::{Address, View, as_value},
     ask::{RouterOutcome, RouterOutput, declines, fails, misfits},
-    hosts::HostOutcome,
     redirect::Item,
     resolver::AddressResolver,
     router::Router,
@@ -11,8 +10,8 @@ use super::{
 use crate::language::mapping::{Mapped, Mapping};
 
 impl AddressResolver<'_> {
-    /// Replaces an address by its aliases. One that is among its own aliases skips this router the
-    /// next time, like after any redirection.
+    /// Replaces an address by its aliases. An address that is among its own aliases skips this
+    /// router the next time. `taken` has the indexes of the routers that have handled the address.
     pub(super) fn aliases(
         &self,
         router: &Router,
@@ -20,7 +19,7 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         taken: &[usize],
     ) -> RouterOutcome {
-        let qualify = self.domain_of_targets(router, view);
+        let default_domain = self.domain_of_targets(router, view);
         let addresses = match mapping.apply(view, as_value(view.address).span()) {
             None => return declines("its tables have no such entry"),
             Some(Err(misfit)) => return misfits(&misfit),
@@ -31,27 +30,24 @@ impl AddressResolver<'_> {
             return declines("the entry is empty");
         }
         if self.trusts(router) {
-            return self.outcome_for_hosts(
-                router,
-                None,
-                view,
-                taken,
-                HostOutcome::Hosts(Vec::new()),
-            );
+            // This is only a verification, for which it is enough that the entry exists.
+            return self.outcome_without_hosts(router, None, view, taken);
         }
-        let from = view.address.ancestor(taken);
+        let ancestor = view.address.ancestor(taken);
         let mut children = Vec::new();
         for new in addresses {
-            let text = new.text(qualify);
+            let text = new.text(default_domain);
             // As in Postfix, addresses are rewritten only before their aliases are looked up.
-            let child = Address::new(&text, qualify);
-            let Some(child) = child.filter(|_| Item::Address(&text).fault(false).is_none()) else {
+            let child = Address::new(&text, default_domain);
+            let allow_fail = false;
+            let Some(child) = child.filter(|_| Item::Address(&text).fault(allow_fail).is_none())
+            else {
                 return RouterOutcome::Defer(format!(
                     "5.3.5 {text:?} in the data of router {}",
                     router.name
                 ));
             };
-            children.push(self.target(router, child, &from));
+            children.push(self.target(router, child, &ancestor));
         }
         RouterOutcome::Take(RouterOutput::Children(children))
     }

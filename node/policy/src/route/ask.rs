@@ -40,6 +40,7 @@ const ROUTE_SHOWN_MAX: usize = 8;
 
 /// The result of a router for an address.
 pub(super) enum RouterOutcome {
+    /// The router handles the address, by redirecting it or by giving it a final result.
     Take(RouterOutput),
     Fail(String),
     Defer(String),
@@ -59,15 +60,16 @@ pub(super) enum RouterOutput {
     Final(RouteResult),
 }
 
-/// Describes the output of a router for a route trace.
+/// Describes the output of a router for a route trace. An `unseen` router takes only a copy, and
+/// leaves the address to the following routers.
 pub(super) fn describe_output(output: &RouterOutput, unseen: bool) -> String {
     let copy = if unseen { " a copy" } else { "" };
     match output {
         RouterOutput::Children(children) => {
-            let some = children.iter().take(ROUTE_SHOWN_MAX).map(Address::text);
-            let more = children.len().saturating_sub(ROUTE_SHOWN_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("redirects{copy} to {}{more}", some.collect::<Vec<_>>().join(", "))
+            let shown = children.iter().take(ROUTE_SHOWN_MAX).map(Address::text);
+            let hidden = children.len().saturating_sub(ROUTE_SHOWN_MAX);
+            let more = if hidden > 0 { format!(" and {hidden} more") } else { String::new() };
+            format!("redirects{copy} to {}{more}", shown.collect::<Vec<_>>().join(", "))
         }
         RouterOutput::Final(result) if unseen => format!("takes a copy: {result}"),
         RouterOutput::Final(result) => result.to_string(),
@@ -94,7 +96,8 @@ pub(super) fn declines(why: &'static str) -> RouterOutcome {
 }
 
 impl AddressResolver<'_> {
-    /// Returns the address as a router sees it, or the reason why the router is skipped.
+    /// Returns the address as the router at `index` sees it, or the reason why that router is
+    /// skipped. `whole` still has the prefix and suffix of the local part.
     pub(super) fn view<'b>(
         &self,
         index: usize,
@@ -116,7 +119,7 @@ impl AddressResolver<'_> {
         if router.no_verify && self.verify {
             return Err("not for verification");
         }
-        let failed = router.conditions.iter().find(|(test, _)| !self.holds(test, &view));
+        let failed = router.conditions.iter().find(|(condition, _)| !self.holds(condition, &view));
         failed.map_or(Ok(view), |(_, text)| Err(text))
     }
 
@@ -161,8 +164,10 @@ impl AddressResolver<'_> {
             Precondition::FromParent(parent) => {
                 let parent = parent.value(view).and_then(Result::ok);
                 let parent = parent.map(|it| it.text(&view.definitions.options.qualify_domain));
-                let last = view.address.parent();
-                parent.zip(last).is_some_and(|(parent, last)| AddrSpec::new(&parent).is_same(last))
+                let actual_parent = view.address.parent();
+                parent.zip(actual_parent).is_some_and(|(parent, actual_parent)| {
+                    AddrSpec::new(&parent).is_same(actual_parent)
+                })
             }
         }
     }
@@ -170,7 +175,8 @@ impl AddressResolver<'_> {
     /// Whether the message may go to the members of a list.
     fn is_list_approved(&self, view: &View<'_>) -> bool {
         match view.context.kind {
-            // Approval is for one list. The managers of another can make any address a member.
+            // A post is approved for one list only. A changed local part means that it came here
+            // through another list, whose managers can make any address a member.
             Some(SenderKind::ListPost) => !view.address.has_changed_local_part(),
             // A stranger can choose the recipient of a bounce.
             Some(SenderKind::Notice) => false,
@@ -234,17 +240,19 @@ impl AddressResolver<'_> {
                 self.outcome_without_hosts(router, None, view, taken)
             }
             Action::Accept { transport: Some(transport) } => {
-                let none = List::default();
-                let index = *transport;
-                let transport = &self.routes.routing.transports[index];
+                let no_ignored_hosts = List::default();
+                let transport_index = *transport;
+                let transport = &self.routes.routing.transports[transport_index];
                 let route_options = RouteOptions { randomize: true, not_found: NotFound::Defer };
                 let found = match &transport.hosts {
                     Some(hosts) => {
-                        self.search(view, index, &none).manual(hosts, route_options).await
+                        self.search(view, transport_index, &no_ignored_hosts)
+                            .manual(hosts, route_options)
+                            .await
                     }
                     None => HostOutcome::Hosts(Vec::new()),
                 };
-                self.outcome_for_hosts(router, Some(index), view, taken, found)
+                self.outcome_for_hosts(router, Some(transport_index), view, taken, found)
             }
         }
     }
@@ -294,7 +302,9 @@ impl AddressResolver<'_> {
         match self.redirection(to, view) {
             None => declines("a table has no such entry"),
             Some(Err(misfit)) => misfits(&misfit),
-            Some(Ok(Redirection::Addresses(new))) => self.replace(router, view, taken, &new),
+            Some(Ok(Redirection::Addresses(new))) => {
+                self.redirect_to_addresses(router, view, taken, &new)
+            }
             Some(Ok(Redirection::Blackhole)) => self.discarded(router, view),
             Some(Ok(Redirection::Fail(text))) if allow_fail => fails(text),
             Some(Ok(Redirection::Fail(_) | Redirection::Forbidden(_))) => {
@@ -305,7 +315,7 @@ impl AddressResolver<'_> {
 
     /// Replaces an address by those of a redirection, after qualifying and rewriting each. For a
     /// `one-time` router during a delivery, returns them as an expansion for the caller to record.
-    fn replace(
+    fn redirect_to_addresses(
         &self,
         router: &Router,
         view: &View<'_>,
@@ -316,20 +326,20 @@ impl AddressResolver<'_> {
         let is_list = matches!(router.action, Action::Redirect { to: To::Lines(_), .. });
         let checks_ancestor =
             matches!(router.action, Action::Redirect { check_ancestor: true, .. });
-        let qualify = self.domain_of_targets(router, view);
+        let default_domain = self.domain_of_targets(router, view);
         let from = view.address.ancestor(taken);
 
         let mut children = Vec::new();
         let mut members = HashSet::new();
         for new in addresses {
-            let text = self.with_suffix(router, view, new.text(qualify));
+            let text = self.with_suffix(router, view, new.text(default_domain));
             if text.len() > limits::ROUTE_ADDRESS_BYTES_MAX {
                 let max = limits::ROUTE_ADDRESS_BYTES_MAX;
                 return RouterOutcome::Defer(format!(
                     "router {name} makes an address of more than {max} bytes: probably a loop"
                 ));
             }
-            let Some(child) = Address::new(&text, qualify) else {
+            let Some(child) = Address::new(&text, default_domain) else {
                 return RouterOutcome::Defer(format!("{text:?} in the data of router {name}"));
             };
             let mut child = match self.rewritten(child) {
@@ -386,9 +396,9 @@ impl AddressResolver<'_> {
     /// Applies `keep-suffix` to a new address in a user domain. Another site may not know suffixes,
     /// and would refuse the mail.
     fn with_suffix(&self, router: &Router, view: &View<'_>, address: String) -> String {
-        let is_wanted = matches!(router.action, Action::Redirect { keeps_suffix: true, .. });
+        let keeps_suffix = matches!(router.action, Action::Redirect { keeps_suffix: true, .. });
         let spec = AddrSpec::new(&address);
-        if !is_wanted || !self.routes.is_user_domain(&spec.canonical_domain()) {
+        if !keeps_suffix || !self.routes.is_user_domain(&spec.canonical_domain()) {
             return address;
         }
         // A client could otherwise put a route into the local part.
@@ -415,11 +425,10 @@ impl AddressResolver<'_> {
 
         // `targets-skip` applies only to new addresses that meet this router's `domains` condition.
         let view = View { listing: None, ..self.unaltered(&target, None) };
-        let is_own = router
-            .conditions
-            .iter()
-            .all(|(test, _)| !matches!(test, Precondition::Domains(_)) || self.holds(test, &view));
-        if is_own && !target.skip.contains(&skipped) {
+        let matches_domains = router.conditions.iter().all(|(condition, _)| {
+            !matches!(condition, Precondition::Domains(_)) || self.holds(condition, &view)
+        });
+        if matches_domains && !target.skip.contains(&skipped) {
             target.skip.push(skipped);
         }
         target
@@ -428,8 +437,10 @@ impl AddressResolver<'_> {
     /// Applies the rewriting rules for recipients to a new address.
     pub(super) fn rewritten(&self, address: Address) -> Result<Address, Misfit> {
         let rewriting = self.routes.rewrite(&address.text())?;
-        let qualify = &self.routes.definitions.options.qualify_domain;
-        Ok(rewriting.and_then(|rewriting| Address::new(&rewriting.new, qualify)).unwrap_or(address))
+        let default_domain = &self.routes.definitions.options.qualify_domain;
+        Ok(rewriting
+            .and_then(|rewriting| Address::new(&rewriting.new, default_domain))
+            .unwrap_or(address))
     }
 
     /// Turns the result of a search for hosts into the outcome of the router.
@@ -452,7 +463,8 @@ impl AddressResolver<'_> {
                 )),
                 Err(misfit) => misfits(&misfit),
             },
-            // The sender would leave as it is, and no other host could reply to it.
+            // Widening completes an abbreviated domain. The sender of the message would stay
+            // abbreviated, so no other host could reply to it.
             HostOutcome::Widened(_) if self.is_sender && view.address.from.is_none() => {
                 declines("the domain of a sender is not widened")
             }
@@ -504,8 +516,9 @@ impl AddressResolver<'_> {
         outcome
     }
 
-    /// Returns an error if a stranger has put a source route into an address through the sender.
-    /// The next host trusts us and may follow the route, so together we would be an open relay.
+    /// Returns an error if an untrusted client (a stranger) has put a source route into an address
+    /// through the sender. The next host trusts us and may follow the route, so together we would
+    /// be an open relay.
     fn untrusted_route_error(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
         // A verification does not know yet who sends the message, and must not refuse our own clients.
         let is_stranger = view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger);
@@ -517,7 +530,7 @@ impl AddressResolver<'_> {
     }
 
     /// Checks the final address just before a transport gets it.
-    fn check_final(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
+    fn check_final_address(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
         // Other protocols end at a mailbox or a program, which follow no route.
         if transport.protocol == Protocol::Smtp
             && let Some(misfit) = self.untrusted_route_error(view.address, view)
@@ -526,6 +539,7 @@ impl AddressResolver<'_> {
         }
         if let Some(set) = transport.client.changes.as_ref().and_then(|it| it.rewriting.as_ref()) {
             let Routes { rewrites, definitions, .. } = self.routes;
+            // Only an error matters here, so the rewritten address is discarded.
             rewrites.apply_to_recipient(set, definitions, &view.address.text())?;
         }
         Ok(())
@@ -541,7 +555,7 @@ impl AddressResolver<'_> {
     ) -> Result<Option<Destination>, Misfit> {
         let transport = transport.and_then(|index| self.routes.routing.transports.get(index));
         if let Some(transport) = transport.filter(|_| !router.is_content_filter()) {
-            self.check_final(transport, view)?;
+            self.check_final_address(transport, view)?;
         }
 
         let mut program = None;

@@ -19,10 +19,14 @@ pub enum CertificateName {
     Below(String),
 }
 
+/// One word of `tls-match`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Pattern {
+    /// `hostname` stands for the name of the host to which we connect.
     Host,
+    /// `nexthop` stands for the domain that was looked up to find the host.
     NextHop,
+    /// `dot-nexthop` stands for any name below the domain that was looked up.
     BelowNextHop,
     Fixed(CertificateName),
 }

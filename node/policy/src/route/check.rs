@@ -57,7 +57,7 @@ enum TableUse {
     /// The values are routes.
     Routes,
     /// The values are inserted into a template for addresses or routes.
-    Part,
+    TemplatePart,
 }
 
 impl Routes<'_> {
@@ -71,7 +71,7 @@ impl Routes<'_> {
             let line = router.place.line as usize;
             match &router.action {
                 Action::Redirect { to: To::Text(to), allow_fail, .. } => {
-                    faults.redirection(line, to.literal().unwrap_or_default(), *allow_fail);
+                    faults.check_redirection(line, to.literal().unwrap_or_default(), *allow_fail);
                 }
                 Action::Manual { route, .. } => {
                     let route = route.literal().map(ManualRoute::written);
@@ -88,7 +88,7 @@ impl Routes<'_> {
     /// Finds errors in the table at a path.
     pub(crate) fn faults_of(&self, path: &str) -> Vec<TableError> {
         let mut faults = Faults { file: path.to_owned(), found: Vec::new() };
-        self.table_faults(path.strip_prefix("tables/").unwrap_or(path), &mut faults);
+        self.check_table(path.strip_prefix("tables/").unwrap_or(path), &mut faults);
         faults.found.sort_by_key(|fault| fault.line);
         faults.found.dedup();
         faults.found
@@ -101,7 +101,7 @@ impl Routes<'_> {
         paths.sort_unstable();
         let mut found = Vec::new();
         for path in paths {
-            found.extend(self.name_fault(&path, is_selected));
+            found.extend(self.list_name_fault(&path, is_selected));
             found.extend(self.faults_of(&path));
             if found.len() >= CONFIGURATION_ERRORS_MAX {
                 found.truncate(CONFIGURATION_ERRORS_MAX);
@@ -111,12 +111,18 @@ impl Routes<'_> {
         found
     }
 
-    /// Checks the name of the list whose members are at a path. This is not part of
-    /// [`Self::faults_of`], because a stored clash must not keep anybody from joining.
-    fn name_fault(&self, path: &str, is_selected: &dyn Fn(&str) -> bool) -> Option<TableError> {
+    /// Reports a mailing list whose name clashes with that of another list. `path` is its table of
+    /// members. This is not part of [`Self::faults_of`], because an existing clash must not keep
+    /// anybody from joining.
+    fn list_name_fault(
+        &self,
+        path: &str,
+        is_selected: &dyn Fn(&str) -> bool,
+    ) -> Option<TableError> {
         let name = path.strip_prefix("lists/")?.strip_suffix("/members")?;
-        // An edit that bypasses the journal replaces whole tables. Unlike `lists set`, it also
-        // writes the history, and unlike a push, it leaves the policy alone.
+        // Skip edits of members that replace whole tables instead of using the journal. They are
+        // recognised by the selected paths: unlike `lists set`, they write the history of the list,
+        // and unlike a push of the configuration, they leave the policy alone.
         if is_selected(&format!("lists/{name}/history")) && !is_selected(POLICY) {
             return None;
         }
@@ -126,7 +132,7 @@ impl Routes<'_> {
     }
 
     /// Checks the settings or the bans of a list. Returns false for any other table.
-    fn list_faults(&self, table: &str, faults: &mut Faults) -> bool {
+    fn check_mailing_list_table(&self, table: &str, faults: &mut Faults) -> bool {
         let tables = &self.definitions.tables;
         match table.strip_prefix("lists/").and_then(|rest| rest.split_once('/')) {
             Some((_, SETTINGS)) => {
@@ -150,8 +156,9 @@ impl Routes<'_> {
     }
 
     /// Runs all checks that apply to a table.
-    fn table_faults(&self, table: &str, faults: &mut Faults) {
-        if self.list_faults(table, faults) {
+    fn check_table(&self, table: &str, faults: &mut Faults) {
+        let is_fully_checked = self.check_mailing_list_table(table, faults);
+        if is_fully_checked {
             return;
         }
         for (line, what) in self.definitions.tables.doubts(table) {
@@ -160,28 +167,28 @@ impl Routes<'_> {
         if table == sts::TABLE {
             sts::faults(&self.definitions.tables).for_each(|(line, what)| faults.add(line, what));
         }
-        self.network_faults(table, faults);
+        self.check_networks(table, faults);
         self.value_faults(table, |line, what| faults.add(line, what));
 
         if self.definitions.tables.lines(table).is_some() {
-            self.line_faults(table, faults);
+            self.check_address_lines(table, faults);
         } else {
-            self.entry_faults(table, faults);
+            self.check_map_entries(table, faults);
         }
     }
 
     /// Checks a table whose lines are addresses.
-    fn line_faults(&self, table: &str, faults: &mut Faults) {
+    fn check_address_lines(&self, table: &str, faults: &mut Faults) {
         let allow_fail = self.routing.routers.iter().any(|router| {
             matches!(&router.action, Action::Redirect { to: To::Lines(_), allow_fail: true, .. })
         });
         for (text, line) in self.definitions.tables.numbered_lines(table) {
-            faults.addresses(line, text, allow_fail);
+            faults.check_addresses(line, text, allow_fail);
         }
     }
 
     /// Checks the values of a map for each way in which the routers use it.
-    fn entry_faults(&self, table: &str, faults: &mut Faults) {
+    fn check_map_entries(&self, table: &str, faults: &mut Faults) {
         let parts: Vec<&str> = table.split('/').collect();
         let (is_aliases, domain) = match *parts.as_slice() {
             ["domains", domain, "aliases"] => (true, domain),
@@ -198,22 +205,22 @@ impl Routes<'_> {
                     faults
                         .add(line, format!("{key:?} has no address; add one, or remove the line"));
                 }
-                faults.redirection(line, value, allow_fail);
+                faults.check_redirection(line, value, allow_fail);
             }
         }
 
         if let Some((router, _)) = uses.iter().find(|(_, usage)| *usage == TableUse::Routes) {
-            self.route_table_faults(router, table, faults);
+            self.check_route_table(router, table, faults);
         }
 
-        for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::Part) {
-            self.template_part_faults(router, table, domain, faults);
+        for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::TemplatePart) {
+            self.check_template_parts(router, table, domain, faults);
         }
     }
 
     /// Checks a table whose values `router` inserts into a template. Such a part has no syntax of
     /// its own, so this checks what the whole template makes of each entry.
-    fn template_part_faults(
+    fn check_template_parts(
         &self,
         router: &Router,
         table: &str,
@@ -232,7 +239,7 @@ impl Routes<'_> {
     }
 
     /// Checks a table whose values are the routes of `router`.
-    fn route_table_faults(&self, router: &Router, table: &str, faults: &mut Faults) {
+    fn check_route_table(&self, router: &Router, table: &str, faults: &mut Faults) {
         let mut valid_routes: HashSet<&str> = HashSet::new();
         for (_, value, line) in self.definitions.tables.entries(table) {
             if is_plain_route(value) || valid_routes.contains(value) {
@@ -262,7 +269,7 @@ impl Routes<'_> {
     }
 
     /// Finds malformed networks in a table that contains networks.
-    fn network_faults(&self, table: &str, faults: &mut Faults) {
+    fn check_networks(&self, table: &str, faults: &mut Faults) {
         let mut entries = self.definitions.tables.entries(table);
         let has_nets = entries.any(|(key, ..)| looks_like_net(key) && net(key).is_some());
         if !has_nets {
@@ -271,14 +278,14 @@ impl Routes<'_> {
         for (key, value, line) in self.definitions.tables.entries(table) {
             // A malformed IPv6 address was split at its first colon. Join the parts again.
             let rest = value.split_whitespace().next().filter(|word| word.contains("::"));
-            let whole = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
+            let full_key = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
             // An access table may name a network by its leading octets.
             let is_octets =
                 key.split('.').count() < 4 && key.split('.').all(|n| n.parse::<u8>().is_ok());
-            let is_entry = is_octets && rest.is_none() && !value.is_empty();
-            if looks_like_net(&whole) && net(key).is_none() && !is_entry {
+            let is_access_entry = is_octets && rest.is_none() && !value.is_empty();
+            if looks_like_net(&full_key) && net(key).is_none() && !is_access_entry {
                 let what = format!(
-                    "{whole} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32"
+                    "{full_key} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32"
                 );
                 faults.add(line, what);
             }
@@ -302,7 +309,7 @@ impl Routes<'_> {
     fn use_by_router(&self, router: &Router, entry: &SampleEntry<'_>) -> Option<TableUse> {
         let facts = MadeUpFacts::new(&self.definitions.tables, entry.key, entry.domain);
         // The templates are filled in only so that `facts` records their lookups.
-        let (pieces, as_whole) = match &router.action {
+        let (pieces, direct_use) = match &router.action {
             Action::Redirect { to: To::Text(to), allow_fail, .. } => {
                 to.value(&facts);
                 (to.pieces(), TableUse::Redirects { allow_fail: *allow_fail })
@@ -315,16 +322,17 @@ impl Routes<'_> {
         };
         // The router may look up something else in this table, so compare the key too.
         let lookups = facts.lookups.into_inner();
-        let at =
+        let lookup_index =
             lookups.iter().position(|(table, key)| table == entry.table && key == entry.key)?;
-        // An earlier lookup only provides the key for the last one.
-        let is_whole = match pieces {
+        // The value is used directly only if the template is a single lookup in this table. In
+        // nested lookups, all but the last only provide a key.
+        let is_used_directly = match pieces {
             [Piece::Table { key, .. } | Piece::Search { key, .. }] => {
-                at + 1 == lookups.len() && !key.table_names().contains(&entry.table)
+                lookup_index + 1 == lookups.len() && !key.table_names().contains(&entry.table)
             }
             _ => false,
         };
-        Some(if is_whole { as_whole } else { TableUse::Part })
+        Some(if is_used_directly { direct_use } else { TableUse::TemplatePart })
     }
 
     /// Returns the reason why a route can have no hosts, whatever the DNS answers.
@@ -364,14 +372,14 @@ impl Faults {
     }
 
     /// Checks what the option `to` yields.
-    fn redirection(&mut self, line: usize, data: &str, allow_fail: bool) {
+    fn check_redirection(&mut self, line: usize, data: &str, allow_fail: bool) {
         if !is_blackhole(data) {
-            self.addresses(line, data, allow_fail);
+            self.check_addresses(line, data, allow_fail);
         }
     }
 
     /// Checks addresses that are separated by commas. `allow_fail` also permits `:fail:`.
-    fn addresses(&mut self, line: usize, data: &str, allow_fail: bool) {
+    fn check_addresses(&mut self, line: usize, data: &str, allow_fail: bool) {
         if is_plain(data) {
             return;
         }

@@ -3,6 +3,9 @@
 //! Transports are compiled first, because routers refer to them by index. The options of each
 //! router are collected in [`RouterOptions`], from which its [`Action`] is built. References
 //! between routers are resolved last, when all names are known.
+//!
+//! The kinds of routers that stand for Postfix's tables, such as `aliases` and `nexthop`, are
+//! called *tabled*. Their own options are set aside, and [`tabled`] builds their actions.
 
 mod affixes;
 pub(crate) mod changes;
@@ -45,11 +48,11 @@ const FRACTION_MAX: u64 = 1_000_000;
 
 const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fail", LISTS];
 
-/// Stands for several routers, see [`lists`].
+/// The statement that expands to the routers for mailing lists (see [`lists`]).
 const LISTS: &str = "lists";
 
 /// The options that every kind of router has.
-const COMMON: [&str; 28] = [
+const COMMON_OPTIONS: [&str; 28] = [
     "domains",
     "local-parts",
     "senders",
@@ -80,7 +83,7 @@ const COMMON: [&str; 28] = [
     "pass-on-timeout",
 ];
 /// The further options of `redirect` routers.
-const REDIRECT: [&str; 8] = [
+const REDIRECT_OPTIONS: [&str; 8] = [
     "to",
     "to-lines",
     "allow-fail",
@@ -91,22 +94,22 @@ const REDIRECT: [&str; 8] = [
     "targets-skip",
 ];
 /// The further options of `manualroute` routers.
-const MANUAL: [&str; 5] =
+const MANUAL_OPTIONS: [&str; 5] =
     ["route", "randomize", "host-find-failed", "ignore-hosts", "same-domain-copy"];
 /// The further options of `dnslookup` routers.
-const DNS: [&str; 4] = ["mx-domains", "widen", "ignore-hosts", "same-domain-copy"];
+const DNS_OPTIONS: [&str; 4] = ["mx-domains", "widen", "ignore-hosts", "same-domain-copy"];
 /// The options of `smtp` and `lmtp` transports, besides those in [`client`] and [`changes`].
-const TRANSPORT: [&str; 5] = ["port", "strip-nul", "hosts", "randomize", "tls"];
+const TRANSPORT_OPTIONS: [&str; 5] = ["port", "strip-nul", "hosts", "randomize", "tls"];
 
 /// All words of the blocks `routers` and `transports`.
 #[cfg(test)]
 pub(crate) fn words() -> impl Iterator<Item = &'static str> {
-    let options = COMMON
+    let options = COMMON_OPTIONS
         .into_iter()
-        .chain(REDIRECT)
-        .chain(MANUAL)
-        .chain(DNS)
-        .chain(TRANSPORT)
+        .chain(REDIRECT_OPTIONS)
+        .chain(MANUAL_OPTIONS)
+        .chain(DNS_OPTIONS)
+        .chain(TRANSPORT_OPTIONS)
         .chain(client::WORDS);
     kinds().chain(tabled::WORDS).chain(options).chain(command::WORDS)
 }
@@ -118,19 +121,29 @@ pub(crate) fn compile(
     compiler: &mut Compiler<'_>,
 ) -> Routing {
     let mut routing = Routing::default();
-    let names = add_transports(transports, routers, &mut routing, compiler);
+    let transport_indexes = add_transports(transports, routers, &mut routing, compiler);
 
     let sets = TableSets::of(children(routers), compiler);
     let mut references = Vec::new();
     for statement in children(routers) {
         let compiled = match statement.name().value() {
-            LISTS => lists::routers(statement, names.get(lists::TRANSPORT).copied(), compiler),
+            LISTS => lists::routers(
+                statement,
+                transport_indexes.get(lists::TRANSPORT).copied(),
+                compiler,
+            ),
+            // This statement is no router, and `TableSets::of` has read it already.
             table_sets::WORD => None,
             _ => {
-                let compiled =
-                    compile_router(statement, &names, &routing.transports, &sets, compiler);
-                let Some((router, named)) = compiled else { continue };
-                references.push((routing.routers.len(), named));
+                let compiled = compile_router(
+                    statement,
+                    &transport_indexes,
+                    &routing.transports,
+                    &sets,
+                    compiler,
+                );
+                let Some((router, router_references)) = compiled else { continue };
+                references.push((routing.routers.len(), router_references));
                 Some(vec![router])
             }
         };
@@ -140,8 +153,8 @@ pub(crate) fn compile(
         }
     }
 
-    for (index, named) in references {
-        named.resolve(index, &mut routing.routers, compiler);
+    for (index, router_references) in references {
+        router_references.resolve(index, &mut routing.routers, compiler);
     }
     routing
 }
@@ -262,7 +275,8 @@ fn compile_transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Tran
             }
             name if client::WORDS.contains(&name) => options.set(&setting, compiler)?,
             other => {
-                let known = TRANSPORT.into_iter().chain(client::WORDS).chain(changes::WORDS);
+                let known =
+                    TRANSPORT_OPTIONS.into_iter().chain(client::WORDS).chain(changes::WORDS);
                 compiler.errors.unknown(setting.span, "option", other, known);
             }
         }
@@ -307,7 +321,7 @@ struct References {
 }
 
 impl References {
-    /// Gives the router with this index the indexes of the others.
+    /// Looks up the named routers, and stores their indexes in the router at `index`.
     fn resolve(self, index: usize, routers: &mut [Router], compiler: &mut Compiler<'_>) {
         let below = index + 1..routers.len();
         routers[index].pass_router =
@@ -334,20 +348,21 @@ fn find_router(
     found
 }
 
-/// Compiles one router. `transports` maps the name of each transport to its index in `all`.
+/// Compiles one router, and returns it with its unresolved references to other routers.
+/// `transport_indexes` maps the name of each transport to its index in `transports`.
 fn compile_router(
     node: &KdlNode,
-    transports: &HashMap<String, usize>,
-    all: &[Transport],
+    transport_indexes: &HashMap<String, usize>,
+    transports: &[Transport],
     sets: &TableSets<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<(Router, References)> {
     let kind = node.name().value();
     let span = node.name().span();
-    let own: &[&str] = match kind {
-        "redirect" => &REDIRECT,
-        "manualroute" => &MANUAL,
-        "dnslookup" => &DNS,
+    let kind_options: &[&str] = match kind {
+        "redirect" => &REDIRECT_OPTIONS,
+        "manualroute" => &MANUAL_OPTIONS,
+        "dnslookup" => &DNS_OPTIONS,
         "accept" | "fail" => &[],
         other => tabled::options(other).or_else(|| {
             compiler.errors.unknown(span, "kind of router", other, kinds());
@@ -364,17 +379,17 @@ fn compile_router(
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         // `keep-suffix` is in `tabled::WORDS`, but `redirect` has an option of that name too.
-        if own.contains(&setting.name)
+        if kind_options.contains(&setting.name)
             && tabled::WORDS.contains(&setting.name)
             && kind != "redirect"
         {
             statement.settings.push(setting);
-        } else if own.contains(&setting.name) {
+        } else if kind_options.contains(&setting.name) {
             specific_option(&setting, &mut options, compiler);
-        } else if COMMON.contains(&setting.name) {
-            common_option(&setting, &mut router, &mut options, transports, compiler);
+        } else if COMMON_OPTIONS.contains(&setting.name) {
+            common_option(&setting, &mut router, &mut options, transport_indexes, compiler);
         } else {
-            let known = own.iter().copied().chain(COMMON);
+            let known = kind_options.iter().copied().chain(COMMON_OPTIONS);
             let kind = format!("option of {kind}");
             compiler.errors.unknown(setting.span, &kind, setting.name, known);
         }
@@ -386,15 +401,16 @@ fn compile_router(
         router.affix = Some(Affix { prefixes, suffixes, optional: options.affix_optional });
     }
 
-    report_conflicting_options(&router, &options, all, span, compiler);
+    report_conflicting_options(&router, &options, transports, span, compiler);
 
     router.keeps_domain = options.keeps_domain;
     let references = std::mem::take(&mut options.references);
     if tabled::options(kind).is_some() {
-        return statement.complete(&mut router, options, compiler).map(|()| (router, references));
+        statement.complete(&mut router, options, compiler)?;
+        return Some((router, references));
     }
     let verify_only = router.verify_only;
-    match build_action(kind, options, verify_only, all) {
+    match build_action(kind, options, verify_only, transports) {
         Ok(action) => router.action = action,
         Err(missing) => compiler.errors.at(span, format!("{kind} needs {missing}")),
     }
@@ -476,7 +492,7 @@ fn common_option(
     setting: &Setting<'_>,
     router: &mut Router,
     options: &mut RouterOptions,
-    transports: &HashMap<String, usize>,
+    transport_indexes: &HashMap<String, usize>,
     compiler: &mut Compiler<'_>,
 ) {
     let source_text = setting.place(&compiler.errors).text;
@@ -510,15 +526,17 @@ fn common_option(
             let Some(name) = setting.text("a transport's name", &mut compiler.errors) else {
                 return;
             };
-            options.transport = transports.get(name).copied();
+            options.transport = transport_indexes.get(name).copied();
             if options.transport.is_none() {
-                let known: Vec<&str> = transports.keys().map(String::as_str).collect();
+                let known: Vec<&str> = transport_indexes.keys().map(String::as_str).collect();
                 compiler.errors.unknown(setting.span, "transport", name, known);
             }
         }
-        _ => router
-            .conditions
-            .extend(compile_precondition(setting, compiler).map(|test| (test, source_text))),
+        _ => {
+            if let Some(condition) = compile_precondition(setting, compiler) {
+                router.conditions.push((condition, source_text));
+            }
+        }
     }
 }
 
@@ -537,7 +555,7 @@ fn choice<T: Copy, const N: usize>(
     found
 }
 
-/// Compiles a condition in [`COMMON`]. Returns `None` if it is invalid or switched off.
+/// Compiles a condition in [`COMMON_OPTIONS`]. Returns `None` if it is invalid or switched off.
 fn compile_precondition(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,

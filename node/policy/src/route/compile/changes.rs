@@ -11,10 +11,11 @@ use crate::{
     tables::{Order, Parents, Search},
 };
 
+/// The names of the options that this module compiles.
 pub(crate) const WORDS: [&str; 5] =
     ["disclaimer", "external-banner", "external-tag", "forward-from", "original-recipient"];
 
-/// Longest tag, and longest name of a field.
+/// The maximum length of `external-tag`, and of the header field name in `original-recipient`.
 const LABEL_BYTES_MAX: usize = 76;
 
 /// Sets one of the options in [`WORDS`]. Returns `None` after it has reported an error.
@@ -27,17 +28,18 @@ pub(super) fn set(
         "disclaimer" => changes.disclaimers = disclaimers(setting, compiler),
         "external-banner" => changes.external_banner = text_name(setting, compiler),
         "external-tag" => {
-            let tag = checked(setting, "a short tag like \"[EXTERNAL]\"", is_tag, compiler)?;
+            let tag = validated_text(setting, "a short tag like \"[EXTERNAL]\"", is_tag, compiler)?;
             changes.external_tag = Some(tag.to_owned());
         }
         "forward-from" => {
             let expected = "an address like forwarded@example.org";
-            let address = checked(setting, expected, is_address, compiler)?;
+            let address = validated_text(setting, expected, is_address, compiler)?;
             changes.forward_from = Some(canonical_address(address).into_owned());
         }
+        // Only `original-recipient` remains.
         _ => {
             let expected = "\"Envelope-To\" or a name like \"X-Original-To\"";
-            let name = checked(setting, expected, is_own_field, compiler)?;
+            let name = validated_text(setting, expected, is_replaceable_field, compiler)?;
             changes.original_recipient = Some(name.to_owned());
         }
     }
@@ -60,7 +62,7 @@ pub(super) fn misplaced_mark(router: &Router, transports: &[Transport]) -> Optio
 }
 
 /// Returns the trimmed text of a setting. An invalid text is reported, but still returned.
-fn checked<'a>(
+fn validated_text<'a>(
     setting: &Setting<'a>,
     expected: &str,
     is_valid: fn(&str) -> bool,
@@ -78,7 +80,7 @@ fn is_tag(tag: &str) -> bool {
 }
 
 /// Whether a field can be replaced without harm. That is not true of `To` or `Delivered-To`.
-fn is_own_field(name: &str) -> bool {
+fn is_replaceable_field(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     is_name && name.len() <= LABEL_BYTES_MAX && (name.starts_with("x-") || name == "envelope-to")
@@ -100,9 +102,9 @@ fn disclaimers(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Sea
     let names = setting.text("the name of a table", &mut compiler.errors)?;
     // Unlike the tables of routers, this one does not say who has a mailbox. So suspend the
     // compiler's recording of router tables for this search.
-    let references = compiler.of_routers.take();
+    let router_tables = compiler.of_routers.take();
     let search = compiler.search(Order::Access(Parents::Bare), names, setting.span);
-    compiler.of_routers = references;
+    compiler.of_routers = router_tables;
     let search = search?;
 
     for table in &search.tables {

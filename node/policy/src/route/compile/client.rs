@@ -26,6 +26,7 @@ use crate::{
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
 pub(super) const IMPLICIT_TLS_PORT: u16 = 465;
 
+/// The names of the options that this module compiles.
 pub(super) const WORDS: [&str; 25] = [
     "arc-seal",
     "auth",
@@ -97,13 +98,13 @@ impl TransportOptions {
         let errors = &mut compiler.errors;
         match setting.name {
             "connection-max-messages" => {
-                let most = positive_number(setting, MESSAGES_PER_CONNECTION_MAX.into(), compiler)?;
-                self.options.connection_max_messages = u32::try_from(most).ok()?;
+                let limit = positive_number(setting, MESSAGES_PER_CONNECTION_MAX.into(), compiler)?;
+                self.options.connection_max_messages = u32::try_from(limit).ok()?;
             }
             "max-recipients" => {
-                let most =
+                let limit =
                     positive_number(setting, RECIPIENTS_PER_TRANSACTION_MAX.into(), compiler)?;
-                self.options.max_recipients = u16::try_from(most).ok()?;
+                self.options.max_recipients = u16::try_from(limit).ok()?;
             }
             "arc-seal" => {
                 let domain = setting.text("a domain that has a DKIM key", errors)?;
@@ -214,12 +215,12 @@ impl TransportOptions {
         tls: Tls,
         compiler: &mut Compiler<'_>,
     ) -> Option<ClientOptions> {
-        self.checked(tls).map_err(|what| compiler.errors.at(node.name().span(), what)).ok()
+        self.build(tls).map_err(|what| compiler.errors.at(node.name().span(), what)).ok()
     }
 
     /// Builds the final options, or describes the first conflict among them.
-    fn checked(mut self, tls: Tls) -> Result<ClientOptions, &'static str> {
-        let auth = self.auth(tls)?;
+    fn build(mut self, tls: Tls) -> Result<ClientOptions, &'static str> {
+        let auth = self.take_auth(tls)?;
         if self.certificate_name.is_some() && tls == Tls::Never {
             return Err("tls-certificate has no effect with tls=\"never\"");
         }
@@ -254,20 +255,23 @@ impl TransportOptions {
         }
 
         if self.options.changes.as_ref().is_some_and(|it| it.original_recipient.is_some()) {
-            // All recipients of a transaction would see the field.
+            // `original-recipient` names the recipient in a header field, which other recipients of
+            // the same transaction must not see.
             self.options.max_recipients = 1;
         }
         Ok(ClientOptions { auth, certificate, ..self.options })
     }
 
     /// Combines `auth` and the `auth-*` options. An error says which of them do not go together.
-    fn auth(&mut self, tls: Tls) -> Result<Option<Auth>, &'static str> {
-        const PLAINTEXT: &str = "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
+    fn take_auth(&mut self, tls: Tls) -> Result<Option<Auth>, &'static str> {
+        const PLAINTEXT_ERROR: &str = "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
 
-        let given = (self.mechanism, self.user.take(), self.password_file.take());
+        let login_options = (self.mechanism, self.user.take(), self.password_file.take());
         if let Some(file) = self.credentials_file.take() {
-            return match given {
-                (Some(Mechanism::Password(_)), None, None) if tls == Tls::Never => Err(PLAINTEXT),
+            return match login_options {
+                (Some(Mechanism::Password(_)), None, None) if tls == Tls::Never => {
+                    Err(PLAINTEXT_ERROR)
+                }
                 (Some(Mechanism::Password(mechanism)), None, None) => {
                     Ok(Some(Auth::Listed { file, by_sender: self.by_sender, mechanism }))
                 }
@@ -279,7 +283,7 @@ impl TransportOptions {
         }
 
         // Without a credentials file, the transport has at most one login for all hosts.
-        match given {
+        match login_options {
             _ if self.by_sender => Err("auth-by-sender needs auth-credentials-file"),
             (None, None, None) => Ok(None),
             (None, ..) => Err("auth-user and auth-password-file need auth"),
@@ -289,7 +293,7 @@ impl TransportOptions {
             (Some(Mechanism::External), _, Some(_)) => {
                 Err("auth-password-file is for auth=\"plain\", auth=\"login\" and auth=\"xoauth2\"")
             }
-            (Some(_), Some(_), Some(_)) if tls < Tls::Must => Err(PLAINTEXT),
+            (Some(_), Some(_), Some(_)) if tls < Tls::Must => Err(PLAINTEXT_ERROR),
             (Some(Mechanism::Password(mechanism)), Some(user), Some(password_file)) => {
                 Ok(Some(Auth::Password { user, password_file, mechanism }))
             }
