@@ -215,9 +215,6 @@ pub(crate) const NAMES: [&str; 61] = [
 /// message.
 const SORTED_DOMAINS_MAX: usize = 100;
 
-/// Maximum number of names in `dkim_sign_headers`. Verifiers refuse a signature that names too many.
-const SIGNED_NAMES_MAX: usize = 50;
-
 /// The fields that later servers add or remove as a matter of course (RFC 6376 §5.4.1).
 const TRANSIT_FIELDS: [&str; 6] =
     ["Received", "Return-Path", "Bcc", "Resent-Bcc", "Authentication-Results", "DKIM-Signature"];
@@ -586,17 +583,12 @@ fn parse_fields_to_drop(
 /// Parses the names of header fields to sign.
 fn parse_fields_to_sign(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
     let expected = "the name of a header field that no later server changes, such as X-Campaign";
-    let names = words(setting, expected, errors, |word| {
+    words(setting, expected, errors, |word| {
         // A semicolon would end the list of names in the signature.
         let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,;".contains(&byte));
         let changes_in_transit = TRANSIT_FIELDS.iter().any(|name| name.eq_ignore_ascii_case(word));
         if is_name && !changes_in_transit { Some(word.to_owned()) } else { None }
-    });
-    if names.len() > SIGNED_NAMES_MAX {
-        let what = format!("expected at most {SIGNED_NAMES_MAX} fields, found {}", names.len());
-        errors.at(setting.span, what + "; name only those that receivers rely on");
-    }
-    names
+    })
 }
 
 /// Parses a time or `never`. Zero is refused, because other programs take it to mean never.
