@@ -176,6 +176,20 @@ async fn running_node_at(name: &str, credentials: &Credentials) -> Option<Operat
     None
 }
 
+/// Reads a file if one is given. A request uses the empty string for "no file", so an empty file is
+/// an error.
+pub(crate) fn read_optional(
+    file: Option<PathBuf>,
+    reader: fn(&Path) -> Result<String, Failure>,
+) -> Result<String, Failure> {
+    let Some(file) = file else { return Ok(String::new()) };
+    let text = reader(&file)?;
+    if text.is_empty() {
+        return Err(Failure::Usage(format!("{} is empty", file.display())));
+    }
+    Ok(text)
+}
+
 /// Reads a file of certificates or keys that the user names.
 #[allow(clippy::disallowed_methods, reason = "the program's own small files, read once")]
 pub(crate) fn read_pem(path: &Path) -> Result<String, Failure> {

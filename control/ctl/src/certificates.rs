@@ -4,11 +4,7 @@
 //! `active` one when it is valid and the published TLSA records accept it. Until then, the leader
 //! gives the reason for the delay in `waits_for`.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fmt, time::Duration};
 
 use data_encoding::HEXLOWER;
 use ppsw_base::{Clock as _, SystemClock};
@@ -25,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::{
     Failure,
-    address::{Admin, read, read_pem},
+    address::{Admin, read, read_optional, read_pem},
     age::{millis, rfc3339},
     args::{CertificateOrder, CertificatesCommand, Challenge},
     non_empty,
@@ -126,20 +122,6 @@ fn order_request(order: CertificateOrder) -> Result<OrderCertificateRequest, Fai
         key: read_optional(order.key_file, read_pem)?,
         new_key: order.new_key,
     })
-}
-
-/// Reads a file if one is given. A request uses the empty string for "no file", so an empty file is
-/// an error.
-fn read_optional(
-    file: Option<PathBuf>,
-    reader: fn(&Path) -> Result<String, Failure>,
-) -> Result<String, Failure> {
-    let Some(file) = file else { return Ok(String::new()) };
-    let text = reader(&file)?;
-    if text.is_empty() {
-        return Err(Failure::Usage(format!("{} is empty", file.display())));
-    }
-    Ok(text)
 }
 
 /// Formats a time, where 0 stands for "now".

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::{
     Failure,
-    address::{Admin, read},
+    address::{Admin, read, read_optional},
     args::{DkimCommand, NewKey},
 };
 
@@ -26,7 +26,7 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     let keys = match command {
         DkimCommand::Add { key, key_file } => {
-            let pem = key_file.map(|file| read(&file)).transpose()?.unwrap_or_default();
+            let pem = read_optional(key_file, read)?;
             admin.add_dkim(add_request(key, pem)).await?
         }
         DkimCommand::Rotate { key } => {

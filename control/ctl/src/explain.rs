@@ -99,9 +99,12 @@ fn opening_request(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the operator's file, which is read once")]
+#[allow(clippy::disallowed_methods, reason = "the operator's own file")]
 fn open_file(path: &Path) -> io::Result<File> {
-    File::open(path)
+    let mut file = File::open(path)?;
+    // The message is read again for each DATA, which a pipe does not allow.
+    file.rewind().map_err(|_| io::Error::other("expected a regular file; save it to one first"))?;
+    Ok(file)
 }
 
 /// Starts a thread that streams the lines of standard input, with `message` after each DATA.

@@ -64,6 +64,10 @@ pub(crate) fn dkim_add(stage: &mut Stage) {
     let wrong = stage.file("wrong.pem", "garbage");
     let import = ["dkim", "add", "b.example", "--key-file", &wrong];
     stage.human(1, &import, &["expected an unencrypted private key"]);
+    if !stage.predates_0_6() {
+        let empty = stage.file("empty.pem", "");
+        stage.human(2, &["dkim", "add", "b.example", "--key-file", &empty], &["is empty"]);
+    }
     let fields = ["domain", "selector", "record", "value", "state"];
     let keys = stage.json(0, &[&add("b.example")[..], &["--ed25519"]].concat(), &fields);
     assert_eq!(keys.as_array().unwrap().len(), 2, "{keys}");

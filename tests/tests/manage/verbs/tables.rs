@@ -27,6 +27,10 @@ pub(crate) fn session(stage: &mut Stage) {
     let last = steps.as_array().unwrap().last().unwrap();
     assert!(last["stages"][0]["rules"].as_array().is_some_and(|rules| !rules.is_empty()), "{last}");
     stage.human(2, &["session", "--client", "nowhere", "--server", &mx], &["nowhere", "--client"]);
+    if !stage.predates_0_6() {
+        let from_pipe = [&open[..], &["--message", "/dev/stdin"]].concat();
+        stage.human(2, &from_pipe, &["expected a regular file"]);
+    }
 }
 
 pub(crate) fn policy_push(stage: &mut Stage) {
