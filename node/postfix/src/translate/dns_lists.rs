@@ -11,12 +11,12 @@ use crate::read::{parameters::Parameters, table::Key, text::first_word};
 const LISTS_MAX: usize = 16;
 
 impl Site<'_> {
-    /// Returns the rule that refuses what the DNS list `site` contains. A custom reply may be meant
+    /// Returns the rule that refuses what the DNS list `zone` contains. A custom reply may be meant
     /// to hide a subscription key in the name of the list, so then the rule hides that name too.
     pub(super) fn listed_refusal(
         &self,
         parameters: Parameters<'_>,
-        site: &str,
+        zone: &str,
         conditions: &str,
     ) -> String {
         let name = "rbl_reply_maps";
@@ -28,13 +28,19 @@ impl Site<'_> {
             }
         }
 
-        let usual = parameters.unexpanded_text("default_rbl_reply");
-        let own = entries.iter().find(|entry| entry.key == Key::Text(site.to_lowercase()));
-        let template = own.map_or(&usual, |entry| &entry.value);
-        let usual_code = parameters.number("maps_rbl_reject_code");
-        let code = first_word(template).0.parse().unwrap_or(usual_code);
-        let hides = parameters.is_set(name) || !template.contains("rbl_domain");
-        refusal(code, "7.1", conditions, &format!("Service unavailable; {}", blocked(hides)))
+        let default_template = parameters.unexpanded_text("default_rbl_reply");
+        let entry_for_list =
+            entries.iter().find(|entry| entry.key == Key::Text(zone.to_lowercase()));
+        let template = entry_for_list.map_or(&default_template, |entry| &entry.value);
+        let default_code = parameters.number("maps_rbl_reject_code");
+        let code = first_word(template).0.parse().unwrap_or(default_code);
+        let hides_list = parameters.is_set(name) || !template.contains("rbl_domain");
+        refusal(
+            code,
+            "7.1",
+            conditions,
+            &format!("Service unavailable; {}", blocked_text(hides_list)),
+        )
     }
 
     /// Translates the tests of postscreen that refuse a client, and returns the name of their ACL.
@@ -52,7 +58,7 @@ impl Site<'_> {
                     let hosts = self.mynetworks(parameters);
                     rules.extend(hosts.as_deref().map(accept_hosts));
                 }
-                "permit" => return Some(self.postscreen_acl(parameters, rules)),
+                "permit" => return Some(self.define_postscreen_acl(parameters, rules)),
                 "dunno" => break,
                 _ => match self.access_table(&item, role, "postscreen_access_list", &origin) {
                     Ok(table) => rules.push(format!("check{}", property("client-access", &table))),
@@ -65,7 +71,7 @@ impl Site<'_> {
         if rules.iter().all(|rule| rule.starts_with("accept")) {
             return None;
         }
-        Some(self.postscreen_acl(parameters, rules))
+        Some(self.define_postscreen_acl(parameters, rules))
     }
 
     /// Adds the rule for the weighted DNS lists of postscreen, if it enforces them.
@@ -86,18 +92,23 @@ impl Site<'_> {
         }
 
         let lists = sites.join(" ");
-        let hides = !parameters.text("postscreen_dnsbl_reply_map").is_empty();
+        let hides_list = !parameters.text("postscreen_dnsbl_reply_map").is_empty();
         let conditions = format!("{} threshold={threshold}", property("dnslists", &lists));
         rules.push(comment(&cite(parameters, "postscreen_dnsbl_sites")));
         rules.push(refusal(
             550,
             "7.1",
             &conditions,
-            &format!("Service unavailable; client [{{client}}] {}", blocked(hides)),
+            &format!("Service unavailable; client [{{client}}] {}", blocked_text(hides_list)),
         ));
     }
 
-    fn postscreen_acl(&mut self, parameters: Parameters<'_>, mut rules: Vec<String>) -> String {
+    /// Defines an ACL that accepts the clients that `rules` do not refuse, and returns its name.
+    fn define_postscreen_acl(
+        &mut self,
+        parameters: Parameters<'_>,
+        mut rules: Vec<String>,
+    ) -> String {
         if !rules.last().is_some_and(|rule| is_final(rule)) {
             rules.push("accept".to_owned());
         }
@@ -110,6 +121,7 @@ fn enforces(parameters: Parameters<'_>, name: &str) -> bool {
     matches!(parameters.keyword(name).as_str(), "enforce" | "drop")
 }
 
-const fn blocked(hides_list: bool) -> &'static str {
+/// Returns the end of the reply to a listed client, with or without the name of the list.
+const fn blocked_text(hides_list: bool) -> &'static str {
     if hides_list { "blocked using a DNS list" } else { "blocked using {dnslist}" }
 }

@@ -88,7 +88,7 @@ impl Site<'_> {
                 (self.has_alias_owners(), "no alias has an owner")
             }
             "milter_macro_defaults" => (
-                self.has_any(&["smtpd_milters", "non_smtpd_milters", "smtpd_milter_maps"]),
+                self.any_has_value(&["smtpd_milters", "non_smtpd_milters", "smtpd_milter_maps"]),
                 "there are no milters",
             ),
             "internal_mail_filter_classes" => {
@@ -99,10 +99,10 @@ impl Site<'_> {
                     "nested_header_checks",
                     "body_checks",
                 ];
-                (self.has_any(&checks), "nothing checks the content of local mail")
+                (self.any_has_value(&checks), "nothing checks the content of local mail")
             }
             "default_filter_nexthop" => {
-                (self.has_any(&["content_filter"]), "there is no content filter")
+                (self.any_has_value(&["content_filter"]), "there is no content filter")
             }
             "smtpd_peername_lookup" => {
                 (self.may_use_client_names(), "nothing tests the names of clients")
@@ -133,12 +133,13 @@ impl Site<'_> {
         })
     }
 
+    /// Whether a service of `master.cf` runs this program.
     pub(super) fn runs(&self, program: &str) -> bool {
         self.services.iter().any(|service| service.program == program)
     }
 
     /// Returns the values that a parameter has in `main.cf` and in each service.
-    fn values(&self, name: &str) -> Vec<String> {
+    fn values_in_all_services(&self, name: &str) -> Vec<String> {
         let mut values = vec![self.main.text(name)];
         for service in self.services {
             values.push(self.main.with(&service.overrides).text(name));
@@ -147,14 +148,19 @@ impl Site<'_> {
     }
 
     fn is_on_anywhere(&self, name: &str) -> bool {
-        self.values(name).iter().any(|value| !value.eq_ignore_ascii_case("no"))
+        self.values_in_all_services(name).iter().any(|value| !value.eq_ignore_ascii_case("no"))
     }
 
     /// Whether one of these parameters has a value in `main.cf` or in any service.
-    fn has_any(&self, names: &[&str]) -> bool {
-        names.iter().flat_map(|name| self.values(name)).any(|value| !value.is_empty())
+    fn any_has_value(&self, names: &[&str]) -> bool {
+        names
+            .iter()
+            .flat_map(|name| self.values_in_all_services(name))
+            .any(|value| !value.is_empty())
     }
 
+    /// Whether any mail may go elsewhere than to a `relayhost` in brackets, which turn off the
+    /// lookup of MX records.
     fn may_use_mx_records(&self) -> bool {
         let hops = self.main.words("relayhost");
         let tables = [
@@ -162,23 +168,25 @@ impl Site<'_> {
             "sender_dependent_relayhost_maps",
             "sender_dependent_default_transport_maps",
         ];
-        let others =
+        let class_transports =
             ["default_transport", "relay_transport", "virtual_transport", "local_transport"];
         hops.is_empty()
             || hops.iter().any(|hop| !hop.starts_with('['))
-            || self.has_any(&tables)
-            || self.has_any(&["mailbox_transport", "fallback_transport", "content_filter"])
-            || others.iter().any(|name| {
+            || self.any_has_value(&tables)
+            || self.any_has_value(&["mailbox_transport", "fallback_transport", "content_filter"])
+            || class_transports.iter().any(|name| {
                 self.main.is_set(name)
                     && !matches!(&*self.main.text(name), "smtp" | "relay" | "error")
             })
     }
 
+    /// Whether a translated restriction, a milter or `mynetworks` may depend on a client's name.
     fn may_use_client_names(&self) -> bool {
-        let uses = ["client-access", "_client", "client_name", "reverse_name", "policy-service"];
-        uses.iter().any(|word| self.out.mentions(word))
-            || self.has_any(&["smtpd_milters"])
+        let name_test_markers =
+            ["client-access", "_client", "client_name", "reverse_name", "policy-service"];
+        name_test_markers.iter().any(|word| self.out.mentions(word))
+            || self.any_has_value(&["smtpd_milters"])
             || self.main.is_set("mynetworks")
-                && self.values("mynetworks").iter().any(|list| has_host_names(list))
+                && self.values_in_all_services("mynetworks").iter().any(|list| has_host_names(list))
     }
 }

@@ -34,27 +34,28 @@ impl Site<'_> {
         format!("LABEL {}", self.labels.label_of(target, &entry.origin))
     }
 
-    /// Adds the routers for the labels. Returns the labels whose mail skips `content_filter`, although
-    /// it goes to no other filter.
+    /// Adds the routers for the labels. Returns the labels whose mail skips `content_filter`,
+    /// although it goes to no other filter.
     pub(super) fn add_label_routers(&mut self) -> String {
-        let mut routers = Vec::new();
-        let mut labels = Vec::new();
+        let mut final_routers = Vec::new();
+        let mut unfiltered_labels = Vec::new();
+        // Without a port, this returns the targets of all SMTP servers.
         for filter in self.labels.filters(None) {
             let comment = format!("FILTER {} ({})", filter.target, filter.origin);
             // No label exempts mail from spamd.
             if self.only_requeues(&filter.target) && !self.uses_spamc() {
                 self.report_requeuing(&filter.target, &filter.origin);
-                labels.push(filter.label);
+                unfiltered_labels.push(filter.label);
             } else if let Some(router) = self.returning_router(&filter) {
                 self.out.filter_routers.push(commented(&comment, &router));
             } else {
-                routers.push(commented(&comment, &self.final_router(&filter)));
-                labels.push(filter.label);
+                final_routers.push(commented(&comment, &self.final_router(&filter)));
+                unfiltered_labels.push(filter.label);
             }
         }
-        let at = self.label_routers_at;
-        self.out.routers.splice(at..at, routers);
-        labels.join(" ")
+        let position = self.label_routers_at;
+        self.out.routers.splice(position..position, final_routers);
+        unfiltered_labels.join(" ")
     }
 
     /// Returns the router for a target that takes the place of the usual next hop.

@@ -11,7 +11,8 @@ use crate::read::{
     text::first_word,
 };
 
-const HYPHENS: &str = "allow_min_user";
+/// The parameter that allows addresses to begin with a hyphen.
+const HYPHEN_PARAMETER: &str = "allow_min_user";
 
 /// The actions of access tables that concern a message.
 const MESSAGE_ACTIONS: [&str; 6] = ["filter", "hold", "discard", "redirect", "bcc", "prepend"];
@@ -21,7 +22,8 @@ pub(super) fn copies_from_key(entry: &Entry) -> bool {
     matches!(&entry.key, Key::Pattern(pattern) if has_references(pattern, &entry.value) == Ok(true))
 }
 
-/// Whether Postfix skips an entry, so that the writer of an address cannot choose where mail goes.
+/// Whether Postfix skips an entry. Tables that route mail must not copy from the key with `$1`,
+/// because the writer of an address could then choose where the mail goes.
 pub(super) fn is_skipped(entry: &Entry, role: Role) -> bool {
     matches!(role, Role::Transports | Role::RelayHosts | Role::LocalAliases)
         && copies_from_key(entry)
@@ -49,7 +51,7 @@ impl Site<'_> {
 
     /// Whether an address may begin with a hyphen, which a program could take for an option.
     pub(super) fn allows_hyphens(&self) -> bool {
-        self.main.is_yes(HYPHENS)
+        self.main.is_yes(HYPHEN_PARAMETER)
     }
 
     /// Adds the rules that refuse addresses with a leading hyphen, even from trusted clients.
@@ -57,7 +59,7 @@ impl Site<'_> {
         if self.allows_hyphens() {
             return;
         }
-        let citation = cite(self.main, HYPHENS);
+        let citation = cite(self.main, HYPHEN_PARAMETER);
 
         // In rules, `-*` would miss a local part that needs its quotes.
         let senders = property("senders", "^\"?-");
@@ -74,7 +76,7 @@ impl Site<'_> {
         if !self.allows_hyphens() {
             let router =
                 r#"fail "leading_hyphen" local-parts="-*" message="5.1.3 Bad address syntax""#;
-            self.add_router(HYPHENS, router);
+            self.add_router(HYPHEN_PARAMETER, router);
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Labels {
     /// The entries with `FILTER` or `REDIRECT`, by the name of their table.
     entries: BTreeMap<String, Vec<Entry>>,
     /// The tables of actions that each SMTP server searches, by its port.
-    searched: BTreeMap<u16, BTreeSet<String>>,
+    tables_by_port: BTreeMap<u16, BTreeSet<String>>,
     /// The port of the server that is being translated.
     pub(super) port: u16,
 }
@@ -42,14 +42,15 @@ pub(super) fn argument_of<'e>(entry: &'e Entry, action: &str) -> Option<&'e str>
 }
 
 impl Labels {
-    /// Returns the label for a `transport:nexthop`.
+    /// Returns the label for a `transport:nexthop`, and assigns one if the target is new.
     pub(super) fn label_of(&mut self, target: &str, origin: &Origin) -> &str {
         let transport = target.split(':').next().unwrap_or_default();
         let label = format!("{}_{}", safe_name(transport), self.filters.len() + 1);
-        let new = Filter { target: target.to_owned(), label, origin: origin.clone() };
-        &self.filters.entry(target.to_owned()).or_insert(new).label
+        let filter = Filter { target: target.to_owned(), label, origin: origin.clone() };
+        &self.filters.entry(target.to_owned()).or_insert(filter).label
     }
 
+    /// Records the entries of a table whose action is `FILTER` or `REDIRECT`.
     pub(super) fn add_table(&mut self, name: &str, table: &Table) {
         let entries = table.entries.iter().filter(|entry| {
             argument_of(entry, "filter").is_some() || argument_of(entry, "redirect").is_some()
@@ -59,14 +60,15 @@ impl Labels {
 
     /// Records that the current server searches these tables, which are separated by spaces.
     pub(super) fn add_search(&mut self, tables: &str) {
-        let searched = self.searched.entry(self.port).or_default();
+        let searched = self.tables_by_port.entry(self.port).or_default();
         searched.extend(tables.split_whitespace().map(str::to_owned));
     }
 
-    /// Returns the entries that the server on a port can find, or that any server can.
+    /// Returns the `FILTER` and `REDIRECT` entries that the server on `port` can find. `None`
+    /// stands for all servers.
     pub(super) fn reachable(&self, port: Option<u16>) -> impl Iterator<Item = &Entry> {
         let servers = self
-            .searched
+            .tables_by_port
             .iter()
             .filter(move |(server_port, _)| port.is_none_or(|port| port == **server_port));
         let tables = servers.flat_map(|(_, tables)| tables);

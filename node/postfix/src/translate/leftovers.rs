@@ -26,7 +26,7 @@ const PROGRAMS: &str = "smtpd postscreen dnsblog tlsproxy pickup cleanup qmgr nq
     flush proxymap smtp lmtp showq error discard local virtual anvil scache postlogd pipe spawn";
 
 /// Whether two values differ at most in their separators, their case or their unit of time.
-fn is_same(one: &str, other: &str) -> bool {
+fn are_equivalent(one: &str, other: &str) -> bool {
     let is_same_time = seconds(one, 's').is_some_and(|time| seconds(other, 's') == Some(time));
     is_same_time || words(&one.to_lowercase()) == words(&other.to_lowercase())
 }
@@ -57,6 +57,7 @@ impl Site<'_> {
                 None => unknown.push((name, setting)),
             }
         }
+        // An unknown name that another value refers to is a variable that the site has defined.
         for (name, setting) in unknown {
             if !setting.referenced.get() {
                 self.report_unknown_parameter(name, setting);
@@ -85,7 +86,8 @@ impl Site<'_> {
         }
     }
 
-    /// Finds the review of a parameter. Each service of `master.cf` adds some that begin with its name.
+    /// Finds the review of a parameter. Each service of `master.cf` adds some that begin with its
+    /// name.
     fn review(&self, name: &str, value: &str) -> Option<Review> {
         if let Some(review) = catalogue::review(name, value) {
             return Some(review);
@@ -101,6 +103,7 @@ impl Site<'_> {
         if name.ends_with("_time_limit") {
             suffixes.push("_time_limit");
         }
+        // The catalogue lists these parameters with `SERVICE` in place of the name of the service.
         suffixes.iter().find_map(|suffix| catalogue::review(&format!("SERVICE{suffix}"), value))
     }
 
@@ -115,15 +118,15 @@ impl Site<'_> {
         let parameters = service.map_or(self.main, |service| self.main.with(&service.overrides));
         // Some values have macros of their own, which must not be expanded.
         parameters.mark_references(&setting.value);
-        let otherwise = match service {
+        let inherited_value = match service {
             Some(_) => self.main.unexpanded_text(name),
             None => default_of(name).unwrap_or_default().to_owned(),
         };
-        let is_reference = otherwise.starts_with('$') && !otherwise.contains(' ');
+        let is_reference = inherited_value.starts_with('$') && !inherited_value.contains(' ');
         if name.ends_with("_host_lookup") && parameters.has_word(name, "native") {
             self.report.need("The entries of /etc/hosts for next hops that are not in the DNS.");
         }
-        if is_same(&setting.value, &otherwise)
+        if are_equivalent(&setting.value, &inherited_value)
             || service.is_some() && is_reference && setting.value == self.main.text(name)
         {
             return;
@@ -131,7 +134,7 @@ impl Site<'_> {
 
         let what = format!("{name} was not translated");
         let origin = &setting.origin;
-        if self.is_idle(service, name, setting) {
+        if self.affects_no_mail(service, name, setting) {
             self.report.note(origin, &what, "It affects no mail that ppswitch handles.");
             return;
         }
@@ -155,22 +158,22 @@ impl Site<'_> {
     }
 
     /// Whether the policy has a transport for a delivery agent.
-    fn is_used(&self, agent: &Service) -> bool {
+    fn has_transport_for(&self, agent: &Service) -> bool {
         self.transports.keys().any(|key| key.split('/').next() == Some(agent.name.as_str()))
     }
 
     /// Whether a setting is one for a program that gets no mail, or that ignores it.
-    fn is_idle(&self, service: Option<&Service>, name: &str, setting: &Setting) -> bool {
+    fn affects_no_mail(&self, service: Option<&Service>, name: &str, setting: &Setting) -> bool {
         let Some(service) = service else {
             return name.starts_with("lmtp_")
                 && !self
                     .services
                     .iter()
-                    .any(|agent| agent.program == "lmtp" && self.is_used(agent));
+                    .any(|agent| agent.program == "lmtp" && self.has_transport_for(agent));
         };
         match service.program.as_str() {
-            "smtp" => !self.is_used(service) || name.starts_with("lmtp_"),
-            "lmtp" => !self.is_used(service) || name.starts_with("smtp_"),
+            "smtp" => !self.has_transport_for(service) || name.starts_with("lmtp_"),
+            "lmtp" => !self.has_transport_for(service) || name.starts_with("smtp_"),
             "smtpd" => name.starts_with("smtp_") || name == "non_smtpd_milters",
             "pickup" => true,
             // The SMTP server has applied its lower limit already.
@@ -184,9 +187,9 @@ impl Site<'_> {
 
     /// Names the differences that concern parameters which no line sets.
     fn report_different_defaults(&self) {
-        let active = catalogue::entries()
+        let differing_defaults = catalogue::entries()
             .filter(|(name, review)| review.class == Class::Different && !self.main.is_set(name));
-        let subjects: BTreeSet<_> = active.map(|(_, review)| review.text).collect();
+        let subjects: BTreeSet<_> = differing_defaults.map(|(_, review)| review.text).collect();
         let what = format!(
             "ppswitch differs from the defaults of Postfix in these subjects: {}",
             Vec::from_iter(subjects).join(", ")

@@ -24,7 +24,7 @@ use crate::read::{
 /// A network with a shorter prefix is a large part of the Internet.
 const PREFIX_BITS_MIN: u8 = 7;
 /// A public network with a shorter prefix is the likely cause if the check finds an open relay.
-const SUSPECT_BITS: u8 = 16;
+const NARROWED_PREFIX_BITS_MIN: u8 = 16;
 /// Maximum length of a list that is written on one line.
 const LINE_BYTES_MAX: usize = 100;
 /// The prefix length of `::ffff:0:0/96`, the IPv4-mapped addresses.
@@ -80,7 +80,7 @@ impl Site<'_> {
     pub(super) fn define_address_classes(&mut self) {
         // The domain lists may refer to these tables.
         self.translate_tables(self.main, "virtual_alias_maps", Role::VirtualAliases);
-        let relay_subdomains = self.subdomains("relay_domains");
+        let relay_subdomains = self.subdomain_matching("relay_domains");
         let local = self.domain_list("mydestination", Subdomains::Never);
         let virtual_alias = self.domain_list("virtual_alias_domains", Subdomains::Never);
         let virtual_mailbox = self.domain_list("virtual_mailbox_domains", Subdomains::Never);
@@ -125,14 +125,18 @@ impl Site<'_> {
             self.report.attention(&parameters.origin("mynetworks_style"), what, advice);
         }
         let comment = "mynetworks (default): the machine itself";
+        // `@[]` stands for the node's own addresses.
         let body = r#" "127.0.0.1" "::1" "@[]""#;
         Some(format!("+{}", self.out.define(Kind::Hosts, "mynetworks", comment, body)))
     }
 
+    /// Defines the list of hosts in the parameter `name`. Returns `+NAME`, unless it is empty.
     pub(super) fn host_list(&mut self, parameters: Parameters<'_>, name: &str) -> Option<String> {
-        self.define_list(parameters, Kind::Hosts, name, self.subdomains(name))
+        self.define_list(parameters, Kind::Hosts, name, self.subdomain_matching(name))
     }
 
+    /// Defines the list of local parts in the parameter `name`. Returns `+NAME`, unless it is
+    /// empty.
     pub(super) fn local_parts(&mut self, name: &str) -> Option<String> {
         self.define_list(self.main, Kind::LocalParts, name, Subdomains::Never)
     }
@@ -142,12 +146,12 @@ impl Site<'_> {
         let is_public = !is_private(net.network()) || !is_private(net.broadcast());
         let prefix_bits_min = match self.corrections.relaying {
             Relaying::AsConfigured => PREFIX_BITS_MIN,
-            _ => SUSPECT_BITS,
+            _ => NARROWED_PREFIX_BITS_MIN,
         };
         is_public && net.prefix_len() < prefix_bits_min
     }
 
-    fn subdomains(&self, feature: &str) -> Subdomains {
+    fn subdomain_matching(&self, feature: &str) -> Subdomains {
         if self.matches_subdomains(feature) { Subdomains::Bare } else { Subdomains::Dotted }
     }
 
@@ -165,15 +169,17 @@ impl Site<'_> {
         let items = list::items(&text, &origin, self.directory, self.report);
         let has_exceptions = items.iter().any(|item| item.negated);
         for item in items {
-            let found: Vec<Member> = if item.is_table() {
+            let item_members: Vec<Member> = if item.is_table() {
                 self.table_member(&item, kind, name, subdomains).into_iter().collect()
             } else {
                 self.text_members(&item, kind, name, subdomains)
             };
-            for member in found {
+            for member in item_members {
                 let mut opposite =
                     members.iter().filter(|entry| entry.is_exception != item.negated);
-                if has_exceptions && opposite.any(|earlier| member.is_within(&earlier.member)) {
+                let is_shadowed =
+                    has_exceptions && opposite.any(|earlier| member.is_within(&earlier.member));
+                if is_shadowed {
                     let what = format!("{name}: an earlier item decides about {}", item.text);
                     let advice =
                         "It has no effect in Postfix, and was left out. Put exceptions first.";

@@ -1,9 +1,10 @@
 //! Translates the local delivery agent: the aliases and the other recipients of `mydestination`.
 //!
-//! Postfix checks a local recipient twice. Its SMTP server refuses those that `local_recipient_maps`
-//! does not list. Later its delivery agent tries the aliases, the Unix accounts, and a *fallback*
-//! such as `luser_relay`. The first check becomes routers with `verify-only`, and the second
-//! ordinary ones. ppswitch writes to no mailboxes, so the mail of accounts is deferred.
+//! Postfix checks a local recipient twice. Its SMTP server refuses those that
+//! `local_recipient_maps` does not list. Later its delivery agent tries the aliases, the Unix
+//! accounts, and a *fallback* such as `luser_relay`. The first check becomes routers with
+//! `verify-only`, and the second ordinary ones. ppswitch writes to no mailboxes, so the mail of
+//! accounts is deferred.
 
 use super::{
     accounts::{ALWAYS_LISTED, Mailboxes},
@@ -15,7 +16,7 @@ use super::{
 use crate::read::table::{TableError, type_and_name};
 
 /// The parameters that only the local delivery agent uses.
-const PARAMETERS: [&str; 6] = [
+const LOCAL_AGENT_PARAMETERS: [&str; 6] = [
     "alias_maps",
     "local_recipient_maps",
     "local_transport",
@@ -48,8 +49,9 @@ struct LocalDelivery {
     accounts: Option<String>,
     /// The first of the [`FALLBACKS`] that is set.
     fallback: Option<&'static str>,
-    /// Whether the routers for deliveries know exactly the recipients that Postfix accepts.
-    is_exact: bool,
+    /// Whether the SMTP server checks recipients against exactly the tables of aliases, and there
+    /// are neither accounts nor a fallback. The routers for deliveries can then do that check too.
+    accepts_only_aliases: bool,
     /// The option with the reply to an unknown user.
     message: String,
 }
@@ -65,7 +67,7 @@ impl Site<'_> {
             );
         }
         let Some(domains) = self.classes.local.clone() else {
-            return self.report_unused(&PARAMETERS, "mydestination is empty");
+            return self.report_unused(&LOCAL_AGENT_PARAMETERS, "mydestination is empty");
         };
         let conditions = property("domains", &domains);
         let class =
@@ -81,8 +83,9 @@ impl Site<'_> {
         let uses_local_agent = agent.is_some_and(|agent| agent.program == "local");
 
         let (aliases, has_all_aliases) = self.local_tables("alias_maps", Role::LocalAliases);
-        let (mut listed, has_all_listed) = self.local_tables("local_recipient_maps", Role::Members);
-        if !has_all_aliases || !has_all_listed {
+        let (mut recipient_tables, has_all_recipient_tables) =
+            self.local_tables("local_recipient_maps", Role::Members);
+        if !has_all_aliases || !has_all_recipient_tables {
             let router = self.deferring_router("local_unfinished", class.conditions, UNFINISHED);
             let comment = "TODO: a table of alias_maps or local_recipient_maps is missing or unfinished. Correct it, and remove this router.";
             self.out.routers.push(commented(comment, &router));
@@ -94,7 +97,7 @@ impl Site<'_> {
             None
         };
         let has_mailboxes = uses_local_agent && fallback != Some("mailbox_transport");
-        let lists_only_aliases = listed.iter().all(|table| aliases.contains(table));
+        let lists_only_aliases = recipient_tables.iter().all(|table| aliases.contains(table));
         let accounts = self.accounts_table(Mailboxes {
             exist: has_mailboxes,
             have_fallback: fallback.is_some(),
@@ -102,21 +105,23 @@ impl Site<'_> {
         });
 
         let checks_recipients = !self.main.text("local_recipient_maps").is_empty();
-        let is_exact = uses_local_agent
+        let accepts_only_aliases = uses_local_agent
             && checks_recipients
             && lists_only_aliases
-            && aliases.iter().all(|table| listed.contains(table))
+            && aliases.iter().all(|table| recipient_tables.contains(table))
             && accounts.is_none()
             && fallback.is_none();
         if let Some(accounts) = &accounts
             && self.lists_accounts()
         {
-            listed.push(accounts.clone());
+            recipient_tables.push(accounts.clone());
         }
         let message =
             self.unknown_user_message("unknown_local_recipient_reject_code", "local recipient");
-        if checks_recipients && !(is_exact && self.main.text("transport_maps").is_empty()) {
-            self.refuse_unlisted_local_users(class, &listed, &message);
+        if checks_recipients
+            && !(accepts_only_aliases && self.main.text("transport_maps").is_empty())
+        {
+            self.refuse_unlisted_local_users(class, &recipient_tables, &message);
         }
         LocalDelivery {
             uses_local_agent,
@@ -124,7 +129,7 @@ impl Site<'_> {
             aliases,
             accounts,
             fallback,
-            is_exact,
+            accepts_only_aliases,
             message,
         }
     }
@@ -155,7 +160,7 @@ impl Site<'_> {
 
     /// Adds the routers for the users that have neither an alias nor an account.
     fn add_fallback_routers(&mut self, class: AddressClass<'_>, delivery: &LocalDelivery) {
-        let LocalDelivery { fallback, is_exact, ref message, .. } = *delivery;
+        let LocalDelivery { fallback, accepts_only_aliases, ref message, .. } = *delivery;
         let conditions = class.conditions;
         if let Some(parameter) = fallback.filter(|name| *name != "luser_relay") {
             self.report_unused(&["luser_relay"], "all other mail goes to a transport");
@@ -165,7 +170,7 @@ impl Site<'_> {
                 ..class
             });
         }
-        if !is_exact {
+        if !accepts_only_aliases {
             let comment = "Postfix finds out only after it has accepted the message that no account has this name.";
             let router = format!("accept \"local_accepted\"{conditions} verify-only=#true");
             self.out.routers.push(commented(comment, &router));
@@ -173,7 +178,7 @@ impl Site<'_> {
         if fallback.is_some() {
             self.translate_luser_relay(conditions);
         } else {
-            self.discard_unaliased_roles(conditions, is_exact);
+            self.discard_unaliased_roles(conditions, accepts_only_aliases);
         }
         self.out.routers.push(format!("fail \"unknown_user\"{conditions}{message}"));
     }
@@ -187,6 +192,8 @@ impl Site<'_> {
         self.out.routers.push(commented(comment, &router));
     }
 
+    /// Adds the router that refuses the local recipients that `tables` lack, apart from role
+    /// addresses such as `postmaster`, which Postfix always accepts.
     fn refuse_unlisted_local_users(
         &mut self,
         class: AddressClass<'_>,
@@ -194,8 +201,8 @@ impl Site<'_> {
         message: &str,
     ) {
         let name = "local_recipient_maps";
-        let others = ALWAYS_LISTED.map(|local_part| format!("!{local_part}")).join(" ");
-        let conditions = format!("{}{}", class.conditions, property("local-parts", &others));
+        let exemptions = ALWAYS_LISTED.map(|local_part| format!("!{local_part}")).join(" ");
+        let conditions = format!("{}{}", class.conditions, property("local-parts", &exemptions));
         if tables.is_empty() {
             let router = format!("fail \"local_unlisted\"{conditions} verify-only=#true{message}");
             return self.add_router(name, &router);
@@ -212,13 +219,13 @@ impl Site<'_> {
     fn local_tables(&mut self, name: &str, role: Role) -> (Vec<String>, bool) {
         let origin = self.main.origin(name);
         let mut tables = Vec::new();
-        let mut complete = true;
+        let mut are_all_usable = true;
         for spec in self.main.words(name) {
             if role == Role::LocalAliases && matches!(type_and_name(&spec).0, "regexp" | "pcre") {
                 let what = format!("the patterns of {name} see only the local part in Postfix");
                 let advice = "Mail for mydestination is deferred. Adapt the patterns in the imported table to whole addresses.";
                 self.report.attention(&origin, &what, advice);
-                complete = false;
+                are_all_usable = false;
             }
             match self.translate_table(&spec, role, name, &origin) {
                 Ok(table) => tables.push(table),
@@ -233,31 +240,32 @@ impl Site<'_> {
                 Err(error) => {
                     let advice = format!("Mail for mydestination is deferred. {}", error.advice());
                     self.report.attention(&origin, &describe_missing(name, &spec, &error), &advice);
-                    complete = false;
+                    are_all_usable = false;
                 }
             }
         }
-        (tables, complete)
+        (tables, are_all_usable)
     }
 
     /// Returns the option that keeps local targets from the virtual aliases, which Postfix applies
     /// only before its local delivery agent gets the mail.
-    fn skipping_virtual_aliases(&mut self) -> String {
+    fn skip_virtual_aliases_option(&mut self) -> String {
         let tables = self.translate_tables(self.main, "virtual_alias_maps", Role::VirtualAliases);
         property("targets-skip", if tables.is_empty() { "" } else { VIRTUAL_ALIASES })
     }
 
-    /// Returns the condition that removes the extension from `{local_part}`. It is empty if addresses
-    /// have no extensions.
-    fn extension(&self) -> String {
+    /// Returns the condition that removes the extension from `{local_part}`. It is empty if
+    /// addresses have no extensions.
+    fn extension_condition(&self) -> String {
         let delimiters = self.main.text("recipient_delimiter");
         let suffixes: Vec<_> =
             delimiters.chars().map(|delimiter| format!("{delimiter}*")).collect();
         property("local-part-suffix", &suffixes.join(" "))
     }
 
-    fn optional_extension(&self) -> String {
-        let extension = self.extension();
+    /// Returns a condition that removes the extension, but also matches addresses without one.
+    fn optional_extension_condition(&self) -> String {
+        let extension = self.extension_condition();
         if extension.is_empty() { extension } else { extension + " affix-optional=#true" }
     }
 
@@ -271,20 +279,22 @@ impl Site<'_> {
             "{}{} verify-targets=#false{}",
             property("tables", &tables),
             self.keep_suffix("alias"),
-            self.skipping_virtual_aliases()
+            self.skip_virtual_aliases_option()
         );
         if self.main.is_yes("owner_request_special") && self.has_alias_owners() {
-            let owned =
+            let owner_options =
                 property("lookup", &format!("{{search:exact:{tables}:owner-{{local_part}}}}"))
                     + &property("errors-to", "owner-{local_part}@{qualify_domain}");
-            let router = format!("aliases \"owned_aliases\"{conditions}{options} \\\n   {owned}");
+            let router =
+                format!("aliases \"owned_aliases\"{conditions}{options} \\\n   {owner_options}");
             let comment = "The bounces of an alias NAME go to owner-NAME, if that exists.";
             self.out.routers.push(commented(comment, &router));
-            let extension = self.extension();
+            let extension = self.extension_condition();
             if !extension.is_empty() {
-                let whole = quoted(&format!("!{{search:exact:{tables}:{{local_part}}{{suffix}}}}"));
+                let no_alias_with_extension =
+                    quoted(&format!("!{{search:exact:{tables}:{{local_part}}{{suffix}}}}"));
                 self.out.routers.push(format!(
-                    "aliases \"owned_extensions\"{conditions}{options}{extension} \\\n   {owned} {{ lookup {whole}; }}"
+                    "aliases \"owned_extensions\"{conditions}{options}{extension} \\\n   {owner_options} {{ lookup {no_alias_with_extension}; }}"
                 ));
             }
         }
@@ -292,9 +302,10 @@ impl Site<'_> {
     }
 
     /// Discards the mail for the addresses that Postfix accepts although they have no alias.
-    fn discard_unaliased_roles(&mut self, conditions: &str, is_exact: bool) {
+    fn discard_unaliased_roles(&mut self, conditions: &str, accepts_only_aliases: bool) {
         // The SMTP server accepts these with an extension only if it accepts unknown users.
-        let extension = if is_exact { String::new() } else { self.optional_extension() };
+        let extension =
+            if accepts_only_aliases { String::new() } else { self.optional_extension_condition() };
         let names = property("local-parts", &ALWAYS_LISTED.join(" "));
         if !extension.is_empty() && self.roles_with_delimiter().is_some() {
             self.out.routers.push(format!("discard \"no_mailer_daemon\"{conditions}{names}"));
@@ -321,8 +332,9 @@ impl Site<'_> {
             );
         }
 
-        let extension = if to.contains('{') { self.optional_extension() } else { String::new() };
-        let options = property("to", &to) + &self.skipping_virtual_aliases();
+        let extension =
+            if to.contains('{') { self.optional_extension_condition() } else { String::new() };
+        let options = property("to", &to) + &self.skip_virtual_aliases_option();
         if let Some(roles) = self.roles_with_delimiter()
             && !extension.is_empty()
         {

@@ -42,11 +42,12 @@ const SIGNS_OF_USERS: [&str; 8] = [
     "smtpd_sender_login_maps",
 ];
 
-const USUAL_SOCKET: &str = "/run/saslauthd/mux";
+const DEFAULT_SASLAUTHD_SOCKET: &str = "/run/saslauthd/mux";
 
 impl Site<'_> {
     /// Adds the option for the password server of an SMTP server. A policy can have only one.
     pub(super) fn translate_login_server(&mut self, parameters: Parameters<'_>) {
+        // These are read before the early return, so that they are not reported as untranslated.
         let kind = parameters.text("smtpd_sasl_type");
         let path = parameters.text("smtpd_sasl_path");
         if !parameters.is_yes("smtpd_sasl_auth_enable") {
@@ -57,7 +58,7 @@ impl Site<'_> {
             let server = self.server_address(&path, &parameters.origin("smtpd_sasl_path"));
             Some(format!("dovecot_auth {}", quoted(&server)))
         } else {
-            self.saslauthd(parameters, &path, &origin)
+            self.saslauthd_options(parameters, &path, &origin)
         };
         let Some(statement) = statement else { return };
 
@@ -78,7 +79,8 @@ impl Site<'_> {
         }
     }
 
-    /// Reports Cyrus SASL without a file `NAME.conf`, which then looks for users in its own database.
+    /// Reports Cyrus SASL without a file `NAME.conf`, which then looks for users in its own
+    /// database.
     fn report_unconfigured_cyrus(&self, name: &str, origin: &Origin) {
         if self.expects_users()
             || CYRUS_FOLDERS
@@ -106,10 +108,16 @@ impl Site<'_> {
     }
 
     /// Returns the options for saslauthd, if the file `NAME.conf` of Cyrus SASL asks for it.
-    fn saslauthd(&self, parameters: Parameters<'_>, name: &str, origin: &Origin) -> Option<String> {
-        let own = parameters.text("cyrus_sasl_config_path");
+    fn saslauthd_options(
+        &self,
+        parameters: Parameters<'_>,
+        name: &str,
+        origin: &Origin,
+    ) -> Option<String> {
+        let configured_folders = parameters.text("cyrus_sasl_config_path");
         let realm = parameters.text("smtpd_sasl_local_domain");
-        let mut folders = own.split(':').filter(|folder| !folder.is_empty()).chain(CYRUS_FOLDERS);
+        let mut folders =
+            configured_folders.split(':').filter(|folder| !folder.is_empty()).chain(CYRUS_FOLDERS);
         let file = folders
             .find_map(|folder| source::open(self.directory, &format!("{folder}/{name}.conf")).ok());
         let Some(file) = file else {
@@ -128,16 +136,16 @@ impl Site<'_> {
 
         let mechanisms =
             cyrus_setting(&file.text, "mech_list").unwrap_or_default().to_ascii_uppercase();
-        for other in
+        for mechanism in
             mechanisms.split_whitespace().filter(|name| !matches!(*name, "PLAIN" | "LOGIN"))
         {
-            let what = format!("the mechanism {other} is not offered any more");
+            let what = format!("the mechanism {mechanism} is not offered any more");
             self.report.attention(origin, &what, "Check that all clients can use PLAIN or LOGIN.");
         }
 
         let socket = cyrus_setting(&file.text, "saslauthd_path")
             .filter(|path| path.starts_with('/'))
-            .unwrap_or(USUAL_SOCKET);
+            .unwrap_or(DEFAULT_SASLAUTHD_SOCKET);
         let what = format!("passwords are checked by saslauthd at {socket}");
         let advice = "Run it there on each node, outside the chroot of Postfix, and let ppswd use its socket.";
         self.report.note(origin, &what, advice);

@@ -6,7 +6,8 @@ use crate::{read::source::base_name, report::Origin};
 const ADVICE: &str = "Put the file there on each node, readable only by ppswd.";
 
 impl Site<'_> {
-    /// Returns the path on the nodes for a file that a parameter names.
+    /// Returns the path on the nodes for a file that a parameter names. When importing from a copy
+    /// of the configuration, a readable file is added to the output. Any other keeps its path.
     pub(super) fn node_file(&mut self, parameter: &str, origin: &Origin, path: &str) -> String {
         if !self.directory.is_original()
             && let Ok((_, content)) = self.directory.read(path)
@@ -27,6 +28,7 @@ impl Site<'_> {
         content: Vec<u8>,
     ) -> String {
         let files = &mut self.out.node_files;
+        // A name is reused if its file has the same content.
         let name = unused_name(name, "", |name| files.get(name).is_some_and(|old| *old != content));
         let path = format!("{}/{name}", self.choices.node_directory.trim_end_matches('/'));
         files.insert(name, content);

@@ -9,7 +9,7 @@ use crate::read::{parameters::Parameters, source};
 /// The size limit that stands for no limit.
 const SIZE_UNLIMITED: &str = "1G";
 /// The longest time between two attempts that a retry rule allows, in seconds.
-const INTERVAL_MAX: u64 = 86_400;
+const INTERVAL_SECONDS_MAX: u64 = 86_400;
 /// The number of sessions that stands for no limit.
 const SESSIONS_UNLIMITED: u64 = 10_000;
 
@@ -25,8 +25,8 @@ impl Site<'_> {
     pub(super) fn translate_options(&mut self) {
         self.translate_names();
         self.translate_limits();
-        let literals = "Postfix delivers to addresses such as user@[192.0.2.1].";
-        self.out.options.push(commented(literals, "allow_domain_literals #true"));
+        let comment = "Postfix delivers to addresses such as user@[192.0.2.1].";
+        self.out.options.push(commented(comment, "allow_domain_literals #true"));
         self.translate_lifetimes();
         self.translate_soft_bounce();
         self.review_notify_classes();
@@ -74,6 +74,7 @@ impl Site<'_> {
         }
     }
 
+    /// Reports the notices to the postmaster that ppswitch does not send.
     fn review_notify_classes(&self) {
         let main = self.main;
         for class in ["bounce", "2bounce", "delay"] {
@@ -121,17 +122,18 @@ impl Site<'_> {
     /// for failed bounces and delay warnings.
     fn translate_lifetimes(&mut self) {
         let main = self.main;
-        let shortest = main.seconds("minimal_backoff_time").clamp(1, INTERVAL_MAX);
-        let longest = main.seconds("maximal_backoff_time").clamp(shortest, INTERVAL_MAX);
-        let lifetime = main.seconds("maximal_queue_lifetime").max(shortest);
+        let backoff_min = main.seconds("minimal_backoff_time").clamp(1, INTERVAL_SECONDS_MAX);
+        let backoff_max =
+            main.seconds("maximal_backoff_time").clamp(backoff_min, INTERVAL_SECONDS_MAX);
+        let lifetime = main.seconds("maximal_queue_lifetime").max(backoff_min);
 
         // The intervals first double (`G,until,first interval,factor`), and are then fixed
         // (`F,until,interval`).
         let mut steps = Vec::new();
-        if shortest < longest && longest < lifetime {
-            steps.push(format!("G,{},{},2", duration(longest), duration(shortest)));
+        if backoff_min < backoff_max && backoff_max < lifetime {
+            steps.push(format!("G,{},{},2", duration(backoff_max), duration(backoff_min)));
         }
-        let interval = if longest < lifetime { longest } else { shortest };
+        let interval = if backoff_max < lifetime { backoff_max } else { backoff_min };
         steps.push(format!("F,{},{}", duration(lifetime), duration(interval)));
         let comment = format!("{} and the backoff times", cite(main, "maximal_queue_lifetime"));
         self.out.retry.push(commented(&comment, &format!("rule {}", quoted(&steps.join("; ")))));
@@ -142,8 +144,10 @@ impl Site<'_> {
             0 => {
                 let comment =
                     "delay_warning_time is 0: no message waits long enough for a warning.";
-                let never = duration(lifetime.saturating_add(INTERVAL_MAX));
-                self.out.options.push(commented(comment, &format!("delay_warning \"{never}\"")));
+                let beyond_lifetime = duration(lifetime.saturating_add(INTERVAL_SECONDS_MAX));
+                self.out
+                    .options
+                    .push(commented(comment, &format!("delay_warning \"{beyond_lifetime}\"")));
             }
             time => {
                 let statement = format!("delay_warning \"{}\"", duration(time));
@@ -153,6 +157,7 @@ impl Site<'_> {
     }
 }
 
+/// Returns `message_size_limit` as a size in the policy, such as `10M`.
 pub(super) fn size_limit(parameters: Parameters<'_>) -> String {
     match parameters.number("message_size_limit") {
         0 => SIZE_UNLIMITED.to_owned(),

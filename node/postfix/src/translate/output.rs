@@ -95,39 +95,39 @@ impl Output {
         comment: &str,
         body: &str,
     ) -> String {
-        if let Some(old) = self
+        if let Some(existing) = self
             .namespace(kind)
-            .find(|old| old.requested_name == requested_name && old.body == body)
+            .find(|existing| existing.requested_name == requested_name && existing.body == body)
         {
-            return old.name.clone();
+            return existing.name.clone();
         }
 
         let name = unused_name(&safe_name(requested_name), "", |name| self.is_taken(kind, name));
-        let [requested_name, comment, body] = [requested_name, comment, body].map(str::to_owned);
         self.definitions.push(Definition {
             kind,
-            requested_name,
+            requested_name: requested_name.to_owned(),
             name: name.clone(),
-            comment,
-            body,
+            comment: comment.to_owned(),
+            body: body.to_owned(),
         });
         name
     }
 
     /// Returns the definitions whose names must differ from that of a new one of this kind.
     fn namespace(&self, kind: Kind) -> impl Iterator<Item = &Definition> {
-        self.definitions.iter().filter(move |old| old.kind.keyword() == kind.keyword())
+        self.definitions.iter().filter(move |existing| existing.kind.keyword() == kind.keyword())
     }
 
     fn is_taken(&self, kind: Kind, name: &str) -> bool {
         // The ACL `local` is reserved for the mail of programs on the nodes.
         let is_reserved = kind == Kind::Acl && name == "local";
-        is_reserved || self.namespace(kind).any(|old| old.name == name)
+        is_reserved || self.namespace(kind).any(|existing| existing.name == name)
     }
 
     /// Reserves a file for a table, and returns its path.
     pub(super) fn new_table(&mut self, folder: &str, stem: &str, extension: &str) -> String {
         let path = unused_name(&format!("{folder}/{}", safe_name(stem)), extension, |path| {
+            // The policy gives the table `addrparams` a special meaning.
             path == "tables/addrparams" || self.tables.contains_key(path)
         });
         self.tables.insert(path.clone(), Vec::new());
@@ -143,7 +143,9 @@ impl Output {
 
     /// Whether a text occurs in an ACL for restrictions.
     pub(super) fn mentions(&self, text: &str) -> bool {
-        self.definitions.iter().any(|one| one.kind == Kind::Acl && one.body.contains(text))
+        self.definitions
+            .iter()
+            .any(|definition| definition.kind == Kind::Acl && definition.body.contains(text))
     }
 
     /// Finds the entry that a line of a translated table came from.
@@ -153,6 +155,7 @@ impl Output {
         entry_index.map(|index| (path.clone(), index))
     }
 
+    /// Returns the contents of the policy and of its tables, by their paths.
     pub(crate) fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let mut files = BTreeMap::new();
         for (path, lines) in &self.tables {
@@ -213,6 +216,7 @@ pub(super) fn table_name(path: &str) -> &str {
     path.strip_prefix("tables/").unwrap_or(path)
 }
 
+/// Returns the path of a table in the policy directory. This reverses [`table_name`].
 pub(super) fn table_path(name: &str) -> String {
     if name.contains('/') { name.to_owned() } else { format!("tables/{name}") }
 }
@@ -236,7 +240,7 @@ pub(super) fn safe_name(text: &str) -> String {
     }
 }
 
-/// Writes a string of KDL.
+/// Writes a string of KDL. It is a raw string, `#"…"#`, where that avoids escapes.
 pub(super) fn quoted(text: &str) -> String {
     let text = printable(text);
     if text.contains(['"', '\\']) && !text.contains("\"#") && !text.starts_with('"') {
@@ -311,7 +315,8 @@ pub(super) fn duration(seconds: u64) -> String {
     format!("{seconds}s")
 }
 
-/// Writes a rule that refuses with a reply code, which decides its verb, and a status such as `7.1`.
+/// Writes a rule that refuses with a reply code, which decides its verb, and a status such as
+/// `7.1`.
 pub(super) fn refusal(code: u64, status: &str, conditions: &str, text: &str) -> String {
     let (verb, class) = if code >= 500 { ("deny", 5) } else { ("defer", 4) };
     format!("{verb}{conditions} code=\"{code} {class}.{status}\" message={}", quoted(text))

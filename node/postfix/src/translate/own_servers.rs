@@ -1,4 +1,5 @@
-//! Recognizes a next hop that is an SMTP server of the same Postfix. A node never sends mail to itself.
+//! Recognizes a next hop that is an SMTP server of the same Postfix. A node never sends mail to
+//! itself.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -16,7 +17,7 @@ use crate::{
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The subjects of the lists `smtpd_*_restrictions`.
-const RESTRICTIONS: [&str; 7] =
+const RESTRICTION_SUBJECTS: [&str; 7] =
     ["client", "helo", "sender", "relay", "recipient", "data", "end_of_data"];
 
 /// Returns the address of a host, if that is known without the DNS.
@@ -33,7 +34,7 @@ fn permits_itself(server: Parameters<'_>) -> bool {
     let networks = server.words("mynetworks");
     let mut networks = networks.iter().filter_map(|word| cidr::network(word));
     let is_trusted = !server.is_set("mynetworks") || networks.any(|net| net.contains(&LOOPBACK));
-    RESTRICTIONS.iter().all(|subject| {
+    RESTRICTION_SUBJECTS.iter().all(|subject| {
         let list = server.words(&format!("smtpd_{subject}_restrictions"));
         match list.iter().map(String::as_str).find(|word| *word != "reject_unauth_pipelining") {
             None | Some("permit") => true,
@@ -63,7 +64,8 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// Whether a service that is bound to `bound`, which may be empty, gets the connections to `host`.
+    /// Whether a service that is bound to `bound`, which may be empty, gets the connections to
+    /// `host`.
     fn listens_at(&self, bound: &str, host: &str) -> bool {
         let interfaces = self.main.peek("inet_interfaces");
         let own_name = self.main.text("myhostname");
@@ -72,10 +74,13 @@ impl<'a> Site<'a> {
         let address = address_of(host);
         let is_loopback = address.is_some_and(|address| address.is_loopback());
         words(&interfaces).into_iter().any(|interface| match address_of(interface) {
-            Some(own) if !own.is_unspecified() => address == Some(own),
+            Some(interface_address) if !interface_address.is_unspecified() => {
+                address == Some(interface_address)
+            }
             None if interface == "loopback-only" => address == Some(LOOPBACK),
             // A name without brackets stands for its MX hosts.
             None if interface != "all" => host.eq_ignore_ascii_case(&format!("[{interface}]")),
+            // The service listens on all interfaces.
             _ => is_loopback || host.eq_ignore_ascii_case(&format!("[{own_name}]")),
         })
     }
@@ -92,11 +97,11 @@ impl<'a> Site<'a> {
 
         let client = self.main.with(&agent.overrides);
         let (host, port) = hop.rsplit_once(':').unwrap_or_default();
-        let changes = ["smtp_header_checks", "smtp_body_checks", "smtp_generic_maps"];
+        let rewriting_parameters = ["smtp_header_checks", "smtp_body_checks", "smtp_generic_maps"];
         // On port 25, Postfix recognizes itself and bounces the mail.
         port_number(port).is_some_and(|port| port != SMTP_PORT)
             && address_of(host) == Some(LOOPBACK)
-            && changes.iter().all(|name| client.peek(name).is_empty())
+            && rewriting_parameters.iter().all(|name| client.peek(name).is_empty())
             && service.program == "smtpd"
             && self.is_transparent(self.main.with(&service.overrides))
     }
@@ -109,9 +114,10 @@ impl<'a> Site<'a> {
             && checks.iter().any(|name| !cleanup.text(name).is_empty());
         let has_milters = !server.has_word("receive_override_options", "no_milters")
             && !server.text("smtpd_milters").is_empty();
-        let skipping =
+        let servers_skipping_aliases =
             self.smtp_servers().into_iter().filter(|other| skips_aliases(*other)).count();
-        let loses_aliases = skips_aliases(server) && skipping > 1;
+        // If the server that first accepted the mail skips the aliases too, they never apply.
+        let loses_aliases = skips_aliases(server) && servers_skipping_aliases > 1;
         let needs_tls = server.keyword("smtpd_tls_security_level") == "encrypt"
             || server.is_yes("smtpd_tls_wrappermode");
 

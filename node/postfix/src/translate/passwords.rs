@@ -41,9 +41,9 @@ impl Site<'_> {
         if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) {
             return None;
         }
-        let mechanism = self.mechanism(parameters, protocol);
-        let maps = format!("{protocol}_sasl_password_maps");
-        let path = mechanism.and_then(|_| self.password_file(parameters, &maps));
+        let mechanism = self.auth_mechanism(parameters, protocol);
+        let parameter = format!("{protocol}_sasl_password_maps");
+        let path = mechanism.and_then(|_| self.password_file(parameters, &parameter));
         let options = property("auth", mechanism.unwrap_or("plain"))
             + &property("auth-credentials-file", path.as_deref().unwrap_or(MISSING_FILE));
         let by_sender = parameters.is_yes(&format!("{protocol}_sender_dependent_authentication"));
@@ -51,12 +51,14 @@ impl Site<'_> {
     }
 
     /// Returns the value of `auth`, unless Postfix would not send the password itself.
-    fn mechanism(&self, parameters: Parameters<'_>, protocol: &str) -> Option<&'static str> {
+    fn auth_mechanism(&self, parameters: Parameters<'_>, protocol: &str) -> Option<&'static str> {
         let security = format!("{protocol}_sasl_tls_security_options");
-        let is_chosen = parameters.is_set(&security)
+        let has_security_options = parameters.is_set(&security)
             || parameters.is_set(&format!("{protocol}_sasl_security_options"));
         let options = parameters.words(&security);
-        if is_chosen && options.iter().any(|option| !option.eq_ignore_ascii_case("noanonymous")) {
+        if has_security_options
+            && options.iter().any(|option| !option.eq_ignore_ascii_case("noanonymous"))
+        {
             let what =
                 format!("{security} excludes PLAIN and LOGIN, which ppswitch uses within TLS");
             let advice = "Mail waits. If they will do, set it to noanonymous, and import again.";
@@ -67,10 +69,10 @@ impl Site<'_> {
         let name = format!("{protocol}_sasl_mechanism_filter");
         let text = parameters.text(&name).to_ascii_lowercase();
         let filter = words(&text);
-        let has_tokens = filter.iter().any(|word| matches!(*word, "xoauth2" | "oauthbearer"));
+        let uses_oauth = filter.iter().any(|word| matches!(*word, "xoauth2" | "oauthbearer"));
         let allowed = ["plain", "login"].into_iter().find(|mechanism| allows(&filter, mechanism));
-        if allowed.is_none() || has_tokens {
-            let advice = if has_tokens {
+        if allowed.is_none() || uses_oauth {
+            let advice = if uses_oauth {
                 "Mail waits. Give the transport auth=\"xoauth2\" and a grant (docs/guides/microsoft-365-and-google-workspace.md)."
             } else {
                 "Mail waits. Allow plain or login, and import again."
@@ -86,33 +88,38 @@ impl Site<'_> {
     }
 
     /// Joins the tables of passwords, and returns the path of the result on the nodes.
-    fn password_file(&mut self, parameters: Parameters<'_>, maps: &str) -> Option<String> {
-        let origin = parameters.origin(maps);
-        let specs = parameters.words(maps);
+    fn password_file(&mut self, parameters: Parameters<'_>, parameter: &str) -> Option<String> {
+        let origin = parameters.origin(parameter);
+        let specs = parameters.words(parameter);
         let mut text = String::new();
         for spec in &specs {
-            match self.passwords(spec, &origin) {
+            match self.read_password_table(spec, &origin) {
                 Ok(lines) => text.extend([lines.trim_end(), "\n"]),
-                Err(why) => {
+                Err(error) => {
                     let advice = format!(
                         "Mail waits until each node has {MISSING_FILE} with lines of the form `HOST USER:PASSWORD`."
                     );
-                    self.report.attention(&origin, &format!("{maps}: {why}"), &advice);
+                    self.report.attention(&origin, &format!("{parameter}: {error}"), &advice);
                     return None;
                 }
             }
         }
+        // A single file needs no joining, so the nodes can use it as it is.
         if let [spec] = &specs[..]
             && let (kind, path) = type_and_name(spec)
             && INDEXED.contains(&kind)
         {
-            return Some(self.node_file(maps, &origin, path));
+            return Some(self.node_file(parameter, &origin, path));
         }
-        Some(self.new_node_file(maps, &origin, "sasl_passwd", text.into_bytes()))
+        Some(self.new_node_file(parameter, &origin, "sasl_passwd", text.into_bytes()))
     }
 
     /// Returns a table in the format of `auth-credentials-file`.
-    fn passwords(&self, spec: &str, origin: &Origin) -> Result<String, PasswordTableError> {
+    fn read_password_table(
+        &self,
+        spec: &str,
+        origin: &Origin,
+    ) -> Result<String, PasswordTableError> {
         let mut file_name = None;
         let text = match type_and_name(spec) {
             // Without a type, the word may be the rest of a password that contains a comma.
@@ -137,10 +144,17 @@ impl Site<'_> {
             _ => return Err(PasswordTableError::UnsupportedType),
         };
 
-        for line in logical_lines(&text).iter().filter(|line| !line.is_comment()) {
+        self.report_malformed_passwords(&text, file_name.as_deref(), origin);
+        Ok(text)
+    }
+
+    /// Reports the entries that lack `USER:PASSWORD`. Without a file, they are reported at
+    /// `origin`.
+    fn report_malformed_passwords(&self, text: &str, file_name: Option<&str>, origin: &Origin) {
+        for line in logical_lines(text).iter().filter(|line| !line.is_comment()) {
             let (_, credentials) = first_word(&line.text);
             if credentials.split_once(':').is_none_or(|(user, _)| user.is_empty()) {
-                let place = match &file_name {
+                let place = match file_name {
                     Some(name) => Origin::new(name, line.number),
                     None => origin.clone(),
                 };
@@ -153,7 +167,6 @@ impl Site<'_> {
                 );
             }
         }
-        Ok(text)
     }
 }
 

@@ -26,7 +26,7 @@ const MACROS: [(&str, &str); 7] = [
 const TEMPORARY_ERRORS: &str = "71 75";
 
 /// Whether a program gets the same message and the same arguments as from Postfix.
-fn is_exact(attributes: &[String], command: &[String]) -> bool {
+fn has_same_input(attributes: &[String], command: &[String]) -> bool {
     let has_plain_attributes =
         attributes.iter().all(|word| word.starts_with("user=") || word == "flags=");
     let has_other_macros = command.iter().any(|word| word.contains('$') && !is_recipient(word));
@@ -58,13 +58,13 @@ impl Site<'_> {
     /// Defines the transport for a `pipe` service with this next hop, which may be empty.
     pub(super) fn define_pipe(&mut self, service: &Service, hop: &str) -> Target {
         let arguments = &service.arguments;
-        let start = arguments.iter().position(|word| word.starts_with("argv="));
-        let (attributes, command) = arguments.split_at(start.unwrap_or(arguments.len()));
-        let is_exact = is_exact(attributes, command);
+        let command_start = arguments.iter().position(|word| word.starts_with("argv="));
+        let (attributes, command) = arguments.split_at(command_start.unwrap_or(arguments.len()));
+        let has_same_input = has_same_input(attributes, command);
 
         let words: Vec<_> = command.iter().map(|word| translate_word(word, hop)).collect();
-        let command = words.join(" ");
-        if !command.starts_with('/') || command.contains('$') {
+        let command_line = words.join(" ");
+        if !command_line.starts_with('/') || command_line.contains('$') {
             let what = format!(
                 "the command of {} has no full path, or a macro without an equivalent",
                 service.name
@@ -76,8 +76,8 @@ impl Site<'_> {
         }
 
         // The command can be translated. Report how it will behave differently.
-        let program = command.split(' ').next().unwrap_or_default();
-        if is_exact {
+        let program = command_line.split(' ').next().unwrap_or_default();
+        if has_same_input {
             let what = format!("the transport {} runs {program}", service.name);
             self.report.note(
                 &service.origin,
@@ -108,7 +108,7 @@ impl Site<'_> {
         self.report.need(&format!(
             "The program {program}, and the user {user}, who must be in `pipe_users` in ppswd.toml."
         ));
-        let options = property("command", &command)
+        let options = property("command", &command_line)
             + &property("user", user)
             + &property("temp-errors", TEMPORARY_ERRORS);
         let name =

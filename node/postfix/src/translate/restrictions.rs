@@ -6,8 +6,8 @@
 //! session or envelope, or a *restriction class*: a named list, which becomes an ACL of its own.
 //! Anything else is reported, and normally replaced by a rule that defers the mail.
 //!
-//! Rules are handled as text in the policy language. The tables of restrictions below end with the
-//! first [`Step`] at which each can work.
+//! Rules are handled as text in the policy language. A [`Step`] in the constants below is the
+//! first one at which that restriction can work.
 
 use super::{
     effects::is_about_absent_certificates,
@@ -131,7 +131,7 @@ pub(super) struct Context<'c> {
 impl Context<'_> {
     /// Whether a restriction that needs the facts of `step` can do anything. Facts remain known in
     /// later steps, except for the recipient, of which a message may have several.
-    fn knows(self, step: Step) -> bool {
+    fn has_facts_of(self, step: Step) -> bool {
         step <= self.step && (step != Step::Rcpt || self.step == Step::Rcpt)
     }
 
@@ -161,28 +161,30 @@ impl Site<'_> {
                 break;
             }
 
-            let warns = word.eq_ignore_ascii_case("warn_if_reject");
-            if warns {
+            let only_warns = word.eq_ignore_ascii_case("warn_if_reject");
+            if only_warns {
                 word = rest.next().unwrap_or(word);
             }
-            if warns && word.eq_ignore_ascii_case("reject_unauth_pipelining") {
+            if only_warns && word.eq_ignore_ascii_case("reject_unauth_pipelining") {
                 rules.push(comment("Trusted clients that do not wait for replies are not logged."));
                 continue;
             }
 
-            // A class that permits ends its caller too, but a list permits at its end anyway.
+            // An `smtpd_*` list permits at its end anyway, so trailing permits change nothing. In a
+            // restriction class they matter, because they also end the calling list.
             let only_permits_follow =
                 context.name.starts_with("smtpd_") && rest.clone().all(is_permit);
             if UNSUPPORTED_PERMITS.contains(&word) && only_permits_follow {
                 self.report_no_effect(word, "the list permits the same mail without it", context);
                 continue;
             }
-            has_relay_control |= !warns && word.ends_with("_unauth_destination");
+            has_relay_control |= !only_warns && word.ends_with("_unauth_destination");
             if word == "permit_mx_backup" && has_relay_control {
                 // Only mail for our own domains gets here, and it permits all of that.
                 word = "permit_auth_destination";
             }
 
+            // A word with a colon is a bare table, such as `hash:/etc/postfix/access`.
             let (name, argument) = if word.contains(':') {
                 (context.implied.to_owned(), word)
             } else {
@@ -200,7 +202,7 @@ impl Site<'_> {
             }
 
             for rule in self.translate_restriction(word, &name, argument, context) {
-                rules.push(if warns { as_warning(&rule) } else { rule });
+                rules.push(if only_warns { as_warning(&rule) } else { rule });
             }
         }
         rules
@@ -222,11 +224,12 @@ impl Site<'_> {
         }
         match self.restriction_class(word, context) {
             Some(acl) => vec![format!("check action=\"{acl}\"")],
-            None => vec![self.unsupported(word, context)],
+            None => vec![self.unsupported_restriction_rule(word, context)],
         }
     }
 
-    /// Translates a restriction that asks a table, a DNS list or a server. Returns `None` for others.
+    /// Translates a restriction that asks a table, a DNS list or a server. Returns `None` for
+    /// others.
     fn translate_lookup(
         &mut self,
         name: &str,
@@ -234,7 +237,9 @@ impl Site<'_> {
         context: Context<'_>,
     ) -> Option<Vec<String>> {
         let parameters = context.parameters;
-        if let Some((_, mismatch)) = LOGIN_MISMATCHES.iter().find(|known| known.0 == name) {
+        if let Some((_, mismatch)) =
+            LOGIN_MISMATCHES.iter().find(|(restriction, ..)| *restriction == name)
+        {
             return Some(Vec::from_iter(self.login_mismatch_rule(mismatch, context)));
         }
         if name == "reject_maps_rbl" {
@@ -248,14 +253,18 @@ impl Site<'_> {
         if argument.is_empty() {
             return None;
         }
-        if let Some((_, keyword, step)) = ACCESS.iter().find(|known| known.0 == name) {
+        if let Some((_, keyword, step)) =
+            ACCESS.iter().find(|(restriction, ..)| *restriction == name)
+        {
             if *step > context.step {
                 return Some(self.skip_too_early(name, context));
             }
             return Some(vec![self.access_rule(name, keyword, argument, context)]);
         }
-        if let Some((_, subject, step)) = DNS_LISTS.iter().find(|known| known.0 == name) {
-            if !context.knows(*step) {
+        if let Some((_, subject, step)) =
+            DNS_LISTS.iter().find(|(restriction, ..)| *restriction == name)
+        {
+            if !context.has_facts_of(*step) {
                 return Some(self.skip_too_early(name, context));
             }
             return Some(Vec::from_iter(self.dns_list_rule(name, argument, subject, context)));
@@ -265,9 +274,11 @@ impl Site<'_> {
             return None;
         }
         match self.spf_service(argument) {
-            Some(_) if !context.knows(Step::Mail) => Some(self.skip_too_early(name, context)),
+            Some(_) if !context.has_facts_of(Step::Mail) => {
+                Some(self.skip_too_early(name, context))
+            }
             Some(service) => Some(vec![self.spf_rule(service)]),
-            None => Some(vec![self.policy_service(argument, context)]),
+            None => Some(vec![self.policy_service_rule(argument, context)]),
         }
     }
 
@@ -275,7 +286,7 @@ impl Site<'_> {
     fn login_mismatch_rule(&mut self, mismatch: &str, context: Context<'_>) -> Option<String> {
         let parameters = context.parameters;
         let tables = self.translate_tables(parameters, "smtpd_sender_login_maps", Role::Plain);
-        let applies = context.knows(Step::Mail)
+        let applies = context.has_facts_of(Step::Mail)
             && parameters.is_yes("smtpd_sasl_auth_enable")
             && !tables.is_empty();
         if !applies {
@@ -333,8 +344,10 @@ impl Site<'_> {
     ) -> Option<Vec<String>> {
         let name =
             if name == "reject_unknown_address" { "reject_unknown_sender_domain" } else { name };
-        if let Some((_, code, step)) = BUILT_IN.iter().find(|known| known.0 == name) {
-            if !context.knows(*step) {
+        if let Some((_, code, step)) =
+            BUILT_IN.iter().find(|(restriction, ..)| *restriction == name)
+        {
+            if !context.has_facts_of(*step) {
                 return Some(self.skip_too_early(name, context));
             }
             let condition = self.built_in_condition(name);
@@ -343,7 +356,7 @@ impl Site<'_> {
                 context.code_option(code)
             )]);
         }
-        if step_by_suffix(name).is_some_and(|step| !context.knows(step)) {
+        if step_by_suffix(name).is_some_and(|step| !context.has_facts_of(step)) {
             return Some(self.skip_too_early(name, context));
         }
         self.spell_out_test(name, argument, context)
@@ -354,10 +367,11 @@ impl Site<'_> {
     fn built_in_condition(&self, name: &str) -> String {
         let classes =
             [&self.classes.local, &self.classes.virtual_alias, &self.classes.virtual_mailbox];
-        let others: Vec<_> = classes.into_iter().flatten().map(|list| format!("!{list}")).collect();
+        let exclusions: Vec<_> =
+            classes.into_iter().flatten().map(|list| format!("!{list}")).collect();
         match name {
-            "reject_unknown_sender_domain" => property("sender-domains", &others.join(" ")),
-            "reject_unknown_recipient_domain" => property("domains", &others.join(" ")),
+            "reject_unknown_sender_domain" => property("sender-domains", &exclusions.join(" ")),
+            "reject_unknown_recipient_domain" => property("domains", &exclusions.join(" ")),
             _ => String::new(),
         }
     }
@@ -394,7 +408,7 @@ impl Site<'_> {
                 return Some(self.relay_control(parameters.number("relay_domains_reject_code")));
             }
             "defer_unauth_destination" => return Some(self.relay_control(454)),
-            "check_relay_domains" => return Some(self.old_relay_control(context)),
+            "check_relay_domains" => return Some(self.check_relay_domains_rules(context)),
             "reject_unlisted_recipient" | "check_recipient_maps" => self.listed_recipient(),
             "reject_unlisted_sender" => self.listed_sender(parameters),
             "reject_unverified_recipient" => self.callout_rule(parameters, "recipient"),
@@ -441,7 +455,7 @@ impl Site<'_> {
 
     /// Reports a restriction without an equivalent. Unless it could only have permitted mail, mail
     /// that reaches it is deferred.
-    fn unsupported(&self, word: &str, context: Context<'_>) -> String {
+    fn unsupported_restriction_rule(&self, word: &str, context: Context<'_>) -> String {
         let what = format!(
             "{}: the restriction {word} is unknown, incomplete or without an equivalent",
             context.name
@@ -482,7 +496,7 @@ impl Site<'_> {
     }
 
     /// Returns the rule for `check_policy_service`. Its argument may have settings in braces.
-    fn policy_service(&mut self, argument: &str, context: Context<'_>) -> String {
+    fn policy_service_rule(&mut self, argument: &str, context: Context<'_>) -> String {
         self.has_policy_service = true;
         let parameters = context.parameters;
         let words = words(unbraced(argument));
@@ -535,8 +549,8 @@ impl Site<'_> {
     /// Returns the name of the ACL for a restriction class, if there is such a class.
     fn restriction_class(&mut self, name: &str, context: Context<'_>) -> Option<String> {
         let main = self.main;
-        if let Some(known) = self.restriction_classes.get(name) {
-            return known.clone();
+        if let Some(acl) = self.restriction_classes.get(name) {
+            return acl.clone();
         }
         if !main.words("smtpd_restriction_classes").iter().any(|class| class == name) {
             return None;
@@ -545,19 +559,20 @@ impl Site<'_> {
         // Until it is translated, a class that refers to itself is not known.
         self.restriction_classes.insert(name.to_owned(), None);
         let origin = main.origin(name);
-        let inner =
+        let class_context =
             Context { parameters: main, name, origin: &origin, step: Step::Rcpt, ..context };
         let acl = self.define_open_acl(
             name,
             &format!("The restriction class {}", cite(main, name)),
             &main.text(name),
-            inner,
+            class_context,
         );
         self.restriction_classes.insert(name.to_owned(), Some(acl.clone()));
         Some(acl)
     }
 
-    /// Translates the restrictions in a value of an access table, and returns the name of their ACL.
+    /// Translates the restrictions in a value of an access table, and returns the name of their
+    /// ACL.
     pub(super) fn restrictions_in_table(&mut self, text: &str, origin: &Origin) -> String {
         let context = Context {
             parameters: self.main,
@@ -609,7 +624,7 @@ impl Site<'_> {
     }
 
     /// Returns the rules for `check_relay_domains`, which always decides.
-    fn old_relay_control(&self, context: Context<'_>) -> Vec<String> {
+    fn check_relay_domains_rules(&self, context: Context<'_>) -> Vec<String> {
         if self.classes.relay.is_some() {
             let what =
                 "check_relay_domains no longer lets clients relay whose names are in relay_domains";

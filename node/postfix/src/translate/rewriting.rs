@@ -93,13 +93,13 @@ impl Site<'_> {
         }
 
         let cleanup = self.cleanup_of(server);
-        let service = "cleanup_service_name";
+        let service_parameter = "cleanup_service_name";
         if self.rewriting_rules(cleanup, Scope::RECIPIENTS)
             != self.rewriting_rules(self.main, Scope::RECIPIENTS)
         {
             let what = "the cleanup service rewrites recipients in its own way";
             let advice = "The rules of main.cf apply to all recipients. Use a router with `personality` for the others.";
-            self.report.attention(&server.origin(service), what, advice);
+            self.report.attention(&server.origin(service_parameter), what, advice);
         }
         self.add_remote_client_rules(server, cleanup, stages);
         self.add_local_client_rules(server, cleanup, stages);
@@ -112,14 +112,14 @@ impl Site<'_> {
         cleanup: Parameters<'_>,
         stages: &mut Stages,
     ) {
-        let service = "cleanup_service_name";
+        let service_parameter = "cleanup_service_name";
         let remote = self.remote_scope();
         let rules = self.rewriting_rules(cleanup, remote);
         if rules != self.rewriting_rules(self.main, remote) {
             let name = self.out.define(
                 Kind::Rewrite,
-                &server.text(service),
-                &cite(server, service),
+                &server.text(service_parameter),
+                &cite(server, service_parameter),
                 &block(&rules),
             );
             stages.add("mail", format!("warn control=\"client-rewriting\" rules=\"{name}\""));
@@ -142,9 +142,9 @@ impl Site<'_> {
         stages: &mut Stages,
     ) {
         let rules = block(&self.rewriting_rules(cleanup, Scope::for_client(Some(Client::Local))));
-        for condition in self.local_clients(server) {
-            let cited = cite(server, LOCAL_CLIENTS);
-            let name = self.out.define(Kind::Rewrite, "local_clients", &cited, &rules);
+        for condition in self.local_client_conditions(server) {
+            let citation = cite(server, LOCAL_CLIENTS);
+            let name = self.out.define(Kind::Rewrite, "local_clients", &citation, &rules);
             let rule = format!(
                 "warn{condition} {COMPLETE_HEADER} {{ control \"client-rewriting\" rules=\"{name}\"; }}"
             );
@@ -201,13 +201,15 @@ impl Site<'_> {
         property("rewrite", &name)
     }
 
+    /// Returns the scope for remote clients. It includes the header only if [`REMOTE_DOMAIN`] is
+    /// set.
     fn remote_scope(&self) -> Scope {
         let keeps_header = self.main.text(REMOTE_DOMAIN).is_empty();
         Scope::for_client(if keeps_header { None } else { Some(Client::Remote) })
     }
 
     /// Returns the condition for each kind of client whose header Postfix rewrites.
-    fn local_clients(&mut self, server: Parameters<'_>) -> Vec<String> {
+    fn local_client_conditions(&mut self, server: Parameters<'_>) -> Vec<String> {
         let origin = server.origin(LOCAL_CLIENTS);
         let mut conditions = Vec::new();
         for word in server.words(LOCAL_CLIENTS) {
@@ -243,7 +245,7 @@ impl Site<'_> {
 
     /// Returns all rules of a `cleanup` service for a scope, in the order of Postfix.
     fn rewriting_rules(&mut self, cleanup: Parameters<'_>, scope: Scope) -> Vec<String> {
-        let mut rules = self.standard_form(scope);
+        let mut rules = self.standard_form_rules(scope);
         rules.extend(self.canonical_rules(cleanup, scope));
         let domains = cleanup.words("masquerade_domains").join(" ");
         let flags = scope.flags(|class| cleanup.has_word("masquerade_classes", class));
@@ -257,7 +259,7 @@ impl Site<'_> {
     }
 
     /// Returns the rules that give addresses the form `user@fully.qualified.domain`.
-    fn standard_form(&self, scope: Scope) -> Vec<String> {
+    fn standard_form_rules(&self, scope: Scope) -> Vec<String> {
         let main = self.main;
         let is_remote = scope.header == Some(Client::Remote);
         let mut rules = Vec::new();
@@ -272,20 +274,22 @@ impl Site<'_> {
                 scope.flags(|class| (is_remote && class.starts_with("header")) == for_remote);
             if main.is_yes("append_dot_mydomain") && !flags.is_empty() {
                 let to = quoted(&format!("{{1}}@{{2}}.{}", literal(&main.text(name))));
+                // The pattern matches an address whose domain has no dot and is not a literal.
                 let rule = format!(r##"address #"^(.+)@([^.@\[]+)$"# to={to} flags="{flags}""##);
                 rules.push(commented(&cite(main, "append_dot_mydomain"), &rule));
             }
         }
 
-        // The relay restrictions see the original address, and refuse it from strangers.
-        for (name, route, to) in
+        // These turn `user%domain` and `domain!user` at a local domain into `user@domain`. That
+        // opens no relay, because the relay restrictions see the original address.
+        for (name, separator, to) in
             [("allow_percent_hack", '%', "{1}@{2}"), ("swap_bangpath", '!', "{2}@{1}")]
         {
             if main.is_yes(name)
                 && scope.recipients
                 && let Some(local) = &self.classes.local
             {
-                let rule = format!("address \"*{route}*@{local}\" to=\"{to}\" flags=\"T\"");
+                let rule = format!("address \"*{separator}*@{local}\" to=\"{to}\" flags=\"T\"");
                 rules.push(commented(&cite(main, name), &rule));
             }
         }
@@ -308,7 +312,8 @@ impl Site<'_> {
         rules
     }
 
-    /// Returns the option that keeps an extension from being passed on, if Postfix does not pass it on.
+    /// Returns the option that keeps an extension from being passed on, if Postfix does not pass it
+    /// on.
     pub(super) fn keep_suffix(&self, feature: &str) -> &'static str {
         let keeps = self.main.has_word("propagate_unmatched_extensions", feature);
         if keeps { "" } else { " keep-suffix=#false" }

@@ -96,11 +96,11 @@ impl Site<'_> {
     }
 
     fn add_relocated_router(&mut self) {
-        let moved = self.translate_tables(self.main, "relocated_maps", Role::Plain);
-        if !moved.is_empty() {
+        let tables = self.translate_tables(self.main, "relocated_maps", Role::Plain);
+        if !tables.is_empty() {
             self.add_router(
                 "relocated_maps",
-                &format!("relocated \"relocated\"{}", property("tables", &moved)),
+                &format!("relocated \"relocated\"{}", property("tables", &tables)),
             );
         }
     }
@@ -237,10 +237,10 @@ impl Site<'_> {
         transport: &str,
         hop: &str,
     ) -> String {
-        let levels = self.tls_tables();
+        let tls_tables = self.tls_tables();
         let options = property("transport", transport)
             + &property("relayhost", hop)
-            + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &levels));
+            + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &tls_tables));
         let self_action = self.own_host_action(false);
         format!(
             "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
@@ -252,9 +252,9 @@ impl Site<'_> {
         let main = self.main;
         let parameters = ["transport_maps", "sender_dependent_default_transport_maps"];
         let parameters = if class.name == "default" { &parameters[..] } else { &parameters[..1] };
-        let mut cited = Vec::new();
+        let mut citations = Vec::new();
         for name in parameters.iter().filter(|name| !main.text(name).is_empty()) {
-            cited.push(cite(main, name));
+            citations.push(cite(main, name));
         }
         let has_routes =
             !self.translate_tables(main, "transport_maps", Role::Transports).is_empty();
@@ -262,14 +262,15 @@ impl Site<'_> {
             return;
         }
 
-        let options = self.plain_smtp() + &self.tables_of_next_hops(class) + " tables-only=#true";
+        let options =
+            self.plain_smtp_option() + &self.next_hop_table_options(class) + " tables-only=#true";
         // Only in the local class does the next router deliver locally if this one passes.
         let self_action = self.own_host_action(class.name == "local");
         let AddressClass { name, conditions, .. } = class;
         let statement = format!(
             "nexthop \"{name}_exceptions\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
         );
-        self.out.routers.push(commented(&cited.join(", "), &statement));
+        self.out.routers.push(commented(&citations.join(", "), &statement));
     }
 
     /// Adds the router that sends a class to a transport. If `hop` is empty, `relayhost` applies
@@ -293,7 +294,7 @@ impl Site<'_> {
             }
         }
         options += &property("relayhost", hop);
-        options += &self.tables_of_next_hops(class);
+        options += &self.next_hop_table_options(class);
 
         let AddressClass { name, conditions, .. } = class;
         let self_action = self.own_host_action(true);
@@ -314,11 +315,11 @@ impl Site<'_> {
     /// Returns the option `self`, for the mail whose best host is the server itself. `may_pass`
     /// says that a later router can deliver that mail locally.
     fn own_host_action(&self, may_pass: bool) -> &'static str {
-        let best = self.main.text("best_mx_transport");
-        if best.is_empty() {
+        let best_mx_transport = self.main.text("best_mx_transport");
+        if best_mx_transport.is_empty() {
             return "fail";
         }
-        let is_local = best.split(':').next() == Some("local");
+        let is_local = best_mx_transport.split(':').next() == Some("local");
         if may_pass && is_local && self.is_local_domain(&self.main.text("myhostname")) {
             return "pass";
         }
@@ -331,15 +332,15 @@ impl Site<'_> {
     }
 
     /// Returns the options with the tables that override the transport and the level of TLS.
-    fn tables_of_next_hops(&mut self, class: AddressClass<'_>) -> String {
+    fn next_hop_table_options(&mut self, class: AddressClass<'_>) -> String {
         let routes = self.translate_tables(self.main, "transport_maps", Role::Transports);
-        let levels = self.tls_tables();
+        let tls_tables = self.tls_tables();
         let mut options = property("tables", &self.table_set("transport_maps", &routes));
         if !routes.is_empty() && self.matches_subdomains("transport_maps") {
             options += &property("search", "transport-undotted");
         }
         options += &property("sender-transports", &self.sender_transports(class));
-        options + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &levels))
+        options + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &tls_tables))
     }
 
     /// Names the tables that the routers of all address classes search, and returns the reference.
@@ -370,7 +371,7 @@ impl Site<'_> {
     }
 
     /// Returns the option `transport` for a router whose tables name the real ones.
-    fn plain_smtp(&mut self) -> String {
+    fn plain_smtp_option(&mut self) -> String {
         property("transport", &self.define_client(Kind::Smtp, "smtp", self.agent("smtp")))
     }
 
@@ -381,10 +382,11 @@ impl Site<'_> {
             format!("*  retry:{text}"),
         ];
         let table = property("tables", &self.out.own_table(&format!("{name}_deferred"), lines));
-        format!("nexthop \"{name}\"{conditions}{}{table}", self.plain_smtp())
+        format!("nexthop \"{name}\"{conditions}{}{table}", self.plain_smtp_option())
     }
 
-    /// Adds the routers for the reserved domains that aliases lead to.
+    /// Adds the routers for the two reserved domains. Translated aliases lead to these in place of
+    /// `/dev/null`, and of targets that could not be translated.
     fn add_reserved_routers(&mut self) {
         let mut routers = Vec::new();
         if self.reserved_domains.contains(DISCARDED) {
@@ -396,9 +398,9 @@ impl Site<'_> {
                 self.deferring_router("unfinished", &property("domains", WAITING), UNFINISHED);
             routers.push(commented("TODO: aliases that were not translated lead here.", &router));
         }
-        let at = self.label_routers_at;
+        let position = self.label_routers_at;
         self.label_routers_at += routers.len();
-        self.out.routers.splice(at..at, routers);
+        self.out.routers.splice(position..position, routers);
     }
 
     /// Reports those of these parameters that have a value, but no effect.
@@ -412,7 +414,8 @@ impl Site<'_> {
     }
 }
 
-/// Writes the placeholder that searches tables for the value of another placeholder.
+/// Writes the placeholder `{search:ORDER:TABLES:{KEY}}`, which searches tables for the value of the
+/// placeholder `key`.
 pub(super) fn search(order: &str, tables: &str, key: &str) -> String {
     format!("{{search:{order}:{tables}:{{{key}}}}}")
 }

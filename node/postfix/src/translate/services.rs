@@ -152,10 +152,10 @@ impl Server<'_> {
 impl<'a> Site<'a> {
     pub(super) fn translate_services(&mut self) {
         let servers = self.servers();
-        let translated: Vec<Stages> =
+        let stages_by_server: Vec<Stages> =
             servers.iter().map(|server| self.translate_checks(server)).collect();
         self.report_server_needs(&servers);
-        let unfiltered = self.add_label_routers();
+        let unfiltered_labels = self.add_label_routers();
         for server in &servers {
             self.review_aliases(server.parameters);
         }
@@ -176,10 +176,10 @@ impl<'a> Site<'a> {
         let blockers: Vec<_> = self.report.blockers().iter().map(|what| unfinished(what)).collect();
         let has_logins =
             servers.iter().any(|server| server.parameters.is_yes("smtpd_sasl_auth_enable"));
-        for (index, (server, stages)) in servers.iter().zip(translated).enumerate() {
+        for (index, (server, stages)) in servers.iter().zip(stages_by_server).enumerate() {
             let acl =
                 self.out.define(Kind::Service, &server.acl_name(), "", &stages.block(&blockers));
-            self.add_filter_router(server.parameters, &acl, &unfiltered);
+            self.add_filter_router(server.parameters, &acl, &unfiltered_labels);
             let selectors =
                 if servers.len() == 1 { String::new() } else { server.selectors(&servers) };
             self.hide_extensions(server.parameters, &selectors, has_logins);
@@ -209,14 +209,17 @@ impl<'a> Site<'a> {
 
     /// Returns the SMTP server of an `inet` service, if it has one that needs a personality.
     fn server_of(&self, service: &'a Service) -> Option<Server<'a>> {
-        let own = self.main.with(&service.overrides);
+        let service_parameters = self.main.with(&service.overrides);
         let (parameters, postscreen) = match service.program.as_str() {
-            "smtpd" => (own, None),
+            "smtpd" => (service_parameters, None),
             "postscreen" => {
-                let name = own.text("smtpd_service_name");
-                let behind =
+                let name = service_parameters.text("smtpd_service_name");
+                let smtpd =
                     self.services.iter().find(|other| other.kind == "pass" && other.name == name);
-                (behind.map_or(self.main, |behind| self.main.with(&behind.overrides)), Some(own))
+                (
+                    smtpd.map_or(self.main, |smtpd| self.main.with(&smtpd.overrides)),
+                    Some(service_parameters),
+                )
             }
             program => {
                 let what =
@@ -280,8 +283,9 @@ impl<'a> Site<'a> {
         servers
     }
 
-    /// Whether a service needs a personality of its own. Reports one whose sessions cannot be told from
-    /// those of an earlier one, because only the machine of Postfix knows the address of a name.
+    /// Whether a service needs a personality of its own. Reports one whose sessions cannot be told
+    /// from those of an earlier one, because only the machine of Postfix knows the address of a
+    /// name.
     fn is_distinct(&self, service: &Service, host: &str, port: u16) -> bool {
         let first = self.services.iter().find(|other| listens_on(other, host, port));
         let Some(first) = first.filter(|first| first.name != service.name) else { return true };
@@ -299,14 +303,15 @@ impl<'a> Site<'a> {
                 "Write the IP addresses that the nodes will have for them, and import again.",
             );
         }
+        // The service is left out, so its options must not be reported as untranslated one by one.
         for setting in service.overrides.0.values() {
             setting.read.set(true);
         }
         false
     }
 
-    /// Returns a list of restrictions. A configuration without any relay control can only be that of an
-    /// older Postfix, so it gets the default of those versions.
+    /// Returns a list of restrictions. A configuration without any relay control can only be that
+    /// of an older Postfix, so it gets the default of those versions.
     fn restriction_list(&self, parameters: Parameters<'_>, name: &str) -> String {
         let text = parameters.text(name);
         if name != "smtpd_relay_restrictions" || parameters.is_set(name) || !text.is_empty() {
@@ -324,6 +329,7 @@ impl<'a> Site<'a> {
         OLD_RELAY_DEFAULT.to_owned()
     }
 
+    /// Adds the personality that applies `acl` to the sessions that match `selectors`.
     fn add_personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str) {
         let parameters = server.parameters;
         let mut options = property("name", &parameters.text("myhostname"));
@@ -331,6 +337,7 @@ impl<'a> Site<'a> {
             options += &property("size-limit", &size_limit(parameters));
         }
         options += r#" qualify="senders recipients""#;
+        // These options are empty unless a content filter returns its mail to this port.
         let reinjection = self.reinjection_settings(server.port);
         options += &reinjection;
         let role = if server.is_submission() { "submission" } else { "mx" };
@@ -346,10 +353,10 @@ impl<'a> Site<'a> {
         let parameters = server.parameters;
         self.labels.port = server.port;
         let mut stages = Stages::default();
-        let is_mandatory = parameters.keyword("smtpd_tls_security_level") == "encrypt"
+        let requires_tls = parameters.keyword("smtpd_tls_security_level") == "encrypt"
             || parameters.is_yes("smtpd_tls_wrappermode")
             || parameters.is_yes("smtpd_enforce_tls");
-        self.review_versions(parameters, "smtpd", is_mandatory);
+        self.review_versions(parameters, "smtpd", requires_tls);
         self.add_session_rules(parameters, &mut stages);
         self.add_hyphen_rules(&mut stages);
 
@@ -380,8 +387,9 @@ impl<'a> Site<'a> {
         may_defer: bool,
         stages: &mut Stages,
     ) {
-        let skips = parameters.has_word("receive_override_options", "no_unknown_recipient_checks");
-        let last = if parameters.is_yes("smtpd_reject_unlisted_recipient") && !skips {
+        let skips_check =
+            parameters.has_word("receive_override_options", "no_unknown_recipient_checks");
+        let last = if parameters.is_yes("smtpd_reject_unlisted_recipient") && !skips_check {
             if may_defer {
                 let comment = "A pending defer_if_permit turns this into a deferral.";
                 stages.add("rcpt", commented(comment, "accept deferral-pending=#true"));
@@ -443,7 +451,8 @@ impl<'a> Site<'a> {
         Some(self.define_acl(name, comment, &rules))
     }
 
-    /// Returns the ACL with the usual relay restrictions, if those of the configuration are not enough.
+    /// Returns the ACL with the usual relay restrictions, if those of the configuration are not
+    /// enough.
     fn relay_guard(&mut self, parameters: Parameters<'_>) -> Option<String> {
         let (Relaying::Guarded(example) | Relaying::Stopped(example)) = &self.corrections.relaying
         else {

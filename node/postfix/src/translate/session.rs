@@ -42,10 +42,10 @@ impl Stages {
     }
 
     /// Writes the block of the ACL. Each stage accepts what its rules have not refused.
-    pub(super) fn block(&self, first_of_rcpt: &[String]) -> String {
+    pub(super) fn block(&self, leading_rcpt_rules: &[String]) -> String {
         let mut blocks = Vec::new();
         for name in STAGES {
-            let mut rules = if name == "rcpt" { first_of_rcpt.to_vec() } else { Vec::new() };
+            let mut rules = if name == "rcpt" { leading_rcpt_rules.to_vec() } else { Vec::new() };
             for (stage, rule) in &self.0 {
                 if *stage == name {
                     rules.push(rule.clone());
@@ -117,7 +117,8 @@ impl Site<'_> {
         }
     }
 
-    /// Hides the EHLO keywords that a server does not offer.
+    /// Hides the EHLO keywords that a server does not offer. `selectors` are the conditions that
+    /// match its sessions, and `has_logins` says whether any server of the site offers logins.
     pub(super) fn hide_extensions(
         &mut self,
         parameters: Parameters<'_>,
@@ -143,7 +144,7 @@ impl Site<'_> {
         }
 
         let reasons: Vec<_> = reasons.into_iter().map(|name| cite(parameters, name)).collect();
-        self.hide(&hidden, selectors, &reasons.join(", "));
+        self.add_hidden_keywords_option(&hidden, selectors, &reasons.join(", "));
         self.hide_by_client_address(parameters, selectors);
     }
 
@@ -158,28 +159,35 @@ impl Site<'_> {
                 Key::Text(key) => cidr::network(key),
                 _ => None,
             };
-            if net.is_none() {
+            let Some(net) = net else {
                 self.report.attention(
                     &entry.origin,
                     "this key is not an address",
                     "Add a `smtp_hide_extensions` statement for it.",
                 );
-            }
-            networks.extend(net.map(|net| (net, entry.value.as_str())));
+                continue;
+            };
+            networks.push((net, entry.value.as_str()));
         }
 
         let values: BTreeSet<_> = networks.iter().map(|(_, value)| *value).collect();
         for value in values {
             let hosts = property("hosts", &hosts_with_value(&networks, value));
-            self.hide(value, &format!("{selectors}{hosts}"), &cite(parameters, name));
+            self.add_hidden_keywords_option(
+                value,
+                &format!("{selectors}{hosts}"),
+                &cite(parameters, name),
+            );
         }
     }
 
-    fn hide(&mut self, keywords: &str, selectors: &str, comment: &str) {
-        let found = words(keywords);
+    /// Adds `smtp_hide_extensions` for those of `keywords` that a policy can hide, if there are
+    /// any.
+    fn add_hidden_keywords_option(&mut self, keywords: &str, selectors: &str, comment: &str) {
+        let requested = words(keywords);
         let hidden = KEYWORDS
             .into_iter()
-            .filter(|known| found.iter().any(|word| word.eq_ignore_ascii_case(known)));
+            .filter(|known| requested.iter().any(|word| word.eq_ignore_ascii_case(known)));
         let hidden = hidden.collect::<Vec<_>>().join(" ");
         if !hidden.is_empty() {
             self.out.options.push(commented(

@@ -1,4 +1,7 @@
 //! The state of a translation.
+//!
+//! An import runs in *rounds*. Each translates the configuration with a new [`Site`], and checks
+//! the resulting policy. The faults that it finds become the [`Corrections`] for the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +35,7 @@ pub(crate) enum Relaying {
     Narrowed,
     /// The usual relay restrictions come before those of the configuration.
     Guarded(String),
-    /// That did not help, so all mail is deferred.
+    /// The policy was an open relay even with those restrictions, so all mail is deferred.
     Stopped(String),
 }
 
@@ -170,15 +173,15 @@ impl<'a> Site<'a> {
 
     /// Returns the parameters of each SMTP server.
     pub(super) fn smtp_servers(&self) -> Vec<Parameters<'a>> {
-        let all: &'a [Service] = self.services;
-        let servers = all.iter().filter(|service| service.program == "smtpd");
+        let services: &'a [Service] = self.services;
+        let servers = services.iter().filter(|service| service.program == "smtpd");
         servers.map(|service| self.main.with(&service.overrides)).collect()
     }
 
     /// Returns the parameters of the service that takes the mail of local programs.
     pub(super) fn pickup(&self) -> Parameters<'a> {
-        let all: &'a [Service] = self.services;
-        let pickup = all.iter().find(|service| service.program == "pickup");
+        let services: &'a [Service] = self.services;
+        let pickup = services.iter().find(|service| service.program == "pickup");
         pickup.map_or(self.main, |service| self.main.with(&service.overrides))
     }
 

@@ -19,7 +19,7 @@ const STARS_MAX: usize = 50;
 /// Fields without a mark. A rule that also matches one of these is not about SpamAssassin.
 const UNMARKED: [&str; 2] = ["Comments: Hello", "Subject: Hello"];
 
-/// Returns examples of the fields, apart from [`FLAG`].
+/// Returns examples of the marks that mail no longer gets, which are all but [`FLAG`].
 pub(super) fn lost_marks() -> Vec<String> {
     let mut marks = Vec::from(
         [
@@ -48,11 +48,12 @@ impl Site<'_> {
     pub(super) fn reacts_to(&self, tables: &str, marks: &[String]) -> bool {
         tables.split_whitespace().any(|name| {
             // A table with errors is corrected, and comes here again in the next round.
-            self.parsed(name).is_some_and(|table| reacts(&table, name, marks))
+            self.parse_translated_table(name)
+                .is_some_and(|table| table_reacts_to(&table, name, marks))
         })
     }
 
-    fn parsed(&self, name: &str) -> Option<Tables> {
+    fn parse_translated_table(&self, name: &str) -> Option<Tables> {
         let path = table_path(name);
         let lines = self.out.tables.get(&path)?;
         let text = table_text(lines);
@@ -60,22 +61,24 @@ impl Site<'_> {
     }
 }
 
-fn reacts(tables: &Tables, name: &str, marks: &[String]) -> bool {
-    let general = UNMARKED.map(|field| tables.lookup(name, field).map(|rule| rule.line));
+/// Whether the table `name` has an effective rule that matches a mark but no ordinary field, or
+/// whose pattern names an `X-Spam-` field other than the flag.
+fn table_reacts_to(tables: &Tables, name: &str, marks: &[String]) -> bool {
+    let catch_all_lines = UNMARKED.map(|field| tables.lookup(name, field).map(|rule| rule.line));
     let mut matched = marks.iter().filter_map(|mark| tables.lookup(name, mark));
-    matched.any(|rule| acts(&rule.value) && !general.contains(&Some(rule.line)))
+    matched.any(|rule| has_effect(&rule.value) && !catch_all_lines.contains(&Some(rule.line)))
         || tables
             .values(name)
-            .any(|(pattern, value, _)| acts(value) && names_other_spam_field(pattern))
+            .any(|(pattern, value, _)| has_effect(value) && names_other_spam_field(pattern))
 }
 
 /// Whether the action of a header check does anything.
-fn acts(value: &str) -> bool {
+fn has_effect(value: &str) -> bool {
     !matches!(first_word(value).0.to_ascii_lowercase().as_str(), "dunno" | "ok")
 }
 
-/// Whether a pattern names a field other than the flag. A site can define its own, and some list the
-/// names of tests, so no set of examples covers them.
+/// Whether a pattern names a field other than the flag. A site can define its own, and some list
+/// the names of tests, so no set of examples covers them.
 fn names_other_spam_field(pattern: &str) -> bool {
     let text = pattern.to_ascii_lowercase().replace('\\', "");
     let mut names = text.split("x-spam-").skip(1);

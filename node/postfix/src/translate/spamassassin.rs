@@ -40,7 +40,7 @@ impl<'a> Site<'a> {
         self.review_spamc(&spamc, origin);
         self.review_second_pass(server);
 
-        let address = address(&spamc);
+        let address = spamd_address(&spamc);
         self.report.need(&format!(
             "SpamAssassin's spamd at {address}, with its rules and its Bayes database. It is told no user name, so start it with --username."
         ));
@@ -117,10 +117,11 @@ impl<'a> Site<'a> {
 
         // Find the milters that saw the mail only in the second pass.
         let name = "non_smtpd_milters";
-        let earlier = server.words("smtpd_milters");
-        let mut later = cleanup.words(name);
-        later.retain(|milter| skips_milters(server) || !earlier.contains(milter));
-        if !later.is_empty() && !skips_milters(pickup) {
+        let first_pass_milters = server.words("smtpd_milters");
+        let mut second_pass_milters = cleanup.words(name);
+        second_pass_milters
+            .retain(|milter| skips_milters(server) || !first_pass_milters.contains(milter));
+        if !second_pass_milters.is_empty() && !skips_milters(pickup) {
             let what = "non_smtpd_milters no longer see the mail that passes SpamAssassin";
             let advice = "If they must, add them to smtpd_milters, and import again.";
             self.report.attention(&cleanup.origin(name), what, advice);
@@ -133,7 +134,7 @@ fn skips_milters(service: Parameters<'_>) -> bool {
 }
 
 /// Returns the option `server` of the filter.
-fn address(spamc: &Spamc<'_>) -> String {
+fn spamd_address(spamc: &Spamc<'_>) -> String {
     if let Some(socket) = spamc.socket {
         return socket.to_owned();
     }

@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// The names of the program in Python.
-const PYTHON: [&str; 2] = ["policyd-spf", "postfix-policyd-spf-python"];
+const PYTHON_PROGRAMS: [&str; 2] = ["policyd-spf", "postfix-policyd-spf-python"];
 /// The name of the program in Perl, which has no settings.
-const PERL: &str = "postfix-policyd-spf-perl";
+const PERL_PROGRAM: &str = "postfix-policyd-spf-perl";
 
 /// The places of the settings of the program in Python.
 const SETTINGS_PATHS: [&str; 3] = [
@@ -58,9 +58,9 @@ struct SpfCheck {
     /// Whether it only records the result in the header, and refuses nothing.
     only_tests: bool,
     /// The networks that it does not check.
-    skipped: Vec<String>,
+    skipped_networks: Vec<String>,
     /// The networks in its `Whitelist`, which are translated like the skipped ones.
-    allowed: Vec<String>,
+    allowed_networks: Vec<String>,
 }
 
 impl Default for SpfCheck {
@@ -71,15 +71,15 @@ impl Default for SpfCheck {
             defers_temperror: false,
             checks_bounces: true,
             only_tests: false,
-            skipped: vec!["127.0.0.0/8".to_owned(), "::1".to_owned()],
-            allowed: Vec::new(),
+            skipped_networks: vec!["127.0.0.0/8".to_owned(), "::1".to_owned()],
+            allowed_networks: Vec::new(),
         }
     }
 }
 
 impl SpfCheck {
     /// Applies a setting. Returns `None` if it has no equivalent.
-    fn set(&mut self, name: &str, value: &str) -> Option<()> {
+    fn apply_setting(&mut self, name: &str, value: &str) -> Option<()> {
         match (name, value) {
             ("Mail_From_reject", "Fail") => self.refused = "fail",
             ("Mail_From_reject", "Softfail") => self.refused = "fail softfail",
@@ -93,8 +93,8 @@ impl SpfCheck {
             ("TestOnly", "0" | "1") => self.only_tests = value == "0",
             // This is the former name of TestOnly. Its usual value says nothing.
             ("defaultSeedOnly", "1") | ("Void_Limit", "2") | ("No_Mail" | "Mock", "False") => {}
-            ("skip_addresses", _) => self.skipped = networks(value)?,
-            ("Whitelist", _) => self.allowed = networks(value)?,
+            ("skip_addresses", _) => self.skipped_networks = parse_networks(value)?,
+            ("Whitelist", _) => self.allowed_networks = parse_networks(value)?,
             _ if HARMLESS_SETTINGS.contains(&name) => {}
             _ => return None,
         }
@@ -141,16 +141,17 @@ impl SpfCheck {
     }
 }
 
-/// Parses networks that commas separate. No client has an IPv4-mapped address, so those are left out.
-fn networks(text: &str) -> Option<Vec<String>> {
-    let mut found = Vec::new();
+/// Parses networks that commas separate. No client has an IPv4-mapped address, so those are left
+/// out.
+fn parse_networks(text: &str) -> Option<Vec<String>> {
+    let mut networks = Vec::new();
     for word in words(text).into_iter().filter(|word| !word.starts_with("::ffff:")) {
         match word.parse::<ipnet::IpNet>() {
-            Ok(net) => found.push(net.trunc().to_string()),
-            Err(_) => found.push(word.parse::<std::net::IpAddr>().ok()?.to_string()),
+            Ok(net) => networks.push(net.trunc().to_string()),
+            Err(_) => networks.push(word.parse::<std::net::IpAddr>().ok()?.to_string()),
         }
     }
-    Some(found)
+    Some(networks)
 }
 
 /// Returns the name of the SPF program in the command of a service, and the arguments after it.
@@ -160,7 +161,7 @@ fn spf_program(service: &Service) -> Option<(&str, &[String])> {
     // An interpreter may come first.
     for (index, word) in command.iter().enumerate().take(2) {
         let name = base_name(word);
-        if name == PERL || PYTHON.contains(&name) {
+        if name == PERL_PROGRAM || PYTHON_PROGRAMS.contains(&name) {
             return Some((name, &command[index + 1..]));
         }
     }
@@ -168,7 +169,8 @@ fn spf_program(service: &Service) -> Option<(&str, &[String])> {
 }
 
 impl<'a> Site<'a> {
-    /// Returns the service of `master.cf` behind the argument of `check_policy_service`, if it checks SPF.
+    /// Returns the service of `master.cf` behind the argument of `check_policy_service`, if it
+    /// checks SPF.
     pub(super) fn spf_service(&self, argument: &str) -> Option<&'a Service> {
         let address = *words(unbraced(argument)).first()?;
         let name = address.strip_prefix("unix:private/")?;
@@ -190,7 +192,7 @@ impl<'a> Site<'a> {
             commented(&format!("The service {} ({})", service.name, service.origin), &rules[0]);
 
         let mut exempt = Vec::new();
-        for network in check.skipped.iter().chain(&check.allowed) {
+        for network in check.skipped_networks.iter().chain(&check.allowed_networks) {
             exempt.push(format!("!{network}"));
         }
         let rule = format!(
@@ -205,7 +207,7 @@ impl<'a> Site<'a> {
     fn spf_check(&self, service: &Service) -> SpfCheck {
         let mut check = SpfCheck::default();
         let (name, arguments) = spf_program(service).unwrap_or_default();
-        if name == PERL {
+        if name == PERL_PROGRAM {
             for path in EXEMPTION_PATHS.into_iter().filter(|path| self.directory.has(path)) {
                 let what = format!("the exceptions in {path} were not translated");
                 let advice = "Add them to the rule that sets the variable for SPF.";
@@ -217,9 +219,12 @@ impl<'a> Site<'a> {
         let Some(file) = self.spf_settings(service, arguments) else { return check };
         for (index, line) in file.text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or_default().trim();
-            if !line.is_empty()
-                && assignment(line).and_then(|(name, value)| check.set(name, value)).is_none()
-            {
+            if line.is_empty() {
+                continue;
+            }
+            let applied =
+                assignment(line).and_then(|(name, value)| check.apply_setting(name, value));
+            if applied.is_none() {
                 let what = format!("the setting {line:?} of policyd-spf was not translated");
                 let advice = "Adapt the rules with `spf` in the policy.";
                 self.report.attention(&Origin::new(&file.name, index + 1), &what, advice);

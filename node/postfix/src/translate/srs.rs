@@ -42,7 +42,7 @@ fn is_postsrsd(parameter: &str, spec: &str) -> bool {
 }
 
 /// Returns the words of a setting. A list in braces may have several lines.
-fn setting(text: &str, name: &str) -> Vec<String> {
+fn setting_words(text: &str, name: &str) -> Vec<String> {
     let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
     let found = lines.by_ref().filter_map(assignment).find(|(key, _)| *key == name);
     let mut value = found.map(|(_, value)| value.to_owned()).unwrap_or_default();
@@ -95,10 +95,14 @@ impl Site<'_> {
             "Its secret is new, so bounces of mail that Postfix has forwarded are refused.",
         );
 
-        let own: Vec<_> = domains.iter().map(|domain| domain_pattern(domain)).collect();
+        let own_domains: Vec<_> = domains.iter().map(|domain| domain_pattern(domain)).collect();
         self.add_option(
             parameter,
-            &format!("srs_domain {}\nown_domains {}", quoted(&domains[0]), quoted(&own.join(" "))),
+            &format!(
+                "srs_domain {}\nown_domains {}",
+                quoted(&domains[0]),
+                quoted(&own_domains.join(" "))
+            ),
         );
     }
 
@@ -109,13 +113,13 @@ impl Site<'_> {
             Some((file, format))
         })?;
 
-        let mut domains = setting(&file.text, format.srs_domain);
+        let mut domains = setting_words(&file.text, format.srs_domain);
         // For version 1, the SRS domain defaults to `mydomain`.
         if domains.is_empty() && format.srs_domain == "SRS_DOMAIN" {
             domains.push(self.main.text("mydomain"));
         }
-        domains.extend(setting(&file.text, format.exempt_domains));
-        for path in setting(&file.text, "domains-file") {
+        domains.extend(setting_words(&file.text, format.exempt_domains));
+        for path in setting_words(&file.text, "domains-file") {
             let text = source::open(self.directory, &path).ok()?.text;
             let lines =
                 text.lines().filter_map(|line| line.split('#').next()?.split_whitespace().next());

@@ -119,13 +119,13 @@ impl Site<'_> {
 
         let syntax = if role == Role::LocalAliases { Syntax::Aliases } else { Syntax::Map };
         let table = table::load(spec, syntax, origin, self.directory, self.report)?;
-        let mut others = Vec::new();
+        let mut earlier_files = Vec::new();
         for ((other, other_role), name) in &self.tables {
             if is_file && *other == identity {
-                others.push((table_path(name), *other_role));
+                earlier_files.push((table_path(name), *other_role));
             }
         }
-        let (path, is_new) = match self.shared_file(&table, role, &others) {
+        let (path, is_new) = match self.find_shareable_file(&table, role, &earlier_files) {
             Some(path) => (path, false),
             None if is_file => (self.new_file(table.form, stem(base_name(source))), true),
             None => (self.new_file(table.form, parameter), true),
@@ -134,7 +134,7 @@ impl Site<'_> {
         self.tables.insert((identity, role), name.clone());
 
         self.add_to_heading(&path, table.form, parameter, spec);
-        if is_new && let Some((first, _)) = others.first() {
+        if is_new && let Some((first, _)) = earlier_files.first() {
             let what = format!(
                 "{parameter} reads {source} in another way, so it became both {first} and {path}"
             );
@@ -146,8 +146,13 @@ impl Site<'_> {
             if is_new {
                 self.unwritten.insert(path, (table, role));
             }
-        } else if is_new || self.unwritten.remove(&path).is_some() {
+        } else if is_new {
             self.write_entries(&path, &table, role);
+        } else {
+            let was_unwritten = self.unwritten.remove(&path).is_some();
+            if was_unwritten {
+                self.write_entries(&path, &table, role);
+            }
         }
         Ok(name)
     }
@@ -177,15 +182,15 @@ impl Site<'_> {
         roles.iter().find_map(|role| self.tables.get(&(identity.to_owned(), *role)))
     }
 
-    /// Finds an earlier translation of the same source that can also serve in this role. `others`
-    /// has the path and the role of each.
-    fn shared_file(
+    /// Finds an earlier translation of the same source that can also serve in this role.
+    /// `earlier_files` has the path and the role of each.
+    fn find_shareable_file(
         &mut self,
         table: &Table,
         role: Role,
-        others: &[(String, Role)],
+        earlier_files: &[(String, Role)],
     ) -> Option<String> {
-        for (path, other) in others {
+        for (path, other) in earlier_files {
             let mut entries = table.entries.iter();
             if entries.any(|entry| is_skipped(entry, role) != is_skipped(entry, *other)) {
                 continue;
@@ -195,9 +200,11 @@ impl Site<'_> {
             if reads_keys_alike && (role.has_only_keys() || self.unwritten.contains_key(path)) {
                 return Some(path.clone());
             }
-            // The values of an access table may name the table itself, which must exist by then.
+            // Otherwise, a trial translation must give the same lines. Access tables get no trial,
+            // because their values may refer to the table itself, which has no name yet.
             if !role.has_only_keys() && !role.is_access() && role != Role::Unenforced {
                 let lines = self.translate_entries(path, table, role);
+                // The first line is the heading, which is left out of the comparison.
                 if self.out.tables.get(path).and_then(|old| old.get(1..)) == Some(&lines) {
                     return Some(path.clone());
                 }
@@ -256,20 +263,20 @@ impl Site<'_> {
             Key::Pattern(key) | Key::Text(key) => key.clone(),
         };
 
-        let original = text_row(format!("# {key} {}", entry.value));
+        let commented_out = text_row(format!("# {key} {}", entry.value));
         if is_skipped(entry, role) {
             self.report_skipped(entry);
-            return vec![original];
+            return vec![commented_out];
         }
         if matches!(entry.key, Key::Text(_)) {
             let Some(translated) = self.translate_key(&key, entry, role) else {
-                return vec![original];
+                return vec![commented_out];
             };
             key = translated;
         }
 
         if !refusals.is_empty() {
-            let mut rows = vec![original];
+            let mut rows = vec![commented_out];
             rows.extend(self.replace_refused_entry(entry, key, form, role, refusals));
             return rows;
         }
@@ -292,14 +299,14 @@ impl Site<'_> {
         let Some(reason) = refusals.last() else { return Vec::new() };
         let is_condition = matches!(entry.key, Key::If(_));
         let what = format!("the entry {key} was not translated: {reason}");
-        let suspects_value = refusals.len() == 1 && !is_condition;
+        let blames_value = refusals.len() == 1 && !is_condition;
         let is_pattern = is_condition || matches!(entry.key, Key::Pattern(_));
 
         let mut rows = Vec::new();
         let may_match = is_pattern && (form != Form::Posix || may_match_in_postfix(&key));
-        let substitute = if suspects_value || may_match { self.substitute(role) } else { None };
+        let substitute = if blames_value || may_match { self.substitute(role) } else { None };
         let (severity, advice) = match substitute {
-            Some(value) if suspects_value => {
+            Some(value) if blames_value => {
                 rows.push(Row { key, value });
                 (
                     Severity::Attention,

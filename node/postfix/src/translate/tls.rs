@@ -106,9 +106,9 @@ impl Site<'_> {
     ) -> Vec<String> {
         let origin = parameters.origin(&format!("{protocol}_tls_security_level"));
         let postfix_level = security_level(parameters, protocol);
-        let is_implicit = parameters.is_yes(&format!("{protocol}_tls_wrappermode"));
+        let has_implicit_tls = parameters.is_yes(&format!("{protocol}_tls_wrappermode"));
         let level = match postfix_level.as_str() {
-            "none" | "may" | "dane" if is_implicit => "must",
+            "none" | "may" | "dane" if has_implicit_tls => "must",
             "none" if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) => "never",
             "none" | "may" | "dane" => "may",
             "encrypt" => "must",
@@ -118,7 +118,7 @@ impl Site<'_> {
         let mut options = vec![property("tls", level)];
         if level == "verify" {
             let Verification { names, ca_file } =
-                self.verification(parameters, protocol, &postfix_level, &[], &origin);
+                self.translate_verification(parameters, protocol, &postfix_level, &[], &origin);
             if names != ["hostname"] {
                 options.push(property("tls-match", &names.join(" ")));
             }
@@ -136,13 +136,13 @@ impl Site<'_> {
         );
         self.review_tls_tables(parameters, protocol);
         if level != "never" {
-            options.push(self.client_certificate(parameters, protocol));
+            options.push(self.client_certificate_options(parameters, protocol));
         }
         options
     }
 
     /// Translates a level that verifies certificates. `attributes` are those of a policy table.
-    fn verification(
+    fn translate_verification(
         &mut self,
         parameters: Parameters<'_>,
         protocol: &str,
@@ -181,12 +181,12 @@ impl Site<'_> {
         let mut sources = attribute_values(attributes, "tafile").unwrap_or(default_anchors);
         let parameter = format!("{protocol}_tls_CAfile");
         let folder = parameters.text(&format!("{protocol}_tls_CApath"));
-        let mut has_public = false;
+        let mut trusts_public_cas = false;
         if sources.is_empty() {
             sources.extend([parameters.text(&parameter), folder.clone()]);
-            has_public = parameters.is_yes("tls_append_default_CA");
+            trusts_public_cas = parameters.is_yes("tls_append_default_CA");
         }
-        has_public |= sources.iter().any(|path| holds_public_cas(path));
+        trusts_public_cas |= sources.iter().any(|path| holds_public_cas(path));
         sources.retain(|path| !path.is_empty() && !holds_public_cas(path));
 
         let ca_file = match &sources[..] {
@@ -199,7 +199,7 @@ impl Site<'_> {
                 return None;
             }
         };
-        if has_public && !ca_file.is_empty() {
+        if trusts_public_cas && !ca_file.is_empty() {
             let what =
                 format!("only the CAs of {parameter} are trusted now, and not the public ones too");
             self.report.attention(
@@ -207,7 +207,7 @@ impl Site<'_> {
                 &what,
                 "Append those to the file if a next hop needs them.",
             );
-        } else if !has_public && ca_file.is_empty() {
+        } else if !trusts_public_cas && ca_file.is_empty() {
             let what = format!("{parameter} is not set, so Postfix cannot verify any certificate");
             self.report.attention(origin, &what, "Its mail waits. Name the CAs, and import again.");
             return None;
@@ -216,7 +216,7 @@ impl Site<'_> {
     }
 
     /// Returns the options for the client certificate, or nothing if there is none.
-    fn client_certificate(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
+    fn client_certificate_options(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
         let Some(files) = CertificateFiles::find(parameters, protocol) else {
             return String::new();
         };
@@ -251,13 +251,16 @@ impl Site<'_> {
         }
     }
 
+    /// Reports a list of TLS versions that excludes TLS 1.2. Postfix also accepts versions as
+    /// hexadecimal numbers, of which 0304 is TLS 1.3.
     fn review_version_list(&self, name: &str, list: &str, origin: &Origin) {
         let list = list.to_ascii_lowercase().replace(':', " ");
         let items = words(&list);
-        let mut named = items.iter().filter(|item| !item.starts_with(['!', '<', '>']));
+        let mut included_versions = items.iter().filter(|item| !item.starts_with(['!', '<', '>']));
         let exclusions = ["!tlsv1.2", ">=tlsv1.3", ">=0304", ">=0x0304", ">=304"];
         let excludes_tls12 = items.iter().any(|item| exclusions.contains(item));
-        let names_only_tls13 = items.contains(&"tlsv1.3") && named.all(|item| *item == "tlsv1.3");
+        let names_only_tls13 =
+            items.contains(&"tlsv1.3") && included_versions.all(|item| *item == "tlsv1.3");
         if excludes_tls12 || names_only_tls13 {
             let what = format!("{name} excludes TLS 1.2, which ppswitch always allows");
             self.report.blocker(
@@ -280,7 +283,8 @@ impl Site<'_> {
         }
     }
 
-    /// Reports a transport that differs from `main.cf` in what the routers decide for all of them.
+    /// Reports a transport whose TLS policy tables, or the CAs for them, differ from `main.cf`.
+    /// Routers search those tables, so all transports share them.
     fn review_tls_tables(&self, parameters: Parameters<'_>, protocol: &str) {
         let has_tables = !parameters.text(&format!("{protocol}_tls_policy_maps")).is_empty();
         let is_mandatory = !matches!(&*security_level(parameters, protocol), "none" | "may");
@@ -342,12 +346,13 @@ impl Site<'_> {
             return level;
         }
         let Verification { names, ca_file } =
-            self.verification(self.main, "smtp", &level, &attributes, &entry.origin);
+            self.translate_verification(self.main, "smtp", &level, &attributes, &entry.origin);
         let authorities = if ca_file.is_empty() { ca_file } else { format!(" tafile={ca_file}") };
         format!("verify match={}{authorities}", names.join(":"))
     }
 
-    /// Returns the tables with the levels of TLS by next hop.
+    /// Returns the names of the tables with the levels of TLS by next hop. The obsolete
+    /// `smtp_tls_per_site` counts only if `smtp_tls_policy_maps` is empty.
     pub(super) fn tls_tables(&mut self) -> String {
         let name = "smtp_tls_per_site";
         let specs = self.main.words(name);
@@ -355,8 +360,8 @@ impl Site<'_> {
             return self.translate_tables(self.main, "smtp_tls_policy_maps", Role::TlsPolicy);
         }
         let key = (name.to_owned(), Role::TlsPolicy);
-        if let Some(known) = self.tables.get(&key) {
-            return known.clone();
+        if let Some(table) = self.tables.get(&key) {
+            return table.clone();
         }
 
         let origin = self.main.origin(name);
@@ -378,8 +383,8 @@ impl Site<'_> {
         table
     }
 
-    /// Translates an entry of the obsolete `smtp_tls_per_site`. Postfix also looks up MX hosts there,
-    /// so an entry that demands TLS might not protect all the mail that it did.
+    /// Translates an entry of the obsolete `smtp_tls_per_site`. Postfix also looks up MX hosts
+    /// there, so an entry that demands TLS might not protect all the mail that it did.
     fn translate_per_site_entry(&self, entry: &Entry) -> Vec<String> {
         match (&entry.key, entry.value.to_ascii_lowercase().as_str()) {
             (Key::Comment, _) => vec![entry.value.clone()],
@@ -413,7 +418,7 @@ fn holds_public_cas(path: &str) -> bool {
 fn security_level(parameters: Parameters<'_>, protocol: &str) -> String {
     let enforces_tls = parameters.is_yes(&format!("{protocol}_enforce_tls"));
     let enforces_name = parameters.is_yes(&format!("{protocol}_tls_enforce_peername"));
-    let obsolete = if !enforces_tls {
+    let level_from_obsolete_parameters = if !enforces_tls {
         "may"
     } else if enforces_name {
         "verify"
@@ -422,5 +427,5 @@ fn security_level(parameters: Parameters<'_>, protocol: &str) -> String {
     };
 
     let level = parameters.keyword(&format!("{protocol}_tls_security_level"));
-    if level.is_empty() { obsolete.to_owned() } else { level }
+    if level.is_empty() { level_from_obsolete_parameters.to_owned() } else { level }
 }
