@@ -1,4 +1,4 @@
-//! Signs what a browser or a mail brings back later, so that any node can check it.
+//! Signs tokens that come back later from a browser or in a mail, so that any node can verify them.
 
 use std::sync::{Arc, RwLock};
 
@@ -7,8 +7,8 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use data_encoding::BASE32_NOPAD;
 use ppsw_base::RwLockExt as _;
 
-/// Derives our keys from secrets that serve other purposes, too.
-const CONTEXT: &[u8] = b"ppswitch pages";
+/// The cluster's secrets serve other purposes too, so this label derives separate keys from them.
+const DERIVATION_CONTEXT: &[u8] = b"ppswitch pages";
 
 /// The cluster's keys for web sessions, CSRF tokens and the confirmations of lists. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +23,7 @@ impl TokenKeys {
     /// Signs a text for a purpose. Returns `None` if this node does not know the keys yet.
     pub fn sign(&self, purpose: &str, text: &str) -> Option<String> {
         let keys = self.0.read_locked();
-        let tag = hmac::sign(keys.last()?, &signed(purpose, text));
+        let tag = hmac::sign(keys.last()?, &signing_input(purpose, text));
         Some(format!("{}.{}", BASE64.encode(text), BASE64.encode(tag)))
     }
 
@@ -32,10 +32,10 @@ impl TokenKeys {
         let (text, tag) = token.split_once('.')?;
         let text = String::from_utf8(BASE64.decode(text).ok()?).ok()?;
         let tag = BASE64.decode(tag).ok()?;
-        let signed = signed(purpose, &text);
+        let signing_input = signing_input(purpose, &text);
 
         let keys = self.0.read_locked();
-        let is_ours = keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok());
+        let is_ours = keys.iter().any(|key| hmac::verify(key, &signing_input, &tag).is_ok());
         if is_ours { Some(text) } else { None }
     }
 
@@ -43,14 +43,14 @@ impl TokenKeys {
     /// `None` if this node does not know the keys yet.
     pub fn truncated_mac(&self, purpose: &str, text: &str) -> Option<String> {
         let keys = self.0.read_locked();
-        Some(truncated(keys.last()?, purpose, text))
+        Some(truncated_mac_with_key(keys.last()?, purpose, text))
     }
 
     /// Whether a truncated MAC is ours.
     pub fn verify_truncated(&self, purpose: &str, text: &str, mac: &str) -> bool {
         let keys = self.0.read_locked();
         let mac = mac.to_ascii_lowercase();
-        keys.iter().any(|key| constant_time_eq(&truncated(key, purpose, text), &mac))
+        keys.iter().any(|key| constant_time_eq(&truncated_mac_with_key(key, purpose, text), &mac))
     }
 }
 
@@ -58,13 +58,13 @@ impl TokenKeys {
 const TRUNCATED_BYTES: usize = 10;
 
 fn derive_key(secret: &[u8]) -> Key {
-    let tag = hmac::sign(&Key::new(HMAC_SHA256, secret), CONTEXT);
+    let tag = hmac::sign(&Key::new(HMAC_SHA256, secret), DERIVATION_CONTEXT);
     Key::new(HMAC_SHA256, tag.as_ref())
 }
 
 /// Returns the start of the MAC in lower-case base32 (RFC 4648 §6).
-fn truncated(key: &Key, purpose: &str, text: &str) -> String {
-    let tag = hmac::sign(key, &signed(purpose, text));
+fn truncated_mac_with_key(key: &Key, purpose: &str, text: &str) -> String {
+    let tag = hmac::sign(key, &signing_input(purpose, text));
     BASE32_NOPAD.encode(&tag.as_ref()[..TRUNCATED_BYTES]).to_ascii_lowercase()
 }
 
@@ -75,7 +75,7 @@ fn constant_time_eq(one: &str, other: &str) -> bool {
 }
 
 /// Returns the bytes to sign. They include the purpose, so that a token is useless for any other.
-fn signed(purpose: &str, text: &str) -> Vec<u8> {
+fn signing_input(purpose: &str, text: &str) -> Vec<u8> {
     [purpose.as_bytes(), b"\0", text.as_bytes()].concat()
 }
 

@@ -20,8 +20,8 @@ const ROUNDS_MAX: usize = 100;
 /// The directory for a translation that has errors. It is hidden, so that no push includes it.
 const DRAFT: &str = ".draft";
 
-/// The policy that takes the place of such a translation.
-const DEFERRING: &str = r#"// TODO: the translation in .draft has errors, which IMPORT.md lists. This policy defers all mail.
+/// The policy that takes the place of a translation that has errors.
+const DEFER_ALL_POLICY: &str = r#"// TODO: the translation in .draft has errors, which IMPORT.md lists. This policy defers all mail.
 personality "mx" name="unfinished.invalid"
 acl "mx" { rcpt { defer code="451 4.3.5" message="The configuration of this server is not complete"; }; }
 acl "local" { rcpt { defer code="451 4.3.5" message="The configuration of this server is not complete"; }; }
@@ -81,7 +81,11 @@ pub(crate) async fn translate(
         let can_restrict_relaying =
             open_relay.is_some() && !matches!(corrections.relaying, Relaying::Stopped(_));
         if !can_correct_entries && !can_restrict_relaying {
-            let files = if errors.is_empty() { files } else { set_aside(files, errors, &report) };
+            let files = if errors.is_empty() {
+                files
+            } else {
+                replace_with_deferring_policy(files, errors, &report)
+            };
             return Ok(Translation { files, node_files: output.node_files, report });
         }
 
@@ -104,7 +108,7 @@ fn stricter_than(tried: &Relaying, example: String) -> Relaying {
 }
 
 /// Replaces a translation that has errors by a valid policy, and keeps it as a draft.
-fn set_aside(files: Files, errors: Vec<PolicyError>, report: &Report) -> Files {
+fn replace_with_deferring_policy(files: Files, errors: Vec<PolicyError>, report: &Report) -> Files {
     for PolicyError { place, what } in errors {
         let place = Origin::new(&format!("{DRAFT}/{}", place.file), place.line);
         let what = format!("the imported policy has an error: {what}");
@@ -112,7 +116,7 @@ fn set_aside(files: Files, errors: Vec<PolicyError>, report: &Report) -> Files {
         report.attention(&place, &what, advice);
     }
     let drafts = files.into_iter().map(|(path, content)| (format!("{DRAFT}/{path}"), content));
-    drafts.chain([(POLICY.to_owned(), DEFERRING.as_bytes().to_vec())]).collect()
+    drafts.chain([(POLICY.to_owned(), DEFER_ALL_POLICY.as_bytes().to_vec())]).collect()
 }
 
 /// Returns the errors of a policy directory and, if it is an open relay, an example of such mail.

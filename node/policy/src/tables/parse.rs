@@ -30,7 +30,7 @@ pub(super) fn tables(files: &BTreeMap<String, Vec<u8>>) -> Result<Vec<Parsed>, V
     for (path, content) in files.iter().filter(|(path, _)| *path != POLICY) {
         match Parsed::of(path, content) {
             Ok(table) => tables.push(table),
-            Err(more) => errors.extend(more),
+            Err(file_errors) => errors.extend(file_errors),
         }
     }
     if errors.is_empty() {
@@ -82,7 +82,7 @@ struct FileParser<'a> {
     /// errors in these lines must not prevent it from loading.
     is_ambiguous: bool,
     errors: Vec<TableError>,
-    /// Warnings: lines that may not mean what their author intended.
+    /// The line number and the warning for each line that may not mean what its author intended.
     doubts: Vec<(usize, String)>,
 }
 
@@ -121,7 +121,7 @@ impl<'a> FileParser<'a> {
         }
     }
 
-    /// Reports a line that is skipped.
+    /// Reports a line that is skipped: as a doubt in an ambiguous file, and otherwise as an error.
     fn skip_line(&mut self, number: usize, what: impl Into<String>) {
         if self.is_ambiguous {
             self.doubt(number, what);
@@ -184,6 +184,8 @@ impl<'a> FileParser<'a> {
                 if is_first_ambiguous && original.is_plain(line) {
                     map.replace(duplicate, value, number);
                 }
+                // The duplicate is an error only if earlier versions saw it too. `differs` means
+                // that one of the lines spells the key differently from its stored form.
                 if is_first_ambiguous || duplicate.differs || !original.is_plain(line) {
                     self.doubt(line, what);
                 } else {
@@ -192,7 +194,7 @@ impl<'a> FileParser<'a> {
             }
         }
         let map = map.finish(net);
-        self.check_nets(&map, &original);
+        self.check_host_bits(&map, &original);
         map
     }
 
@@ -213,7 +215,7 @@ impl<'a> FileParser<'a> {
     }
 
     /// Reports networks with bits after their prefix.
-    fn check_nets(&mut self, map: &Map, original: &OriginalLines<'_>) {
+    fn check_host_bits(&mut self, map: &Map, original: &OriginalLines<'_>) {
         if !map.is_nets() {
             return;
         }
@@ -232,14 +234,15 @@ impl<'a> FileParser<'a> {
 
     /// Returns the lines with content and their numbers, without comments and surrounding blanks.
     fn content_lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, Cow<'t, str>)> {
-        let mut found: Vec<(usize, Cow<'t, str>)> = Vec::new();
+        let mut entries: Vec<(usize, Cow<'t, str>)> = Vec::new();
         // Other tables are edited line by line, so their entries cannot span lines. Nor can those of
         // an ambiguous file, which may have been stored with indented lines that were skipped.
         let may_continue = self.path.starts_with("tables/") && !self.is_ambiguous;
         for (number, line) in (1..).zip(text.lines()) {
-            // Without the comma, a line that is indented by mistake would vanish in a value.
-            let continued = found.last_mut().filter(|(_, last)| {
-                may_continue && line.starts_with([' ', '\t']) && last.ends_with(',')
+            // An indented line continues the previous entry only if that ends with a comma.
+            // Otherwise a line that is indented by mistake would silently become part of a value.
+            let continued = entries.last_mut().filter(|(_, previous)| {
+                may_continue && line.starts_with([' ', '\t']) && previous.ends_with(',')
             });
             let rest = if continued.is_some() { line.trim_start() } else { line };
             let content = match line::content(rest, kind) {
@@ -250,22 +253,22 @@ impl<'a> FileParser<'a> {
                     continue;
                 }
             };
-            let length = line.len() + continued.as_ref().map_or(0, |(_, last)| last.len());
+            let length = line.len() + continued.as_ref().map_or(0, |(_, previous)| previous.len());
             if length > limits::TABLE_LINE_BYTES_MAX {
                 let max = limits::TABLE_LINE_BYTES_MAX;
                 self.error(number, format!("{length} bytes; a line has at most {max}"));
-            } else if let Some(odd) = files::control(content) {
-                self.skip_line(number, files::control_character(odd));
-            } else if let Some((_, last)) = continued {
-                last.to_mut().extend([" ", content]);
-            } else if found.len() >= limits::TABLE_ENTRIES_MAX {
+            } else if let Some(character) = files::control(content) {
+                self.skip_line(number, files::control_character(character));
+            } else if let Some((_, previous)) = continued {
+                previous.to_mut().extend([" ", content]);
+            } else if entries.len() >= limits::TABLE_ENTRIES_MAX {
                 let max = limits::TABLE_ENTRIES_MAX;
                 self.error(number, format!("a table has at most {max} entries"));
                 break;
             } else {
-                found.push((number, content.into()));
+                entries.push((number, content.into()));
             }
         }
-        found
+        entries
     }
 }

@@ -49,11 +49,12 @@ struct Rule {
     line: u32,
     /// The patterns as they are written.
     text: Box<str>,
-    /// All must hold. Captures come from the first.
+    /// A key must pass all of these tests. Captures come from the first one.
     tests: Vec<Test>,
     then: Then,
 }
 
+/// One pattern of a rule, which the key must match or, if it is negated, must not match.
 #[derive(Debug)]
 struct Test {
     negated: bool,
@@ -151,8 +152,9 @@ impl Patterns {
             {
                 return Err(errors);
             }
-            let added = patterns.add(line, text.trim_end(), syntax, &mut open_blocks);
-            errors.extend(added.err().map(|error| (line, error)));
+            if let Err(error) = patterns.add(line, text.trim_end(), syntax, &mut open_blocks) {
+                errors.push((line, error));
+            }
         }
         errors.extend(open_blocks.into_iter().map(|block| (block.line, BadRule::NoEndif)));
         if errors.is_empty() { Ok(patterns) } else { Err(errors) }
@@ -200,7 +202,7 @@ impl Patterns {
     ) -> Result<(), BadRule> {
         let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
         // The number of captures that the value may use. After a network, `$` has no meaning.
-        let groups = match &first.pattern {
+        let group_count = match &first.pattern {
             Pattern::Expression(expression) => {
                 self.expressions += 1;
                 Some(if first.negated { 0 } else { expression.groups() })
@@ -220,8 +222,8 @@ impl Patterns {
         let then = if condition.is_some() {
             expect_end(value)?;
             Then::Block { end: END_UNKNOWN }
-        } else if let Some(groups) = groups {
-            Then::Value { text: value.into(), pieces: parse_value(value, groups)? }
+        } else if let Some(group_count) = group_count {
+            Then::Value { text: value.into(), pieces: parse_value(value, group_count)? }
         } else {
             Then::Value { text: value.into(), pieces: Vec::new() }
         };
@@ -290,10 +292,10 @@ impl Patterns {
 
     /// An estimate of the memory that the table uses.
     pub(super) fn bytes(&self) -> usize {
-        let texts: usize =
+        let text_bytes: usize =
             self.values().map(|(pattern, value, _)| pattern.len() + value.len()).sum();
-        let each = size_of::<Rule>() + size_of::<Test>();
-        texts + self.len() * each + self.expressions * EXPRESSION_BYTES
+        let bytes_per_rule = size_of::<Rule>() + size_of::<Test>();
+        text_bytes + self.len() * bytes_per_rule + self.expressions * EXPRESSION_BYTES
     }
 }
 
@@ -337,7 +339,7 @@ impl<'a> PatternRule<'a> {
             if pieces.iter().any(|piece| matches!(piece, Piece::Group(_))))
     }
 
-    /// Returns the result for a key that the rule's first expression matches, whatever the others say.
+    /// Returns the result for a key that matches the first expression. The others are not tested.
     pub(crate) fn apply(&self, key: &str) -> Option<TableMatch<'a>> {
         let (expression, _) = self.expressions.first()?;
         if expression.is_match(key) { self.rule.result_for(key) } else { None }
@@ -347,23 +349,26 @@ impl<'a> PatternRule<'a> {
 impl Test {
     /// Parses the pattern at the start of a text. Also returns the rest.
     fn parse(text: &str, syntax: Syntax) -> Result<(Self, &str), BadRule> {
-        let plain = text.trim_start_matches(|c: char| c == '!' || c.is_whitespace());
-        let negated = text[..text.len() - plain.len()].matches('!').count() % 2 == 1;
-        let (word, rest) = plain.split_at(plain.find(char::is_whitespace).unwrap_or(plain.len()));
-        let bare = if word.starts_with('[') { word.replace(['[', ']'], "") } else { word.into() };
-        match net(&bare) {
+        let pattern_text = text.trim_start_matches(|c: char| c == '!' || c.is_whitespace());
+        let negated = text[..text.len() - pattern_text.len()].matches('!').count() % 2 == 1;
+        let (word, rest) = pattern_text
+            .split_at(pattern_text.find(char::is_whitespace).unwrap_or(pattern_text.len()));
+        let unbracketed =
+            if word.starts_with('[') { word.replace(['[', ']'], "") } else { word.into() };
+        match net(&unbracketed) {
             Some(net) if net.trunc() != net => return Err(BadRule::HostBits(net)),
             Some(net) => return Ok((Self { negated, pattern: Pattern::Net(net) }, rest)),
-            None if looks_like_net(&bare) && !word.starts_with('/') => {
-                return Err(BadRule::NoNet(bare));
+            None if looks_like_net(&unbracketed) && !word.starts_with('/') => {
+                return Err(BadRule::NoNet(unbracketed));
             }
             None => {}
         }
 
-        let delimiter = plain.chars().next().filter(char::is_ascii_punctuation);
-        let delimiter = delimiter.ok_or_else(|| BadRule::NoPattern(shown(word)))?;
-        let (source, rest) =
-            split_at_unescaped(&plain[1..], delimiter).ok_or(BadRule::Unclosed(delimiter))?;
+        // The pattern is not a network, so expect an expression between delimiters, then flags.
+        let delimiter = pattern_text.chars().next().filter(char::is_ascii_punctuation);
+        let delimiter = delimiter.ok_or_else(|| BadRule::NoPattern(excerpt(word)))?;
+        let (source, rest) = split_at_unescaped(&pattern_text[1..], delimiter)
+            .ok_or(BadRule::Unclosed(delimiter))?;
         let end = rest.find(|c: char| c.is_whitespace() || c == '!').unwrap_or(rest.len());
         let (letters, rest) = rest.split_at(end);
         let mut flags = Flags::new(syntax);
@@ -396,7 +401,7 @@ fn split_at_unescaped(text: &str, delimiter: char) -> Option<(&str, &str)> {
 }
 
 fn expect_end(rest: &str) -> Result<(), BadRule> {
-    if rest.is_empty() { Ok(()) } else { Err(BadRule::Extra(shown(rest))) }
+    if rest.is_empty() { Ok(()) } else { Err(BadRule::Extra(excerpt(rest))) }
 }
 
 fn has_content(line: &str) -> bool {
@@ -423,8 +428,8 @@ fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
     if is_keyword { Some(rest.trim_start()) } else { None }
 }
 
-/// Parses a value with `$1`, `${1}`, `$(1)` and `$$`.
-fn parse_value(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
+/// Parses a value with `$1`, `${1}`, `$(1)` and `$$`. A value without `$` yields no pieces.
+fn parse_value(mut value: &str, group_count: usize) -> Result<Vec<Piece>, BadRule> {
     let mut pieces = Vec::new();
     while let Some((before, after)) = value.split_once('$') {
         pieces.push(Piece::Text(before.into()));
@@ -443,8 +448,8 @@ fn parse_value(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
         };
         let number: usize =
             name.parse().ok().filter(|number| *number > 0).ok_or(BadRule::Dollar)?;
-        if number > groups {
-            return Err(BadRule::NoGroup(number, groups));
+        if number > group_count {
+            return Err(BadRule::NoGroup(number, group_count));
         }
         pieces.push(Piece::Group(number));
         value = rest;
@@ -456,7 +461,7 @@ fn parse_value(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
 }
 
 /// Shortens a text for an error message.
-fn shown(text: &str) -> String {
+fn excerpt(text: &str) -> String {
     text.chars().take(limits::DOMAIN_TEXT_SHOWN).collect()
 }
 

@@ -97,8 +97,10 @@ pub(crate) trait Conventions: fmt::Debug + Send + Sync {
 /// One key of a search.
 struct Key {
     text: String,
-    /// Pattern tables see only such keys, because a pattern cannot tell a part from the whole.
+    /// Whether the key stands for the whole input, rather than a part such as its domain. Pattern
+    /// tables see only whole keys, because a pattern cannot tell the two apart.
     is_whole: bool,
+    /// The suffix that was removed from the address to form this key.
     suffix: Option<String>,
 }
 
@@ -123,12 +125,12 @@ impl Tables {
         &'a self,
         search: &'a Search,
         key: &str,
-        mut tried: impl FnMut(&str, &str, Option<&TableMatch<'_>>),
+        mut on_lookup: impl FnMut(&str, &str, Option<&TableMatch<'_>>),
     ) -> Option<Hit<'a>> {
         for key in self.keys(search.order, key) {
             for table in search.tables.iter().filter(|t| key.is_whole || !self.is_patterns(t)) {
                 let found = self.lookup(table, &key.text);
-                tried(table, &key.text, found.as_ref());
+                on_lookup(table, &key.text, found.as_ref());
                 if let Some(found) = found {
                     return Some(Hit { table, found, key: key.text, suffix: key.suffix });
                 }
@@ -161,20 +163,27 @@ impl Tables {
             return vec![Key::whole(if address.is_empty() { NULL_SENDER } else { address })];
         };
         let conventions = self.conventions.as_deref();
-        let plain = unquoted(local);
-        let split = split_suffix(&plain, conventions.map_or("", Conventions::delimiters));
+        let unquoted_local = unquoted(local);
+        let user_and_suffix =
+            split_suffix(&unquoted_local, conventions.map_or("", Conventions::delimiters));
 
         let at_domain = format!("@{domain}");
         // As in Postfix, patterns see the quotes that a local part needs.
-        let written = quoted(&plain);
-        let mut keys = vec![Key::whole([&*written, &*at_domain].concat())];
+        let quoted_local = quoted(&unquoted_local);
+        let mut keys = vec![Key::whole([&*quoted_local, &*at_domain].concat())];
         // Without quotes, the first of the following keys would repeat the whole one.
-        let repeated = usize::from(written == plain);
-        keys.extend(local_part_keys(&plain, split, &at_domain).skip(repeated));
+        let duplicate_count = usize::from(quoted_local == unquoted_local);
+        keys.extend(
+            local_part_keys(&unquoted_local, user_and_suffix, &at_domain).skip(duplicate_count),
+        );
         match order {
             Order::Access(form) => {
                 keys.push(Key::part(domain));
-                keys.extend(parents(domain, form).chain(local_part_keys(&plain, split, "@")));
+                keys.extend(parents(domain, form).chain(local_part_keys(
+                    &unquoted_local,
+                    user_and_suffix,
+                    "@",
+                )));
             }
             Order::Transport(form) => {
                 keys.push(Key::part(domain));
@@ -182,7 +191,7 @@ impl Tables {
             }
             _ => {
                 if conventions.is_some_and(|conventions| conventions.is_local(domain, self)) {
-                    keys.extend(local_part_keys(&plain, split, ""));
+                    keys.extend(local_part_keys(&unquoted_local, user_and_suffix, ""));
                 }
                 keys.push(Key::part(at_domain));
             }
@@ -191,14 +200,14 @@ impl Tables {
     }
 }
 
-/// Returns the keys for a local part with and without its suffix, each followed by `end`. `split`
-/// has the user and the suffix, if there is one.
+/// Returns the keys for a local part with and without its suffix, each followed by `end`.
+/// `user_and_suffix` is `None` if the local part has no suffix.
 fn local_part_keys(
     local: &str,
-    split: Option<(&str, &str)>,
+    user_and_suffix: Option<(&str, &str)>,
     end: &str,
 ) -> impl Iterator<Item = Key> {
-    let without_suffix = split.map(|(user, suffix)| Key {
+    let without_suffix = user_and_suffix.map(|(user, suffix)| Key {
         suffix: Some(suffix.to_owned()),
         ..Key::part([user, end].concat())
     });
@@ -208,7 +217,8 @@ fn local_part_keys(
 /// Returns the keys for the parents of a domain, the nearest first.
 fn parents(domain: &str, form: Parents) -> impl Iterator<Item = Key> {
     let dots = domain.match_indices('.').filter(|(at, _)| *at > 0 && at + 1 < domain.len());
-    dots.map(move |(at, _)| Key::part(&domain[at + usize::from(form == Parents::Bare)..]))
+    let skipped_dot = usize::from(form == Parents::Bare);
+    dots.map(move |(at, _)| Key::part(&domain[at + skipped_dot..]))
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use foldhash::quality::RandomState;
 
-/// A copy shares all shards but one.
-const SHARDS: usize = 256;
+/// The number of shards. Replacing a table copies only its shard, and the others stay shared.
+const SHARD_COUNT: usize = 256;
 
 type Shard<T> = HashMap<Box<str>, Arc<T>, RandomState>;
 
@@ -15,7 +15,7 @@ pub(super) struct Shards<T>(Vec<Arc<Shard<T>>>);
 
 impl<T> Default for Shards<T> {
     fn default() -> Self {
-        Self(std::iter::repeat_n(Arc::default(), SHARDS).collect())
+        Self(std::iter::repeat_n(Arc::default(), SHARD_COUNT).collect())
     }
 }
 
@@ -49,7 +49,7 @@ fn shard_of(name: &str) -> usize {
     }
     let hash =
         name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
-    1 + hash % (SHARDS - 1)
+    1 + hash % (SHARD_COUNT - 1)
 }
 
 #[cfg(test)]

@@ -32,17 +32,9 @@ pub fn tidy(path: &str, text: &str) -> Option<String> {
                     let _ = writeln!(tidy, "{line}");
                     continue;
                 }
-                let between = match (value, line::net(key)) {
-                    ("", _) => "",
-                    // After a blank, the value would be a comment.
-                    (value, None) if value.starts_with('#') => ":",
-                    (_, None) => ": ",
-                    // A separate colon is needed: those inside the word belong to the network.
-                    (value, Some(_)) if value.starts_with(':') => " : ",
-                    (_, Some(_)) => " ",
-                };
+                let separator = separator_between(key, value);
                 // Writing to a `String` cannot fail.
-                let _ = writeln!(tidy, "{key}{between}{value}");
+                let _ = writeln!(tidy, "{key}{separator}{value}");
             }
             _ => {
                 tidy.push_str(line);
@@ -53,14 +45,27 @@ pub fn tidy(path: &str, text: &str) -> Option<String> {
     Some(tidy)
 }
 
+/// Returns a separator with which all versions read this key and value in the same way.
+fn separator_between(key: &str, value: &str) -> &'static str {
+    match (value, line::net(key)) {
+        ("", _) => "",
+        // After a blank, the value would be a comment.
+        (value, None) if value.starts_with('#') => ":",
+        (_, None) => ": ",
+        // A separate colon is needed: those inside the word belong to the network.
+        (value, Some(_)) if value.starts_with(':') => " : ",
+        (_, Some(_)) => " ",
+    }
+}
+
 /// Whether all versions of the program read a line in the same way.
 pub(super) fn is_plain(line: &str, kind: Kind) -> bool {
     let bytes = line.as_bytes();
-    let inner = line.trim_start();
-    if inner.is_empty() || inner.starts_with('#') || kind == Kind::History {
+    let unindented = line.trim_start();
+    if unindented.is_empty() || unindented.starts_with('#') || kind == Kind::History {
         return true;
     }
-    if inner.len() < line.len() || !line.is_ascii() && line.contains(is_unicode_blank) {
+    if unindented.len() < line.len() || !line.is_ascii() && line.contains(is_unicode_blank) {
         return false;
     }
     if kind == Kind::List {
@@ -70,15 +75,17 @@ pub(super) fn is_plain(line: &str, kind: Kind) -> bool {
         return false;
     }
 
+    // It remains to check for a colon that might or might not separate the key from the value.
     let end = memchr2(b' ', b'\t', bytes).unwrap_or(bytes.len());
     let (word, rest) = line.split_at(end);
     if let Some(colon) = memchr(b':', word.as_bytes()) {
-        // An IPv6 network may be followed by a colon.
+        // A final colon is ambiguous only if the key itself contains colons, as in `2001:db8::1:`.
         return !word.ends_with(':')
             || colon + 1 == word.len()
             || line::split(line).0.len() == colon;
     }
     let rest = rest.trim_start();
+    // A colon after a blank must stand alone (`a : b`) or belong to the value (`a :fail: b`).
     !rest.starts_with(':') || rest.starts_with(": ") || line::split(line).1 == rest
 }
 

@@ -41,6 +41,7 @@ pub enum ExceededLimit {
 }
 
 impl ExceededLimit {
+    /// Returns [`Self::Hops`] if the header has too many `Received` fields.
     pub fn of_header(facts: &HeaderFacts) -> Option<Self> {
         let hops = facts.received_count;
         if hops > RECEIVED_FIELDS_MAX { Some(Self::Hops(hops)) } else { None }
@@ -63,7 +64,7 @@ impl MailTransaction {
     pub fn lacks_recipients(&self) -> Option<Reply> {
         if self.facts.recipients_accepted > 0 {
             None
-        } else if self.refused {
+        } else if self.has_refused_recipient {
             Some(Reply::new(554, reply::BAD_COMMAND, "No valid recipients"))
         } else {
             Some(Reply::new(503, reply::BAD_COMMAND, "Recipients must come first"))
@@ -97,9 +98,10 @@ impl MailTransaction {
     ) -> (HeaderEditor<D::Policy>, Option<ContentNeeds>) {
         let policy = driver.policy();
         let (dialogue, context) = driver.dialogue_and_context();
-        let first = self.recipients.first().map_or("", |first| first.address.as_str());
+        let first_recipient = self.recipients.first().map_or("", |first| first.address.as_str());
         let connection = &mut dialogue.connection;
-        self.kind = policy.sender_kind(connection, &self.facts.sender, first, context).await;
+        self.kind =
+            policy.sender_kind(connection, &self.facts.sender, first_recipient, context).await;
         // A filter's own address earns no trust, and its mail was rewritten when it first arrived.
         let is_reinjection = dialogue.personality.is_reinjection;
         if is_reinjection {
@@ -181,7 +183,8 @@ pub struct FixUp {
 /// Rewrites and completes a header. It owns its inputs, so that another thread can do the work.
 #[derive(Debug)]
 pub struct HeaderEditor<P> {
-    /// Without it, no field is removed or rewritten.
+    /// The configuration and the rewriting rules. This is `None` for mail that a content filter
+    /// returns, whose fields were already dropped and rewritten when it first arrived.
     pub policy: Option<(P, RuleSet)>,
     /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
     pub spares_signed: bool,
@@ -199,9 +202,10 @@ pub struct EditedHeader {
     pub fields: Vec<u8>,
     pub rewritten: Vec<Rewriting>,
     pub facts: HeaderFacts,
-    /// The value of the first [`TICKET_FIELD`]. All such fields are removed.
+    /// The value of the first [`TICKET_FIELD`], which identifies a message that a content filter
+    /// returns. All such fields are removed.
     pub ticket: Option<String>,
-    /// Set if long lines are folded. It has read the fields, and the body must follow.
+    /// The state of line folding, if that applies. The caller must feed the body to it next.
     pub folder: Option<LineFolder>,
 }
 
@@ -213,42 +217,45 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             header.take_ticket();
         }
         if let Some((policy, _)) = &self.policy {
+            // `spares_signed` is set for strangers: clients that have not logged in and may not
+            // relay.
             let is_submitted = !self.spares_signed || self.fix_up.is_some();
             drop_fields(&mut header.fields, policy.options(), is_submitted);
         }
-        if let Some((policy, set)) = &self.policy
-            && policy.rewrites_headers(set)
+        if let Some((policy, rule_set)) = &self.policy
+            && policy.rewrites_headers(rule_set)
             && !(self.spares_signed && header.facts.has_dkim)
-            && let Some(new) = policy.rewrite_header(set, &header.fields, self.keeps_author)
+            && let Some(rewritten_header) =
+                policy.rewrite_header(rule_set, &header.fields, self.keeps_author)
         {
-            (header.fields, header.rewritten) = new;
+            (header.fields, header.rewritten) = rewritten_header;
             header.facts = scan_header(&header.fields);
         }
 
-        if let Some(fix) = &self.fix_up {
-            self.apply_fix_ups(fix, &mut header);
+        if let Some(inputs) = &self.fix_up {
+            self.apply_fix_ups(inputs, &mut header);
         }
         header
     }
 
     /// Adds the fields that a submitted message lacks, and folds its long lines.
-    fn apply_fix_ups(&self, fix: &FixUp, header: &mut EditedHeader) {
-        let own_addresses = match (&self.policy, &fix.authenticated) {
+    fn apply_fix_ups(&self, inputs: &FixUp, header: &mut EditedHeader) {
+        let own_addresses = match (&self.policy, &inputs.authenticated) {
             (Some((policy, _)), Some(user)) => other_addresses_of(user, &header.facts, policy),
             _ => Vec::new(),
         };
-        let by = Submitter {
-            authenticated: fix.authenticated.as_deref(),
+        let submitter = Submitter {
+            authenticated: inputs.authenticated.as_deref(),
             own_addresses: &own_addresses,
-            envelope_sender: &fix.envelope_sender,
+            envelope_sender: &inputs.envelope_sender,
             // Without a user to name instead, removing the field is not worth breaking a signature.
-            sender_retain: fix.sender_retain
-                || fix.authenticated.is_none() && header.facts.has_dkim,
-            id: fix.id,
-            host_name: &fix.host_name,
-            date: &fix.date,
+            sender_retain: inputs.sender_retain
+                || inputs.authenticated.is_none() && header.facts.has_dkim,
+            id: inputs.id,
+            host_name: &inputs.host_name,
+            date: &inputs.date,
         };
-        header.added = fix_up(&mut header.fields, &by);
+        header.added = fix_up(&mut header.fields, &submitter);
         if header.facts.authors.form() == FromForm::Missing {
             header.facts.authors = Authors::of(header.added.as_bytes());
         }
@@ -264,17 +271,17 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
 /// Returns the addresses in `From` and `Sender` that are not the login of a user, but lead to their
 /// account.
 fn other_addresses_of(user: &str, facts: &HeaderFacts, policy: &Configuration) -> Vec<String> {
-    let mut own = Vec::new();
+    let mut own_addresses = Vec::new();
     for field in [&facts.authors, &facts.agents] {
         if let [address] = field.addresses()
             && !AddrSpec::new(address).is_same(user)
             && let Some(account) = policy.account(user)
             && policy.is_address_of(address, &account)
         {
-            own.push(address.clone());
+            own_addresses.push(address.clone());
         }
     }
-    own
+    own_addresses
 }
 
 /// Applies `drop_headers` and `submission_drop_headers`. A field that a DKIM signature covers

@@ -19,7 +19,7 @@ use ppsw_mail::{
 use super::{Driver, EditedHeader, Groups, MailTransaction};
 use crate::{AddressPlace, Checks, Edit, Stage, Verdict, clients::ClientEvent};
 
-/// Authors that are compared with the sender lists of several recipients.
+/// The maximum number of `From` addresses that are compared with the recipients' sender lists.
 const AUTHORS_MAX: usize = 16;
 
 /// The rules accept a message for some recipients.
@@ -42,7 +42,7 @@ pub struct Part {
     /// The acceptance, or the reply that refuses the message.
     pub fate: Result<Accepted, Reply>,
     pub groups: Vec<usize>,
-    /// The finding for these recipients, whose thresholds may differ from those of the others.
+    /// The kind of bad mail that filters have found, by the thresholds of these recipients.
     pub bad_mail: Option<ClientEvent>,
 }
 
@@ -52,7 +52,7 @@ impl Part {
     }
 }
 
-/// A group that refuses a message for good.
+/// A group for which the rules refuse a message permanently, and whose copy may be held instead.
 struct RefusedGroup {
     group: usize,
     score: Option<i32>,
@@ -96,15 +96,15 @@ impl MailTransaction {
     ) -> Vec<Part> {
         self.set_content_facts(header, size, checks);
 
-        let by_choices = self.groups.differ_by_choices();
-        if by_choices {
+        let choices_differ = self.groups.differ_by_choices();
+        if choices_differ {
             self.join_groups_by_senders();
             self.facts.earlier_acl_runs = Some(Arc::default());
         }
 
-        let mut unwanted = Vec::new();
+        let mut refused_groups = Vec::new();
         let may_repeat = self.groups.count() > 1 || filters.is_some();
-        let variables =
+        let initial_variables =
             if may_repeat { Some(driver.dialogue().connection.variables.clone()) } else { None };
         let mut parts: Vec<Part> = Vec::new();
         // Filters can split a group, so the number of groups may grow during this loop.
@@ -113,7 +113,7 @@ impl MailTransaction {
             if let Some(filters) = filters {
                 filters.decide_for(self.groups.numbers(group));
             }
-            if let Some(variables) = &variables {
+            if let Some(variables) = &initial_variables {
                 // The variables that rules set for one recipient do not concern the others.
                 driver.dialogue().connection.variables.clone_from(variables);
             }
@@ -121,11 +121,12 @@ impl MailTransaction {
             let decision = driver.check(Stage::Data, &self.facts).await;
 
             // A client with PRDR can be told of each refusal.
-            let mut may_hold = by_choices && !self.parameters.prdr;
+            let mut may_hold = choices_differ && !self.parameters.prdr;
             if let Some(filters) = filters {
                 filters.split(&mut self.groups, group).await;
                 may_hold = may_hold && !filters.has_refused().await;
             }
+            // The finding of a virus is never replaced by that of a later group.
             if self.bad_mail != Some(ClientEvent::Infected) {
                 self.bad_mail = decision.bad_mail.or(self.bad_mail);
             }
@@ -133,7 +134,7 @@ impl MailTransaction {
 
             let refusal = decision.refusal(550, 451);
             if may_hold && refusal.as_ref().is_some_and(|reply| reply.code() >= 500) {
-                unwanted.push(RefusedGroup {
+                refused_groups.push(RefusedGroup {
                     group,
                     score: decision.score,
                     suspects_virus: decision.suspects_virus,
@@ -151,7 +152,7 @@ impl MailTransaction {
             group += 1;
         }
 
-        self.hold_instead_of_refusing(&unwanted, &mut parts);
+        self.hold_instead_of_refusing(&refused_groups, &mut parts);
         // A virus concerns all recipients, even those whose rules have not scanned the message.
         if self.bad_mail == Some(ClientEvent::Infected) {
             parts.iter_mut().for_each(|part| part.bad_mail = self.bad_mail);
@@ -182,11 +183,13 @@ impl MailTransaction {
         self.groups.join(&senders);
     }
 
-    /// Replaces refusals by held copies where possible. All copies are made first, so that none
-    /// of them serves as the model for another.
-    fn hold_instead_of_refusing(&self, unwanted: &[RefusedGroup], parts: &mut [Part]) {
-        let held: Vec<_> =
-            unwanted.iter().filter_map(|it| Some((it.group, self.held_copy(it, parts)?))).collect();
+    /// Replaces refusals by held copies where possible. `parts` changes only after all copies are
+    /// made, so that no held copy inherits the edits of another.
+    fn hold_instead_of_refusing(&self, refused_groups: &[RefusedGroup], parts: &mut [Part]) {
+        let held: Vec<_> = refused_groups
+            .iter()
+            .filter_map(|refused| Some((refused.group, self.held_copy(refused, parts)?)))
+            .collect();
         for (group, accepted) in held {
             parts[group].fate = Ok(accepted);
         }
@@ -197,26 +200,26 @@ impl MailTransaction {
     ///
     /// The rules after the refusal have not run for this group, and may include a virus scanner.
     /// So the held copy gets the changes and holds of a group for which they have run.
-    fn held_copy(&self, unwanted: &RefusedGroup, parts: &[Part]) -> Option<Accepted> {
-        let refusal = parts[unwanted.group].fate.as_ref().err()?;
+    fn held_copy(&self, refused: &RefusedGroup, parts: &[Part]) -> Option<Accepted> {
+        let refusal = parts[refused.group].fate.as_ref().err()?;
         let model = (0..parts.len())
-            .filter(|other| self.groups.differ_only_by_choices(unwanted.group, *other))
+            .filter(|other| self.groups.differ_only_by_choices(refused.group, *other))
             .filter_map(|other| parts[other].fate.as_ref().ok())
             .min_by_key(|accepted| (accepted.is_diverted(), accepted.edits.len()))?;
         let mut edits = model.edits.clone();
         edits.retain(|edit| !edit.diverts() && !matches!(edit, Edit::AddRecipient(_)));
         edits.push(Edit::Hold {
             reason: format!("{}{}", Quarantine::UNWANTED, refusal.text()),
-            score: unwanted.score,
+            score: refused.score,
             recheck: None,
             // A refusal must not give a user mail that the rules keep from everybody else.
-            is_spam: !unwanted.suspects_virus && !model.is_diverted(),
+            is_spam: !refused.suspects_virus && !model.is_diverted(),
         });
         Some(Accepted { edits, discard: false })
     }
 
-    /// Returns the reply if the client can be told only one result, and no part may be accepted:
-    /// one of them must be sent again, or nobody takes the message.
+    /// Returns the refusal of the whole message, if some part is deferred or all are refused.
+    /// Returns `None` if the client gets a reply for each recipient instead.
     pub fn common_refusal(&self, parts: &[Part]) -> Option<Reply> {
         if self.parameters.prdr && parts.len() > 1 {
             return None;
@@ -231,16 +234,16 @@ impl MailTransaction {
         refusals.next().cloned()
     }
 
-    /// Returns the reply for a message that is safe.
+    /// Returns the reply for a message that has been stored.
     pub fn stored(id: MessageId) -> Reply {
         Reply::new(250, reply::OK, format!("OK id={id}"))
     }
 
-    /// Combines the results of a message in `parts` parts. `replies` has one for each group.
-    pub fn final_replies(&self, parts: usize, replies: &[Reply]) -> FinalReplies {
+    /// Combines the results of a message in `part_count` parts. `replies` has one for each group.
+    pub fn final_replies(&self, part_count: usize, replies: &[Reply]) -> FinalReplies {
         let last = replies.iter().find(|reply| !reply.is_error()).unwrap_or(&replies[0]);
         let mut each = Vec::new();
-        if self.parameters.prdr && parts > 1 {
+        if self.parameters.prdr && part_count > 1 {
             each.push(Reply::plain(353, "A reply for each recipient follows"));
             for group in self.groups.of_each() {
                 each.push(group.map_or(last, |group| &replies[group]).clone());
@@ -255,12 +258,12 @@ fn merge_equal_parts(parts: Vec<Part>) -> Vec<Part> {
     if parts.len() == 1 {
         return parts;
     }
-    let mut joined: Vec<Part> = Vec::new();
+    let mut merged: Vec<Part> = Vec::new();
     for part in parts {
-        match joined.iter_mut().find(|known| known.has_same_result(&part)) {
-            Some(known) => known.groups.extend(part.groups),
-            None => joined.push(part),
+        match merged.iter_mut().find(|existing| existing.has_same_result(&part)) {
+            Some(existing) => existing.groups.extend(part.groups),
+            None => merged.push(part),
         }
     }
-    joined
+    merged
 }

@@ -24,8 +24,8 @@ const SESSION_IDLE_COMMANDS_MAX: u32 = 100;
 /// for a dictionary attack.
 const SESSION_REFUSED_RECIPIENTS_MAX: u32 = 200;
 
-/// Messages of one session, so that nobody has a slot for ever. A busy relay sends far fewer over
-/// one connection.
+/// The maximum number of messages in a session, so that no client keeps its connection for ever. A
+/// busy relay sends far fewer over one connection.
 pub const SESSION_MESSAGES_MAX: u32 = 100_000;
 
 /// The state of a session that outlasts its transactions.
@@ -37,14 +37,14 @@ pub struct Dialogue {
     /// The client is one of our hosts (`smtp_reserve_hosts`).
     pub is_relay_host: bool,
     /// The rules have shown that the client is one of the site's own.
-    pub(super) is_own: bool,
+    pub(super) is_own_by_rules: bool,
     /// The client has greeted with a name that strangers may not use.
-    pub(super) has_odd_name: bool,
+    pub(super) has_invalid_helo: bool,
     /// The addresses of client and server, as each envelope contains them.
     pub(super) ends: [String; 2],
     pub(super) refused_recipients: u32,
     pub(super) messages: u32,
-    errors: u32,
+    protocol_errors: u32,
     /// The number of commands since one last began or advanced a message.
     idle_commands: u32,
 }
@@ -57,16 +57,16 @@ impl Dialogue {
             connection,
             personality: Personality::default(),
             is_relay_host: false,
-            is_own: false,
-            has_odd_name: false,
+            is_own_by_rules: false,
+            has_invalid_helo: false,
             refused_recipients: 0,
             messages: 0,
-            errors: 0,
+            protocol_errors: 0,
             idle_commands: 0,
         }
     }
 
-    /// Looks up server and client in the current configuration.
+    /// Sets `personality` and `is_relay_host` from the addresses at both ends of the connection.
     pub fn look_up_ends(driver: &mut impl Driver) {
         let policy = driver.policy();
         let dialogue = driver.dialogue();
@@ -101,18 +101,19 @@ impl Dialogue {
 
         // Decide whether an address may lack its angle brackets, and whether one without a domain
         // gets `qualify_domain`.
-        let bare_addresses = dialogue.personality.takes_bare_addresses(dialogue.is_relay_host);
+        let allows_bare_addresses =
+            dialogue.personality.takes_bare_addresses(dialogue.is_relay_host);
         let is_ours = dialogue.is_relay_host || dialogue.connection.authenticated.is_some();
-        let qualifies = match verb {
+        let adds_default_domain = match verb {
             "MAIL" => is_ours || dialogue.personality.qualify.senders,
             "RCPT" => is_ours || dialogue.personality.qualify.recipients,
             _ => false,
         };
-        let policy = if qualifies { Some(driver.policy()) } else { None };
+        let policy = if adds_default_domain { Some(driver.policy()) } else { None };
         let domain = policy.as_ref().map(|policy| policy.options().qualify_domain.as_str());
 
         // If normal parsing fails, try the malformed forms that some clients are allowed to send.
-        let error = match command::parse_qualifying(line, bare_addresses, domain) {
+        let error = match command::parse_qualifying(line, allows_bare_addresses, domain) {
             Ok(command) => return Ok(command),
             Err(error) => error,
         };
@@ -124,8 +125,8 @@ impl Dialogue {
     /// Decides about HELO or EHLO. Either way, the transaction ends (RFC 5321 §4.1.4).
     pub async fn hello(driver: &mut impl Driver, name: &str, is_esmtp: bool) -> Result<(), Reply> {
         Self::look_up_ends(driver);
-        let is_odd = driver.dialogue().has_odd_name;
-        let name = if is_odd { command::defused_name(name) } else { name.to_owned() };
+        let has_invalid_helo = driver.dialogue().has_invalid_helo;
+        let name = if has_invalid_helo { command::defused_name(name) } else { name.to_owned() };
 
         // The rules must see the new greeting. If they refuse it, the former one is restored.
         let connection = &mut driver.dialogue().connection;
@@ -204,8 +205,12 @@ impl Dialogue {
 
     /// Counts a protocol error. After too many, returns a second reply, which ends the session.
     pub fn count_error(&mut self) -> Option<Reply> {
-        self.errors += 1;
-        if self.errors > SESSION_ERRORS_MAX { Some(closing("Too many errors")) } else { None }
+        self.protocol_errors += 1;
+        if self.protocol_errors > SESSION_ERRORS_MAX {
+            Some(closing("Too many errors"))
+        } else {
+            None
+        }
     }
 
     /// After too many refused recipients, returns a second reply, which ends the session.

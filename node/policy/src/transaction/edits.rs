@@ -13,7 +13,8 @@ use ppsw_mail::{
 use super::{MailTransaction, RECIPIENTS_MAX};
 use crate::{AddressPlace, Edit, EnvelopeAddress};
 
-/// Longest reason of a held message. It may come from a filter, and every list repeats it.
+/// The maximum length of the reason for a hold. It may come from a filter, and appears in every
+/// listing of held messages.
 const REASON_CHARS_MAX: usize = 500;
 
 /// Says whether an accepted message is held or discarded, and which label it has.
@@ -21,7 +22,7 @@ const REASON_CHARS_MAX: usize = 500;
 pub struct Disposition {
     pub quarantine: Option<Quarantine>,
     /// Whether some hold needs a person's decision, so that no filter can release the message.
-    for_people: bool,
+    needs_manual_release: bool,
     pub discard: bool,
     /// Empty if the message has none.
     pub label: String,
@@ -35,20 +36,21 @@ impl MailTransaction {
                 // The message counts as held spam only if spam is the reason for all its holds.
                 let is_spam =
                     is_spam && disposition.quarantine.as_ref().is_none_or(|it| it.is_spam);
-                disposition.hold(reason, score, recheck).is_spam = is_spam;
+                let quarantine = disposition.hold(reason, score, recheck);
+                quarantine.is_spam = is_spam;
             }
             Edit::Discard => disposition.discard = true,
             Edit::Label(label) => disposition.label = label,
             Edit::Sender(EnvelopeAddress { address, parameters }) => {
                 let address = qualified(address, qualify_domain);
-                if address.is_empty() || disposition.is_usable(&address) {
+                if address.is_empty() || disposition.validate_or_hold(&address) {
                     self.facts.sender = address;
                     change_sender_parameters(&mut self.parameters, &parameters);
                 }
             }
             Edit::Redirect(address) => {
-                if disposition.is_usable(&address) {
-                    let given = self.first_given();
+                if disposition.validate_or_hold(&address) {
+                    let given = self.address_for_reports();
                     self.recipients = vec![Recipient { address, given, ..Recipient::default() }];
                 }
             }
@@ -61,8 +63,8 @@ impl MailTransaction {
                         None,
                         None,
                     );
-                } else if is_new && disposition.is_usable(&address) {
-                    let given = self.first_given();
+                } else if is_new && disposition.validate_or_hold(&address) {
+                    let given = self.address_for_reports();
                     self.recipients
                         .push(Recipient { given, ..new_recipient(address, &parameters) });
                 }
@@ -75,7 +77,8 @@ impl MailTransaction {
                         && AddrSpec::new(&change.old).is_same(&address)
                 });
                 let address = change.map_or(&address, |change| &change.new);
-                self.recipients.retain(|known| !AddrSpec::new(&known.address).is_same(address));
+                self.recipients
+                    .retain(|recipient| !AddrSpec::new(&recipient.address).is_same(address));
             }
             // The driver applies these, because only it has the content.
             Edit::ReplaceBody(_)
@@ -92,11 +95,13 @@ impl MailTransaction {
 
     fn has_recipient(&self, address: &str) -> bool {
         let meaning = AddrSpec::new(address).meaning();
-        self.recipients.iter().any(|known| AddrSpec::new(&known.address).meaning() == meaning)
+        self.recipients
+            .iter()
+            .any(|recipient| AddrSpec::new(&recipient.address).meaning() == meaning)
     }
 
     /// Returns the address by which reports name a recipient that the sender has not chosen.
-    fn first_given(&self) -> String {
+    fn address_for_reports(&self) -> String {
         match self.recipients.first() {
             Some(first) => first.as_given().to_owned(),
             None => self.facts.last_recipient.clone().unwrap_or_default(),
@@ -114,13 +119,14 @@ impl Disposition {
         recheck: Option<String>,
     ) -> &mut Quarantine {
         let reason: String = clean(&reason).chars().take(REASON_CHARS_MAX).collect();
-        self.for_people |= recheck.is_none();
+        self.needs_manual_release |= recheck.is_none();
         let quarantine =
             self.quarantine.get_or_insert_with(|| Quarantine { reason, ..<_>::default() });
         quarantine.score = quarantine.score.max(score);
+        // `unchecked` lists the filters that release the message if a later check finds nothing.
         quarantine.unchecked.extend(recheck);
         quarantine.unchecked.dedup();
-        if self.for_people {
+        if self.needs_manual_release {
             quarantine.unchecked.clear();
         }
         quarantine.is_spam = false;
@@ -129,7 +135,7 @@ impl Disposition {
 
     /// Whether an address from a rule or a filter is valid. If it is not, this also holds the
     /// message for a person to review.
-    fn is_usable(&mut self, address: &str) -> bool {
+    fn validate_or_hold(&mut self, address: &str) -> bool {
         let fault = mailbox_fault(address);
         if let Some(fault) = &fault {
             self.hold(format!("a rule or filter wants to use {address:?}: {fault}"), None, None);
@@ -147,15 +153,15 @@ fn qualified(address: String, domain: &str) -> String {
 }
 
 /// Applies `RET` and `ENVID`. The other parameters describe the client's transfer, which is over.
-fn change_sender_parameters(known: &mut MailParameters, words: &[String]) {
+fn change_sender_parameters(current: &mut MailParameters, words: &[String]) {
     for word in words {
         // Wrap the parameter in a dummy command, so that the SMTP parser can read it.
         match command::parse(format!("MAIL FROM:<> {word}").as_bytes(), false) {
             Ok(Command::Mail { parameters, .. }) if parameters.envelope_id.is_some() => {
-                known.envelope_id = parameters.envelope_id;
+                current.envelope_id = parameters.envelope_id;
             }
             Ok(Command::Mail { parameters, .. }) if parameters.return_headers_only.is_some() => {
-                known.return_headers_only = parameters.return_headers_only;
+                current.return_headers_only = parameters.return_headers_only;
             }
             _ => tracing::warn!("a filter's {word:?} is ignored: expected RET or ENVID"),
         }

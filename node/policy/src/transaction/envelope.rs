@@ -1,4 +1,6 @@
 //! Handles the commands `MAIL` and `RCPT`, which build the envelope of a transaction.
+//!
+//! The two codes passed to `refusal` are the defaults for a permanent and a temporary refusal.
 
 use ppsw_base::{Recipient, SenderKind};
 use ppsw_mail::{
@@ -31,9 +33,9 @@ impl MailTransaction {
         parameters: MailParameters,
     ) -> Result<(Box<Self>, Reply), Refusal> {
         let dialogue = driver.dialogue();
-        if dialogue.connection.helo.is_none() || dialogue.has_odd_name {
+        if dialogue.connection.helo.is_none() || dialogue.has_invalid_helo {
             // Boxed, so that the future of every command does not grow.
-            Box::pin(Dialogue::excuse_greeting(driver)).await?;
+            Box::pin(Dialogue::check_improper_greeting(driver)).await?;
         }
         if in_transaction {
             return Err(Refusal::out_of_sequence("Sender already given"));
@@ -76,7 +78,7 @@ impl MailTransaction {
             rewritten: Vec::new(),
             bad_mail: None,
             filtered: false,
-            refused: false,
+            has_refused_recipient: false,
             discard: false,
             submission: None,
             rewriting: <_>::default(),
@@ -115,17 +117,18 @@ impl MailTransaction {
     ) -> Result<Reply, Refusal> {
         let dialogue = driver.dialogue();
         dialogue.note_progress();
-        let dsn = parameters.notify.is_some() || parameters.original.is_some();
-        if dsn && !offers(dialogue, Extension::Dsn) {
+        let uses_dsn = parameters.notify.is_some() || parameters.original.is_some();
+        if uses_dsn && !offers(dialogue, Extension::Dsn) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("RCPT").reply()));
         }
 
         // A bare `<postmaster>`, and the postmaster at our own address literal, both stand for the
         // postmaster of `qualify_domain`.
         let given = mailbox(path, self.parameters.smtputf8)?;
-        let is_literal = given.as_ref().is_some_and(|given| is_own_postmaster(driver, given));
+        let is_literal_postmaster =
+            given.as_ref().is_some_and(|given| is_own_postmaster(driver, given));
         let address = given
-            .filter(|_| !is_literal)
+            .filter(|_| !is_literal_postmaster)
             .unwrap_or_else(|| format!("postmaster@{}", driver.policy().options().qualify_domain));
         if self.facts.recipients_accepted >= RECIPIENTS_MAX {
             let text = "Too many recipients; send the others in another transaction";
@@ -134,7 +137,7 @@ impl MailTransaction {
 
         // The facts name the recipient only while the rules run.
         self.facts.recipient = Some(address.clone());
-        self.facts.recipient_was_bare = parameters.was_bare || is_literal;
+        self.facts.recipient_was_bare = parameters.was_bare || is_literal_postmaster;
         let decision = driver.check(Stage::Rcpt, &self.facts).await;
         let checked_address = self.facts.recipient.take();
         let refusal = decision.refusal(550, 451);
@@ -159,7 +162,7 @@ impl MailTransaction {
             // The driver comes last, because a recipient cannot be withdrawn once the milters have
             // accepted it.
             if let Some(reply) = driver.review(self, Some(&recipient), refusal).await {
-                self.refused = true;
+                self.has_refused_recipient = true;
                 driver.dialogue().refused_recipients += 1;
                 driver.rejected(
                     Stage::Rcpt,
@@ -198,8 +201,9 @@ impl MailTransaction {
 
         // Recipients may have different settings if each gets a reply of its own (PRDR). They may
         // also differ in a submission, because mail programs show 452 to their user as an error.
-        let submits = self.submission.is_some() || dialogue.connection.service != Service::Smtp;
-        if !self.groups.has_room(settings, self.parameters.prdr || submits) {
+        let is_submission =
+            self.submission.is_some() || dialogue.connection.service != Service::Smtp;
+        if !self.groups.has_room(settings, self.parameters.prdr || is_submission) {
             let text = "Recipient has different filter settings; send to it in another transaction";
             return Err(self.postpone(driver, address, text));
         }
@@ -225,7 +229,7 @@ impl MailTransaction {
     }
 }
 
-/// Whether a recipient is one of our valid SRS addresses.
+/// Whether a recipient is one of our valid addresses of the Sender Rewriting Scheme (SRS).
 fn is_srs(policy: &Configuration, recipient: &str) -> bool {
     let rewriting = policy.rewrite(recipient, AddressPlace::EnvelopeRecipient);
     rewriting.is_some_and(|rewriting| rewriting.reverses_srs)
@@ -249,11 +253,11 @@ fn offers_parameters(driver: &mut impl Driver, parameters: &MailParameters) -> b
     let policy = driver.policy();
     let dialogue = &*driver.dialogue();
     let is_esmtp = dialogue.connection.is_esmtp;
-    let dsn = parameters.return_headers_only.is_some() || parameters.envelope_id.is_some();
+    let uses_dsn = parameters.return_headers_only.is_some() || parameters.envelope_id.is_some();
     (parameters.size.is_none() || offers(dialogue, Extension::Size))
         && (parameters.eight_bit.is_none() || offers(dialogue, Extension::EightBitMime))
         && (!parameters.smtputf8 || offers(dialogue, Extension::SmtpUtf8))
-        && (!dsn || offers(dialogue, Extension::Dsn))
+        && (!uses_dsn || offers(dialogue, Extension::Dsn))
         && (!parameters.prdr || (is_esmtp && dialogue.offers_prdr(&policy)))
         && (!parameters.requires_tls || dialogue.offers_requiretls())
         && parameters.auth.as_deref().is_none_or(|auth| accepts_auth(dialogue, &policy, auth))

@@ -31,14 +31,15 @@ impl Groups {
     /// from the policy may differ. Users' own choices always may.
     pub(super) fn has_room(&self, settings: &Settings, may_differ: bool) -> bool {
         if self.settings.is_empty()
-            || self.settings.iter().any(|known| known.by_name == settings.by_name)
+            || self.settings.iter().any(|existing| existing.by_name == settings.by_name)
         {
             return true;
         }
         if !may_differ {
             return false;
         }
-        let distinct: BTreeSet<_> = self.settings.iter().map(|known| &known.by_name).collect();
+        let distinct: BTreeSet<_> =
+            self.settings.iter().map(|existing| &existing.by_name).collect();
         distinct.len() < GROUPS_MAX
     }
 
@@ -56,6 +57,7 @@ impl Groups {
     /// Joins the groups whose choices are the same for a message from these senders.
     pub(super) fn join(&mut self, senders: &[&str]) {
         let mut old = std::mem::take(self);
+        // Drop the entries of sender lists that do not concern this message, then group again.
         old.settings.iter_mut().for_each(|settings| settings.narrow(senders));
         for member in old.of_each() {
             match member {
@@ -67,9 +69,9 @@ impl Groups {
 
     /// Adds the next recipient.
     pub(super) fn add(&mut self, settings: Settings) {
-        let known = self.settings.iter().position(|known| *known == settings);
-        self.members.push(Some(known.unwrap_or(self.settings.len())));
-        if known.is_none() {
+        let existing = self.settings.iter().position(|existing| *existing == settings);
+        self.members.push(Some(existing.unwrap_or(self.settings.len())));
+        if existing.is_none() {
             self.settings.push(settings);
         }
     }
@@ -77,25 +79,30 @@ impl Groups {
     /// Moves the members of a group to a new one if their `fate` is not that of its first member.
     /// `fate` maps the number of a recipient to the outcome for that recipient.
     pub fn split<T: PartialEq>(&mut self, group: usize, fate: impl Fn(usize) -> T) {
-        let mut first = None;
+        let mut first_fate = None;
         let mut moved = false;
         let members = self.members.iter_mut().flatten().enumerate();
-        for (number, own) in members.filter(|(_, own)| **own == group) {
-            if *first.get_or_insert_with(|| fate(number)) != fate(number) {
-                *own = self.settings.len();
+        for (number, member_group) in members.filter(|(_, member_group)| **member_group == group) {
+            let group_fate = first_fate.get_or_insert_with(|| fate(number));
+            if *group_fate != fate(number) {
+                *member_group = self.settings.len();
                 moved = true;
             }
         }
 
         // The new group has the same settings as the old one.
-        let settings = self.settings.get(group).filter(|_| moved).cloned();
-        self.settings.extend(settings);
+        if moved && let Some(settings) = self.settings.get(group).cloned() {
+            self.settings.push(settings);
+        }
     }
 
     /// Returns the numbers of a group's members among the recipients that are not discarded.
     pub(super) fn numbers(&self, group: usize) -> Vec<usize> {
         let members = self.members.iter().flatten().enumerate();
-        members.filter(|(_, own)| **own == group).map(|(number, _)| number).collect()
+        members
+            .filter(|(_, member_group)| **member_group == group)
+            .map(|(number, _)| number)
+            .collect()
     }
 
     pub(super) fn add_discarded(&mut self) {
@@ -111,11 +118,14 @@ impl Groups {
         self.settings.get(group).cloned().unwrap_or_default()
     }
 
-    /// Returns those of `recipients`, which are all that are not discarded, that belong to one of
-    /// these groups.
+    /// Returns the members of these groups. `recipients` must list all recipients that are not
+    /// discarded, in order.
     pub fn members(&self, recipients: &[Recipient], groups: &[usize]) -> Vec<Recipient> {
         let members = self.members.iter().flatten().zip(recipients);
-        members.filter(|(group, _)| groups.contains(group)).map(|(_, to)| to.clone()).collect()
+        members
+            .filter(|(group, _)| groups.contains(group))
+            .map(|(_, recipient)| recipient.clone())
+            .collect()
     }
 
     /// Returns the group of each recipient, in the order of their commands.

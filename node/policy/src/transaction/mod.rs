@@ -108,12 +108,12 @@ pub struct MailTransaction {
     pub kind: SenderKind,
     /// The addresses of the envelope that were rewritten when the content began.
     pub rewritten: Vec<Rewriting>,
-    /// The finding of the filters.
+    /// The kind of bad mail, such as a virus, that filters have found.
     pub bad_mail: Option<ClientEvent>,
     /// A filter has checked the message.
     pub filtered: bool,
     /// Whether recipients were refused. If none was accepted, the reply to DATA depends on it.
-    refused: bool,
+    has_refused_recipient: bool,
     /// Accept the message, but discard it.
     discard: bool,
     /// Set if a rule wants the header to be completed.

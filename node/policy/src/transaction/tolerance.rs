@@ -1,5 +1,7 @@
-//! Forgives the site's own clients their mistakes. The rules are asked about a client only once it
-//! has made one, so other sessions cost nothing more.
+//! Tolerates protocol mistakes, such as a missing greeting, from the site's own clients.
+//!
+//! Relay hosts and authenticated users are known to be the site's own. For any other client, the
+//! rules must be simulated. That is expensive, so it happens only after a mistake.
 
 use std::net::IpAddr;
 
@@ -10,39 +12,41 @@ use crate::{Role, Tolerance};
 
 impl Dialogue {
     fn is_known_as_own(&self) -> bool {
-        self.is_own || self.is_relay_host || self.connection.authenticated.is_some()
+        self.is_own_by_rules || self.is_relay_host || self.connection.authenticated.is_some()
     }
 
     /// Whether the client is one of the site's own. Outside a transaction, there is no `sender`.
     pub async fn is_own_client(driver: &mut impl Driver, sender: Option<&str>) -> bool {
         let policy = driver.policy();
-        let (this, context) = driver.dialogue_and_context();
-        if !this.is_known_as_own() {
+        let (dialogue, context) = driver.dialogue_and_context();
+        if !dialogue.is_known_as_own() {
             // Boxed, so that the future of every command does not grow.
-            this.is_own = Box::pin(policy.is_own_client(&this.connection, sender, context)).await;
+            dialogue.is_own_by_rules =
+                Box::pin(policy.is_own_client(&dialogue.connection, sender, context)).await;
         }
-        this.is_known_as_own()
+        dialogue.is_known_as_own()
     }
 
-    /// Whether the client gets an allowance, as far as that is known without asking the rules.
+    /// Whether this kind of mistake is tolerated, as far as is known without running the rules.
     pub fn is_lenient(&self, tolerance: Tolerance) -> bool {
         // Mail programs make these mistakes before they have logged in.
-        let is_for_all = self.personality.role == Role::Submission
+        let applies_to_all_clients = self.personality.role == Role::Submission
             && matches!(tolerance, Tolerance::LineEnds | Tolerance::Sync);
-        self.connection.strictness.allows(tolerance) && (is_for_all || self.is_known_as_own())
+        self.connection.strictness.allows(tolerance)
+            && (applies_to_all_clients || self.is_known_as_own())
     }
 
-    /// Whether the client gets an allowance.
+    /// Whether this kind of mistake is tolerated. This runs the rules if necessary.
     pub async fn tolerates(
         driver: &mut impl Driver,
         tolerance: Tolerance,
         sender: Option<&str>,
     ) -> bool {
-        let this = driver.dialogue();
-        if this.is_lenient(tolerance) {
+        let dialogue = driver.dialogue();
+        if dialogue.is_lenient(tolerance) {
             return true;
         }
-        let is_allowed = this.connection.strictness.allows(tolerance);
+        let is_allowed = dialogue.connection.strictness.allows(tolerance);
         is_allowed && Self::is_own_client(driver, sender).await
     }
 
@@ -57,17 +61,18 @@ impl Dialogue {
         if let Some(command) = command.or_else(|| command::parse_sloppy(line, domain)) {
             return if Self::is_own_client(driver, None).await { Some(command) } else { None };
         }
+        // An invalid HELO name also passes if the client may still log in. `MAIL` checks it again.
         let command = command::parse_odd_hello(line)?;
         let may_log_in = driver.dialogue().personality.role == Role::Submission;
         if !may_log_in && !Self::is_own_client(driver, None).await {
             return None;
         }
-        driver.dialogue().has_odd_name = true;
+        driver.dialogue().has_invalid_helo = true;
         Some(command)
     }
 
     /// Decides about `MAIL` from a client that has not greeted properly.
-    pub(super) async fn excuse_greeting(driver: &mut impl Driver) -> Result<(), Refusal> {
+    pub(super) async fn check_improper_greeting(driver: &mut impl Driver) -> Result<(), Refusal> {
         let has_greeted = driver.dialogue().connection.helo.is_some();
         if has_greeted {
             let refusal = Refusal::out_of_sequence("Your HELO name is invalid, so log in first");

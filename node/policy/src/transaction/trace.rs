@@ -17,6 +17,7 @@ impl MailTransaction {
         id: MessageId,
         received: UnixMs,
     ) -> String {
+        // Name the recipient only if there is no other, not even a discarded one (without a group).
         let recipient = match self.recipients.as_slice() {
             [only] if self.groups.of_each().all(|group| group.is_some()) => Some(only.as_given()),
             _ => None,

@@ -1,4 +1,4 @@
-//! User names in header fields: whatever characters they contain, they stay one word.
+//! Turns a login name into a valid address for header fields, quoting it where necessary.
 
 use ppsw_mail::{
     AddrSpec,
@@ -12,12 +12,14 @@ pub(super) fn mailbox(user: &str, domain: &str) -> String {
         return user.to_owned();
     }
     let (local, domain) = match AddrSpec::new(user).parts() {
-        Some((local, own)) if !local.is_empty() && is_domain(own) => (local, own),
+        Some((local, user_domain)) if !local.is_empty() && is_domain(user_domain) => {
+            (local, user_domain)
+        }
         _ => (user, domain),
     };
-    let plain = format!("{local}@{domain}");
-    if is_dot_atom(local) && mailbox_fault(&plain).is_none() {
-        return plain;
+    let unquoted = format!("{local}@{domain}");
+    if is_dot_atom(local) && mailbox_fault(&unquoted).is_none() {
+        return unquoted;
     }
     let mut quoted = String::with_capacity(local.len() + 2);
     quoted.push('"');

@@ -46,7 +46,7 @@ impl Expander<'_> {
                 text = after;
                 continue;
             }
-            let (inner, after) = enclosed(rest).unwrap_or_else(|| split_name(rest));
+            let (inner, after) = split_enclosed(rest).unwrap_or_else(|| split_name(rest));
             out.push_str(&self.expand_expression(inner.trim_start(), depth + 1)?);
             text = after;
         }
@@ -55,10 +55,10 @@ impl Expander<'_> {
 
     /// Expands the inside of `${…}`: a name or a comparison, and the branches that depend on it.
     fn expand_expression(&mut self, text: &str, depth: usize) -> Result<String, BadExpression> {
-        let (holds, rest) = if let Some((left, rest)) = enclosed(text) {
+        let (holds, rest) = if let Some((left, rest)) = split_enclosed(text) {
             let right_start = rest.find('{').ok_or_else(|| syntax_error(text))?;
             let (operator, rest) = rest.split_at(right_start);
-            let (right, rest) = enclosed(rest).ok_or_else(|| syntax_error(text))?;
+            let (right, rest) = split_enclosed(rest).ok_or_else(|| syntax_error(text))?;
 
             let left = self.expand_text(left, depth)?;
             let right = self.expand_text(right, depth)?;
@@ -90,21 +90,21 @@ fn syntax_error(expression: &str) -> BadExpression {
 /// Parses `?A`, `:B` or `?{A}:{B}`, and returns `(A, B)`. A missing branch is empty.
 fn branches(text: &str) -> Option<(&str, &str)> {
     if let Some(rest) = text.strip_prefix(':') {
-        return Some(("", braced(rest).map_or(rest, |(inner, _)| inner)));
+        return Some(("", split_braced(rest).map_or(rest, |(inner, _)| inner)));
     }
     let rest = text.strip_prefix('?')?;
-    let Some((if_true, rest)) = braced(rest) else { return Some((rest, "")) };
+    let Some((if_true, rest)) = split_braced(rest) else { return Some((rest, "")) };
     if rest.trim().is_empty() {
         return Some((if_true, ""));
     }
     let rest = rest.trim_start().strip_prefix(':')?;
-    Some((if_true, braced(rest).map_or(rest, |(inner, _)| inner)))
+    Some((if_true, split_braced(rest).map_or(rest, |(inner, _)| inner)))
 }
 
-/// Like [`enclosed`], but skips leading white space and accepts only braces.
-fn braced(text: &str) -> Option<(&str, &str)> {
+/// Like [`split_enclosed`], but skips leading white space and accepts only braces.
+fn split_braced(text: &str) -> Option<(&str, &str)> {
     let text = text.trim_start();
-    if text.starts_with('{') { enclosed(text) } else { None }
+    if text.starts_with('{') { split_enclosed(text) } else { None }
 }
 
 /// Splits a text after the parameter name at its start.
@@ -114,7 +114,7 @@ fn split_name(text: &str) -> (&str, &str) {
 }
 
 /// Returns the text inside the braces or parentheses at the start, and the text after them.
-fn enclosed(text: &str) -> Option<(&str, &str)> {
+fn split_enclosed(text: &str) -> Option<(&str, &str)> {
     let (open, close) =
         [('{', '}'), ('(', ')')].into_iter().find(|pair| text.starts_with(pair.0))?;
     let mut depth = 0;

@@ -18,6 +18,7 @@ pub(crate) struct Item {
 }
 
 impl Item {
+    /// Whether the item has the form `type:name`. An IPv6 address in brackets does not count.
     pub(crate) fn is_table(&self) -> bool {
         self.text.contains(':') && !self.text.starts_with('[')
     }
@@ -30,7 +31,7 @@ pub(crate) fn items(
     directory: &Tree<'_>,
     report: &Report,
 ) -> Vec<Item> {
-    let mut reader = Reader { directory, report, files: 0, items: Vec::new() };
+    let mut reader = Reader { directory, report, included_file_count: 0, items: Vec::new() };
     reader.read_line(text, false, origin);
     reader.items
 }
@@ -38,7 +39,7 @@ pub(crate) fn items(
 struct Reader<'a> {
     directory: &'a Tree<'a>,
     report: &'a Report,
-    files: usize,
+    included_file_count: usize,
     items: Vec<Item>,
 }
 
@@ -46,7 +47,9 @@ impl Reader<'_> {
     fn read_line(&mut self, text: &str, negated: bool, origin: &Origin) {
         for word in words(text).into_iter().take_while(|word| !word.starts_with('#')) {
             let text = word.trim_start_matches('!');
-            let negated = negated ^ !(word.len() - text.len()).is_multiple_of(2);
+            // Each `!` inverts the item, as does a negation of the file that contains it.
+            let negation_count = word.len() - text.len();
+            let negated = negated ^ !negation_count.is_multiple_of(2);
             if text.starts_with('/') {
                 self.read_file(text, negated, origin);
             } else {
@@ -56,8 +59,8 @@ impl Reader<'_> {
     }
 
     fn read_file(&mut self, path: &str, negated: bool, origin: &Origin) {
-        self.files += 1;
-        if self.files > FILES_MAX {
+        self.included_file_count += 1;
+        if self.included_file_count > FILES_MAX {
             let what = format!("the list includes more than {FILES_MAX} files");
             return self.report.blocker(origin, &what, "Look for a file that includes itself.");
         }

@@ -54,7 +54,7 @@ impl Service {
 /// Parses `master.cf`. Malformed lines are reported and skipped.
 pub(crate) fn services(file: &str, text: &str, report: &Report) -> Vec<Service> {
     let mut services: Vec<Service> = Vec::new();
-    let physical: Vec<&str> = text.lines().collect();
+    let physical_lines: Vec<&str> = text.lines().collect();
     for line in logical_lines(text).iter().filter(|line| !line.is_comment()) {
         let origin = Origin::new(file, line.number);
         let fields = split_outside_braces(&line.text, char::is_whitespace);
@@ -75,7 +75,8 @@ pub(crate) fn services(file: &str, text: &str, report: &Report) -> Vec<Service> 
             } else if let Some(attached) = word.strip_prefix("-o") {
                 let option = if attached.is_empty() { rest.next().unwrap_or("") } else { attached };
                 let option = unbraced(option);
-                let origin = Origin::new(file, line_of(option, &physical, line.number));
+                let origin =
+                    Origin::new(file, line_number_of_option(option, &physical_lines, line.number));
                 overrides.assign(option, origin, report);
             }
         }
@@ -83,11 +84,8 @@ pub(crate) fn services(file: &str, text: &str, report: &Report) -> Vec<Service> 
         let [name, kind, program] = [name, kind, program].map(|field| (*field).to_owned());
         if let Some(at) = services.iter().position(|old| old.name == name && old.kind == kind) {
             let what = format!("the service {name} is defined again in {origin}");
-            report.note(
-                &services.remove(at).origin,
-                &what,
-                "The later one is used, as in Postfix.",
-            );
+            let replaced = services.remove(at);
+            report.note(&replaced.origin, &what, "The later one is used, as in Postfix.");
         }
         services.push(Service { name, kind, program, overrides, arguments, origin });
     }
@@ -95,9 +93,9 @@ pub(crate) fn services(file: &str, text: &str, report: &Report) -> Vec<Service> 
 }
 
 /// Finds the physical line of an option of the service that begins in the line `first`.
-fn line_of(option: &str, physical: &[&str], first: usize) -> usize {
+fn line_number_of_option(option: &str, physical_lines: &[&str], first: usize) -> usize {
     let name = option.split(['=', ' ']).next().unwrap_or(option);
-    let mut lines = physical.iter().skip(first - 1);
+    let mut lines = physical_lines.iter().skip(first - 1);
     let offset = lines.position(|line| !line.trim_start().starts_with('#') && line.contains(name));
     first + offset.unwrap_or(0)
 }

@@ -85,30 +85,32 @@ impl<'a> Parameters<'a> {
         Self { main, overrides: None, report }
     }
 
+    /// Returns the parameters as a service with these `-o` options sees them.
     pub(crate) fn with(self, overrides: &'a Settings) -> Self {
         Self { overrides: Some(overrides), ..self }
     }
 
     /// Returns the effective setting, and records the usage in it and in any that it overrides.
     fn use_setting(self, name: &str, usage: Usage) -> Option<&'a Setting> {
-        let own = self.overrides.and_then(|overrides| overrides.0.get(name));
-        let general = self.main.0.get(name);
-        for setting in own.iter().chain(&general) {
+        let from_service = self.overrides.and_then(|overrides| overrides.0.get(name));
+        let from_main = self.main.0.get(name);
+        for setting in from_service.iter().chain(&from_main) {
             match usage {
                 Usage::Read => setting.read.set(true),
                 Usage::Referenced => setting.referenced.set(true),
             }
         }
-        own.or(general)
+        from_service.or(from_main)
     }
 
     pub(crate) fn is_set(self, name: &str) -> bool {
         self.overrides.into_iter().chain([self.main]).any(|settings| settings.0.contains_key(name))
     }
 
+    /// Returns the place that sets a parameter. For a default, that is line 0 of `main.cf`.
     pub(crate) fn origin(self, name: &str) -> Origin {
-        let mut all = self.overrides.into_iter().chain([self.main]);
-        let setting = all.find_map(|settings| settings.0.get(name));
+        let mut layers = self.overrides.into_iter().chain([self.main]);
+        let setting = layers.find_map(|settings| settings.0.get(name));
         setting.map_or_else(|| Origin::new("main.cf", 0), |setting| setting.origin.clone())
     }
 
@@ -166,7 +168,7 @@ impl<'a> Parameters<'a> {
 
     /// Marks the parameters that a value refers to.
     pub(crate) fn mark_references(self, value: &str) {
-        // Only the lookups matter.
+        // Expanding marks each parameter that it looks up. The expanded text is not needed.
         drop(expand(value, &|name| self.peek(name)));
     }
 
@@ -224,12 +226,12 @@ fn parse_boolean(text: &str) -> Option<bool> {
 /// Parses a time such as `4h`. A bare number has `default_unit`.
 pub(crate) fn seconds(text: &str, default_unit: char) -> Option<u64> {
     let digits = text.trim_end_matches(['s', 'm', 'h', 'd', 'w']);
-    let unit = match text[digits.len()..].chars().next().unwrap_or(default_unit) {
+    let seconds_per_unit = match text[digits.len()..].chars().next().unwrap_or(default_unit) {
         'm' => 60,
         'h' => 3_600,
         'd' => 86_400,
         'w' => 604_800,
         _ => 1,
     };
-    digits.parse::<u64>().ok()?.checked_mul(unit)
+    digits.parse::<u64>().ok()?.checked_mul(seconds_per_unit)
 }

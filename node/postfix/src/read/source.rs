@@ -40,12 +40,12 @@ pub(crate) struct Tree<'a> {
     directory: &'a dyn Directory,
     report: &'a Report,
     /// Maps the name under which a file was found to the path that the configuration gives it.
-    originals: RefCell<BTreeMap<String, String>>,
+    original_paths: RefCell<BTreeMap<String, String>>,
 }
 
 impl<'a> Tree<'a> {
     pub(crate) fn new(directory: &'a dyn Directory, report: &'a Report) -> Self {
-        Self { directory, report, originals: RefCell::default() }
+        Self { directory, report, original_paths: RefCell::default() }
     }
 
     /// Whether this is the directory that Postfix uses, rather than a copy.
@@ -61,40 +61,43 @@ impl<'a> Tree<'a> {
     /// Returns the canonical form of a path. Within the configuration directory, that is relative.
     pub(crate) fn normalized(&self, path: &str) -> String {
         let base = if path.starts_with('/') { "" } else { "/etc/postfix" };
-        let mut whole = String::new();
+        let mut absolute = String::new();
         for part in base.split('/').chain(path.split('/')) {
             match part {
                 "" | "." => {}
-                ".." => whole.truncate(whole.rfind('/').unwrap_or(0)),
-                _ => whole.extend(["/", part]),
+                ".." => absolute.truncate(absolute.rfind('/').unwrap_or(0)),
+                _ => absolute.extend(["/", part]),
             }
         }
         let mut roots = std::iter::once(self.directory.path()).chain(USUAL_DIRECTORIES);
-        let below = roots.find_map(|root| whole.strip_prefix(root)?.strip_prefix('/'));
-        below.unwrap_or(&whole).to_owned()
+        let relative = roots.find_map(|root| absolute.strip_prefix(root)?.strip_prefix('/'));
+        relative.unwrap_or(&absolute).to_owned()
     }
 
     /// Returns the places where a file may be, beginning with the one that keeps most of its path.
-    fn places(&self, path: &str) -> Vec<String> {
+    fn candidate_paths(&self, path: &str) -> Vec<String> {
         if !path.starts_with('/') || self.is_original() {
             return vec![path.to_owned()];
         }
-        let mut places = Vec::new();
+        let mut candidate_paths = Vec::new();
         if let Some(root) = self.root() {
-            places.push(format!("{root}{path}"));
+            candidate_paths.push(format!("{root}{path}"));
         }
         for (slash, _) in path.match_indices('/') {
-            places.push(path[slash + 1..].to_owned());
+            candidate_paths.push(path[slash + 1..].to_owned());
         }
-        places
+        candidate_paths
     }
 
     /// Returns the name and the content of a file.
     pub(crate) fn read(&self, path: &str) -> Result<(String, Vec<u8>), Unreadable> {
         let path = self.normalized(path);
-        for name in self.places(&path) {
+        for name in self.candidate_paths(&path) {
             match self.directory.read(&name) {
-                Ok(bytes) => return self.claim(&name, path).map(|()| (name, bytes)),
+                Ok(bytes) => {
+                    self.claim(&name, path)?;
+                    return Ok((name, bytes));
+                }
                 Err(error) if is_absent(&error) => {}
                 Err(source) => return Err(Unreadable { name, source }),
             }
@@ -105,8 +108,8 @@ impl<'a> Tree<'a> {
 
     /// Whether a file may exist, even if it cannot be read.
     pub(crate) fn has(&self, path: &str) -> bool {
-        let places = self.places(&self.normalized(path));
-        places.iter().any(|name| match self.directory.read(name) {
+        let candidate_paths = self.candidate_paths(&self.normalized(path));
+        candidate_paths.iter().any(|name| match self.directory.read(name) {
             Ok(_) => true,
             Err(error) => !is_absent(&error),
         })
@@ -114,12 +117,12 @@ impl<'a> Tree<'a> {
 
     /// Ensures that a file of the copy stands for only one file of the original.
     fn claim(&self, name: &str, path: String) -> Result<(), Unreadable> {
-        let mut originals = self.originals.borrow_mut();
-        let first = originals.entry(name.to_owned()).or_insert_with(|| path.clone());
-        if *first == path {
+        let mut original_paths = self.original_paths.borrow_mut();
+        let claimed_path = original_paths.entry(name.to_owned()).or_insert_with(|| path.clone());
+        if *claimed_path == path {
             return Ok(());
         }
-        let what = format!("this file may be a copy of {first} or of {path}");
+        let what = format!("this file may be a copy of {claimed_path} or of {path}");
         let advice = "Copy both with their directories, as `cp --parents` does, and import again.";
         self.report.blocker(&Origin::new(name, 0), &what, advice);
         Err(Unreadable { name: path, source: io::Error::other("another file has the same name") })

@@ -3,7 +3,7 @@
 use super::{master::Service, source::base_name};
 
 /// The options that take a value, with their long names.
-const VALUED: [(&str, &str); 6] = [
+const OPTIONS_WITH_VALUE: [(&str, &str); 6] = [
     ("-d", "--dest"),
     ("-p", "--port"),
     ("-U", "--socket"),
@@ -13,7 +13,7 @@ const VALUED: [(&str, &str); 6] = [
 ];
 
 /// The arguments of `sendmail` that leave the message and its envelope as they are.
-const NEUTRAL: [&str; 4] = ["-oi", "-i", "-G", "--"];
+const NEUTRAL_SENDMAIL_ARGUMENTS: [&str; 4] = ["-oi", "-i", "-G", "--"];
 
 /// The options of `spamc`.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ impl<'a> Spamc<'a> {
                 "-x" | "--no-safe-fallback" | "-X" | "--unavailable-tempfail" => {
                     spamc.needs_answer = true;
                 }
-                word => match valued(word) {
+                word => match split_option_with_value(word) {
                     Some((option, "")) => spamc.set(option, words.next()?),
                     Some((option, value)) => spamc.set(option, value),
                     None => spamc.others.push(word),
@@ -72,18 +72,20 @@ impl<'a> Spamc<'a> {
 }
 
 /// Returns the short name of an option that takes a value, and the value if the word contains it.
-fn valued(word: &str) -> Option<(&'static str, &str)> {
+fn split_option_with_value(word: &str) -> Option<(&'static str, &str)> {
     let (name, value) = word.split_once('=').unwrap_or((word, ""));
-    if let Some((short, _)) = VALUED.into_iter().find(|(_, long)| *long == name) {
+    if let Some((short, _)) = OPTIONS_WITH_VALUE.into_iter().find(|(_, long)| *long == name) {
         return Some((short, value));
     }
-    VALUED.into_iter().find_map(|(short, _)| Some((short, word.strip_prefix(short)?)))
+    OPTIONS_WITH_VALUE.into_iter().find_map(|(short, _)| Some((short, word.strip_prefix(short)?)))
 }
 
 /// Whether a command submits the message again with the same sender and recipients.
 fn resubmits<'a>(mut command: impl Iterator<Item = &'a str>) -> bool {
     let program = command.next().map(base_name);
-    let arguments: String = command.filter(|word| !NEUTRAL.contains(word)).collect();
+    // The words are joined without blanks, so that `-f ${sender}` and `-f$sender` compare equal.
+    let arguments: String =
+        command.filter(|word| !NEUTRAL_SENDMAIL_ARGUMENTS.contains(word)).collect();
     matches!(program, Some("sendmail" | "sendmail.postfix"))
         && arguments.replace(['{', '}', '(', ')'], "") == "-f$sender$recipient"
 }

@@ -105,6 +105,7 @@ pub(crate) fn load(
     let mut reader = Reader { file: origin.file.clone(), entries: Vec::new(), report };
     let form = match kind {
         "static" => {
+            // A constant becomes a rule that matches every key. Its `$` must not name a group.
             let value = unbraced(name).replace('$', "$$");
             reader.push(Key::Pattern(ANYTHING.to_owned()), &value, origin.line);
             Form::Pcre
@@ -137,6 +138,7 @@ pub(crate) fn load(
     Ok(Table { form, entries: reader.entries })
 }
 
+/// Splits `key value` at the first white space outside quotation marks.
 fn split_map_entry(text: &str) -> Option<(&str, &str)> {
     let mut quoted = false;
     let (key, value) = text.split_once(|c: char| {
@@ -252,20 +254,20 @@ impl Reader<'_> {
     }
 
     fn read_indexed(&mut self, lines: &[Line], split: fn(&str) -> Option<(&str, &str)>) {
-        let mut seen = HashMap::new();
+        let mut line_by_key = HashMap::new();
         for line in lines {
             if line.is_comment() {
                 self.push(Key::Comment, &line.text, line.number);
             } else if let Some((key, value)) = split(&line.text) {
                 let key = key.to_lowercase();
-                if let Some(first) = seen.get(&key) {
+                if let Some(first) = line_by_key.get(&key) {
                     self.report_no_effect(
                         line,
                         &format!("the key {key} is already in line {first}"),
                     );
                     continue;
                 }
-                seen.insert(key.clone(), line.number);
+                line_by_key.insert(key.clone(), line.number);
                 self.push(Key::Text(key), value, line.number);
             } else {
                 self.report_malformed(line, "a key and a value");
@@ -290,6 +292,7 @@ impl Reader<'_> {
                 self.report_malformed(line, "/pattern/ and a value");
             }
         }
+        // Close the blocks that lack an `endif`. Line 0 means that the source has no such line.
         for _ in 0..open_ifs {
             self.push(Key::EndIf, "", 0);
         }
@@ -310,9 +313,11 @@ impl Reader<'_> {
         self.push(Key::Comment, &format!("# {}", line.text), line.number);
     }
 
+    /// Flattens a `cidr:` table into plain networks, omitting those that earlier lines cover.
     fn read_networks(&mut self, lines: &[Line]) {
+        // Each open `if` block has a scope: the networks to which its rules are restricted.
         let mut scopes: Vec<Vec<IpNet>> = Vec::new();
-        let mut seen = HashSet::new();
+        let mut earlier_networks = HashSet::new();
         for line in lines {
             let (pattern, value) = first_word(&line.text);
             if line.is_comment() {
@@ -326,12 +331,14 @@ impl Reader<'_> {
             } else if !value.is_empty()
                 && let Some(mut nets) = matched_in_scope(pattern, &scopes)
             {
-                nets.retain(|net| !cidr::with_supernets(*net).any(|wider| seen.contains(&wider)));
+                nets.retain(|net| {
+                    !cidr::with_supernets(*net).any(|wider| earlier_networks.contains(&wider))
+                });
                 if nets.is_empty() {
                     self.report_no_effect(line, &format!("earlier lines cover all of {pattern}"));
                 }
                 for net in nets {
-                    seen.insert(net);
+                    earlier_networks.insert(net);
                     self.push(Key::Network(net), value, line.number);
                 }
             } else {

@@ -18,22 +18,22 @@ impl Line {
 /// end a logical line. White space remains at the start of a line that has nothing to continue.
 pub(crate) fn logical_lines(text: &str) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
-    let mut open: Option<usize> = None;
+    let mut continuable_index: Option<usize> = None;
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         let number = index + 1;
-        let inner = line.trim();
-        if inner.is_empty() {
+        let trimmed = line.trim();
+        if trimmed.is_empty() {
             continue;
         }
-        if inner.starts_with('#') {
-            lines.push(Line { number, text: inner.to_owned() });
-        } else if let Some(open) = open
+        if trimmed.starts_with('#') {
+            lines.push(Line { number, text: trimmed.to_owned() });
+        } else if let Some(continuable_index) = continuable_index
             && line.starts_with([' ', '\t'])
         {
-            lines[open].text.push(' ');
-            lines[open].text.push_str(inner);
+            lines[continuable_index].text.push(' ');
+            lines[continuable_index].text.push_str(trimmed);
         } else {
-            open = Some(lines.len());
+            continuable_index = Some(lines.len());
             lines.push(Line { number, text: line.trim_end().to_owned() });
         }
     }

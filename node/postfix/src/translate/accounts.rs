@@ -35,18 +35,21 @@ impl Site<'_> {
         self.main.words("local_recipient_maps").iter().any(|spec| type_and_name(spec).0 == "unix")
     }
 
-    /// Reports that Unix accounts are not known, and writes a table for them if a router needs it. It
-    /// begins with the names that aliases lead to.
+    /// Reports that the Unix accounts are not known. If a router needs a table of them, writes one
+    /// with the accounts that aliases lead to, and returns its name.
     pub(super) fn accounts_table(&mut self, mailboxes: Mailboxes) -> Option<String> {
         let names = self.accounts_behind_aliases(mailboxes);
-        let is_unknown = !self.choices.no_local_mailboxes;
+        let may_have_unknown_accounts = !self.choices.no_local_mailboxes;
         let origin = self.main.origin("local_recipient_maps");
         let accepts_all = self.main.text("local_recipient_maps").is_empty();
-        if is_unknown && self.lists_accounts() {
+        if may_have_unknown_accounts && self.lists_accounts() {
             let what = "local_recipient_maps accepts mail for the Unix accounts of the machine, which are not known";
             let advice = "If none of them receives mail, import again with --no-local-mailboxes. Otherwise, add them to tables/accounts, and route their mail to an LMTP server.";
             self.report.attention(&origin, what, advice);
-        } else if is_unknown && mailboxes.exist && (accepts_all || mailboxes.are_listed) {
+        } else if may_have_unknown_accounts
+            && mailboxes.exist
+            && (accepts_all || mailboxes.are_listed)
+        {
             let what = "mail for mydestination that has no alias went to Unix accounts, which are not known";
             let advice = "They now count as unknown users. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
             self.report.attention(&origin, what, advice);
@@ -54,7 +57,7 @@ impl Site<'_> {
 
         // The table is needed only if some account may receive mail.
         let is_needed = if names.is_empty() {
-            is_unknown && self.lists_accounts()
+            may_have_unknown_accounts && self.lists_accounts()
         } else {
             mailboxes.exist || self.lists_accounts()
         };
@@ -84,10 +87,13 @@ impl Site<'_> {
             {
                 continue;
             }
-            let is_stock = name == "root" && *role == Role::LocalAliases;
-            if is_stock && mailboxes.exist && self.choices.no_local_mailboxes {
+            let is_default_root_alias = name == "root" && *role == Role::LocalAliases;
+            if is_default_root_alias && mailboxes.exist && self.choices.no_local_mailboxes {
                 self.report_root(origin);
-            } else if names.insert(name.to_owned()) && mailboxes.exist {
+                continue;
+            }
+            let is_new = names.insert(name.to_owned());
+            if is_new && mailboxes.exist {
                 let what = format!(
                     "an alias leads to the Unix account {name}, and ppswitch does not write to mailboxes"
                 );

@@ -21,6 +21,7 @@ pub(super) enum Class {
     Attention,
 }
 
+/// The assessment of a parameter that the translation leaves out.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Review {
     pub(super) class: Class,
@@ -28,6 +29,7 @@ pub(super) struct Review {
     pub(super) text: &'static str,
 }
 
+/// Parses `parameters.txt` into pairs of a parameter (`name` or `name=value`) and its review.
 pub(super) fn entries() -> impl Iterator<Item = (&'static str, Review)> {
     TEXT.split("\n[").skip(1).flat_map(|section| {
         let (head, names) = section.split_once('\n').unwrap_or_default();

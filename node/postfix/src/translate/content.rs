@@ -67,7 +67,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the macros that the milters of a service get besides the usual ones.
-    fn macros(&self, parameters: Parameters<'_>) -> String {
+    fn extra_milter_macros(&self, parameters: Parameters<'_>) -> String {
         let mut macros = BTreeSet::new();
         let name = parameters.text("milter_macro_daemon_name");
         if name.contains(char::is_whitespace) {
@@ -101,11 +101,11 @@ impl<'a> Site<'a> {
         Vec::from_iter(macros).join(" ")
     }
 
-    /// Defines the milters of a service, and returns their names.
-    fn define_milters(&mut self, parameters: Parameters<'_>, list: &str) -> String {
-        let origin = parameters.origin(list);
+    /// Defines the milters that a parameter lists, and returns their names, separated by spaces.
+    fn define_milters(&mut self, parameters: Parameters<'_>, parameter_name: &str) -> String {
+        let origin = parameters.origin(parameter_name);
         let mut names = Vec::new();
-        for milter in parameters.words(list) {
+        for milter in parameters.words(parameter_name) {
             let words = words(unbraced(&milter));
             let action = milter_setting(parameters, &words, "default_action");
             let unavailable = match action.to_ascii_lowercase().as_str() {
@@ -128,9 +128,14 @@ impl<'a> Site<'a> {
             let server = self.server_address(words.first().unwrap_or(&""), &origin);
             let options = property("server", &server)
                 + &property("unavailable", unavailable)
-                + &property("macros", &self.macros(parameters))
+                + &property("macros", &self.extra_milter_macros(parameters))
                 + &property("timeout", &timeout);
-            names.push(self.out.define(Kind::Milter, "milter", &cite(parameters, list), &options));
+            names.push(self.out.define(
+                Kind::Milter,
+                "milter",
+                &cite(parameters, parameter_name),
+                &options,
+            ));
         }
         names.join(" ")
     }
@@ -144,6 +149,7 @@ impl<'a> Site<'a> {
         self.unix_server(path.unwrap_or(address), origin)
     }
 
+    /// Returns `host:port`. An IPv4 address loses its brackets, and a bare port gets `localhost`.
     fn tcp_server(&self, address: &str, origin: &Origin) -> String {
         let server = if address.starts_with('[') && address.contains('.') {
             address.replace(['[', ']'], "")

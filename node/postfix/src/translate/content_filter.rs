@@ -51,21 +51,25 @@ impl<'a> Site<'a> {
     /// Returns the parameter that names the filter of a service, and its `transport:nexthop`.
     /// SpamAssassin does not count, because rules call it, and neither does Postfix itself.
     fn filter_of(&self, parameters: Parameters<'_>) -> Option<(&'static str, String)> {
-        let after_queue = parameters.text("content_filter");
+        let content_filter = parameters.text("content_filter");
         let proxy = parameters.text(PROXY_FILTER);
         if !proxy.is_empty() {
             return Some((PROXY_FILTER, format!("smtp:{proxy}")));
         }
-        let is_routed = !after_queue.is_empty()
+        let is_routed = !content_filter.is_empty()
             && self.spamc_of(parameters).is_none()
-            && !self.only_requeues(&after_queue);
-        if is_routed { Some(("content_filter", after_queue)) } else { None }
+            && !self.only_requeues(&content_filter);
+        if is_routed { Some(("content_filter", content_filter)) } else { None }
     }
 
     /// Returns the services that look as if they were meant for a filter, the likeliest first.
-    fn reinjections(&self) -> Vec<Reinjection<'a>> {
+    fn reinjection_candidates(&self) -> Vec<Reinjection<'a>> {
         if self.smtp_servers().into_iter().all(|server| self.filter_of(server).is_none())
-            && !self.labels.filters(None).iter().any(|filter| self.is_filter(&filter.target))
+            && !self
+                .labels
+                .filters(None)
+                .iter()
+                .any(|filter| self.is_returning_filter(&filter.target))
         {
             return Vec::new();
         }
@@ -77,6 +81,7 @@ impl<'a> Site<'a> {
         candidates
     }
 
+    /// Returns the service as a candidate if its address, port or options suggest reinjection.
     fn as_reinjection(&self, service: &'a Service) -> Option<Reinjection<'a>> {
         let (host, port) = service.host_and_port();
         let port: u16 = port.parse().ok()?;
@@ -93,7 +98,7 @@ impl<'a> Site<'a> {
 
     /// Whether a target of `FILTER` looks like a server that returns the mail. This is a guess,
     /// because the configuration of Postfix does not say so.
-    fn is_filter(&self, target: &str) -> bool {
+    fn is_returning_filter(&self, target: &str) -> bool {
         let target = self.with_default_hop(target);
         if self.own_server(&target).is_some() {
             return false;
@@ -104,6 +109,8 @@ impl<'a> Site<'a> {
             return false;
         }
 
+        // The signs of a filter are that it gets XFORWARD, that it listens on a loopback port other
+        // than that of LMTP, or that some server also names it as its `content_filter`.
         let xforward = agent.overrides.0.get(&format!("{}_send_xforward_command", agent.program));
         let (host, port) = hop.trim_start_matches("inet:").rsplit_once(':').unwrap_or_default();
         xforward.is_some_and(|setting| setting.value.eq_ignore_ascii_case("yes"))
@@ -114,16 +121,16 @@ impl<'a> Site<'a> {
     /// Returns the router for a target of `FILTER`, if that returns the mail.
     pub(super) fn returning_router(&mut self, filter: &Filter) -> Option<String> {
         let Filter { target, label, origin } = filter;
-        if !self.is_filter(target) {
+        if !self.is_returning_filter(target) {
             return None;
         }
-        let back = self.reinjection()?;
+        let reinjection = self.likeliest_reinjection()?;
         let route = self.route_to_filter(target, origin)?;
         self.report_filter(target, origin);
-        if self.labels.filters(Some(back.port)).iter().any(|again| again.label == *label) {
+        if self.labels.filters(Some(reinjection.port)).iter().any(|other| other.label == *label) {
             let what = format!(
                 "the service {} may also choose FILTER {target}, but a message passes only one filter",
-                back.service.name
+                reinjection.service.name
             );
             let advice = "If returned mail needs no second filter, take the table from that service, and import again.";
             self.report.attention(origin, &what, advice);
@@ -132,31 +139,37 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the service that most likely takes mail back from the filter.
-    fn reinjection(&self) -> Option<Reinjection<'a>> {
-        self.reinjections().into_iter().find(|back| self.filter_of(back.parameters).is_none())
+    fn likeliest_reinjection(&self) -> Option<Reinjection<'a>> {
+        self.reinjection_candidates()
+            .into_iter()
+            .find(|reinjection| self.filter_of(reinjection.parameters).is_none())
     }
 
     /// Returns the additional settings of the personality for a port.
     pub(super) fn reinjection_settings(&mut self, port: u16) -> String {
-        let Some(back) = self.reinjection().filter(|back| back.port == port) else {
+        let Some(reinjection) =
+            self.likeliest_reinjection().filter(|reinjection| reinjection.port == port)
+        else {
             return String::new();
         };
-        back.parameters.mark_translated(XFORWARD_HOSTS);
-        self.review_reinjection(back);
+        reinjection.parameters.mark_translated(XFORWARD_HOSTS);
+        self.review_reinjection(reinjection);
 
-        let hosts = if back.is_on_loopback { None } else { self.mynetworks(back.parameters) };
+        let hosts =
+            if reinjection.is_on_loopback { None } else { self.mynetworks(reinjection.parameters) };
         property("hosts", hosts.as_deref().unwrap_or("127.0.0.0/8 ::1")) + " reinjection=#true"
     }
 
     /// Reports the service that was chosen for reinjection, the other candidates, and its milters.
-    fn review_reinjection(&self, back: Reinjection<'a>) {
-        let Reinjection { parameters, port, .. } = back;
-        let origin = &back.service.origin;
-        let what = format!("the service {} takes mail back from the filter", back.service.name);
+    fn review_reinjection(&self, reinjection: Reinjection<'a>) {
+        let Reinjection { parameters, port, .. } = reinjection;
+        let origin = &reinjection.service.origin;
+        let what =
+            format!("the service {} takes mail back from the filter", reinjection.service.name);
         let advice = "That mail keeps the rights of its first client. The filter's own messages, except \
                       for bounces, reach only your domains (docs/guides/spam-and-viruses.md).";
         self.report.note(origin, &what, advice);
-        for other in self.reinjections().iter().filter(|other| other.port != port) {
+        for other in self.reinjection_candidates().iter().filter(|other| other.port != port) {
             let what =
                 format!("a filter may also return mail to the service {}", other.service.name);
             let advice = "If so, that mail waits until you add `reinjection` to its personality. \
@@ -172,12 +185,13 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Reports on the filter of a service, before any ACL is written. Returns a comment for its ACL:
-    /// routers choose the filter by the ACL, so services with different ones must not share that.
+    /// Reports on the filter of a service, before any ACL is written. Returns a comment that names
+    /// the filter, for the ACL of the service. Routers choose the filter by the ACL, so services
+    /// with different filters must not end up with identical ACLs.
     pub(super) fn review_filter(&mut self, parameters: Parameters<'a>) -> Option<String> {
-        let written = parameters.text("content_filter");
-        if !written.is_empty() && self.only_requeues(&written) {
-            self.report_requeuing(&written, &parameters.origin("content_filter"));
+        let content_filter = parameters.text("content_filter");
+        if !content_filter.is_empty() && self.only_requeues(&content_filter) {
+            self.report_requeuing(&content_filter, &parameters.origin("content_filter"));
         }
         let (name, value) = self.filter_of(parameters)?;
         let origin = parameters.origin(name);
@@ -190,7 +204,7 @@ impl<'a> Site<'a> {
             let what = format!("{name} names no SMTP or LMTP server");
             let advice = "Use the filter as a milter, or call spamd, clamd or rspamd directly (docs/guides/spam-and-viruses.md).";
             self.report.blocker(&origin, &what, advice);
-        } else if self.reinjection().is_none() {
+        } else if self.likeliest_reinjection().is_none() {
             let what =
                 format!("{name} is set, but no service without a filter takes the mail back");
             let advice = "Add one such as 127.0.0.1:10025 to master.cf, and import again.";
@@ -218,16 +232,18 @@ impl<'a> Site<'a> {
         if !skips_aliases(parameters) {
             return;
         }
-        let is_mapped_in_other_pass = match (self.filter_of(parameters), self.reinjection()) {
-            _ if self.spamc_of(parameters).is_some() => !skips_aliases(self.pickup()),
-            (Some(_), Some(back)) => !skips_aliases(back.parameters),
-            // The service for reinjection may skip them, if the option is its own.
-            (None, Some(back)) => {
-                let origin = parameters.origin(OVERRIDES);
-                origin == back.parameters.origin(OVERRIDES) && origin != self.main.origin(OVERRIDES)
-            }
-            (_, None) => false,
-        };
+        let is_mapped_in_other_pass =
+            match (self.filter_of(parameters), self.likeliest_reinjection()) {
+                _ if self.spamc_of(parameters).is_some() => !skips_aliases(self.pickup()),
+                (Some(_), Some(reinjection)) => !skips_aliases(reinjection.parameters),
+                // The service for reinjection may skip them, if the option is its own.
+                (None, Some(reinjection)) => {
+                    let origin = parameters.origin(OVERRIDES);
+                    origin == reinjection.parameters.origin(OVERRIDES)
+                        && origin != self.main.origin(OVERRIDES)
+                }
+                (_, None) => false,
+            };
         if !is_mapped_in_other_pass {
             self.report_skipped_aliases(parameters);
         }
@@ -245,7 +261,8 @@ impl<'a> Site<'a> {
         self.route_to_filter(&value, &parameters.origin(name))
     }
 
-    /// Like [`Self::filter_route`], for a target. `None` unless that is another SMTP or LMTP server.
+    /// Defines the transport to a `transport:nexthop`, and returns the options of its router.
+    /// Returns `None` unless the target is an SMTP or LMTP server other than Postfix itself.
     fn route_to_filter(&mut self, target: &str, origin: &Origin) -> Option<String> {
         let value = self.with_default_hop(target);
         if self.own_server(&value).is_some() {
@@ -308,6 +325,7 @@ impl<'a> Site<'a> {
             let advice = "The mail of programs on the nodes is not checked.";
             self.report.note(&parameters.origin("content_filter"), what, advice);
         } else if !parameters.text("content_filter").is_empty() {
+            // Only the findings are needed, because no ACL is written here.
             self.review_filter(parameters);
             self.review_aliases(parameters);
             self.add_filter_router(parameters, "local", "");

@@ -4,11 +4,15 @@
 //! such comparison becomes a presence test, `(mail=*)`. The search then returns the compared
 //! attributes, from which the keys of the table are built, along with the result attributes.
 
-use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, Settings, any_of};
+use super::query::{
+    DEPTH_MAX, Export, KeyComparison, KeyPart, QUERY_BYTES_MAX, QueryError, Settings,
+    merge_alternatives,
+};
 use crate::read::text::words;
 
 /// The settings that are translated, or that cannot change the result.
-const KNOWN: &str = "server_host server_port search_base query_filter result_attribute scope bind \
+const KNOWN_SETTINGS: &str = "\
+    server_host server_port search_base query_filter result_attribute scope bind \
     bind_dn bind_pw version timeout debuglevel dereference size_limit recursion_limit cache \
     chase_referrals start_tls tls_require_cert tls_ca_cert_file tls_ca_cert_dir tls_cert tls_key";
 
@@ -24,7 +28,7 @@ const PASSWORD_FILE: &str = "/etc/ppswd/ldap.password";
 
 /// Returns the search that lists all entries which the table can find.
 pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
-    settings.allow_only(KNOWN)?;
+    settings.reject_unknown(KNOWN_SETTINGS)?;
     if settings.get("bind") == Some("sasl") || settings.is_on("chase_referrals") {
         return Err(QueryError::SaslOrReferrals);
     }
@@ -36,7 +40,8 @@ pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
     }
     let filter = if filter.starts_with('(') { filter.to_owned() } else { format!("({filter})") };
     let mut matches = Vec::new();
-    let conditions = without_key(&filter, 0, &mut matches).ok_or(QueryError::TooComplex)?;
+    let conditions =
+        extract_key_comparisons(&filter, 0, &mut matches).ok_or(QueryError::TooComplex)?;
 
     let results = words(settings.get("result_attribute").unwrap_or("maildrop"));
     let results: Vec<String> = results.into_iter().map(str::to_owned).collect();
@@ -44,7 +49,7 @@ pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
         return Err(QueryError::TooComplex);
     }
 
-    let mut command = connection(settings);
+    let mut command = base_command(settings);
     let mut password_advice = String::new();
     let is_anonymous = matches!(settings.get("bind"), Some("no" | "none"));
     if !is_anonymous && let Some(name) = settings.get("bind_dn") {
@@ -53,14 +58,14 @@ pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
     }
 
     let scope = settings.get("scope").unwrap_or("sub");
-    let aliases = match settings.get("dereference") {
+    let dereference_mode = match settings.get("dereference") {
         Some("1") => "search",
         Some("2") => "find",
         Some("3") => "always",
         _ => "never",
     };
-    command.extend(["-b", base, "-s", scope, "-a", aliases].map(str::to_owned));
-    command.push(format!("(&{conditions}{})", has_any(&results)));
+    command.extend(["-b", base, "-s", scope, "-a", dereference_mode].map(str::to_owned));
+    command.push(format!("(&{conditions}{})", presence_filter(&results)));
     command.extend(matches.iter().flat_map(|(_, fields)| fields).chain(&results).cloned());
     Ok(Export { command, matches, results, password_advice })
 }
@@ -76,7 +81,7 @@ fn server_url(host: &str, default_port: &str) -> String {
 }
 
 /// Returns the start of the command, with the options for reaching the server.
-fn connection(settings: &Settings) -> Vec<String> {
+fn base_command(settings: &Settings) -> Vec<String> {
     let port = settings.get("server_port").unwrap_or("389");
     let hosts = words(settings.get("server_host").unwrap_or("localhost"));
     let urls: Vec<_> = hosts.into_iter().map(|host| server_url(host, port)).collect();
@@ -98,7 +103,11 @@ fn connection(settings: &Settings) -> Vec<String> {
 
 /// Moves the comparisons with the key into `matches`, and returns the conditions that remain.
 /// Returns `None` if the filter uses the key in a way that cannot be translated.
-fn without_key(filter: &str, depth: usize, matches: &mut Vec<Match>) -> Option<String> {
+fn extract_key_comparisons(
+    filter: &str,
+    depth: usize,
+    matches: &mut Vec<KeyComparison>,
+) -> Option<String> {
     if !filter.contains('%') {
         return Some(filter.to_owned());
     }
@@ -107,21 +116,23 @@ fn without_key(filter: &str, depth: usize, matches: &mut Vec<Match>) -> Option<S
     {
         return operands
             .into_iter()
-            .map(|operand| without_key(operand, depth + 1, matches))
+            .map(|operand| extract_key_comparisons(operand, depth + 1, matches))
             .collect();
     }
-    let (part, attributes) = comparison(filter, depth)?;
-    let condition = has_any(&attributes);
+    let (part, attributes) = parse_comparison(filter, depth)?;
+    let condition = presence_filter(&attributes);
     matches.push((part, attributes));
     Some(condition)
 }
 
 /// Parses a comparison of an attribute with the key, or an "or" of such comparisons.
-fn comparison(filter: &str, depth: usize) -> Option<Match> {
+fn parse_comparison(filter: &str, depth: usize) -> Option<KeyComparison> {
     if depth < DEPTH_MAX
         && let Some(operands) = operands(filter, "(|")
     {
-        return any_of(operands.into_iter().map(|operand| comparison(operand, depth + 1)));
+        return merge_alternatives(
+            operands.into_iter().map(|operand| parse_comparison(operand, depth + 1)),
+        );
     }
     let (name, mut value) = filter.strip_prefix('(')?.strip_suffix(')')?.split_once('=')?;
     // A table source removes the kind of address from these attributes of Active Directory.
@@ -131,7 +142,7 @@ fn comparison(filter: &str, depth: usize) -> Option<Match> {
     if !is_attribute(name) {
         return None;
     }
-    Some((Part::parse(value)?, vec![name.to_owned()]))
+    Some((KeyPart::parse(value)?, vec![name.to_owned()]))
 }
 
 /// Splits a filter into its operands, if it begins with `start`, which is `(&` or `(|`. Counting
@@ -146,8 +157,10 @@ fn operands<'a>(filter: &'a str, start: &str) -> Option<Vec<&'a str>> {
     Some(pieces.map(str::trim).collect())
 }
 
-/// Writes the filter for entries that have at least one of these attributes.
-fn has_any(attributes: &[String]) -> String {
+/// Writes the filter for entries that have at least one of these attributes. For `mail` and `uid`,
+/// that is `(|(mail=*)(uid=*))`.
+fn presence_filter(attributes: &[String]) -> String {
+    // The separator closes one presence test and opens the next.
     format!("(|({}=*))", attributes.join("=*)("))
 }
 

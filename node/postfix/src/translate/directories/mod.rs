@@ -34,7 +34,7 @@ enum Values {
     Ignored,
     /// The result of the query, in the table's `result_format`.
     Unchanged,
-    /// The same, but the format describes a route and must be translated.
+    /// The result of the query, in a `result_format` that describes a route and is translated.
     Routes,
 }
 

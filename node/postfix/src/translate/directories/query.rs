@@ -1,9 +1,10 @@
 //! The parts that queries of LDAP and of SQL have in common.
 //!
 //! A Postfix query compares fields of a record with the lookup key (`%s`), its local part (`%u`) or
-//! its domain (`%d`). Each such comparison is parsed into a [`Match`]. An [`Export`] reverses the
-//! lookup: it lists all records, and builds their keys from the compared fields. In its templates
-//! for table entries, such as `{user}@{domain} {maildrop}`, braces enclose the name of a field.
+//! its domain (`%d`). Each such comparison is parsed into a [`KeyComparison`]. An [`Export`]
+//! reverses the lookup: it lists all records, and builds their keys from the compared fields. In
+//! its templates for table entries, such as `{user}@{domain} {maildrop}`, braces enclose the name
+//! of a field.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +61,7 @@ impl Settings {
     }
 
     /// Fails for a setting that is not among the known ones, because it might change the result.
-    pub(super) fn allow_only(&self, known: &str) -> Result<(), QueryError> {
+    pub(super) fn reject_unknown(&self, known: &str) -> Result<(), QueryError> {
         let common = ["domain", "result_format", "result_filter", "expansion_limit"];
         let known: Vec<&str> = words(known).into_iter().chain(common).collect();
         let mut names = self.0.keys().filter(|name| self.get(name).is_some());
@@ -73,13 +74,13 @@ impl Settings {
 
 /// The part of the key with which a field is compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum KeyPart {
     Whole,
     Local,
     Domain,
 }
 
-impl Part {
+impl KeyPart {
     pub(super) fn parse(text: &str) -> Option<Self> {
         match text {
             "%s" | "%u@%d" => Some(Self::Whole),
@@ -90,12 +91,14 @@ impl Part {
     }
 }
 
-/// A part of the key must be equal to one of these fields.
-pub(super) type Match = (Part, Vec<String>);
+/// A part of the lookup key, and the fields of which at least one must be equal to it.
+pub(super) type KeyComparison = (KeyPart, Vec<String>);
 
 /// Combines the alternatives of an "or". Returns `None` unless all compare the same part.
-pub(super) fn any_of(alternatives: impl Iterator<Item = Option<Match>>) -> Option<Match> {
-    let alternatives: Vec<Match> = alternatives.collect::<Option<_>>()?;
+pub(super) fn merge_alternatives(
+    alternatives: impl Iterator<Item = Option<KeyComparison>>,
+) -> Option<KeyComparison> {
+    let alternatives: Vec<KeyComparison> = alternatives.collect::<Option<_>>()?;
     let part = alternatives.first()?.0;
     if alternatives.iter().any(|(other, _)| *other != part) {
         return None;
@@ -108,7 +111,7 @@ pub(super) fn any_of(alternatives: impl Iterator<Item = Option<Match>>) -> Optio
 pub(super) struct Export {
     pub(super) command: Vec<String>,
     /// A key finds a record if all of these hold.
-    pub(super) matches: Vec<Match>,
+    pub(super) matches: Vec<KeyComparison>,
     /// The fields that are returned.
     pub(super) results: Vec<String>,
     /// A sentence about the password, which is never copied, or nothing.
@@ -127,9 +130,9 @@ impl Export {
         }
 
         let mut entries = BTreeSet::new();
-        for key in self.keys(&domains)? {
+        for key in self.key_templates(&domains)? {
             for result in &self.results {
-                entries.insert(format!("{key} {}", format.replace("%s", &format!("{{{result}}}"))));
+                entries.insert(format!("{key} {}", format.replace("%s", &placeholder(result))));
             }
         }
 
@@ -143,27 +146,34 @@ impl Export {
     }
 
     /// Returns the templates of the keys.
-    fn keys(&self, domains: &[&str]) -> Result<Vec<String>, QueryError> {
+    fn key_templates(&self, domains: &[&str]) -> Result<Vec<String>, QueryError> {
         let mut matches = self.matches.clone();
+        // Sorting puts the local part before the domain, as the patterns below expect.
         matches.sort();
         match matches.as_slice() {
-            [(Part::Whole, fields)] => {
-                Ok(fields.iter().map(|field| format!("{{{field}}}")).collect())
+            [(KeyPart::Whole, fields)] => {
+                Ok(fields.iter().map(|field| placeholder(field)).collect())
             }
-            [(Part::Local, locals), (Part::Domain, fields)] => Ok(fields
+            [(KeyPart::Local, local_part_fields), (KeyPart::Domain, fields)] => Ok(fields
                 .iter()
-                .flat_map(|field| addresses(locals, &format!("{{{field}}}")))
+                .flat_map(|field| address_templates(local_part_fields, &placeholder(field)))
                 .collect()),
-            [(Part::Local, _)] if domains.is_empty() => Err(QueryError::NoDomain),
-            [(Part::Local, locals)] => {
-                Ok(domains.iter().flat_map(|domain| addresses(locals, domain)).collect())
-            }
+            [(KeyPart::Local, _)] if domains.is_empty() => Err(QueryError::NoDomain),
+            [(KeyPart::Local, local_part_fields)] => Ok(domains
+                .iter()
+                .flat_map(|domain| address_templates(local_part_fields, domain))
+                .collect()),
             _ => Err(QueryError::TooComplex),
         }
     }
 }
 
-/// Returns the template `{FIELD}@domain` for each of the fields in `locals`.
-fn addresses(locals: &[String], domain: &str) -> Vec<String> {
-    locals.iter().map(|local| format!("{{{local}}}@{domain}")).collect()
+/// Returns `{FIELD}`, which stands for the value of a field in a template.
+fn placeholder(field: &str) -> String {
+    format!("{{{field}}}")
+}
+
+/// Returns the template `{FIELD}@domain` for each of the fields in `local_part_fields`.
+fn address_templates(local_part_fields: &[String], domain: &str) -> Vec<String> {
+    local_part_fields.iter().map(|local| format!("{{{local}}}@{domain}")).collect()
 }

@@ -8,7 +8,10 @@
 //! There is no SQL parser: [`outline`] masks all that is in quotes or parentheses, and [`split`]
 //! cuts the query at the keywords that remain visible.
 
-use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, Settings, any_of};
+use super::query::{
+    DEPTH_MAX, Export, KeyComparison, KeyPart, QUERY_BYTES_MAX, QueryError, Settings,
+    merge_alternatives,
+};
 use crate::read::text::words;
 
 /// The settings that are translated, or that cannot change the result.
@@ -21,15 +24,15 @@ const UNSUPPORTED_WORDS: &str =
 
 /// The functions that a result may call. Others might combine several rows. The empty name stands
 /// for plain parentheses.
-const FUNCTIONS: [&str; 7] =
+const SINGLE_ROW_FUNCTIONS: [&str; 7] =
     ["", "concat", "concat_ws", "lower", "coalesce", "trim", "substring_index"];
 
 const MYSQL_PASSWORD_FILE: &str = "/etc/ppswd/mysql.cnf";
 const POSTGRESQL_PASSWORD_FILE: &str = "/etc/ppswd/pgpass";
 
-/// Returns the call of `mysql` that lists a table. With `is_list`, only its keys matter.
-pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, QueryError> {
-    let (query, mut export) = query_for_all_rows(settings, is_list)?;
+/// Returns the call of `mysql` that lists a table. With `keys_only`, only its keys matter.
+pub(super) fn from_mysql(settings: &Settings, keys_only: bool) -> Result<Export, QueryError> {
+    let (query, mut export) = query_for_all_rows(settings, keys_only)?;
     let command = &mut export.command;
     command.push("/usr/bin/mysql".to_owned());
     if settings.get("password").is_some() {
@@ -53,8 +56,8 @@ pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, Q
 }
 
 /// Like [`from_mysql`], for `psql`.
-pub(super) fn from_postgresql(settings: &Settings, is_list: bool) -> Result<Export, QueryError> {
-    let (query, mut export) = query_for_all_rows(settings, is_list)?;
+pub(super) fn from_postgresql(settings: &Settings, keys_only: bool) -> Result<Export, QueryError> {
+    let (query, mut export) = query_for_all_rows(settings, keys_only)?;
     let command = &mut export.command;
     command.extend(["/usr/bin/env", "PGCLIENTENCODING=UTF8"].map(str::to_owned));
     if settings.get("password").is_some() {
@@ -90,8 +93,11 @@ fn server_address(settings: &Settings) -> Result<(&str, Option<&str>), QueryErro
 }
 
 /// Returns the query for all rows, and the meaning of its columns.
-fn query_for_all_rows(settings: &Settings, is_list: bool) -> Result<(String, Export), QueryError> {
-    settings.allow_only(KNOWN_SETTINGS)?;
+fn query_for_all_rows(
+    settings: &Settings,
+    keys_only: bool,
+) -> Result<(String, Export), QueryError> {
+    settings.reject_unknown(KNOWN_SETTINGS)?;
     let query = match settings.get("query") {
         Some(query) => query.to_owned(),
         None => format!(
@@ -105,15 +111,15 @@ fn query_for_all_rows(settings: &Settings, is_list: bool) -> Result<(String, Exp
     if query.len() > QUERY_BYTES_MAX {
         return Err(QueryError::TooComplex);
     }
-    rewrite(query.trim_end_matches([';', ' ']), is_list).ok_or(QueryError::TooComplex)
+    rewrite(query.trim_end_matches([';', ' ']), keys_only).ok_or(QueryError::TooComplex)
 }
 
 /// Removes the comparisons with the key from a query, and selects the compared fields instead.
 /// Returns `None` if that might change the answers.
-fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
+fn rewrite(query: &str, keys_only: bool) -> Option<(String, Export)> {
     // `LIMIT 1` makes no difference if only the existence of a row matters.
     let query = match split(query, "limit")[..] {
-        [query, "1"] if is_list => query,
+        [query, "1"] if keys_only => query,
         _ => query,
     };
     let ["", rest] = split(query, "select")[..] else { return None };
@@ -126,9 +132,9 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
 
     let mut matches = Vec::new();
     let mut conditions = Vec::new();
-    sort_conditions(filter, 0, &mut matches, &mut conditions)?;
+    partition_conditions(filter, 0, &mut matches, &mut conditions)?;
 
-    let mut columns = result_columns(result, is_list)?;
+    let mut columns = result_columns(result, keys_only)?;
     // Postfix treats an empty result as "not found".
     conditions.push(format!("CONCAT_WS('', {}) <> ''", columns.join(", ")));
 
@@ -151,9 +157,9 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
 
 /// Returns the expressions after `SELECT`, without `DISTINCT` and column aliases. Returns `None`
 /// if one of them might combine several rows.
-fn result_columns(result: &str, is_list: bool) -> Option<Vec<String>> {
+fn result_columns(result: &str, keys_only: bool) -> Option<Vec<String>> {
     let mut result = split(result, "distinct").pop()?;
-    if is_list && matches!(result, "*" | "'%s'") {
+    if keys_only && matches!(result, "*" | "'%s'") {
         result = "1";
     }
     let mut columns = Vec::new();
@@ -173,30 +179,30 @@ fn has_unsupported_word(clause: &str) -> bool {
 
 /// Sorts the operands of `AND` into comparisons with the key (`matches`), and `others`. Returns
 /// `None` if the key is used in any other way.
-fn sort_conditions(
+fn partition_conditions(
     filter: &str,
     depth: usize,
-    matches: &mut Vec<Match>,
+    matches: &mut Vec<KeyComparison>,
     others: &mut Vec<String>,
 ) -> Option<()> {
-    let filter = argument(filter, "").unwrap_or(filter);
-    let all = split(filter, "and");
-    let any = split(filter, "or");
+    let filter = strip_call(filter, "").unwrap_or(filter);
+    let and_operands = split(filter, "and");
+    let or_operands = split(filter, "or");
     if !uses_key(filter) {
         others.push(format!("({filter})"));
-    } else if any.len() == 1 && all.len() > 1 && depth < DEPTH_MAX {
-        for one in all {
-            sort_conditions(one, depth + 1, matches, others)?;
+    } else if or_operands.len() == 1 && and_operands.len() > 1 && depth < DEPTH_MAX {
+        for operand in and_operands {
+            partition_conditions(operand, depth + 1, matches, others)?;
         }
     } else {
-        matches.push(any_of(any.into_iter().map(comparison))?);
+        matches.push(merge_alternatives(or_operands.into_iter().map(parse_comparison))?);
     }
     Some(())
 }
 
 /// Parses `FIELD = '%s'` or its reverse. The field may be a concatenation.
-fn comparison(text: &str) -> Option<Match> {
-    let [left, right] = split(argument(text, "").unwrap_or(text), "=")[..] else { return None };
+fn parse_comparison(text: &str) -> Option<KeyComparison> {
+    let [left, right] = split(strip_call(text, "").unwrap_or(text), "=")[..] else { return None };
     let (part, field) = match key_part(right) {
         Some(part) => (part, left),
         None => (key_part(left)?, right),
@@ -208,14 +214,14 @@ fn comparison(text: &str) -> Option<Match> {
 }
 
 /// Parses a side of a comparison such as `'%u'` or `LOWER('%s')`.
-fn key_part(side: &str) -> Option<Part> {
-    let side = argument(side, "lower").unwrap_or(side);
-    Part::parse(side.strip_prefix('\'')?.strip_suffix('\'')?)
+fn key_part(side: &str) -> Option<KeyPart> {
+    let side = strip_call(side, "lower").unwrap_or(side);
+    KeyPart::parse(side.strip_prefix('\'')?.strip_suffix('\'')?)
 }
 
 /// Whether a text is a single name, literal or call, without operators.
 fn is_operand(text: &str) -> bool {
-    outline(text).chars().all(|c| is_word(c) || c == '?')
+    outline(text).chars().all(|c| is_word_char(c) || c == '?')
 }
 
 /// Whether a text has a placeholder such as `%s`. `%%` is a literal percent sign.
@@ -226,17 +232,18 @@ fn uses_key(text: &str) -> bool {
 /// Whether an expression certainly computes one value from a single row.
 fn is_of_one_row(column: &str) -> bool {
     let column = column.to_lowercase();
+    // The word before each opening parenthesis names the function that is called.
     !column.contains('*') && column.rsplit('(').skip(1).all(ends_with_known_function)
 }
 
 fn ends_with_known_function(text: &str) -> bool {
-    let last_word = text.trim_end().rsplit(|c| !is_word(c)).next();
-    last_word.is_some_and(|name| FUNCTIONS.contains(&name))
+    let last_word = text.trim_end().rsplit(|c| !is_word_char(c)).next();
+    last_word.is_some_and(|name| SINGLE_ROW_FUNCTIONS.contains(&name))
 }
 
 /// Returns the text between the parentheses of `function(…)`. With an empty `function`, this
 /// removes the parentheses around an expression.
-fn argument<'a>(text: &'a str, function: &str) -> Option<&'a str> {
+fn strip_call<'a>(text: &'a str, function: &str) -> Option<&'a str> {
     let is_call = outline(text).strip_prefix(function)?.chars().all(|c| c == '?');
     let inner = text[function.len()..].strip_prefix('(')?.strip_suffix(')')?;
     if is_call { Some(inner.trim()) } else { None }
@@ -249,8 +256,9 @@ fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
     let mut start = 0;
     for (at, _) in outline.match_indices(separator) {
         let end = at + separator.len();
-        let touches_word = outline[..at].ends_with(is_word) || outline[end..].starts_with(is_word);
-        if !(touches_word && separator.starts_with(is_word)) {
+        let touches_word =
+            outline[..at].ends_with(is_word_char) || outline[end..].starts_with(is_word_char);
+        if !(touches_word && separator.starts_with(is_word_char)) {
             pieces.push(text[start..at].trim());
             start = end;
         }
@@ -283,7 +291,7 @@ fn outline(text: &str) -> String {
     outline
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || c == '.'
 }
 
