@@ -26,10 +26,10 @@ const PAGE_HOURS: usize = 100;
 
 const MINUTE_MS: u64 = 60_000;
 
-/// Samples are kept this long, and this far ahead of the clock.
+/// A sample is dropped if it is more than this many minutes in the past or in the future.
 const KEPT_MINUTES: u64 = 25 * 60;
 
-/// Samples by minute and node.
+/// Samples by minute (counted from 1970) and node.
 type Samples = BTreeMap<(u64, NodeId), pb::TrafficSample>;
 
 /// The samples of all nodes.
@@ -39,8 +39,9 @@ pub struct Traffic {
     /// Returns this node's totals since its start, and the length of its queue.
     measure: Box<dyn Fn() -> pb::TrafficSample + Send + Sync>,
     /// The last result of `measure`.
-    measured: Mutex<pb::TrafficSample>,
+    previous_totals: Mutex<pb::TrafficSample>,
     samples: Mutex<Samples>,
+    /// The hourly records of the last month, which are broadcast along with the samples.
     pub hours: Arc<TrafficHours>,
 }
 
@@ -51,10 +52,10 @@ impl Traffic {
         counters: TrafficCounters,
         measure: impl Fn() -> pb::TrafficSample + Send + Sync + 'static,
     ) -> Self {
-        let measured = Mutex::default();
+        let previous_totals = Mutex::default();
         let samples = Mutex::default();
         let hours = Arc::new(TrafficHours::new(node, counters, clock.now()));
-        Self { node, clock, measure: Box::new(measure), measured, samples, hours }
+        Self { node, clock, measure: Box::new(measure), previous_totals, samples, hours }
     }
 
     pub fn samples(&self) -> Vec<pb::TrafficSample> {
@@ -63,6 +64,7 @@ impl Traffic {
 
     /// Counts the mail since the last update. Call this before the samples are saved at shutdown.
     pub fn count_last_mail(&self) {
+        // Taking an update also stores the new counts. The update itself is not sent.
         self.take_update();
     }
 
@@ -73,12 +75,12 @@ impl Traffic {
             if new.minute.abs_diff(now.0 / MINUTE_MS) > KEPT_MINUTES {
                 continue;
             }
-            let known = samples.entry((new.minute, new.node)).or_insert(new);
-            known.accepted = known.accepted.max(new.accepted);
-            known.delivered = known.delivered.max(new.delivered);
-            known.deferred = known.deferred.max(new.deferred);
-            known.rejected = known.rejected.max(new.rejected);
-            known.queued = known.queued.max(new.queued);
+            let stored = samples.entry((new.minute, new.node)).or_insert(new);
+            stored.accepted = stored.accepted.max(new.accepted);
+            stored.delivered = stored.delivered.max(new.delivered);
+            stored.deferred = stored.deferred.max(new.deferred);
+            stored.rejected = stored.rejected.max(new.rejected);
+            stored.queued = stored.queued.max(new.queued);
         }
     }
 }
@@ -95,17 +97,17 @@ impl Topic for Traffic {
     fn take_update(&self) -> pb::ClientNews {
         let totals = (self.measure)();
         let minute = self.clock.now().0 / MINUTE_MS;
-        let before = std::mem::replace(&mut *self.measured.locked(), totals);
+        let previous_totals = std::mem::replace(&mut *self.previous_totals.locked(), totals);
 
         let mut samples = self.samples.locked();
         samples.retain(|(sample_minute, _), _| sample_minute.abs_diff(minute) <= KEPT_MINUTES);
         let empty = pb::TrafficSample { node: self.node, minute, ..pb::TrafficSample::default() };
         let old = samples.get(&(minute, self.node)).copied().unwrap_or(empty);
         let new = pb::TrafficSample {
-            accepted: old.accepted + totals.accepted.saturating_sub(before.accepted),
-            delivered: old.delivered + totals.delivered.saturating_sub(before.delivered),
-            deferred: old.deferred + totals.deferred.saturating_sub(before.deferred),
-            rejected: old.rejected + totals.rejected.saturating_sub(before.rejected),
+            accepted: old.accepted + totals.accepted.saturating_sub(previous_totals.accepted),
+            delivered: old.delivered + totals.delivered.saturating_sub(previous_totals.delivered),
+            deferred: old.deferred + totals.deferred.saturating_sub(previous_totals.deferred),
+            rejected: old.rejected + totals.rejected.saturating_sub(previous_totals.rejected),
             queued: old.queued.max(totals.queued),
             ..old
         };
@@ -143,6 +145,7 @@ impl Topic for Traffic {
         self.learn(&mut page, now);
     }
 
+    /// Each node has nearly all samples. The second snapshot covers for a node that was down too.
     fn snapshots_needed(&self) -> usize {
         2
     }

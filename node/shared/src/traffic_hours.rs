@@ -20,16 +20,16 @@ use super::cache::{Persistent, Record};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Hours are kept this long, and this far ahead of the clock.
+/// A record is dropped if it is more than this many hours in the past or in the future.
 const KEPT_HOURS: u64 = 31 * 24;
 
-/// Names of each kind in a summary.
+/// The length of each top list in a summary: refusals, senders, destinations and users.
 const SHOWN_MAX: usize = 10;
 
 /// The capacity of a [`Tally`] that keeps all names.
 const UNLIMITED: usize = usize::MAX;
 
-/// An hour, a node and its process.
+/// Identifies a record by its hour, its node, and the id of the node's process (`run`).
 type Key = (u64, NodeId, u64);
 
 /// The hourly records of all nodes.
@@ -39,12 +39,13 @@ pub struct TrafficHours {
     run: u64,
     counters: TrafficCounters,
     /// The hour to which the counters belong.
-    current: Mutex<u64>,
-    records: Mutex<BTreeMap<Key, Stored>>,
+    current_hour: Mutex<u64>,
+    records: Mutex<BTreeMap<Key, StoredRecord>>,
 }
 
-struct Stored {
+struct StoredRecord {
     revision: u64,
+    /// A copy of the record's totals, which can be read without decoding it.
     outcomes: pb::Outcomes,
     /// The whole record, which needs a third of the memory in this form.
     encoded: Bytes,
@@ -56,14 +57,15 @@ impl TrafficHours {
             node,
             run: rand::random(),
             counters,
-            current: Mutex::new(now.0 / HOUR_MS),
+            current_hour: Mutex::new(now.0 / HOUR_MS),
             records: Mutex::default(),
         }
     }
 
-    /// Reads the counters, and returns this node's record if it has changed.
+    /// Reads the counters, and resets them if their hour has ended. Stores and returns this node's
+    /// record if it has changed.
     pub(super) fn take_update(&self, now: UnixMs) -> Option<pb::TrafficHour> {
-        let hour = std::mem::replace(&mut *self.current.locked(), now.0 / HOUR_MS);
+        let hour = std::mem::replace(&mut *self.current_hour.locked(), now.0 / HOUR_MS);
         let has_ended = hour != now.0 / HOUR_MS;
         let record = pb::TrafficHour {
             node: self.node,
@@ -88,23 +90,23 @@ impl TrafficHours {
 
         let outcomes = record.outcomes.unwrap_or_default();
         let encoded = record.encode_to_vec().into();
-        records.insert(key, Stored { revision: record.revision, outcomes, encoded });
+        records.insert(key, StoredRecord { revision: record.revision, outcomes, encoded });
         true
     }
 
     /// Returns the records from an hour on.
-    pub(super) fn since(&self, first: u64) -> impl Iterator<Item = pb::TrafficHour> + use<> {
+    pub(super) fn since(&self, first_hour: u64) -> impl Iterator<Item = pb::TrafficHour> + use<> {
         let records = self.records.locked();
         let encoded: Vec<Bytes> =
-            records.range((first, 0, 0)..).map(|(_, stored)| stored.encoded.clone()).collect();
+            records.range((first_hour, 0, 0)..).map(|(_, stored)| stored.encoded.clone()).collect();
         encoded.into_iter().filter_map(|bytes| pb::TrafficHour::decode(bytes).ok())
     }
 
     /// Returns the outcomes of the whole cluster for each hour of the last week.
     pub fn last_week(&self, now: UnixMs) -> Hours {
-        let first = (now.0 / HOUR_MS).saturating_sub(7 * 24);
+        let first_hour = (now.0 / HOUR_MS).saturating_sub(7 * 24);
         let mut hours = Hours::new();
-        for ((hour, ..), stored) in self.records.locked().range((first, 0, 0)..) {
+        for ((hour, ..), stored) in self.records.locked().range((first_hour, 0, 0)..) {
             add_outcomes(hours.entry(*hour).or_default(), &stored.outcomes);
         }
         hours
@@ -123,23 +125,25 @@ impl TrafficHours {
 
     /// Sums up the traffic of all nodes in equal intervals, of which the last includes this hour.
     pub fn summary(&self, period: Period, now: UnixMs) -> pb::TrafficReply {
-        let (intervals, hours_each) = match period {
+        let (interval_count, hours_per_interval) = match period {
             Period::Day => (24, 1),
             Period::Week => (28, 6),
             Period::Month => (30, 24),
         };
-        let last = now.0 / HOUR_MS;
-        let first = (last + 1).saturating_sub(intervals as u64 * hours_each);
+        let last_hour = now.0 / HOUR_MS;
+        let first_hour = (last_hour + 1).saturating_sub(interval_count as u64 * hours_per_interval);
 
         let names = ["accepted", "delivered", "deferred", "failed", "refused"];
-        let mut outcomes = names
-            .map(|name| pb::TrafficSeries { name: name.to_owned(), counts: vec![0; intervals] });
+        let mut outcomes = names.map(|name| pb::TrafficSeries {
+            name: name.to_owned(),
+            counts: vec![0; interval_count],
+        });
         let mut refusals = Tally::<String, Vec<u64>>::new(UNLIMITED);
         let mut senders = Tally::new(UNLIMITED);
         let mut destinations = Tally::new(UNLIMITED);
 
-        for record in self.since(first).take_while(|record| record.hour <= last) {
-            let interval = ((record.hour - first) / hours_each) as usize;
+        for record in self.since(first_hour).take_while(|record| record.hour <= last_hour) {
+            let interval = ((record.hour - first_hour) / hours_per_interval) as usize;
             let pb::Outcomes { accepted, delivered, deferred, failed, refused, .. } =
                 record.outcomes.unwrap_or_default();
             let counts = [accepted, delivered, deferred, failed, refused];
@@ -148,7 +152,7 @@ impl TrafficHours {
             }
             for refusal in &record.refusals {
                 refusals.add_with(&refusal.name, refusal.count, |counts| {
-                    counts.resize(intervals, 0);
+                    counts.resize(interval_count, 0);
                     counts[interval] += refusal.count;
                 });
             }
@@ -162,8 +166,8 @@ impl TrafficHours {
 
         let refusals = refusals.top(SHOWN_MAX).into_iter();
         pb::TrafficReply {
-            start_ms: first * HOUR_MS,
-            interval_ms: hours_each * HOUR_MS,
+            start_ms: first_hour * HOUR_MS,
+            interval_ms: hours_per_interval * HOUR_MS,
             outcomes: outcomes.into(),
             refusals: refusals
                 .map(|(name, _, counts)| pb::TrafficSeries {
@@ -189,7 +193,7 @@ impl Persistent for TrafficHours {
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let mut dumped = Vec::new();
-        for (&(hour, node, run), Stored { encoded, .. }) in self.records.locked().iter() {
+        for (&(hour, node, run), StoredRecord { encoded, .. }) in self.records.locked().iter() {
             dumped.push(([hour, node, run].map(u64::to_be_bytes).concat(), encoded.to_vec()));
         }
         dumped

@@ -9,15 +9,15 @@ use tokio::task::spawn_blocking;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// The thread ends with the last clone.
+/// A handle to a thread that runs jobs in order. The thread ends after the last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Worker(mpsc::Sender<Job>);
 
 impl Worker {
     pub(super) fn new(name: &str) -> Self {
-        let (jobs, waiting) = mpsc::channel::<Job>();
+        let (jobs, job_receiver) = mpsc::channel::<Job>();
         let builder = thread::Builder::new().name(name.to_owned());
-        if let Err(error) = builder.spawn(move || run_jobs(waiting)) {
+        if let Err(error) = builder.spawn(move || run_jobs(job_receiver)) {
             tracing::warn!(name, %error, "cannot start a thread");
         }
         Self(jobs)
@@ -33,11 +33,11 @@ impl Worker {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let (answer, answered) = mpsc::channel();
+        let (result_sender, result_receiver) = mpsc::channel();
         // The caller may have stopped waiting.
-        self.spawn(move || drop(answer.send(job())));
-        // This way the runtime knows of the work, and waits for it when it shuts down.
-        spawn_blocking(move || answered.recv().ok()).await.ok()?
+        self.spawn(move || drop(result_sender.send(job())));
+        // Waiting in a blocking task makes the runtime wait for the job when it shuts down.
+        spawn_blocking(move || result_receiver.recv().ok()).await.ok()?
     }
 }
 

@@ -23,7 +23,8 @@ use crate::{
     verify::{BodyHashes, Records},
 };
 
-/// Checks if the sender is known to be entitled to the author's address.
+/// Checks if the sender is known to be entitled to the author's address: either we may sign for
+/// that address, or the message passed DMARC when it arrived.
 pub fn is_proven(provenance: &Provenance) -> bool {
     provenance.signs
         || provenance
@@ -32,16 +33,18 @@ pub fn is_proven(provenance: &Provenance) -> bool {
             .is_some_and(|results| results.dmarc == AuthResult::Pass)
 }
 
-/// Returns the domains whose DKIM signatures are valid on a copy. Its first chunk contains its whole
-/// header. `added` are the fields that delivery puts before it.
+/// Returns the domains whose DKIM signatures are valid on `copy`, whose first chunk must contain
+/// the whole header. Delivery will put `prepended_fields` before that header.
 pub async fn valid_signers(
     dns: &Arc<dyn Dns>,
     copy: &mut dyn BodySource,
-    added: &str,
+    prepended_fields: &str,
     authors: Vec<String>,
     now: UnixMs,
 ) -> Result<Vec<String>, LogError> {
-    let Some((header, hashes)) = read_signed(copy, added).await? else { return Ok(Vec::new()) };
+    let Some((header, hashes)) = read_signed(copy, prepended_fields).await? else {
+        return Ok(Vec::new());
+    };
     let dns = Arc::clone(dns);
     let verify = async move {
         dkim::verify(&Records(&*dns), &header, &hashes, &authors, now.0 / 1_000).await
@@ -76,19 +79,19 @@ fn is_own_sealer(ring: &KeyRing, sealer: &str) -> bool {
     ring.of(sealer).iter().any(|key| key.domain == sealer)
 }
 
-/// Returns the header with `added` before it, and the body hashes that its signatures need.
-/// Returns `None` if it has no signature or seal.
+/// Returns the header with `prepended_fields` before it, and the body hashes that its signatures
+/// need. Returns `None` if it has no signature or seal.
 async fn read_signed(
     copy: &mut dyn BodySource,
-    added: &str,
+    prepended_fields: &str,
 ) -> Result<Option<(Vec<u8>, Hashes)>, LogError> {
-    let first = copy.next().await?.unwrap_or_default();
-    let (header, body) = header_and_body(&first);
+    let first_chunk = copy.next().await?.unwrap_or_default();
+    let (header, body) = header_and_body(&first_chunk);
     if !dkim::is_signed(header) {
         return Ok(None);
     }
 
-    let header = [added.as_bytes(), header].concat();
+    let header = [prepended_fields.as_bytes(), header].concat();
     let mut hashes = BodyHashes::for_header(&header);
     hashes.add(body).await;
     while let Some(chunk) = copy.next().await? {
@@ -100,9 +103,9 @@ async fn read_signed(
 /// Checks if one of these confirmed domains makes DMARC pass for `domain`. If the DNS cannot tell,
 /// the answer is no.
 pub async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) -> bool {
-    for other in confirmed {
-        if other == domain
-            || dmarc::are_aligned(&Records(dns), domain, other).await.unwrap_or(false)
+    for confirmed_domain in confirmed {
+        if confirmed_domain == domain
+            || dmarc::are_aligned(&Records(dns), domain, confirmed_domain).await.unwrap_or(false)
         {
             return true;
         }

@@ -3,6 +3,9 @@
 //!
 //! Older versions did not record it. For their messages, it is inferred from the envelope's origin,
 //! here and nowhere else.
+//!
+//! A *stranger* is a client that is neither a logged-in user nor a trusted relay host. A *notice*
+//! is a message that we have generated ourselves, such as a bounce.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,8 +19,8 @@ use tokio::time::timeout;
 
 use super::verify::{Sender, SpfCheck};
 
-/// The longest wait for an SPF check after reception. The result of a delivery may be waiting to be
-/// recorded.
+/// The longest wait for an SPF check of a queued message. It is short, because the check may delay
+/// the recording of a delivery's result.
 const LATE_SPF_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the kind of sender. For an old message, a relay host counts as a stranger: only
@@ -48,8 +51,8 @@ pub fn awaits_filter(envelope: &Envelope) -> bool {
         && envelope.provenance.as_ref().is_none_or(|provenance| !provenance.is_reinjected)
 }
 
-/// Judges the return path by what was recorded. Returns `None` for a stranger's message if no rule
-/// has asked for SPF.
+/// Judges from the recorded provenance whether the return path is plausible or may be forged
+/// (`Disowned`). Returns `None` for a stranger's message if no SPF result was recorded.
 pub fn return_path(envelope: &Envelope) -> Option<ReturnPath> {
     match kind_of(envelope) {
         SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => {
@@ -114,7 +117,7 @@ pub async fn inferred(
     Provenance { kind, author, signs, ..Provenance::default() }
 }
 
-/// Returns the author as envelopes store it.
+/// Returns the first address of `From` in canonical form, or an empty string if there is none.
 pub fn first_author(authors: &Authors) -> String {
     authors
         .addresses()

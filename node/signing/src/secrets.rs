@@ -14,19 +14,21 @@ use tokio::{sync::watch, time::sleep};
 use crate::sign::KeyRing;
 
 /// Pause after the secrets could not be read.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Decrypts and installs the secrets whenever the control group changes them. Never returns.
 pub async fn follow(
     plane: Plane,
-    keys: watch::Sender<Option<Arc<KeyRing>>>,
+    key_ring: watch::Sender<Option<Arc<KeyRing>>>,
     return_paths: ReturnPaths,
-    pages: TokenKeys,
+    page_token_keys: TokenKeys,
 ) {
     let mut states = plane.watch_state();
+    // The encrypted form of the installed secrets is kept, so that a change can be detected.
     let mut installed = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
+        // SRS addresses may have escaped local parts only once all nodes can decode them.
         return_paths.allow_escaping(plane.supports(ESCAPING_LEVEL));
 
         let encrypted = (Arc::clone(&state.dkim_keys), Arc::clone(&state.path_secrets));
@@ -34,18 +36,18 @@ pub async fn follow(
             match plane.secrets().await {
                 Ok(Secrets { signing_keys, path_secrets }) => {
                     installed = Some(encrypted);
-                    pages.set(path_secrets.iter().map(|(_, secret)| secret.as_slice()));
+                    page_token_keys.set(path_secrets.iter().map(|(_, secret)| secret.as_slice()));
                     let secrets = path_secrets
                         .iter()
                         .map(|(number, secret)| PathSecret::new(*number, secret));
                     return_paths.set(secrets.collect());
-                    keys.send_replace(Some(Arc::new(KeyRing::new(signing_keys))));
+                    key_ring.send_replace(Some(Arc::new(KeyRing::new(signing_keys))));
                 }
                 Err(error) => {
                     tracing::warn!(
                         "cannot decrypt DKIM keys and SRS secrets, trying again: {error}"
                     );
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
             }

@@ -46,7 +46,7 @@ pub(super) struct Admission {
 #[derive(Debug, Default)]
 struct Counts {
     total: usize,
-    hosts: HashMap<IpAddr, usize>,
+    sessions_by_host: HashMap<IpAddr, usize>,
 }
 
 /// Permit for one session. Dropping it releases it.
@@ -76,7 +76,7 @@ impl Admission {
         if counts.total >= total_max {
             return Err(Refusal::Full);
         }
-        let host_sessions = counts.hosts.entry(host).or_default();
+        let host_sessions = counts.sessions_by_host.entry(host).or_default();
         if *host_sessions >= per_host_max {
             return Err(Refusal::HostFull);
         }
@@ -98,10 +98,10 @@ impl Drop for Ticket {
         let mut counts = self.admission.counts.locked();
         counts.total -= 1;
         metrics::gauge!("ppsw_smtp_sessions").set(counts.total as f64);
-        if let Some(host_sessions) = counts.hosts.get_mut(&self.host) {
+        if let Some(host_sessions) = counts.sessions_by_host.get_mut(&self.host) {
             *host_sessions -= 1;
             if *host_sessions == 0 {
-                counts.hosts.remove(&self.host);
+                counts.sessions_by_host.remove(&self.host);
             }
         }
     }
@@ -142,6 +142,6 @@ mod tests {
         assert_eq!(admit("10.0.0.1", true).unwrap_err(), Refusal::Full);
         tickets.clear();
         assert_eq!(admission.sessions(), 0);
-        assert!(admission.counts.lock().unwrap().hosts.is_empty());
+        assert!(admission.counts.lock().unwrap().sessions_by_host.is_empty());
     }
 }

@@ -47,6 +47,7 @@ impl Authorities {
         Ok(Self { roots, verifier: builder.allow_unauthenticated().build()? })
     }
 
+    /// Verifies a certificate as that of a client or, if `usage` allows it, as that of a server.
     fn verify(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -93,6 +94,7 @@ impl Usage {
 pub(super) struct RecordingVerifier {
     authorities: Authorities,
     usage: Usage,
+    /// The certificate that the client has presented, if any.
     shown: Mutex<Option<ClientCertificate>>,
 }
 
@@ -114,7 +116,10 @@ impl RecordingVerifier {
     }
 
     /// Records a bad handshake signature, and lets the handshake continue anyway.
-    fn tolerate(&self, result: Result<HandshakeSignatureValid, Error>) -> HandshakeSignatureValid {
+    fn tolerate_bad_signature(
+        &self,
+        result: Result<HandshakeSignatureValid, Error>,
+    ) -> HandshakeSignatureValid {
         result.unwrap_or_else(|why| {
             self.record_error(&why);
             HandshakeSignatureValid::assertion()
@@ -137,7 +142,7 @@ impl ClientCertVerifier for RecordingVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let certificate = read(end_entity);
+        let certificate = parse_certificate(end_entity);
         *self.shown.locked() = Some(certificate);
         if let Err(why) = self.authorities.verify(end_entity, intermediates, now, self.usage) {
             self.record_error(&why);
@@ -151,7 +156,9 @@ impl ClientCertVerifier for RecordingVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.tolerate(self.authorities.verifier.verify_tls12_signature(message, cert, dss)))
+        Ok(self.tolerate_bad_signature(
+            self.authorities.verifier.verify_tls12_signature(message, cert, dss),
+        ))
     }
 
     fn verify_tls13_signature(
@@ -160,7 +167,9 @@ impl ClientCertVerifier for RecordingVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Ok(self.tolerate(self.authorities.verifier.verify_tls13_signature(message, cert, dss)))
+        Ok(self.tolerate_bad_signature(
+            self.authorities.verifier.verify_tls13_signature(message, cert, dss),
+        ))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -169,13 +178,17 @@ impl ClientCertVerifier for RecordingVerifier {
 }
 
 /// Reads what a certificate says about its owner, without verifying it.
-fn read(der: &CertificateDer<'_>) -> ClientCertificate {
+fn parse_certificate(der: &CertificateDer<'_>) -> ClientCertificate {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
         let refused = Some("it cannot be read".to_owned());
         return ClientCertificate { verification_error: refused, ..ClientCertificate::default() };
     };
     let names = host_names(&certificate);
-    ClientCertificate { subject: subject(certificate.subject()), names, verification_error: None }
+    ClientCertificate {
+        subject: format_subject(certificate.subject()),
+        names,
+        verification_error: None,
+    }
 }
 
 /// Returns the DNS names among the subject's alternative names, or else its common name.
@@ -185,20 +198,20 @@ fn host_names(certificate: &X509Certificate<'_>) -> Vec<String> {
         .iter()
         .flat_map(|found| &found.value.general_names)
         .filter_map(|name| match name {
-            GeneralName::DNSName(name) => name_of_host(name),
+            GeneralName::DNSName(name) => normalised_host_name(name),
             _ => None,
         })
         .take(CERTIFICATE_NAMES_MAX)
         .collect();
     if names.is_empty() {
         let common = certificate.subject().iter_common_name().filter_map(|cn| cn.as_str().ok());
-        names.extend(common.filter_map(name_of_host).take(1));
+        names.extend(common.filter_map(normalised_host_name).take(1));
     }
     names
 }
 
 /// Returns `name` in lower case, unless its length or characters rule it out as a host name.
-fn name_of_host(name: &str) -> Option<String> {
+fn normalised_host_name(name: &str) -> Option<String> {
     let is_printable = name.bytes().all(|b| b.is_ascii_graphic());
     if name.is_empty() || name.len() > DOMAIN_BYTES_MAX || !is_printable {
         return None;
@@ -207,10 +220,10 @@ fn name_of_host(name: &str) -> Option<String> {
 }
 
 /// Formats a distinguished name by RFC 4514 §2: the last part comes first.
-fn subject(name: &X509Name<'_>) -> String {
+fn format_subject(name: &X509Name<'_>) -> String {
     let parts: Vec<String> = name
         .iter_rdn()
-        .map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+"))
+        .map(|part| part.iter().map(format_attribute).collect::<Vec<_>>().join("+"))
         .collect();
     let mut text = parts.into_iter().rev().collect::<Vec<_>>().join(",");
     text.truncate(text.floor_char_boundary(CERTIFICATE_SUBJECT_BYTES_MAX));
@@ -218,7 +231,7 @@ fn subject(name: &X509Name<'_>) -> String {
 }
 
 /// Formats one `type=value` pair of a distinguished name, with the escapes of RFC 4514.
-fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
+fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let kind = attribute.attr_type();
     let kind = oid2abbrev(kind, oid_registry()).map_or_else(|_| kind.to_id_string(), str::to_owned);
     let Ok(value) = attribute.as_str() else {
@@ -227,10 +240,10 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let mut text = format!("{kind}=");
     let last = value.chars().count().saturating_sub(1);
     for (at, c) in value.chars().enumerate() {
-        let special = matches!(c, ',' | '+' | '"' | '\\' | '<' | '>' | ';')
+        let needs_escape = matches!(c, ',' | '+' | '"' | '\\' | '<' | '>' | ';')
             || (c == ' ' && (at == 0 || at == last))
             || (c == '#' && at == 0);
-        if special {
+        if needs_escape {
             text.push('\\');
         }
         text.push(if c.is_control() { '?' } else { c });
@@ -253,7 +266,7 @@ mod tests {
             params.distinguished_name.push(kind.clone(), *value);
         }
         let made = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        read(made.der())
+        parse_certificate(made.der())
     }
 
     #[test]
@@ -306,7 +319,8 @@ mod tests {
     proptest! {
         #[test]
         fn garbage_is_not_a_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
-            prop_assert!(read(&CertificateDer::from(bytes)).verification_error.is_some());
+            let der = CertificateDer::from(bytes);
+            prop_assert!(parse_certificate(&der).verification_error.is_some());
         }
 
         #[test]
@@ -315,7 +329,7 @@ mod tests {
             let mut der = made.cert.der().to_vec();
             let at = at % der.len();
             der[at] = byte;
-            let own = read(&CertificateDer::from(der));
+            let own = parse_certificate(&CertificateDer::from(der));
             prop_assert!(!own.subject.chars().any(char::is_control));
         }
     }

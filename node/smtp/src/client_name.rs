@@ -23,25 +23,26 @@ pub(super) async fn verified_name(
 ) -> Result<Option<String>, Unavailable> {
     let client = client.to_canonical();
     let search = async {
-        let mut result = Ok(None);
-        for name in records(dns.client_names(client).await)?.into_iter().take(CLIENT_NAMES_MAX) {
-            match records(dns.addresses(&name).await) {
+        let mut result_if_no_match = Ok(None);
+        let ptr_names = records_or_empty(dns.client_names(client).await)?;
+        for name in ptr_names.into_iter().take(CLIENT_NAMES_MAX) {
+            match records_or_empty(dns.addresses(&name).await) {
                 Ok(addresses)
                     if addresses.iter().any(|address| address.to_canonical() == client) =>
                 {
                     return Ok(Some(name.trim_end_matches('.').to_ascii_lowercase()));
                 }
                 Ok(_) => {}
-                Err(failure) => result = Err(failure),
+                Err(failure) => result_if_no_match = Err(failure),
             }
         }
-        result
+        result_if_no_match
     };
     timeout(CLIENT_NAME_DEADLINE, search).await.unwrap_or(Err(Unavailable))
 }
 
 /// Treats a negative answer as an empty list, so that only a temporary failure is an error.
-fn records<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, Unavailable> {
+fn records_or_empty<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, Unavailable> {
     match answer {
         Ok(records) => Ok(records),
         Err(DnsError::NoName | DnsError::NoRecord) => Ok(Vec::new()),

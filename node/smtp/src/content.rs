@@ -110,11 +110,11 @@ pub(super) struct Content {
     header: Vec<u8>,
     /// The buffer that [`Self::feed`] reuses for the output of the reader.
     decoded: Vec<u8>,
-    /// Set while the fields are collected.
+    /// Edits the header once it is complete. It is `Some` only while the header is being collected.
     editor: Option<HeaderEditor<Arc<Configuration>>>,
-    /// Set if rules inspect the message, up to the end of its header.
+    /// Present if rules inspect the message. It moves into `inspected` at the end of the header.
     filtering: Option<Filtering>,
-    /// Set at the end of the header.
+    /// Present from the end of the header on, if rules inspect the message.
     pub(super) inspected: Option<Inspected>,
     /// The maximum size of the content, in bytes.
     limit: u64,
@@ -167,11 +167,11 @@ impl Content {
     pub(super) async fn feed(&mut self, input: &[u8]) -> usize {
         let mut decoded = std::mem::take(&mut self.decoded);
         decoded.clear();
-        let used = self.reader.read(input, &mut decoded);
-        self.received_bytes = self.received_bytes.saturating_add(used as u64);
+        let consumed = self.reader.read(input, &mut decoded);
+        self.received_bytes = self.received_bytes.saturating_add(consumed as u64);
         self.add_decoded(&decoded).await;
         self.decoded = decoded;
-        used
+        consumed
     }
 
     /// Frees the buffer that [`Self::feed`] reuses.
@@ -189,7 +189,7 @@ impl Content {
         self.received_bytes > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
     }
 
-    /// Whether a line end was converted that not every client may send.
+    /// Whether a bare CR or LF was tolerated and converted, instead of causing a refusal.
     pub(super) fn was_normalised(&self) -> bool {
         self.reader.has_bare_line_ends() && !self.reader.is_refused()
     }
@@ -208,6 +208,7 @@ impl Content {
             // BDAT may leave the last line open (RFC 3030 §4.1); the next hop may need DATA.
             self.add_decoded(b"\r\n").await;
         }
+        // If the header has not ended yet, the message has no body.
         if self.editor.is_some() {
             let end = HeaderEnd { fields: self.header.len(), separator_missing: false };
             self.end_header(end).await;
@@ -227,8 +228,8 @@ impl Content {
         self.size = size;
         self.eight_bit = eight_bit;
         self.nul_count = nul_count;
-        if let Some(former) = self.writer.replace(writer) {
-            former.abort().await;
+        if let Some(old_writer) = self.writer.replace(writer) {
+            old_writer.abort().await;
         }
     }
 
@@ -282,14 +283,15 @@ impl Content {
         }
 
         let mut rest = bytes;
+        // The loop collects the header, and stops once `end_header` has taken the editor.
         while self.editor.is_some() {
             if rest.is_empty() {
                 return;
             }
-            // Most of the received bytes belong to the body, which is not copied for this.
-            let (chunk, behind) = rest.split_at(rest.len().min(HEADER_CHUNK_BYTES));
+            // Small chunks avoid copying much of the body into the header buffer.
+            let (chunk, after_chunk) = rest.split_at(rest.len().min(HEADER_CHUNK_BYTES));
             self.header.extend_from_slice(chunk);
-            rest = behind;
+            rest = after_chunk;
             match self.header_scan.end(&self.header) {
                 Some(end) => self.end_header(end).await,
                 None if self.header.len() > HEADER_BYTES_MAX => {
@@ -326,6 +328,7 @@ impl Content {
             return self.fail(Failure::Limit(limit)).await;
         }
 
+        // The header is held back if rules may still change it, and is stored now otherwise.
         if let Some((filtering, original)) = self.filtering.take().zip(original) {
             let is_header_broken = end.separator_missing || self.reader.may_have_cut_header();
             self.inspected = Some(Inspected { original, is_header_broken, parts, filtering });

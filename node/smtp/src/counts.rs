@@ -7,12 +7,12 @@ use std::sync::OnceLock;
 use metrics::Counter;
 use ppsw_mail::smtp::{command::VERBS, reply::CLASSES};
 
-/// The verbs, `connect`, and everything else.
-const COMMANDS: usize = VERBS.len() + 2;
+/// The number of rows: one for each SMTP verb, one for `connect`, and a last one for `other`.
+const COMMAND_COUNT: usize = VERBS.len() + 2;
 
 /// A counter for each command and class, created when it is first needed.
 #[derive(Default)]
-pub(super) struct ReplyCounts([[OnceLock<Counter>; CLASSES.len()]; COMMANDS]);
+pub(super) struct ReplyCounts([[OnceLock<Counter>; CLASSES.len()]; COMMAND_COUNT]);
 
 impl std::fmt::Debug for ReplyCounts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -25,10 +25,10 @@ impl ReplyCounts {
     pub(super) fn count(&self, command: &'static str, class: &'static str) {
         let row = VERBS.iter().chain(&["connect"]).position(|known| *known == command);
         let column = CLASSES.iter().position(|known| *known == class);
-        let cell = &self.0[row.unwrap_or(COMMANDS - 1)][column.unwrap_or(CLASSES.len() - 1)];
+        let cell = &self.0[row.unwrap_or(COMMAND_COUNT - 1)][column.unwrap_or(CLASSES.len() - 1)];
         let counter = cell.get_or_init(|| {
-metrics::counter!("ppsw_smtp_commands_total", "command" => command, "class" => class)
-});
+            metrics::counter!("ppsw_smtp_commands_total", "command" => command, "class" => class)
+        });
         counter.increment(1);
     }
 }

@@ -11,7 +11,7 @@ use ppsw_policy::{Connection, Rewriting, Signing};
 #[derive(Clone, Copy, Debug)]
 pub struct Peer<'a> {
     pub connection: &'a Connection,
-    /// Name of the personality's rules: `mx`, `smart`, `submit`, `local`.
+    /// The name of the rule set that serves the client: `mx`, `smart`, `submit` or `local`.
     pub personality: &'a str,
 }
 
@@ -24,9 +24,9 @@ pub struct Arrival<'a> {
     pub size: u64,
     /// SASL mechanism, if authenticated.
     pub mechanism: Option<&'a str>,
-    /// From the first byte after `354` to the commit.
+    /// The time from the first byte after `354` to the end of the commit.
     pub elapsed: Duration,
-    /// The part of it that the commit took.
+    /// The part of `elapsed` that was spent committing the message to the spool.
     pub commit: Duration,
     /// A rule discarded the message, so it is not in the queue.
     pub discarded: bool,
@@ -107,6 +107,6 @@ pub trait Events: Send + Sync + 'static {
             self.note(peer, &format!("message {} is {note}", note.id));
         }
     }
-    /// A rule's `log` modifier.
+    /// Reports free text about a session, such as that of a rule's `log` modifier.
     fn note(&self, peer: &Peer<'_>, text: &str);
 }

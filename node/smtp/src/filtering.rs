@@ -18,6 +18,7 @@ pub(super) type SharedMilters = Arc<Mutex<Milters>>;
 /// The filters of one message.
 #[derive(Debug)]
 pub(super) struct Filtering {
+    /// The node's client for talking to external filters.
     filters: Filters,
     /// Set if milters have taken part in the session.
     milters: Option<SharedMilters>,
@@ -26,9 +27,10 @@ pub(super) struct Filtering {
     part_reader: Option<PartReader>,
     /// Whether rules check each field as it is written.
     pub(super) needs_raw_header: bool,
+    /// The details of the session and the envelope that filters are told.
     facts: Arc<Facts>,
     pub(super) new_bodies: Arc<ReplacementBodies>,
-    /// One for each scanner, from the end of the message on.
+    /// One scan for each scanner. The list is empty until [`Self::scan`] starts them.
     scans: Vec<Scan>,
 }
 
@@ -78,7 +80,7 @@ impl Filtering {
             .collect();
     }
 
-    /// Returns the opinion of a scanner.
+    /// Waits for the result of a scanner.
     pub(super) async fn filter_result(&self, filter: &Filter) -> FilterResult {
         match self.scans.iter().find(|scan| scan.filter() == filter) {
             Some(scan) => scan.filter_result().await,

@@ -97,9 +97,9 @@ impl Listener {
         stream: TcpStream,
         client: SocketAddr,
     ) {
-        // The client has already gone.
+        // This fails if the client has already gone.
         let Ok(server) = stream.local_addr() else { return };
-        let connection = Connected {
+        let connection = PendingConnection {
             stream,
             client,
             server,
@@ -108,9 +108,9 @@ impl Listener {
             is_health_check: false,
         };
         match &self.balancers {
-            None => connection.begin(front),
+            None => connection.admit_or_refuse(front),
             Some(balancers) if contains(balancers, client.ip()) => {
-                connection.begin_behind_proxy(front).await;
+                connection.admit_after_proxy_header(front).await;
             }
             Some(_) => {
                 connection.turn_away(front, "bad_proxy", "421 4.7.0 Connect to the balancer\r\n");
@@ -123,14 +123,14 @@ impl Listener {
 /// instead of one for each byte.
 async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<proxy::Addresses>, ProxyError> {
     let mut buffer = [0; PROXY_PEEK_BYTES];
-    let Ok(arrived) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
-    let mut rest = &buffer[..arrived];
+    let Ok(peeked_bytes) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
+    let mut rest = &buffer[..peeked_bytes];
     let Ok(addresses) = proxy::read_header(&mut rest).await else {
         // The header may be incomplete so far. Peeking has consumed nothing, so start again.
         return proxy::read_header(stream).await;
     };
-    let length = arrived - rest.len();
-    stream.read_exact(&mut buffer[..length]).await?;
+    let header_length = peeked_bytes - rest.len();
+    stream.read_exact(&mut buffer[..header_length]).await?;
     Ok(addresses)
 }
 
@@ -152,7 +152,7 @@ fn affects_one_connection(error: &io::Error) -> bool {
 }
 
 /// A connection that has no session yet.
-struct Connected {
+struct PendingConnection {
     stream: TcpStream,
     client: SocketAddr,
     server: SocketAddr,
@@ -163,7 +163,7 @@ struct Connected {
     is_health_check: bool,
 }
 
-impl Connected {
+impl PendingConnection {
     fn endpoints(&self) -> Endpoints {
         Endpoints {
             client: self.client.ip().to_canonical(),
@@ -174,23 +174,24 @@ impl Connected {
     }
 
     /// Reads the balancer's PROXY header, and then begins the session.
-    async fn begin_behind_proxy(mut self, front: &Arc<FrontEnd>) {
-        // A burst waits in the kernel's queue, because good clients cannot be told from others yet.
+    async fn admit_after_proxy_header(mut self, front: &Arc<FrontEnd>) {
+        // Waiting here pauses the accept loop, so a burst stays in the kernel's queue. It is not
+        // refused, because the clients are unknown until their headers are read.
         let Ok(permit) = Arc::clone(&front.activity.pending_proxy_headers).acquire_owned().await
         else {
             return self.turn_away(front, "full", "421 4.3.2 Too many connections\r\n");
         };
         let front = Arc::clone(front);
         front.activity.tasks.clone().spawn(async move {
-            let header = {
+            let read_or_panic = {
                 let read = pin!(timeout(PROXY_HEADER_TIMEOUT, read_proxy_header(&mut self.stream)));
                 Scope::of(Task::Session).catch(read).await
             };
             drop(permit);
-            let Ok(header) = header else {
+            let Ok(read_or_timeout) = read_or_panic else {
                 return self.turn_away(&front, "bad_proxy", "421 4.3.0 Internal error\r\n");
             };
-            match header {
+            match read_or_timeout {
                 Ok(header) => self.handle_proxy_header(&front, header),
                 Err(_timed_out) => self.refuse_without_proxy_header(&front),
             }
@@ -207,12 +208,13 @@ impl Connected {
             Ok(Some(addresses)) => {
                 self.client = addresses.client;
                 self.server = addresses.server;
-                self.begin(front);
+                self.admit_or_refuse(front);
             }
             Ok(None) => {
                 self.is_health_check = true;
-                self.begin(front);
+                self.admit_or_refuse(front);
             }
+            // The balancer has only checked that it can connect.
             Err(ProxyError::Silent) => {}
             Err(error) => {
                 tracing::warn!(
@@ -230,7 +232,7 @@ impl Connected {
     }
 
     /// Gives the client a session, if it may have one.
-    fn begin(self, front: &Arc<FrontEnd>) {
+    fn admit_or_refuse(self, front: &Arc<FrontEnd>) {
         if front.activity.is_draining() {
             let text = "421 4.3.2 This host is not accepting mail now, try another\r\n";
             return self.turn_away(front, "draining", text);
@@ -270,6 +272,7 @@ impl Connected {
     }
 
     fn spawn_session(self, front: &Arc<FrontEnd>, ticket: Ticket) {
+        // A failure only costs latency, so it is ignored.
         let _ = self.stream.set_nodelay(true);
         let ends = session::Ends {
             client: self.client,
@@ -279,19 +282,19 @@ impl Connected {
             is_health_check: self.is_health_check,
         };
         let stream = Box::new(self.stream);
-        let shared = Arc::clone(front);
+        let session_front = Arc::clone(front);
         // The future of a session has several KiB. A block that captured it would hold it twice,
         // and spawning it without a box would copy it many times.
         front.activity.tasks.spawn(Box::pin(async move {
-            session::serve(shared, stream, ends).await;
+            session::serve(session_front, stream, ends).await;
             drop(ticket);
         }));
     }
 
-    /// Sends `text` and closes the connection. `result` is the label under which it is counted.
-    fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
+    /// Sends `text` and closes the connection. The refusal is counted under `metric_label`.
+    fn turn_away(self, front: &FrontEnd, metric_label: &'static str, text: &str) {
         let personality = front.rules.current().personality_of(self.endpoints());
-        count_connection(&personality, result);
+        count_connection(&personality, metric_label);
         if !self.is_health_check {
             front.events.connection_refused(self.client, self.server, text.trim_end());
         }
@@ -301,9 +304,9 @@ impl Connected {
     }
 }
 
-fn count_connection(personality: &Personality, result: &'static str) {
+fn count_connection(personality: &Personality, metric_label: &'static str) {
     metrics::counter!("ppsw_smtp_connections_total",
-        "personality" => personality.label(), "result" => result)
+        "personality" => personality.label(), "result" => metric_label)
     .increment(1);
 }
 

@@ -12,6 +12,8 @@ use super::{Arrival, Events, Peer, RefusedMail, Rejection};
 /// Maximum number of rewritten addresses that are logged for a message.
 const REWRITE_LOG_LINES_MAX: usize = 50;
 
+/// Calls such as `self.arrival` below do not recurse: they reach the inherent methods of
+/// [`MailLog`] that have the same names.
 impl Events for MailLog {
     fn arrival(&self, peer: &Peer<'_>, arrival: &Arrival<'_>) {
         for rewriting in arrival.rewritten.iter().take(REWRITE_LOG_LINES_MAX) {

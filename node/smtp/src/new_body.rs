@@ -47,8 +47,8 @@ impl From<BodyError> for String {
 pub(super) struct ReplacementBodies {
     intake: Arc<dyn Intake>,
     /// Maximum size of a body.
-    limit: u64,
-    arriving: Mutex<BTreeMap<String, NewBody>>,
+    size_limit: u64,
+    bodies_by_filter: Mutex<BTreeMap<String, NewBody>>,
 }
 
 /// A body on its way to the spool.
@@ -63,13 +63,13 @@ pub(super) struct NewBody {
 }
 
 impl ReplacementBodies {
-    pub(super) fn new(intake: Arc<dyn Intake>, limit: u64) -> Self {
-        Self { intake, limit, arriving: Mutex::default() }
+    pub(super) fn new(intake: Arc<dyn Intake>, size_limit: u64) -> Self {
+        Self { intake, size_limit, bodies_by_filter: Mutex::default() }
     }
 
     /// Returns the complete body that a filter has sent.
     pub(super) async fn take(&self, filter: &str) -> Result<NewBody, BodyError> {
-        let body = self.arriving.lock().await.remove(filter);
+        let body = self.bodies_by_filter.lock().await.remove(filter);
         let mut body = body.ok_or_else(|| BodyError::NotSent { filter: filter.to_owned() })?;
         body.end().await?;
         Ok(body)
@@ -78,14 +78,15 @@ impl ReplacementBodies {
     /// Copies a body that is in the spool already.
     pub(super) async fn copy(&self, source: &dyn StoredBody) -> Result<NewBody, BodyError> {
         let mut copy = self.begin().await?;
-        let mut number = 0;
-        while let Some(part) = source.part(number).await.map_err(BodyError::Spool)? {
+        let mut part_number = 0;
+        while let Some(part) = source.part(part_number).await.map_err(BodyError::Spool)? {
             copy.store(&part).await?;
-            number += 1;
+            part_number += 1;
         }
         Ok(copy)
     }
 
+    /// Begins an empty message in the spool.
     async fn begin(&self) -> Result<NewBody, BodyError> {
         let begun = timeout(COMMIT_DEADLINE, self.intake.begin()).await;
         let writer = begun.map_err(|_| BodyError::TimedOut)??;
@@ -100,10 +101,11 @@ impl ReplacementBodies {
         })
     }
 
-    /// Lets other filters read the body that a filter has sent.
+    /// Completes the body that `filter` has sent, and returns it for other filters to read. Unlike
+    /// [`Self::take`], this leaves the body in place.
     pub(super) async fn so_far(&self, filter: &str) -> Result<Arc<dyn StoredBody>, BodyError> {
-        let mut arriving = self.arriving.lock().await;
-        let body = arriving.get_mut(filter);
+        let mut bodies_by_filter = self.bodies_by_filter.lock().await;
+        let body = bodies_by_filter.get_mut(filter);
         let body = body.ok_or_else(|| BodyError::NotSent { filter: filter.to_owned() })?;
         body.end().await?;
         Ok(body.writer.so_far().await?)
@@ -119,16 +121,16 @@ impl fmt::Debug for ReplacementBodies {
 #[async_trait]
 impl NewBodies for ReplacementBodies {
     async fn add(&self, filter: &str, piece: Bytes) -> Result<(), String> {
-        let mut arriving = self.arriving.lock().await;
-        if !arriving.contains_key(filter) {
+        let mut bodies_by_filter = self.bodies_by_filter.lock().await;
+        if !bodies_by_filter.contains_key(filter) {
             let mut body = self.begin().await?;
             // The header is stored with the envelope, so the content begins at the empty line.
             body.store(b"\r\n").await?;
-            arriving.insert(filter.to_owned(), body);
+            bodies_by_filter.insert(filter.to_owned(), body);
         }
-        let Some(body) = arriving.get_mut(filter) else { return Ok(()) };
-        if body.size + piece.len() as u64 > self.limit {
-            return Err(format!("the new body has more than {} bytes", self.limit));
+        let Some(body) = bodies_by_filter.get_mut(filter) else { return Ok(()) };
+        if body.size + piece.len() as u64 > self.size_limit {
+            return Err(format!("the new body has more than {} bytes", self.size_limit));
         }
         let mut decoded = Vec::with_capacity(piece.len());
         body.reader.read(&piece, &mut decoded);

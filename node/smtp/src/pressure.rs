@@ -21,6 +21,7 @@ const PRESSURE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Caches the level of overload.
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
+    /// The latest level, with the time at which it was measured.
     cached: Mutex<Option<(Instant, Level)>>,
 }
 
@@ -32,7 +33,7 @@ pub(super) struct Signals {
     pub(super) queue: u64,
     /// Load average, times 100.
     pub(super) load: Option<u32>,
-    /// How long a majority has recently taken to sync an entry.
+    /// How long a majority of the spool's replicas has recently taken to write an entry to disk.
     pub(super) commit: Duration,
     /// Bytes that can be written before the disk counts as low.
     pub(super) room_bytes: Option<u64>,
@@ -42,22 +43,23 @@ pub(super) struct Signals {
 /// on.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Level {
-    beyond: f64,
+    excess: f64,
     /// Name of that metric, in metrics and logs; `none` at 0.
     signal: &'static str,
 }
 
 impl Level {
-    const NONE: Self = Self { beyond: 0.0, signal: "none" };
+    const NONE: Self = Self { excess: 0.0, signal: "none" };
 
     /// Percentage of the sessions to refuse at an address with this role.
     pub(super) fn percent(self, role: Role) -> u8 {
-        let beyond = if role == Role::Mx { self.beyond } else { self.beyond - 1.0 };
-        (beyond.clamp(0.0, 1.0) * 100.0).round() as u8
+        // Other roles begin to shed only once all MX sessions are refused.
+        let excess = if role == Role::Mx { self.excess } else { self.excess - 1.0 };
+        (excess.clamp(0.0, 1.0) * 100.0).round() as u8
     }
 
     fn is_overloaded(self) -> bool {
-        self.beyond > 0.0
+        self.excess > 0.0
     }
 
     /// Describes the overload for the node's status, if there is one.
@@ -71,9 +73,9 @@ impl Level {
 
     /// Raises the level to that of a metric, if the metric is further beyond its limit.
     fn raise(&mut self, signal: &'static str, value: f64, limit: f64) {
-        let beyond = value / limit.max(f64::MIN_POSITIVE) - 1.0;
-        if beyond > self.beyond {
-            *self = Self { beyond, signal };
+        let excess = value / limit.max(f64::MIN_POSITIVE) - 1.0;
+        if excess > self.excess {
+            *self = Self { excess, signal };
         }
     }
 }
@@ -88,8 +90,8 @@ impl Pressure {
         sessions: usize,
     ) -> Level {
         let mut cached = self.cached.locked();
-        if let Some((since, level)) = *cached
-            && now.saturating_duration_since(since) < PRESSURE_AGE_MAX
+        if let Some((measured_at, level)) = *cached
+            && now.saturating_duration_since(measured_at) < PRESSURE_AGE_MAX
         {
             return level;
         }
@@ -102,15 +104,15 @@ impl Pressure {
             commit: options.shed_commit_over.map_or(Duration::ZERO, |_| facts.commit_time()),
             room_bytes: options.shed_space_under.and_then(|_| facts.room_bytes()),
         };
-        let level = level(&signals, options);
-        let before = cached.replace((now, level)).map_or(Level::NONE, |(_, level)| level);
-        publish(before, level);
+        let level = worst_level(&signals, options);
+        let previous = cached.replace((now, level)).map_or(Level::NONE, |(_, level)| level);
+        publish(previous, level);
         level
     }
 }
 
 /// Returns the level of the worst metric that the policy limits.
-fn level(signals: &Signals, options: &Options) -> Level {
+fn worst_level(signals: &Signals, options: &Options) -> Level {
     let mut worst = Level::NONE;
     if let Some(limit) = options.shed_connections_over {
         worst.raise("connections", signals.sessions as f64, limit as f64);
@@ -137,20 +139,20 @@ fn level(signals: &Signals, options: &Options) -> Level {
 }
 
 /// Updates the gauges, and logs when shedding begins and ends.
-fn publish(before: Level, now: Level) {
+fn publish(previous: Level, current: Level) {
     for role in [Role::Mx, Role::Smarthost, Role::Submission] {
         metrics::gauge!("ppsw_shed_ratio", "personality" => role.label())
-            .set(f64::from(now.percent(role)) / 100.0);
+            .set(f64::from(current.percent(role)) / 100.0);
     }
 
-    if now.is_overloaded() && !before.is_overloaded() {
+    if current.is_overloaded() && !previous.is_overloaded() {
         tracing::warn!(
-            signal = now.signal,
-            percent = now.percent(Role::Mx),
+            signal = current.signal,
+            percent = current.percent(Role::Mx),
             "overloaded: shedding a share of new mx sessions"
         );
-    } else if before.is_overloaded() && !now.is_overloaded() {
-        tracing::info!(signal = before.signal, "no longer overloaded: accepting all sessions");
+    } else if previous.is_overloaded() && !current.is_overloaded() {
+        tracing::info!(signal = previous.signal, "no longer overloaded: accepting all sessions");
     }
 }
 
@@ -173,7 +175,7 @@ mod tests {
     #[test]
     fn share_grows_with_the_worst_metric() {
         let of = |signals: Signals| {
-            let level = level(&signals, &pressed());
+            let level = worst_level(&signals, &pressed());
             (level.signal, level.percent(Role::Mx), level.percent(Role::Submission))
         };
         let calm = Signals { room_bytes: Some(5_000), ..Signals::default() };
@@ -197,6 +199,6 @@ mod tests {
             commit: Duration::from_secs(60),
             room_bytes: Some(0),
         };
-        assert_eq!(level(&busy, &options()), Level::NONE);
+        assert_eq!(worst_level(&busy, &options()), Level::NONE);
     }
 }

@@ -101,11 +101,11 @@ fn v1_address(family: &str, ip: &str, port: &str) -> Option<SocketAddr> {
 async fn read_v2(stream: &mut (impl AsyncRead + Unpin)) -> Result<Option<Addresses>, ProxyError> {
     let mut head = [0; 15];
     stream.read_exact(&mut head).await?;
-    let [signature @ .., command, family, high, low] = head;
+    let [signature @ .., command, family, length_high, length_low] = head;
     if signature != SIGNATURE[1..] {
         return Err(ProxyError::Malformed("version 2 signature"));
     }
-    let length = usize::from(u16::from_be_bytes([high, low]));
+    let length = usize::from(u16::from_be_bytes([length_high, length_low]));
     if length > PROXY_HEADER_BYTES_MAX {
         return Err(ProxyError::Malformed("version 2 header is too long"));
     }

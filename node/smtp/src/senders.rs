@@ -17,24 +17,25 @@ const SENDERS_MAX: usize = 10_000;
 /// the reports of all nodes are added up first.
 const REPORTED_MAX: usize = 30;
 
-/// The hour is a sliding window of this many parts, each of which expires as a whole.
-const PARTS: usize = 12;
-const PART: Duration = Duration::from_secs(3600 / PARTS as u64);
+/// The hour is a sliding window of this many buckets, each of which expires as a whole.
+const BUCKET_COUNT: usize = 12;
+const BUCKET_DURATION: Duration = Duration::from_secs(3600 / BUCKET_COUNT as u64);
 
 /// The counters of a node: one table each for users, envelope senders and clients.
 #[derive(Debug, Default)]
 pub struct Senders(Mutex<[Counts; 3]>);
 
+/// The recipient counts by user name, sender address or client address.
 #[derive(Debug, Default)]
-struct Counts(HashMap<String, Hour>);
+struct Counts(HashMap<String, SlidingHour>);
 
-/// Recipients in each part of the last hour.
+/// Recipients in each bucket of the last hour.
 #[derive(Clone, Debug, Default)]
-struct Hour {
-    /// Number of the current part since 1970.
-    last: u64,
-    /// The counts, newest first: `parts[0]` belongs to the part `last`.
-    parts: [u32; PARTS],
+struct SlidingHour {
+    /// The number of the newest bucket, counted from 1970.
+    newest_bucket: u64,
+    /// The counts, newest first.
+    buckets: [u32; BUCKET_COUNT],
 }
 
 impl Senders {
@@ -52,7 +53,7 @@ impl Senders {
         if !sender.is_empty() {
             senders.add(AddrSpec::new(sender).key(), recipients, now);
         }
-        clients.add(name_of(client), recipients, now);
+        clients.add(client_label(client), recipients, now);
     }
 
     /// Returns the busiest senders of this node.
@@ -64,7 +65,7 @@ impl Senders {
 }
 
 /// Returns the text for a client: its address, or the IPv6 network that one customer has.
-fn name_of(client: IpAddr) -> String {
+fn client_label(client: IpAddr) -> String {
     match host_of(client) {
         IpAddr::V6(network) => format!("{network}/64"),
         address => address.to_string(),
@@ -81,42 +82,47 @@ impl Counts {
 
     /// Drops every entry that is not busier than the median.
     fn make_room(&mut self, now: UnixMs) {
-        let mut sums: Vec<u64> = self.0.values_mut().map(|hour| hour.sum(now)).collect();
+        let mut sums: Vec<u64> =
+            self.0.values_mut().map(|hour| hour.advance_and_sum(now)).collect();
         let (_, &mut median, _) = sums.select_nth_unstable(SENDERS_MAX / 2);
-        self.0.retain(|_, hour| hour.sum(now) > median);
+        self.0.retain(|_, hour| hour.advance_and_sum(now) > median);
     }
 
+    /// Drops the idle entries, and returns those with the most recipients, busiest first.
     fn busiest(&mut self, now: UnixMs) -> Vec<pb::BusySender> {
-        self.0.retain(|_, hour| hour.sum(now) > 0);
-        let mut all: Vec<(u64, &String)> =
-            self.0.iter_mut().map(|(name, hour)| (hour.sum(now), name)).collect();
-        all.sort_unstable_by(|a, b| b.cmp(a));
-        all.into_iter()
+        self.0.retain(|_, hour| hour.advance_and_sum(now) > 0);
+        let mut ranking: Vec<(u64, &String)> =
+            self.0.iter_mut().map(|(name, hour)| (hour.advance_and_sum(now), name)).collect();
+        ranking.sort_unstable_by(|a, b| b.cmp(a));
+        ranking
+            .into_iter()
             .take(REPORTED_MAX)
             .map(|(recipients, name)| pb::BusySender { name: name.clone(), recipients })
             .collect()
     }
 }
 
-impl Hour {
+impl SlidingHour {
     fn add(&mut self, recipients: u32, now: UnixMs) {
         self.advance(now);
-        let part = &mut self.parts[0];
-        *part = part.saturating_add(recipients);
+        let bucket = &mut self.buckets[0];
+        *bucket = bucket.saturating_add(recipients);
     }
 
-    fn sum(&mut self, now: UnixMs) -> u64 {
+    fn advance_and_sum(&mut self, now: UnixMs) -> u64 {
         self.advance(now);
-        self.parts.iter().map(|part| u64::from(*part)).sum()
+        self.buckets.iter().map(|bucket| u64::from(*bucket)).sum()
     }
 
-    /// Forgets what is more than an hour ago. The current part is the first.
+    /// Moves the window to `now`. Expired buckets are cleared and reused as the newest ones.
     fn advance(&mut self, now: UnixMs) {
-        let current = now.0 / PART.as_millis() as u64;
-        let passed = usize::try_from(current.saturating_sub(self.last)).unwrap_or(PARTS).min(PARTS);
-        self.parts.rotate_right(passed % PARTS);
-        self.parts[..passed].fill(0);
-        self.last = self.last.max(current);
+        let current = now.0 / BUCKET_DURATION.as_millis() as u64;
+        let expired = usize::try_from(current.saturating_sub(self.newest_bucket))
+            .unwrap_or(BUCKET_COUNT)
+            .min(BUCKET_COUNT);
+        self.buckets.rotate_right(expired % BUCKET_COUNT);
+        self.buckets[..expired].fill(0);
+        self.newest_bucket = self.newest_bucket.max(current);
     }
 }
 

@@ -15,8 +15,9 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The keys of this node, which other nodes may change at any time. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Keys {
+    /// Holds `None` until the keys have been decrypted for the first time.
     ring: watch::Receiver<Option<Arc<KeyRing>>>,
-    /// End of [`KEYS_TIMEOUT`].
+    /// The time at which [`Self::current`] stops waiting for the first keys.
     deadline: Instant,
 }
 
@@ -25,7 +26,7 @@ pub struct Keys {
 pub struct KeyRing(HashMap<String, Vec<SigningKey>>);
 
 impl Default for Keys {
-    /// Without any key.
+    /// Returns a handle that has no keys and never waits for any.
     fn default() -> Self {
         Self { ring: watch::channel(Some(Arc::default())).1, deadline: Instant::now() }
     }
@@ -43,7 +44,8 @@ impl Keys {
         self.ring.borrow().as_ref().is_some_and(|ring| !ring.of(domain).is_empty())
     }
 
-    /// Returns the present keys. Waits for them after the start.
+    /// Returns the current keys. Just after startup, it waits for them to be loaded, and returns an
+    /// empty ring if that takes too long.
     pub async fn current(&self) -> Arc<KeyRing> {
         if let Some(ring) = &*self.ring.borrow() {
             return Arc::clone(ring);
@@ -71,8 +73,8 @@ impl KeyRing {
 
     /// Returns the keys for authors in a domain: its own, or those of the nearest domain above it,
     /// which DMARC accepts as well (RFC 7489 §3.1.1).
-    pub fn of(&self, author: &str) -> &[SigningKey] {
-        let mut domain = author;
+    pub fn of(&self, author_domain: &str) -> &[SigningKey] {
+        let mut domain = author_domain;
         loop {
             if let Some(keys) = self.0.get(domain) {
                 return keys;

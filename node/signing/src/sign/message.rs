@@ -1,8 +1,9 @@
 //! Reads a queued message as the next hop will get it, and makes its DKIM signatures or its ARC seal.
 //!
 //! A transport may fold long lines or strip NULs, which would break a signature over the stored
-//! bytes. So [`Wire`] makes the same changes while the header is read and the body is hashed. The
-//! signatures are then computed on a blocking thread. If that fails, the message goes out unsigned.
+//! bytes. So [`WireEncoder`] makes the same changes while the header is read and the body is
+//! hashed. The signatures are then computed on a blocking thread. If that fails, the message goes
+//! out unsigned.
 
 use std::sync::Arc;
 
@@ -29,9 +30,9 @@ const SIGNED_HEADER_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 /// The domain that signs a message, in canonical form, and the kind of its signature.
 #[derive(Clone, Copy)]
 pub enum Signer<'a> {
-    /// Also signs the fields that the policy names.
+    /// A DKIM signature, with the names of the extra header fields that the policy wants signed.
     Dkim(&'a str, &'a [String]),
-    /// Seals the results that were computed when the message arrived.
+    /// An ARC seal over the results that were computed when the message arrived.
     Arc(&'a str, &'a Authentication),
 }
 
@@ -56,9 +57,10 @@ impl Form {
 #[derive(Debug, Default)]
 pub struct SharedHash([OnceCell<Hashes>; Form::COUNT]);
 
-/// The content as it goes to the next hop.
-struct Wire {
+/// Converts the stored content into the bytes that the next hop receives.
+struct WireEncoder {
     folder: Option<LineFolder>,
+    /// Runs in BDAT mode, in which it adds no dots. It strips NULs if the transport does.
     stuffer: DotStuffer,
     has_ended: bool,
 }
@@ -70,8 +72,8 @@ struct Head {
     body_start: Vec<u8>,
 }
 
-/// Reads a message, and returns the fields that sign it. They come before all others. Empty if there
-/// is no key for the domain of the signer. Only the header is read if `shared` has the hash already.
+/// Reads a message, and returns the signature fields to put before its header. The result is empty
+/// if the signer's domain has no key. The body is not read if `shared` already has its hash.
 pub async fn sign(
     ring: &Arc<KeyRing>,
     signer: Signer<'_>,
@@ -85,14 +87,15 @@ pub async fn sign(
         return Ok(Bytes::new());
     }
 
-    let mut wire = Wire::new(form);
-    let Some(Head { header, body_start }) = wire.read_head(body).await? else {
+    let mut encoder = WireEncoder::new(form);
+    let Some(Head { header, body_start }) = encoder.read_head(body).await? else {
         tracing::warn!("message sent without a DKIM signature: its header is too long");
         return Ok(Bytes::new());
     };
     let cached = &shared.0[form.index()];
-    let hashes = cached.get_or_try_init(|| wire.hash(body_start, body)).await?.clone();
+    let hashes = cached.get_or_try_init(|| encoder.hash(body_start, body)).await?.clone();
 
+    // The blocking thread needs its own copy of each input.
     let ring = Arc::clone(ring);
     let domain = domain.to_owned();
     let (extra_fields, results_to_seal) = match signer {
@@ -101,7 +104,7 @@ pub async fn sign(
     };
     // An RSA signature takes a millisecond or more.
     let signing = blocking::run_brief(move || {
-        let message = Message { header, hashes, seconds: now.0 / 1000 };
+        let message = Message { header, hashes, unix_seconds: now.0 / 1000 };
         match results_to_seal {
             Some(authentication) => message.seal(ring.of(&domain), &authentication),
             None => message.sign(ring.of(&domain), &extra_fields),
@@ -118,7 +121,7 @@ pub async fn sign(
 
 /// Reads the header of a message. It is empty if it is too long.
 pub async fn read_header(body: &mut dyn BodySource) -> Result<Vec<u8>, LogError> {
-    let head = Wire::new(Form::default()).read_head(body).await?;
+    let head = WireEncoder::new(Form::default()).read_head(body).await?;
     Ok(head.unwrap_or_default().header)
 }
 
@@ -127,7 +130,7 @@ struct Message {
     header: Vec<u8>,
     hashes: Hashes,
     /// The time of signing, in Unix seconds.
-    seconds: u64,
+    unix_seconds: u64,
 }
 
 impl Message {
@@ -135,7 +138,7 @@ impl Message {
     fn sign(&self, keys: &[SigningKey], extra_fields: &[String]) -> Result<String, SignError> {
         keys.iter()
             .map(|key| {
-                dkim::sign(&Key(key), &self.header, extra_fields, &self.hashes, self.seconds)
+                dkim::sign(&Key(key), &self.header, extra_fields, &self.hashes, self.unix_seconds)
             })
             .collect()
     }
@@ -156,8 +159,8 @@ impl Message {
             AuthResult::Fail => ChainResult::Fail,
             _ => ChainResult::TempError,
         };
-        let Self { header, hashes, seconds } = self;
-        arc::seal(&Key(key), header, hashes, &authentication.results, chain, *seconds)
+        let Self { header, hashes, unix_seconds } = self;
+        arc::seal(&Key(key), header, hashes, &authentication.results, chain, *unix_seconds)
             .map(Option::unwrap_or_default)
     }
 }
@@ -183,7 +186,7 @@ impl dkim::Key for Key<'_> {
     }
 }
 
-impl Wire {
+impl WireEncoder {
     fn new(form: Form) -> Self {
         Self {
             folder: if form.fold_long_lines { Some(LineFolder::default()) } else { None },
@@ -214,11 +217,11 @@ impl Wire {
     /// Hashes the body, whose beginning was read with the header.
     async fn hash(
         mut self,
-        beginning: Vec<u8>,
+        body_start: Vec<u8>,
         body: &mut dyn BodySource,
     ) -> Result<Hashes, LogError> {
         let mut hashes = BodyHashes::for_signing();
-        hashes.add(&beginning).await;
+        hashes.add(&body_start).await;
         while let Some(bytes) = self.next(body).await? {
             hashes.add(&bytes).await;
         }

@@ -9,15 +9,17 @@ use ppsw_proto::control::{StartDkimKey, command::Change};
 use ppsw_shared::leader::OnLeader;
 
 /// Pause between two looks at the DNS for the records of new keys.
-const RECORDS_PERIOD: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Lets new keys sign when the DNS has their records. One node does this for all. Never returns.
+/// Activates each new DKIM key once its TXT record is published. Only the leader of the cluster's
+/// control group polls the DNS. Never returns.
 pub async fn watch_records(plane: Plane, dns: Arc<dyn Dns>) {
-    let mut job = OnLeader::every(RECORDS_PERIOD, || plane.leads_control());
+    let mut schedule = OnLeader::every(POLL_INTERVAL, || plane.leads_control());
     loop {
-        job.turn().await;
+        schedule.turn().await;
         let state = plane.state();
-        for key in state.dkim_keys.values().filter(|key| key.signing_ms == 0) {
+        let inactive_keys = state.dkim_keys.values().filter(|key| key.signing_ms == 0);
+        for key in inactive_keys {
             let record = format!("{}._domainkey.{}", key.selector, key.domain);
             let Ok(texts) = dns.texts(&record).await else { continue };
             if !is_published(&key.value, &texts) {

@@ -3,7 +3,7 @@
 use ppsw_auth::Hashes;
 use ppsw_sys::blocking;
 
-/// More bytes at once are hashed off the async threads. A session reads fewer at a time.
+/// Longer chunks are hashed on a blocking thread. An SMTP session reads less than this at a time.
 const LONG_CHUNK_BYTES: usize = 128 * 1024;
 
 /// The hashes of a body that is arriving.
@@ -31,6 +31,7 @@ impl BodyHashes {
             return hashes.add(bytes);
         }
 
+        // The hash state moves to a blocking thread, and is put back afterwards.
         let Some(mut hashes) = self.hashes.take() else { return };
         let bytes = bytes.to_vec();
         let hashing = Box::pin(blocking::run(move || {

@@ -12,7 +12,9 @@ use ppsw_policy::Finding;
 /// The result of one check.
 #[derive(Clone, Debug)]
 pub(super) struct CheckResult {
+    /// The result as it is stored in the envelope.
     pub(super) result: AuthResult,
+    /// The keywords that rules can match, and an explanation for people.
     pub(super) finding: Finding,
 }
 
@@ -42,7 +44,7 @@ pub(super) fn spf(spf: &Spf) -> CheckResult {
         SpfResult::PermError => AuthResult::PermError,
     };
     let is_error = matches!(result, AuthResult::TempError | AuthResult::PermError);
-    let detail = if is_error { aside(&spf.why) } else { String::new() };
+    let detail = if is_error { parenthesised(&spf.why) } else { String::new() };
     CheckResult::new(result, format!("SPF of {}: {}{detail}", spf.domain, result.word()))
 }
 
@@ -66,7 +68,7 @@ pub(super) fn dkim(signatures: &[Signature]) -> CheckResult {
 fn describe(signature: &Signature) -> String {
     let domain =
         if signature.domain.is_empty() { "an invalid signature" } else { &signature.domain };
-    format!("{domain}: {}{}", signature.result.word(), aside(&signature.why))
+    format!("{domain}: {}{}", signature.result.word(), parenthesised(&signature.why))
 }
 
 /// Describes the strictest result of the authors' domains, which is `None` if there is no domain.
@@ -103,14 +105,14 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool)
 /// see the error, so that they defer no mail that they would accept in any case.
 /// `at_worst` is the strictest DMARC policy under which the message might have failed.
 fn could_matter(at_worst: Option<Policy>, is_tested: &dyn Fn(&str) -> bool) -> bool {
-    let possible: &[&str] = match at_worst {
+    let possible_keywords: &[&str] = match at_worst {
         // A filter or a later server may refuse the message, even if no rule does.
         Some(Policy::Reject) => return true,
         Some(Policy::Quarantine) => &["pass", "none", "fail", "quarantine"],
         Some(Policy::None) => &["pass", "none", "fail"],
         None => &["pass", "none"],
     };
-    possible.iter().any(|word| is_tested(word))
+    possible_keywords.iter().any(|word| is_tested(word))
 }
 
 pub(super) const fn arc(chain: ChainResult) -> AuthResult {
@@ -123,6 +125,6 @@ pub(super) const fn arc(chain: ChainResult) -> AuthResult {
 }
 
 /// Returns a text in parentheses after a space, or nothing.
-fn aside(text: &str) -> String {
+fn parenthesised(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!(" ({text})") }
 }

@@ -6,31 +6,31 @@ use async_trait::async_trait;
 use ppsw_auth::{Family, Lookup, LookupError};
 use ppsw_policy::dns::{Dns, DnsError};
 
-/// The resolver, in the form that `ppsw-auth` asks.
+/// Adapts the node's resolver to the [`Lookup`] trait of `ppsw-auth`.
 #[derive(Clone, Copy)]
 pub struct Records<'a>(pub &'a dyn Dns);
 
 #[async_trait]
 impl Lookup for Records<'_> {
     async fn texts(&self, name: &str) -> Result<Vec<String>, LookupError> {
-        self.0.texts(name).await.map_err(convert)
+        self.0.texts(name).await.map_err(to_lookup_error)
     }
 
     async fn addresses(&self, name: &str, family: Family) -> Result<Vec<IpAddr>, LookupError> {
-        self.0.family(name, matches!(family, Family::V6)).await.map_err(convert)
+        self.0.family(name, matches!(family, Family::V6)).await.map_err(to_lookup_error)
     }
 
     async fn mail_hosts(&self, name: &str) -> Result<Vec<String>, LookupError> {
-        let records = self.0.mx(name).await.map_err(convert)?;
+        let records = self.0.mx(name).await.map_err(to_lookup_error)?;
         Ok(records.into_iter().map(|record| record.host).collect())
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, LookupError> {
-        self.0.names(address).await.map_err(convert)
+        self.0.names(address).await.map_err(to_lookup_error)
     }
 }
 
-fn convert(error: DnsError) -> LookupError {
+fn to_lookup_error(error: DnsError) -> LookupError {
     match error {
         DnsError::NoName => LookupError::NoName,
         DnsError::NoRecord => LookupError::NoRecord,

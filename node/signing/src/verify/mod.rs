@@ -38,7 +38,7 @@ use ppsw_sys::{blocking, limits};
 /// Tells whether the policy trusts the seals of a domain.
 pub(crate) type Trust = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// Tells whether a rule of the policy asks for a result of DMARC.
+/// Tells whether any rule of the policy tests for a DMARC result keyword, such as `temperror`.
 pub(crate) type Interest = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// A message as it came, before any rewriting.
@@ -48,7 +48,7 @@ pub struct Original {
     pub body: BodyHashes,
 }
 
-/// The surroundings in which a message is checked.
+/// The resolver, settings and time with which this node checks a message.
 #[derive(Clone)]
 pub struct Site {
     pub dns: Arc<dyn Dns>,
@@ -57,7 +57,7 @@ pub struct Site {
     pub trusts: Trust,
     pub is_tested: Interest,
     pub now: UnixMs,
-    /// The cluster sends DMARC reports.
+    /// Whether the cluster sends aggregate DMARC reports.
     pub reports: bool,
 }
 
@@ -144,6 +144,7 @@ impl SenderCheck {
         Box::pin(blocking::drive(async move { check.verify().await }))
     }
 
+    /// Verifies DKIM and ARC, waits for SPF, and evaluates DMARC from their results.
     async fn verify(&self) -> Report {
         let dns = Records(&*self.site.dns);
         let now = self.site.now.0 / 1000;
@@ -157,11 +158,13 @@ impl SenderCheck {
         let spf = self.spf.result().await;
 
         let mut per_author = dmarc::check(&dns, &domains, &spf, &signatures).await;
-        let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, || {
+        // A malformed `From` is a permanent error. A DMARC failure of the domains that it names is
+        // added to the finding, so that rules still refuse a forgery.
+        let faulty_from = Finding::of_faulty_authors(&self.authors, spf.is_helo, || {
             let claimed = finding::dmarc(dmarc::strictest(&per_author), &*self.site.is_tested);
             claimed.finding.result_keywords
         });
-        let dmarc = match fault {
+        let dmarc = match faulty_from {
             Some(finding) => CheckResult { result: AuthResult::PermError, finding },
             None => self.dmarc_with_arc(&per_author, &chain),
         };
@@ -201,6 +204,7 @@ impl SenderCheck {
                 && policy != Policy::None
                 && self.may_get_witness(chain, &dmarc.domain)
             {
+                // A later attempt may find a witness, so the failure is only temporary.
                 dmarc.result = DmarcResult::TempError(Some(policy));
             }
         }

@@ -27,7 +27,7 @@ pub struct Row {
     pub disposition: String,
     /// The message has failed, and the domain has asked for another treatment than ours.
     pub is_overridden: bool,
-    /// The domain, the scope and the result.
+    /// The checked domain, the scope (`helo` or `mfrom`) and the SPF result.
     pub spf: [String; 3],
     /// The domain, the selector and the result of each signature.
     pub dkim: Vec<[String; 3]>,
@@ -41,6 +41,8 @@ pub(super) fn rows(authors: &[Dmarc], spf: &Spf, signatures: &[Signature]) -> Ve
     authors.iter().filter_map(|dmarc| row(dmarc, spf, signatures)).collect()
 }
 
+/// Builds the row of one author domain, if it is to be reported. The disposition is filled in later
+/// by [`Row::treated`].
 fn row(dmarc: &Dmarc, spf: &Spf, signatures: &[Signature]) -> Option<Row> {
     let requested = match dmarc.result {
         DmarcResult::Pass => None,

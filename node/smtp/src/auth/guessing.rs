@@ -14,18 +14,18 @@ use ppsw_shared::cache::{Persistent, Record};
 
 use crate::admission::host_of;
 
-/// Different wrong passwords of one host within [`AUTH_FAILURES_TIME`] after which it is blocked. A
+/// Different wrong passwords of one host within [`FAILURE_WINDOW`] after which it is blocked. A
 /// webmail server with some outdated passwords stays below it, however often it repeats them, and a
 /// guesser gets at most fifteen thousand tries a day.
 const AUTH_FAILURES_PER_HOST_MAX: u32 = 100;
 
-/// See [`AUTH_FAILURES_PER_HOST_MAX`].
-const AUTH_FAILURES_TIME: Duration = Duration::from_secs(600);
+/// How long the failures of a host are counted, from its first one. A block ends with the window.
+const FAILURE_WINDOW: Duration = Duration::from_secs(600);
 
 /// Hosts whose failures are counted, in at most 30 MB of memory.
 const AUTH_HOSTS_MAX: usize = 50_000;
 
-/// Counts by host: an IPv4 address, or an IPv6 network of 64 bits. One per node.
+/// The failed logins on this node by host, which is an IPv4 address or an IPv6 /64 network.
 #[derive(Debug, Default)]
 pub(crate) struct Guessing {
     hosts: Mutex<HashMap<IpAddr, Failures>>,
@@ -37,10 +37,10 @@ pub(crate) struct Guessing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Guess(u32);
 
-/// The failures of one host in the window of [`AUTH_FAILURES_TIME`] that begins at `since`.
+/// The failures of one host in its current [`FAILURE_WINDOW`].
 #[derive(Debug)]
 struct Failures {
-    since: Instant,
+    window_start: Instant,
     count: u32,
     /// The guesses that were counted. Unlike the count, they do not survive a restart.
     guesses: Vec<Guess>,
@@ -51,9 +51,12 @@ impl Guessing {
     pub(crate) fn is_blocked(&self, client: IpAddr, now: Instant) -> bool {
         let hosts = self.hosts.locked();
         let failures = hosts.get(&host_of(client));
-        failures.is_some_and(|f| f.is_recent(now) && f.count >= AUTH_FAILURES_PER_HOST_MAX)
+        failures.is_some_and(|failures| {
+            failures.is_recent(now) && failures.count >= AUTH_FAILURES_PER_HOST_MAX
+        })
     }
 
+    /// Returns the fingerprint of a login attempt, by which a repeat of it is recognised.
     pub(super) fn guess(&self, user: &str, password: &[u8]) -> Guess {
         // The lower bits are enough to tell a hundred guesses apart.
         Guess(self.hasher.hash_one((user, password)) as u32)
@@ -86,12 +89,12 @@ impl Guessing {
 }
 
 impl Failures {
-    const fn new(since: Instant, count: u32) -> Self {
-        Self { since, count, guesses: Vec::new() }
+    const fn new(window_start: Instant, count: u32) -> Self {
+        Self { window_start, count, guesses: Vec::new() }
     }
 
     fn is_recent(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.since) < AUTH_FAILURES_TIME
+        now.saturating_duration_since(self.window_start) < FAILURE_WINDOW
     }
 }
 
@@ -109,9 +112,9 @@ impl Persistent for Guessing {
 
         let mut records = Vec::new();
         for (host, failures) in hosts.iter().filter(|(_, failures)| failures.is_recent(now)) {
-            let age = now.saturating_duration_since(failures.since).as_millis();
-            let since = unix_now.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
-            let value = [&since.to_be_bytes()[..], &failures.count.to_be_bytes()].concat();
+            let age = now.saturating_duration_since(failures.window_start).as_millis();
+            let window_start = unix_now.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
+            let value = [&window_start.to_be_bytes()[..], &failures.count.to_be_bytes()].concat();
             records.push((host.to_string().into_bytes(), value));
         }
         records
@@ -122,13 +125,13 @@ impl Persistent for Guessing {
         for (host, value) in records.iter().take(AUTH_HOSTS_MAX) {
             let Ok(host) = str::from_utf8(host) else { continue };
             let Ok(host) = host.parse() else { continue };
-            let Some((since, count)) = value.split_first_chunk::<8>() else { continue };
+            let Some((window_start, count)) = value.split_first_chunk::<8>() else { continue };
             let Ok(count) = <[u8; 4]>::try_from(count) else { continue };
 
-            let age = clock.now().since(UnixMs(u64::from_be_bytes(*since)));
-            let since = clock.instant().checked_sub(age).unwrap_or_else(|| clock.instant());
+            let age = clock.now().since(UnixMs(u64::from_be_bytes(*window_start)));
+            let window_start = clock.instant().checked_sub(age).unwrap_or_else(|| clock.instant());
             let count = u32::from_be_bytes(count);
-            hosts.entry(host).or_insert_with(|| Failures::new(since, count));
+            hosts.entry(host).or_insert_with(|| Failures::new(window_start, count));
         }
     }
 }
@@ -151,7 +154,7 @@ mod tests {
         let again = Guessing::default();
         again.load(guessing.dump(&SystemClock), &SystemClock);
         assert!(again.is_blocked(bad, now), "also after a restart");
-        let later = now + AUTH_FAILURES_TIME;
+        let later = now + FAILURE_WINDOW;
         assert!(!guessing.is_blocked(bad, later));
         guessing.failed(bad, None, later);
         assert!(!guessing.is_blocked(bad, later), "counted anew");

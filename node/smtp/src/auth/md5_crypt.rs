@@ -46,6 +46,7 @@ fn encode(digest: &[u8; 16]) -> Vec<u8> {
         for &index in group {
             bits = (bits << 8) | usize::from(digest[index]);
         }
+        // Three bytes need four digits, and the final single byte needs two.
         for _ in 0..=group.len() {
             encoded.push(DIGITS[bits & 0x3f]);
             bits >>= 6;

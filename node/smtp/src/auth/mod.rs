@@ -35,7 +35,7 @@ use super::front_end::FrontEnd;
 /// Longest user name, in octets: RFC 4616 §2 asks for 255.
 const USER_BYTES_MAX: usize = 255;
 
-/// Name of the mechanism.
+/// The name of the SASL mechanism with which a trusted client names its user.
 pub(super) const EXTERNAL: &str = "EXTERNAL";
 
 /// An exchange that waits for the client's next line.
@@ -70,12 +70,12 @@ pub(super) enum Step {
     Scram(ClientFirst),
     /// SCRAM: whether the client has proved that it knows the password.
     Proved(Box<Challenged>, bool),
-    /// It ended without credentials.
+    /// The exchange has ended without credentials, and the client gets this reply.
     Failed(Reply),
 }
 
 impl Step {
-    /// Replaces the name that the client has sent, before anything checks it.
+    /// Converts the user name to its canonical form, before anything checks it.
     pub(super) fn with_canonical_login(mut self, policy: &Configuration) -> Self {
         match &mut self {
             Self::Credentials(Credentials { user, .. })
@@ -104,9 +104,9 @@ impl std::fmt::Debug for Credentials {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Login {
     Right,
-    /// Also for locked users.
+    /// The user name or the password is wrong, or the user is locked.
     Wrong,
-    /// This client has failed too often, also by SMTP.
+    /// This client has failed too often. Its failures in SMTP sessions count as well.
     Blocked,
     /// Dovecot or saslauthd gives no verdict.
     Unavailable,
@@ -204,8 +204,8 @@ impl Exchange {
                 None => malformed(),
             },
             Self::ScramProof(challenged) => match challenged.check(&response) {
-                Some(answer) => {
-                    let reply = Reply::plain(334, STANDARD.encode(answer));
+                Some(server_proof) => {
+                    let reply = Reply::plain(334, STANDARD.encode(server_proof));
                     Step::Challenge(Self::ScramEnd(challenged), reply)
                 }
                 None => Step::Proved(challenged, false),
@@ -314,8 +314,8 @@ impl Credentials {
             let request = dovecot::Request { service, client, server, user: &user, password };
             // Boxed, so that it does not enlarge the future of every session.
             let answer = Box::pin(ask_login_server(front, &policy, &request)).await;
-            let server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
-            record_server_health(front, server, &user, &answer);
+            let login_server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
+            record_server_health(front, login_server, &user, &answer);
             match answer {
                 // Another spelling of a name must not get around its entry in the table.
                 Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
@@ -327,6 +327,7 @@ impl Credentials {
             Answer::Right(name) if (front.is_locked)(name) || (front.is_locked)(&user) => {
                 Answer::Wrong
             }
+            // A login server may still accept a user who has left the organisation.
             Answer::Right(name) if policy.is_shut_out(name) => Answer::Wrong,
             _ => answer,
         }

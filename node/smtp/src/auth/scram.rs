@@ -23,8 +23,8 @@ use ppsw_policy::{Decoy, passwords::Hash};
 pub(crate) const NAME: &str = "SCRAM-SHA-256";
 
 /// Iterations and salt length of unknown users if no real user can be imitated: the usual ones.
-const ITERATIONS: u32 = 4_096;
-const SALT_BYTES: usize = 16;
+const DEFAULT_ITERATIONS: u32 = 4_096;
+const DEFAULT_SALT_BYTES: usize = 16;
 
 const KEY_BYTES: usize = 32;
 const SERVER_NONCE_BYTES: usize = 18;
@@ -49,10 +49,13 @@ impl StoredKeys {
 
     /// Makes up the keys of a user who does not exist, is locked, or has another type of hash.
     fn from_decoy(decoy: &Decoy) -> Self {
+        // `decoy.model` is a real user's hash, whose iteration count and salt length are copied.
         let model = Self::parse(&decoy.model).map(|model| (model.iterations, model.salt.len()));
-        let (iterations, length) = model.unwrap_or((ITERATIONS, SALT_BYTES));
-        let blocks = (0..length.div_ceil(KEY_BYTES)).map(|n| sign(&decoy.seed, &n.to_string()));
-        let salt = blocks.flat_map(|block| block.as_ref().to_vec()).take(length).collect();
+        let (iterations, salt_length) = model.unwrap_or((DEFAULT_ITERATIONS, DEFAULT_SALT_BYTES));
+        // The salt is derived from the seed, so that a repeated attempt sees the same one.
+        let blocks =
+            (0..salt_length.div_ceil(KEY_BYTES)).map(|n| hmac_sha256(&decoy.seed, &n.to_string()));
+        let salt = blocks.flat_map(|block| block.as_ref().to_vec()).take(salt_length).collect();
         // No proof fits these keys.
         Self { iterations, salt, stored_key: vec![0; KEY_BYTES], server_key: vec![0; KEY_BYTES] }
     }
@@ -62,7 +65,7 @@ impl StoredKeys {
         let Some(iterations) = NonZeroU32::new(self.iterations) else { return false };
         let mut salted = [0; KEY_BYTES];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &self.salt, password, &mut salted);
-        let client_key = sign(&salted, "Client Key");
+        let client_key = hmac_sha256(&salted, "Client Key");
         is_equal(digest(&SHA256, client_key.as_ref()).as_ref(), &self.stored_key)
     }
 }
@@ -112,12 +115,12 @@ impl ClientFirst {
         self,
         hash: Option<String>,
         decoy: &Decoy,
-        nonce: &str,
+        server_nonce: &str,
     ) -> (Challenged, String) {
         // Decoy keys are made for real users too, so that timing does not reveal who exists.
-        let nobody = StoredKeys::from_decoy(decoy);
-        let stored = hash.as_deref().and_then(StoredKeys::parse).unwrap_or(nobody);
-        let nonce = format!("{}{nonce}", self.nonce);
+        let decoy_keys = StoredKeys::from_decoy(decoy);
+        let stored = hash.as_deref().and_then(StoredKeys::parse).unwrap_or(decoy_keys);
+        let nonce = format!("{}{server_nonce}", self.nonce);
         let salt = STANDARD.encode(&stored.salt);
         let text = format!("r={nonce},s={salt},i={}", stored.iterations);
         let transcript = format!("{},{text}", self.bare);
@@ -129,10 +132,12 @@ impl ClientFirst {
 /// A client that has to prove that it knows the password.
 pub(crate) struct Challenged {
     pub(crate) user: String,
-    /// The hash of the user, which may change meanwhile.
+    /// The user's password hash at the time of the challenge, by which a later change is noticed.
     pub(crate) hash: Option<String>,
     stored: StoredKeys,
+    /// The client's nonce followed by ours. The client must repeat it with its proof.
     nonce: String,
+    /// The client's `gs2-header` in base64, which it must repeat as well.
     header: String,
     /// The first message of each side, which together begin the `AuthMessage`.
     transcript: String,
@@ -159,19 +164,19 @@ impl Challenged {
         }
 
         let auth_message = format!("{},{without_proof}", self.transcript);
-        let signature = sign(&self.stored.stored_key, &auth_message);
+        let client_signature = hmac_sha256(&self.stored.stored_key, &auth_message);
         let client_key: Vec<u8> =
-            proof.iter().zip(signature.as_ref()).map(|(a, b)| a ^ b).collect();
+            proof.iter().zip(client_signature.as_ref()).map(|(a, b)| a ^ b).collect();
         if !is_equal(digest(&SHA256, &client_key).as_ref(), &self.stored.stored_key) {
             return None;
         }
 
-        let server_signature = sign(&self.stored.server_key, &auth_message);
+        let server_signature = hmac_sha256(&self.stored.server_key, &auth_message);
         Some(format!("v={}", STANDARD.encode(server_signature)))
     }
 }
 
-fn sign(key: &[u8], text: &str) -> hmac::Tag {
+fn hmac_sha256(key: &[u8], text: &str) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(HMAC_SHA256, key), text.as_bytes())
 }
 
@@ -214,8 +219,8 @@ mod tests {
         let salt = STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap();
         let (mut salted, iterations) = ([0; KEY_BYTES], NonZeroU32::new(4_096).unwrap());
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &salt, password, &mut salted);
-        let stored = digest(&SHA256, sign(&salted, "Client Key").as_ref());
-        let encoded = [&salt, stored.as_ref(), sign(&salted, "Server Key").as_ref()]
+        let stored = digest(&SHA256, hmac_sha256(&salted, "Client Key").as_ref());
+        let encoded = [&salt, stored.as_ref(), hmac_sha256(&salted, "Server Key").as_ref()]
             .map(|bytes| STANDARD.encode(bytes));
         format!("{{{NAME}}}4096,{}", encoded.join(","))
     }

@@ -19,7 +19,7 @@ pub(crate) struct Logins(Mutex<OpenLogins>);
 #[derive(Default)]
 struct OpenLogins {
     /// Number of the last login.
-    last: u64,
+    last_number: u64,
     /// The account of each open login, by the login's number.
     accounts: HashMap<u64, Account>,
 }
@@ -30,6 +30,7 @@ struct Account {
     /// [`ppsw_policy::Configuration::holder_mark`].
     holder: String,
     proof: Proof,
+    /// Cancelling this token ends the session.
     revoked: CancellationToken,
 }
 
@@ -39,6 +40,7 @@ pub(crate) enum Proof {
     Elsewhere,
     /// The password with this hash in `users/passwd`.
     Password(String),
+    /// A separate password that was issued for one application.
     Application(Arc<ApplicationPassword>),
 }
 
@@ -72,8 +74,8 @@ impl Login {
         let account = Account { user, holder, proof, revoked: revoked.clone() };
 
         let mut open = front.activity.logins.0.locked();
-        open.last += 1;
-        let number = open.last;
+        open.last_number += 1;
+        let number = open.last_number;
         let entry = open.accounts.entry(number).insert_entry(account);
         // The user may have been locked, or the password changed, during the authentication.
         front.end_if_revoked(entry.get());
@@ -109,9 +111,11 @@ impl FrontEnd {
         }
     }
 
+    /// Ends a session if its password is no longer valid, its user has left (is *shut out*) or is
+    /// locked, or its user name has passed to another person.
     fn end_if_revoked(&self, account: &Account) {
         let policy = self.rules.current();
-        let is_valid = match &account.proof {
+        let is_proof_valid = match &account.proof {
             Proof::Elsewhere => !policy.is_shut_out(&account.user),
             Proof::Password(hash) => policy.password_hash(&account.user) == Some(hash.as_str()),
             Proof::Application(password) => {
@@ -120,7 +124,7 @@ impl FrontEnd {
             }
         };
         let is_same_person = policy.holder_mark(&account.user) == account.holder;
-        if !is_valid || !is_same_person || (self.is_locked)(&account.user) {
+        if !is_proof_valid || !is_same_person || (self.is_locked)(&account.user) {
             account.revoked.cancel();
         }
     }

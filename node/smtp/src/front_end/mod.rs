@@ -2,6 +2,8 @@
 //!
 //! [`FrontEnd`] holds the services that the node gives to its sessions, such as the rules and the
 //! spool. [`Activity`] holds what the sessions themselves count and limit.
+//!
+//! A *personality* is the role and the rules with which an address serves its clients.
 
 pub(super) mod logins;
 
@@ -78,8 +80,9 @@ pub struct FrontEnd {
     pub lock_user: LockUser,
     pub supports: Supports,
     pub clock: Arc<dyn Clock>,
-    /// Senders whose bounces come to tagged addresses.
+    /// The senders whose return paths carry a BATV tag, by which forged bounces are recognised.
     pub tagged: BatvSenders,
+    /// The daily counts for aggregate DMARC reports.
     pub dmarc_results: ppsw_shared::daily::DailyCounts,
     /// Sessions, transactions and drain of this node.
     pub activity: Activity,
@@ -91,7 +94,7 @@ impl FrontEnd {
     /// Percentage of new sessions of a personality to refuse, because of `ppswctl shed` or because
     /// this node is overloaded.
     pub(super) fn shed_percent(&self, personality: &Personality, options: &Options) -> u8 {
-        // A long queue could never shrink if the filter could not return its mail.
+        // Mail that a content filter hands back is never shed, or a long queue could not shrink.
         if personality.is_reinjection {
             return 0;
         }
@@ -120,6 +123,7 @@ impl std::fmt::Debug for FrontEnd {
 /// Counts sessions and transactions, and ends them in a drain.
 #[derive(Debug)]
 pub struct Activity {
+    /// The number of open transactions. See [`OpenTransaction`].
     pub(super) transactions: AtomicUsize,
     pub(super) draining: watch::Sender<bool>,
     /// Limits the CPU time that password checks take.
@@ -129,6 +133,7 @@ pub struct Activity {
     pub(super) logins: Logins,
     /// The messages that a content filter may hand back.
     pub(super) tickets: Tickets,
+    /// Records when application passwords are used.
     pub password_uses: PasswordUses,
     /// The number of recipients of each sender.
     pub senders: Senders,
@@ -140,6 +145,7 @@ pub struct Activity {
     /// How far this node is overloaded.
     pub(super) pressure: Pressure,
     pub(super) replies: ReplyCounts,
+    /// The tasks of all connections, for which [`Self::finish`] waits.
     pub(super) tasks: TaskTracker,
 }
 

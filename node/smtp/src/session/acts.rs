@@ -14,7 +14,9 @@ impl Session {
         reply: &Reply,
         bad_mail: Option<ClientEvent>,
     ) {
-        if (400..500).contains(&reply.code()) || self.softens(reply) {
+        // While soft bounces are switched on, a 5xx reply is sent as 4xx.
+        let is_temporary = (400..500).contains(&reply.code()) || self.softens(reply);
+        if is_temporary {
             return;
         }
         let event = match bad_mail {

@@ -16,6 +16,7 @@ use crate::{filtering::Filtering, intake::StoredBody, new_body::BodyError};
 /// Answers the questions of the rules about one message.
 #[derive(Debug)]
 pub(super) struct MessageChecks {
+    /// The SPF, DKIM, DMARC and ARC checks.
     pub(super) sender: SenderCheck,
     /// Our name in `Authentication-Results`.
     pub(super) server: String,
@@ -25,7 +26,7 @@ pub(super) struct MessageChecks {
     pub(super) header: Header,
     /// The header ends at a malformed line.
     pub(super) is_header_broken: bool,
-    /// Empty unless rules ask for them.
+    /// The MIME parts of the message. They are collected only if rules ask for them.
     pub(super) parts: Parts,
     /// The body for filters, or why it cannot be read.
     pub(super) body: Result<Arc<dyn StoredBody>, BodyError>,
@@ -67,13 +68,14 @@ impl Checks for MessageChecks {
             };
         }
 
-        let mut opinions = self.milters.lock().await;
-        if let Some((_, opinion)) = opinions.iter().find(|(milter, _)| milter == filter) {
-            return self.for_recipients(opinion);
+        let mut cached_results = self.milters.lock().await;
+        if let Some((_, milter_result)) = cached_results.iter().find(|(milter, _)| milter == filter)
+        {
+            return self.result_for_current_recipients(milter_result);
         }
-        let opinion = self.ask_milter(filter, edits).await;
-        let filter_result = self.for_recipients(&opinion);
-        opinions.push((Arc::clone(filter), opinion));
+        let milter_result = self.ask_milter(filter, edits).await;
+        let filter_result = self.result_for_current_recipients(&milter_result);
+        cached_results.push((Arc::clone(filter), milter_result));
         filter_result
     }
 }
@@ -85,10 +87,11 @@ fn unreadable(filter: &Filter, why: &BodyError) -> FilterResult {
 impl MessageChecks {
     /// Returns a milter's result for the first of the current recipients. Recipients with another
     /// result are later split off into a group of their own.
-    fn for_recipients(&self, opinion: &MilterResult) -> FilterResult {
-        let first = self.recipients.locked().first().copied();
-        let refused = opinion.refused.iter().find(|(number, _)| Some(*number) == first);
-        refused.map_or(&opinion.result, |(_, refusal)| refusal).clone()
+    fn result_for_current_recipients(&self, milter_result: &MilterResult) -> FilterResult {
+        let first_recipient = self.recipients.locked().first().copied();
+        let refused =
+            milter_result.refused.iter().find(|(number, _)| Some(*number) == first_recipient);
+        refused.map_or(&milter_result.result, |(_, refusal)| refusal).clone()
     }
 
     /// Shows a milter the message as it would be after `edits`.
@@ -124,6 +127,7 @@ impl MessageChecks {
                 header.replace(name, *number, &new.unwrap_or_default());
             }
             Edit::RemoveField { name, value } => {
+                // Only the first match is removed, because `take` clears the flag.
                 let mut is_first = true;
                 header.remove(name, |found| found == value && std::mem::take(&mut is_first));
             }

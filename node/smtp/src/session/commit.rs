@@ -42,6 +42,7 @@ impl Session {
         Accepted { edits, discard }: Accepted,
     ) -> Result<(), Reply> {
         if self.dialogue.personality.is_reinjection {
+            // A new cluster needs a moment to learn that all its nodes support reinjection.
             Box::pin(reinjection::await_level(&self.front.supports)).await;
         }
         let original = self.original_of(receiving)?;
@@ -70,26 +71,28 @@ impl Session {
             reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
         }
         if receiving.mail.has_unproven_sender(&self.dialogue) {
+            // This affects only mail to an SRS address, which we pass on to the original sender.
             srs_reply::drop_sender(&mut envelope, &mut receiving.mail.rewritten);
         }
 
         let size = receiving.content.size + envelope.prepend.len() as u64;
-        let mut commit = Duration::ZERO;
+        let mut commit_time = Duration::ZERO;
         if discard {
             receiving.abort().await;
         } else {
-            let begun = self.front.clock.instant();
+            let commit_start = self.front.clock.instant();
             receiving.commit(envelope.clone()).await?;
-            commit = self.elapsed_since(begun);
+            commit_time = self.elapsed_since(commit_start);
             self.record_acceptance();
             let client = self.dialogue.connection.client.ip();
             if original.is_none() {
                 self.front.activity.senders.count(self.front.clock.now(), client, &envelope);
             }
         }
+        // The message is accepted, so its charges to rate limits must not be refunded any more.
         self.charges.clear();
 
-        self.log_arrival(receiving, &envelope, size, commit, discard);
+        self.log_arrival(receiving, &envelope, size, commit_time, discard);
 
         // For a reinjected message, the decision was made and logged at its first arrival.
         if original.is_none() {
@@ -143,8 +146,8 @@ impl Session {
         decision: Signing,
         is_discarded: bool,
     ) {
-        let claimed = receiving.mail.facts.authors.first_domain().map(canonical);
-        let domain = claimed.as_deref().unwrap_or_default();
+        let author_domain = receiving.mail.facts.authors.first_domain().map(canonical);
+        let domain = author_domain.as_deref().unwrap_or_default();
         let has_key = !is_discarded && self.front.keys.cover(domain);
         let note = SigningNote { id: receiving.id, kind, domain, has_key, decision };
         self.front.events.signing(&self.peer(), &note);
@@ -182,9 +185,14 @@ impl Session {
         } else {
             let mut rewritings = receiving.mail.rewritten.iter();
             let rewritten = rewritings.find(|change| change.place == AddressPlace::EnvelopeSender);
-            let given = rewritten.map_or(&transaction.sender, |change| &change.old);
-            Box::pin(self.policy().signing(kind, &self.dialogue.connection, transaction, given))
-                .await
+            let original_sender = rewritten.map_or(&transaction.sender, |change| &change.old);
+            Box::pin(self.policy().signing(
+                kind,
+                &self.dialogue.connection,
+                transaction,
+                original_sender,
+            ))
+            .await
         };
 
         let filters = match receiving.mail.bad_mail {

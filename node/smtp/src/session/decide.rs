@@ -53,6 +53,7 @@ fn treatment_of_part(part: &Part) -> Option<Policy> {
     }
 }
 
+/// Returns `Reject` for a permanent refusal, and `None` for a temporary one.
 fn treatment_of_refusal(refusal: &Reply) -> Option<Policy> {
     if refusal.code() >= 500 { Some(Policy::Reject) } else { None }
 }
@@ -102,7 +103,7 @@ impl Session {
             _ => None,
         };
         let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
-        let treatment = mildest_treatment(&parts);
+        let treatment_by_rules = mildest_treatment(&parts);
 
         let result = if parts.len() > 1 {
             let recipients = mail.recipients.clone();
@@ -122,10 +123,11 @@ impl Session {
             stored.map(|()| MailTransaction::stored(receiving.id).into())
         };
 
-        // This comes last, because adding `Authentication-Results` may be what runs the checks, and
-        // because a message that could not be stored will come again.
+        // The message is counted for DMARC reports last, because the checks may only have run when
+        // `Authentication-Results` was added, and because a message that could not be stored will
+        // be sent again.
         let treatment = match &result {
-            Ok(_) => treatment,
+            Ok(_) => treatment_by_rules,
             Err(refusal) => treatment_of_refusal(refusal),
         };
         if let Some(inspection) = &inspection
@@ -157,6 +159,7 @@ impl Session {
         let mut copies = copy_for_each_part(receiving, inspection, &mut parts).await?.into_iter();
         let recipients = std::mem::take(&mut receiving.mail.recipients);
         let sender = receiving.mail.facts.sender.clone();
+        // There is one reply for each group of recipients, and a part covers one or more groups.
         let mut replies =
             vec![MailTransaction::stored(receiving.id); receiving.mail.groups.count()];
 
@@ -165,7 +168,7 @@ impl Session {
             receiving.mail.bad_mail = bad_mail;
             receiving.mail.recipients = receiving.mail.groups.members(&recipients, &groups);
             receiving.mail.facts.sender.clone_from(&sender);
-            let result = match fate {
+            let part_result = match fate {
                 Ok(accepted) => {
                     if let Some(copy) = copies.next() {
                         receiving.replace_body(Ok(copy)).await?;
@@ -184,7 +187,8 @@ impl Session {
                     Err(reply)
                 }
             };
-            let reply = match result {
+            // Without PRDR, a temporary failure of one part defers the whole message.
+            let reply = match part_result {
                 Ok(()) => MailTransaction::stored(receiving.id),
                 Err(reply) if uses_prdr || reply.code() >= 500 => reply,
                 Err(reply) => return Err(reply),
@@ -221,8 +225,10 @@ impl Session {
         let policy = self.policy();
         let about = receiving.id;
         let header = inspection.map(Inspection::header).unwrap_or_default();
-        let returned = Returned::of(&header, true, extent, 0);
-        let store = async move {
+        let is_whole = true;
+        let message_bytes_max = 0;
+        let returned = Returned::of(&header, is_whole, extent, message_bytes_max);
+        let store_bounce = async move {
             let mut writer = front.intake.begin().await?;
             let report = Report {
                 kind: Kind::Failed,
@@ -242,7 +248,7 @@ impl Session {
             writer.write(&bytes).await?;
             writer.accept(envelope, COMMIT_DEADLINE).await
         };
-        let stored = timeout(COMMIT_DEADLINE * 2, store).await;
+        let stored = timeout(COMMIT_DEADLINE * 2, store_bounce).await;
         if let Err(error) = stored.unwrap_or(Err(AcceptError::NoMajority)) {
             tracing::warn!(%error, id = %receiving.id, "cannot store a DSN for the sender");
             return Err(Failure::from(error).reply());

@@ -1,4 +1,7 @@
 //! MAIL and RCPT, and the checks that a node adds to a transaction.
+//!
+//! [`MailTransaction`] runs the steps of a transaction. It calls back into the session through the
+//! [`Driver`] trait for everything that needs the node, such as the spool, milters and the log.
 
 use std::sync::Arc;
 
@@ -56,7 +59,7 @@ impl Session {
         };
 
         // If the recipient is refused, the charges to rate limits from here on are refunded.
-        let charged = self.charges.len();
+        let earlier_charge_count = self.charges.len();
         match mail.add_recipient(self, recipient, parameters).await {
             Ok(reply) => {
                 // SPF starts only now, because most junk never gets a recipient accepted.
@@ -67,7 +70,7 @@ impl Session {
                 self.say(reply, State::Envelope(mail)).await
             }
             Err(refusal) => {
-                self.refund(charged).await;
+                self.refund(earlier_charge_count).await;
                 self.refuse(refusal, State::Envelope(mail)).await
             }
         }
@@ -109,12 +112,15 @@ impl Driver for Session {
         Ok(())
     }
 
+    /// Has the last word on RCPT, or on MAIL if `recipient` is `None`. `refusal` is the outcome of
+    /// the checks so far. Returns the refusal to send, or `None` to accept the command.
     async fn review(
         &mut self,
         mail: &MailTransaction,
         recipient: Option<&Recipient>,
         refusal: Option<Reply>,
     ) -> Option<Reply> {
+        // A content filter that hands mail back may name only certain recipients.
         let refusal = refusal.or_else(|| self.refusal_of_reinjected(&recipient?.address));
         let Some(reply) = refusal else {
             return match recipient {
@@ -125,7 +131,8 @@ impl Driver for Session {
 
         // The command is refused. Milters are told about the recipient, but cannot change that.
         let address = recipient.map(|recipient| recipient.address.as_str());
-        // Boxed, so that the future of every session does not grow.
+        // A refusal that a recent configuration change has caused is made temporary. The future is
+        // boxed, so that the future of every session does not grow.
         let reply = Box::pin(self.soften_during_grace(reply, &mail.facts.sender, address)).await;
         if let Some(recipient) = recipient {
             self.ask_milters_about_recipient(mail, recipient, Some(&reply)).await;

@@ -13,32 +13,34 @@ use crate::auth::{EXTERNAL, scram};
 impl Session {
     /// Appends the lines of the reply to EHLO that follow the first.
     pub(super) fn write_extensions(&self, text: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (word, extension) in Extension::WORDS {
+        for (keyword, extension) in Extension::WORDS {
+            // An empty arm leaves the extension out of the reply.
             match extension {
                 _ if self.dialogue.hides(extension) => {}
                 Extension::Size => {
-                    write!(text, "\n{word} {}", self.dialogue.personality.size_limit)?
+                    write!(text, "\n{keyword} {}", self.dialogue.personality.size_limit)?
                 }
                 // RFC 9422.
                 Extension::Limits => {
                     write!(
                         text,
-                        "\n{word} MAILMAX={SESSION_MESSAGES_MAX} RCPTMAX={RECIPIENTS_MAX}"
+                        "\n{keyword} MAILMAX={SESSION_MESSAGES_MAX} RCPTMAX={RECIPIENTS_MAX}"
                     )?;
                 }
                 Extension::Auth => match self.mechanisms().as_slice() {
                     [] => {}
-                    mechanisms => write!(text, "\n{word} {}", mechanisms.join(" "))?,
+                    mechanisms => write!(text, "\n{keyword} {}", mechanisms.join(" "))?,
                 },
                 Extension::Pipelining if !self.offers_pipelining() => {}
                 Extension::Prdr if !self.dialogue.offers_prdr(&self.policy()) => {}
                 Extension::StartTls if !self.may_start_tls() => {}
                 Extension::RequireTls
                     if !self.dialogue.offers_requiretls() || !self.supports_requiretls() => {}
-                _ => write!(text, "\n{word}")?,
+                _ => write!(text, "\n{keyword}")?,
             }
         }
-        // A filter that is a transparent proxy shows this offer to our own client.
+        // XFORWARD is offered where content filters hand mail back. A filter that is a transparent
+        // proxy passes the offer on to our own delivery client.
         if self.dialogue.personality.is_reinjection {
             text.write_str("\nXFORWARD NAME ADDR PORT PROTO HELO IDENT SOURCE")?;
         }
@@ -58,19 +60,19 @@ impl Session {
 
     /// Mechanisms of AUTH to offer until the client has authenticated.
     fn mechanisms(&self) -> Vec<&'static str> {
-        let mut list = Vec::new();
+        let mut mechanisms = Vec::new();
         if self.dialogue.connection.authenticated.is_some() {
-            return list;
+            return mechanisms;
         }
         if self.policy().takes_password(&self.dialogue.connection) {
             if self.policy().takes_scram() {
-                list.push(scram::NAME);
+                mechanisms.push(scram::NAME);
             }
-            list.extend(["PLAIN", "LOGIN"]);
+            mechanisms.extend(["PLAIN", "LOGIN"]);
         }
         if self.dialogue.is_trusted(&self.policy()) {
-            list.push(EXTERNAL);
+            mechanisms.push(EXTERNAL);
         }
-        list
+        mechanisms
     }
 }

@@ -16,8 +16,8 @@ use super::Session;
 use crate::{FrontEnd, events::Rejection};
 
 /// The subjects of enhanced status codes (RFC 3463 §2).
-const MAILBOX: u16 = 2;
-const MAIL_SYSTEM: u16 = 3;
+const SUBJECT_MAILBOX: u16 = 2;
+const SUBJECT_MAIL_SYSTEM: u16 = 3;
 
 /// Whose fault a refusal is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ enum Blame {
 
 /// Returns the name under which the clients of a personality are recorded. Mail that returns from
 /// a content filter is not recorded, because it was already accepted once.
-const fn source(personality: &Personality) -> Option<&'static str> {
+const fn source_name(personality: &Personality) -> Option<&'static str> {
     match personality.role {
         _ if personality.is_reinjection => None,
         Role::Mx => Some("the Internet"),
@@ -45,7 +45,7 @@ const fn source(personality: &Personality) -> Option<&'static str> {
 /// Records that the node has no room for a client. Strangers can use up all sessions, so this is
 /// never proof of an outage.
 pub(crate) fn record_lack_of_room(front: &FrontEnd, personality: &Personality, client: IpAddr) {
-    let Some(source) = source(personality) else { return };
+    let Some(source) = source_name(personality) else { return };
     let witness = (Kind::Sender, checksum(&client.to_string()));
     let detail = "421 because the node is full or too busy".to_owned();
     let failure = Failures::one(front.clock.now(), detail, &[witness]);
@@ -54,7 +54,7 @@ pub(crate) fn record_lack_of_room(front: &FrontEnd, personality: &Personality, c
 
 impl Session {
     pub(super) fn record_acceptance(&self) {
-        let Some(source) = source(&self.dialogue.personality) else { return };
+        let Some(source) = source_name(&self.dialogue.personality) else { return };
         let now = self.front.clock.now();
         self.front.activity.flow.succeeded(FlowStep::Accept, source, now);
         self.front.activity.flow.succeeded(FlowStep::PassRules, source, now);
@@ -63,28 +63,28 @@ impl Session {
     /// Records a refusal with its witnesses: as a failure of the step `PassRules` if the client is
     /// to blame, and otherwise of the step `Accept`.
     pub(super) fn record_refusal(&self, rejection: &Rejection<'_>) {
-        let Some(source) = source(&self.dialogue.personality) else { return };
+        let Some(source) = source_name(&self.dialogue.personality) else { return };
         let connection = &self.dialogue.connection;
         let client = connection.client.ip().to_string();
         let login = connection.authenticated.as_deref();
         let sender = checksum(login.or(rejection.sender).unwrap_or(&client));
-        let is_own = login.is_some() || connection.is_relay_host;
+        let is_own_sender = login.is_some() || connection.is_relay_host;
         let blame = self.blame(rejection);
 
         let mut witnesses = Vec::new();
         // Strangers also try the ports for our own senders, and may be the only clients there all
         // night. Refusing them there is no sign of an outage.
-        if blame != Blame::Client || is_own || self.dialogue.personality.role == Role::Mx {
+        if blame != Blame::Client || is_own_sender || self.dialogue.personality.role == Role::Mx {
             witnesses.push((Kind::Sender, sender));
         }
-        if is_own {
+        if is_own_sender {
             witnesses.push((Kind::OwnSender, sender));
         }
         if blame != Blame::Client {
             let victim = rejection.recipient.map_or(sender, mailbox_checksum);
             // There may be no message id yet, so the client's address and port stand in for it.
             witnesses.push((Kind::Message, checksum(&connection.client.to_string())));
-            if is_own {
+            if is_own_sender {
                 witnesses.push((Kind::OwnRecipient, victim));
             }
             if blame == Blame::Ours {
@@ -109,11 +109,13 @@ impl Session {
         if reply.code() >= 500 || is_shed {
             return Blame::Client;
         }
+        // A softened reply is a permanent refusal that was made temporary.
         if rejection.recipient.is_some() && reply.is_softened() {
             // The configuration before the last push would have accepted the recipient.
             return Blame::Ours;
         }
 
+        // This is set if the last verification of an address has failed temporarily.
         let unverified = self.dialogue.connection.unverified;
         if matches!(unverified, Some(Unverified::Sender)) {
             // The sender's own server may have chosen the code.
@@ -128,17 +130,20 @@ impl Session {
         }
 
         // Of the remaining replies, only those with a status of 4.3.x point to this system.
-        if subject != Some(MAIL_SYSTEM) || reply.is_softened() {
+        if subject != Some(SUBJECT_MAIL_SYSTEM) || reply.is_softened() {
             return Blame::Client;
         }
         let is_misconfigured = codes == Some(Status::CONFIGURATION.subject_and_detail());
         if reply.rule().is_none() || is_misconfigured { Blame::Ours } else { Blame::Unclear }
     }
 
-    /// Decides whose fault it is that a recipient could not be verified.
+    /// Decides whose fault it is that a recipient could not be verified. `subject` is the middle
+    /// number of the reply's enhanced status code.
     fn blame_for_unverified(&self, recipient: &str, subject: Option<u16>) -> Blame {
         let policy = self.policy();
-        if subject == Some(MAILBOX) || !policy.knows_domain(AddrSpec::new(recipient).domain()) {
+        if subject == Some(SUBJECT_MAILBOX)
+            || !policy.knows_domain(AddrSpec::new(recipient).domain())
+        {
             return Blame::Client;
         }
         // Anybody can make up addresses at a computer that is turned off.

@@ -60,10 +60,12 @@ impl Session {
     pub(super) async fn greet(&mut self) -> Result<State, Lost> {
         let front = self.front.clone();
         let client = self.dialogue.connection.client.ip();
+        // The nodes share each rate limit, so quota for this client is requested ahead of need.
         self.prefetch_rates(&Transaction::default());
         let name = verified_name(&*front.eval_context.dns, client).await;
         self.dialogue.connection.is_name_unavailable = name.is_err();
         self.dialogue.connection.client_name = name.unwrap_or(None);
+        // The tap shows the session to operators who are tracing it.
         if self.tap.is_on() {
             let text = format!("connected to {}", self.dialogue.connection.server);
             self.tap.note(names(&self.dialogue.connection), &text);
@@ -213,9 +215,10 @@ impl Session {
             let reply = Reply::new(502, reply::BAD_COMMAND, "AUTH is not available");
             return self.protocol_error(reply, state).await;
         }
-        let trusted = self.dialogue.is_trusted(&self.policy());
-        let external = trusted && mechanism.eq_ignore_ascii_case(EXTERNAL);
-        if !self.policy().takes_password(&self.dialogue.connection) && !external {
+        // A trusted client may name its user with EXTERNAL, which needs no password and no TLS.
+        let is_trusted = self.dialogue.is_trusted(&self.policy());
+        let uses_external = is_trusted && mechanism.eq_ignore_ascii_case(EXTERNAL);
+        if !self.policy().takes_password(&self.dialogue.connection) && !uses_external {
             let text = "Authentication needs TLS: use STARTTLS first";
             return self.protocol_error(Reply::new(538, reply::NEEDS_TLS, text), state).await;
         }
@@ -229,7 +232,7 @@ impl Session {
         let client = self.dialogue.connection.client.ip();
         let now = self.front.clock.instant();
         // A trusted client speaks for many users, some of whom mistype their passwords.
-        if !trusted && self.front.activity.guessing.is_blocked(client, now) {
+        if !is_trusted && self.front.activity.guessing.is_blocked(client, now) {
             metrics::counter!("ppsw_smtp_auth_blocked_total").increment(1);
             let text = "Too many failed authentications from your address, try again later";
             return self.say(Reply::new(454, reply::POLICY_LATER, text), state).await;
@@ -241,11 +244,12 @@ impl Session {
             return self.say(reply, State::Ready).await;
         }
 
-        let offers = Offers { external: trusted, scram: self.policy().takes_scram() };
+        let offers = Offers { external: is_trusted, scram: self.policy().takes_scram() };
         self.auth_step(Exchange::begin(mechanism, initial, offers)).await
     }
 
-    /// Continues an exchange.
+    /// Acts on the next step of an AUTH exchange: sends a challenge, or accepts or refuses the
+    /// login.
     pub(super) async fn auth_step(&mut self, step: Step) -> Result<State, Lost> {
         self.verb = "AUTH";
         match step.with_canonical_login(&self.policy()) {
@@ -297,6 +301,8 @@ impl Session {
             self.front.activity.password_uses.note(password.id(), self.front.clock.now());
             self.dialogue.connection.application_password = Some(Arc::clone(password));
         }
+        // A person may have several logins. Rate limits count under the primary one, which is the
+        // first synonym. A login with its own hash in `users/passwd` counts under its own name.
         let synonym = match proof {
             Proof::Password(_) => None,
             _ => self.policy().synonyms(&user).into_iter().next(),
@@ -333,8 +339,9 @@ impl Session {
             return self.accept_login(mechanism, account, proof).await;
         }
 
-        let ends = (client, Some(self.dialogue.connection.server.ip()));
-        match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
+        let client_and_server = (client, Some(self.dialogue.connection.server.ip()));
+        match credentials.verify(&self.front, Arc::clone(&policy), "smtp", client_and_server).await
+        {
             Answer::Right(user) => {
                 let hash = policy.password_hash(&user).map(str::to_owned);
                 self.accept_login(mechanism, user, hash.into()).await
