@@ -12,13 +12,13 @@ use tokio::{
 };
 
 /// Timeout for the command.
-const RUN_TIME: Duration = Duration::from_secs(600);
+const RUN_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// Largest table: one with a million users has about 50 MiB.
+/// The limit on standard output, which may be a whole table. A million users need about 50 MiB.
 pub(super) const OUTPUT_BYTES_MAX: u64 = 256 << 20;
 
 /// How much of the command's standard error is kept for the error message.
-const ERRORS_BYTES_MAX: u64 = 2_000;
+const STDERR_BYTES_MAX: u64 = 2_000;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CommandError {
@@ -26,7 +26,7 @@ pub(crate) enum CommandError {
     Prepare(String),
     #[error("cannot run {program}: {error}")]
     Io { program: String, error: io::Error },
-    #[error("{program} was stopped after {} s", RUN_TIME.as_secs())]
+    #[error("{program} was stopped after {} s", RUN_TIME_MAX.as_secs())]
     Timeout { program: String },
     #[error("{program} has failed ({status}):\n{stderr}")]
     Failed { program: String, status: ExitStatus, stderr: String },
@@ -53,28 +53,28 @@ pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, CommandError> 
     let mut process = prepared.start(streams).await.map_err(|error| io_error(program, error))?;
 
     let run = async {
-        let printed = read(stdout, OUTPUT_BYTES_MAX);
-        let errors = read(stderr, ERRORS_BYTES_MAX);
-        tokio::join!(printed, errors, process.wait())
+        let stdout_bytes = read_truncated(stdout, OUTPUT_BYTES_MAX);
+        let stderr_bytes = read_truncated(stderr, STDERR_BYTES_MAX);
+        tokio::join!(stdout_bytes, stderr_bytes, process.wait())
     };
-    let Ok((printed, errors, status)) = timeout(RUN_TIME, run).await else {
+    let Ok((stdout_bytes, stderr_bytes, status)) = timeout(RUN_TIME_MAX, run).await else {
         return Err(CommandError::Timeout { program: program.to_owned() });
     };
 
     let status = status.map_err(|error| io_error(program, error))?;
     if !status.success() {
-        let stderr = String::from_utf8_lossy(&errors).trim().to_owned();
+        let stderr = String::from_utf8_lossy(&stderr_bytes).trim().to_owned();
         return Err(CommandError::Failed { program: program.to_owned(), status, stderr });
     }
-    if printed.len() as u64 == OUTPUT_BYTES_MAX {
+    if stdout_bytes.len() as u64 == OUTPUT_BYTES_MAX {
         return Err(CommandError::TooMuchOutput);
     }
-    Ok(printed)
+    Ok(stdout_bytes)
 }
 
 /// Returns the first `bytes_max` bytes of a pipe, and discards the rest so that the command does
 /// not block.
-async fn read(mut pipe: impl AsyncRead + Unpin, bytes_max: u64) -> Vec<u8> {
+async fn read_truncated(mut pipe: impl AsyncRead + Unpin, bytes_max: u64) -> Vec<u8> {
     let mut beginning = Vec::new();
     // Read errors are ignored, because the exit status decides about success.
     let _ = (&mut pipe).take(bytes_max).read_to_end(&mut beginning).await;

@@ -1,4 +1,7 @@
 //! Translates what Postfix demands of its clients, and what it repairs in their messages.
+//!
+//! An argument `server` or `client` holds the parameters of one Postfix service, while `self.main`
+//! holds those of `main.cf`.
 
 use ppsw_mail::message::UNSENT_FIELDS;
 
@@ -23,7 +26,7 @@ fn has_logins_on_plain_port(server: &Parameters<'_>) -> bool {
 }
 
 /// Whether a server would take a password without TLS.
-fn takes_plaintext(server: Parameters<'_>) -> bool {
+fn allows_plaintext_passwords(server: Parameters<'_>) -> bool {
     !server.is_yes("smtpd_tls_auth_only")
         && !server.is_yes("smtpd_enforce_tls")
         && server.keyword("smtpd_tls_security_level") != "encrypt"
@@ -31,10 +34,13 @@ fn takes_plaintext(server: Parameters<'_>) -> bool {
 }
 
 impl Site<'_> {
+    /// Translates the list of header fields that Postfix removes from messages.
     pub(super) fn translate_dropped_fields(&mut self) {
         let name = "message_drop_headers";
         let fields = self.main.words(name).join(" ");
         self.add_option(name, &format!("drop_headers {}", quoted(&fields)));
+        // By default, ppswitch also removes `UNSENT_FIELDS` from submitted messages. That is turned
+        // off if Postfix keeps any of them.
         if !UNSENT_FIELDS.iter().all(|field| self.main.has_word(name, &field.to_lowercase())) {
             self.add_option(name, r#"submission_drop_headers """#);
         }
@@ -50,26 +56,31 @@ impl Site<'_> {
             }
         }
 
+        self.add_bare_newline_rule(server, stages);
+    }
+
+    /// Adds the rule that refuses line ends without a carriage return, if the server does so.
+    fn add_bare_newline_rule(&mut self, server: Parameters<'_>, stages: &mut Stages) {
         let name = "smtpd_forbid_bare_newline";
-        let exclusions = "smtpd_forbid_bare_newline_exclusions";
-        let code = "smtpd_forbid_bare_newline_reject_code";
-        let has_exclusions = server.unexpanded_text(exclusions) != "$mynetworks";
-        let is_temporary = server.number(code) < 500;
-        // The other values only prevent smuggling, which needs no rule.
+        let exclusions_parameter = "smtpd_forbid_bare_newline_exclusions";
+        let code_parameter = "smtpd_forbid_bare_newline_reject_code";
+        let has_custom_exclusions = server.unexpanded_text(exclusions_parameter) != "$mynetworks";
+        let is_temporary = server.number(code_parameter) < 500;
+        // Values other than `reject` at most prevent SMTP smuggling, which needs no rule.
         if !server.has_word(name, "reject") {
             return;
         }
-        let exempt = if has_exclusions {
-            self.host_list(server, exclusions)
+        let exempt = if has_custom_exclusions {
+            self.host_list(server, exclusions_parameter)
         } else {
             self.mynetworks(server)
         };
-        let others = except_hosts(exempt.as_deref());
-        stages.add("connect", commented(&cite(server, name), &strict(&others, "line-ends")));
+        let unless_exempt = except_hosts(exempt.as_deref());
+        stages.add("connect", commented(&cite(server, name), &strict(&unless_exempt, "line-ends")));
         if is_temporary {
-            let what = format!("{code}: ppswitch refuses bare line ends permanently");
+            let what = format!("{code_parameter}: ppswitch refuses bare line ends permanently");
             self.report.attention(
-                &server.origin(code),
+                &server.origin(code_parameter),
                 &what,
                 "Remove the parameter to accept that.",
             );
@@ -78,11 +89,11 @@ impl Site<'_> {
 
     /// Lets `mynetworks` log in without TLS, if all servers with logins allow that.
     pub(super) fn translate_plaintext_logins(&mut self, server: Parameters<'_>) {
-        if !takes_plaintext(server) || !has_logins_on_plain_port(&server) {
+        if !allows_plaintext_passwords(server) || !has_logins_on_plain_port(&server) {
             return;
         }
         let servers = self.smtp_servers().into_iter();
-        let is_unanimous = servers.filter(has_logins_on_plain_port).all(takes_plaintext);
+        let is_unanimous = servers.filter(has_logins_on_plain_port).all(allows_plaintext_passwords);
         let mut what = "ppswitch offers AUTH only over TLS".to_owned();
         if is_unanimous && let Some(hosts) = self.mynetworks(self.main) {
             self.add_option(

@@ -27,7 +27,9 @@ const RECIPIENTS_MAX: u64 = 100;
 pub(super) enum Target {
     /// A transport of the policy, and the next hop, which may be empty.
     Transport(String, String),
+    /// The mail is refused with this text.
     Fail(String),
+    /// The mail is deferred with this text.
     Defer(String),
     Discard,
     /// The local delivery agent.
@@ -51,7 +53,7 @@ impl<'a> Site<'a> {
             return entry.value.clone();
         }
         match self.target_of(&entry.value, &entry.origin) {
-            Target::Transport(name, hop) => format!("{name}:{hop}"),
+            Target::Transport(name, next_hop) => format!("{name}:{next_hop}"),
             Target::Fail(text) => format!("error:{text}"),
             Target::Defer(text) => format!("retry:{text}"),
             Target::Discard => "discard:".to_owned(),
@@ -65,7 +67,8 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Whether an entry of a transport table asks for what the address class does anyway.
+    /// Whether an entry of a transport table leaves mail on the default route of its address class,
+    /// which is Postfix's term for the kind of a domain, such as local or relay.
     pub(super) fn keeps_class(&self, entry: &Entry) -> bool {
         if entry.value == ":" {
             return true;
@@ -78,8 +81,8 @@ impl<'a> Site<'a> {
 
     /// Translates `transport:nexthop`, and defines the transport.
     pub(super) fn target_of(&mut self, value: &str, origin: &Origin) -> Target {
-        let (name, hop) = value.split_once(':').unwrap_or((value, ""));
-        let hop = hop.trim();
+        let (name, next_hop) = value.split_once(':').unwrap_or((value, ""));
+        let next_hop = next_hop.trim();
         let service = self.agent(name);
         let program = match service {
             Some(service) => service.program.as_str(),
@@ -96,7 +99,7 @@ impl<'a> Site<'a> {
         }
 
         // For the agents that refuse mail, the next hop is the text of the reply.
-        let reply = if hop.is_empty() { "Address is undeliverable" } else { hop };
+        let reply = if next_hop.is_empty() { "Address is undeliverable" } else { next_hop };
         match program {
             "error" if name == "retry" => Target::Defer(reply.to_owned()),
             "error" => Target::Fail(reply.to_owned()),
@@ -105,14 +108,14 @@ impl<'a> Site<'a> {
             "local" => Target::Local,
             "smtp" | "lmtp" => {
                 let kind = if program == "smtp" { Kind::Smtp } else { Kind::Lmtp };
-                if hop.starts_with("unix:") {
-                    let socket = self.server_address(hop, origin);
-                    let transport = self.define_client_at(kind, name, service, &socket);
+                if next_hop.starts_with("unix:") {
+                    let socket = self.server_address(next_hop, origin);
+                    let transport = self.define_client_with_socket(kind, name, service, &socket);
                     return Target::Transport(transport, String::new());
                 }
-                Target::Transport(self.define_client(kind, name, service), hop.to_owned())
+                Target::Transport(self.define_client(kind, name, service), next_hop.to_owned())
             }
-            "pipe" if let Some(service) = service => self.define_pipe(service, hop),
+            "pipe" if let Some(service) = service => self.define_pipe(service, next_hop),
             "virtual" => self.report_unfinished_target(
                 origin,
                 "ppswitch does not write to mailboxes, as the transport virtual does",
@@ -153,12 +156,12 @@ impl<'a> Site<'a> {
         name: &str,
         service: Option<&'a Service>,
     ) -> String {
-        self.define_client_at(kind, name, service, "")
+        self.define_client_with_socket(kind, name, service, "")
     }
 
-    /// Like [`Self::define_client`]. `socket` is empty for TCP. Each Unix socket gets a transport
-    /// of its own.
-    fn define_client_at(
+    /// Defines a transport for SMTP or LMTP unless it exists, and returns its name. `socket` is the
+    /// path of a Unix socket, each of which gets its own transport, or is empty for TCP.
+    fn define_client_with_socket(
         &mut self,
         kind: Kind,
         name: &str,
@@ -166,8 +169,8 @@ impl<'a> Site<'a> {
         socket: &str,
     ) -> String {
         let key = format!("{name}{socket}");
-        if let Some(known) = self.transports.get(&key) {
-            return known.clone();
+        if let Some(existing_name) = self.transports.get(&key) {
+            return existing_name.clone();
         }
 
         let parameters = service.map_or(self.main, |service| self.main.with(&service.overrides));
@@ -184,15 +187,16 @@ impl<'a> Site<'a> {
             }
         }
 
-        let special = service.filter(|service| !service.overrides.0.is_empty());
-        let comment = special.map(|service| service.origin.to_string());
+        let customized_service = service.filter(|service| !service.overrides.0.is_empty());
+        let comment = customized_service.map(|service| service.origin.to_string());
         options.push(property("socket", socket));
-        let wanted = if socket.is_empty() { name.to_owned() } else { format!("{name}_socket") };
-        let defined =
-            self.out.define(kind, &wanted, &comment.unwrap_or_default(), &options.concat());
-        self.transports.insert(key, defined.clone());
-        self.translate_pacing(name, &defined);
-        defined
+        let preferred_name =
+            if socket.is_empty() { name.to_owned() } else { format!("{name}_socket") };
+        let transport_name =
+            self.out.define(kind, &preferred_name, &comment.unwrap_or_default(), &options.concat());
+        self.transports.insert(key, transport_name.clone());
+        self.translate_pacing(name, &transport_name);
+        transport_name
     }
 
     /// Returns the name of the parameter that sets a limit for a delivery agent, if any does.

@@ -1,8 +1,8 @@
 //! Translates the values of table entries.
 //!
 //! The role of a table says whether its values are actions, targets of aliases, routes or levels of
-//! TLS. An alias can only lead to addresses here. So `/dev/null`, programs and files are replaced by
-//! addresses in *reserved domains*, whose routers discard or defer the mail.
+//! TLS. An alias can only lead to addresses here. So `/dev/null`, programs and files are replaced
+//! by addresses in *reserved domains*, whose routers discard or defer the mail.
 
 use ppsw_mail::AddrSpec;
 
@@ -47,6 +47,7 @@ const ACTIONS: [&str; 14] = [
 ];
 
 impl Site<'_> {
+    /// Returns the value that an entry gets in the translated table.
     pub(super) fn translate_value(&mut self, entry: &Entry, role: Role) -> String {
         let is_map = !matches!(entry.key, Key::Pattern(_));
         let filter = argument_of(entry, "filter");
@@ -108,22 +109,22 @@ impl Site<'_> {
         let key = if let Key::Text(key) = &entry.key { key.as_str() } else { "" };
         let mut targets = Vec::new();
         let mut pending = vec![(entry.value.clone(), entry.origin.clone())];
-        let mut includes = 0;
+        let mut include_count = 0;
         while let Some((text, origin)) = pending.pop() {
-            for item in items(&text) {
-                let bare = item.trim_matches('"');
+            for item in split_alias_targets(&text) {
+                let unquoted = item.trim_matches('"');
                 if is_local
-                    && includes < INCLUDES_MAX
-                    && let Some(path) = bare.strip_prefix(":include:")
+                    && include_count < INCLUDES_MAX
+                    && let Some(path) = unquoted.strip_prefix(":include:")
                     && let Ok(file) = source::open(self.directory, path.trim())
                 {
-                    includes += 1;
+                    include_count += 1;
                     pending.extend(included_lines(&file).into_iter().rev());
-                } else if is_local && bare == "/dev/null" {
+                } else if is_local && unquoted == "/dev/null" {
                     targets.push(self.reserved_address(DISCARDED));
-                } else if is_local && bare.starts_with(['|', '/', ':']) {
+                } else if is_local && unquoted.starts_with(['|', '/', ':']) {
                     let what = format!(
-                        "the alias {key} delivers to {bare}, a program or a file that is not available"
+                        "the alias {key} delivers to {unquoted}, a program or a file that is not available"
                     );
                     let advice = "Its mail waits. Give it an address, and a router with a pipe transport for a program.";
                     self.report.attention(&origin, &what, advice);
@@ -137,6 +138,12 @@ impl Site<'_> {
             }
         }
 
+        self.record_local_alias(key, role, &targets);
+        targets.join(", ")
+    }
+
+    /// Records in `alias_keys` that a local address has an alias, unless it is its own target.
+    fn record_local_alias(&mut self, key: &str, role: Role, targets: &[String]) {
         let (local, domain) = AddrSpec::new(key).parts_or("");
         let leads_to_itself = targets
             .iter()
@@ -144,25 +151,26 @@ impl Site<'_> {
         if (domain.is_empty() || self.is_local_domain(domain)) && !leads_to_itself {
             self.alias_keys.insert((local.to_owned(), role));
         }
-        targets.join(", ")
     }
 
-    /// Completes a target of an alias, and remembers it if it is local.
+    /// Returns a target of an alias, with `mydomain` appended where Postfix would append it. If
+    /// `origin` is given, a target in a local domain is also recorded in `local_targets`.
     fn complete_target(&mut self, item: &str, role: Role, origin: Option<&Origin>) -> String {
         let address = item.trim_start_matches('\\');
         let myorigin = self.myorigin.clone();
         let (local, domain) = AddrSpec::new(address).parts_or(&myorigin);
-        let is_fixed = !local.is_empty() && !address.contains('$');
+        let is_literal = !local.is_empty() && !address.contains('$');
         if let Some(origin) = origin
-            && is_fixed
+            && is_literal
             && self.is_local_domain(domain)
         {
             self.local_targets
                 .entry((local.to_lowercase(), role))
                 .or_insert_with(|| origin.clone());
         }
-        let is_short = address.contains('@') && !domain.contains(['.', '[', '$', '>']);
-        if is_short && self.main.is_yes("append_dot_mydomain") {
+        let has_unqualified_domain =
+            address.contains('@') && !domain.contains(['.', '[', '$', '>']);
+        if has_unqualified_domain && self.main.is_yes("append_dot_mydomain") {
             return format!("{address}.{}", self.main.text("mydomain"));
         }
         address.to_owned()
@@ -181,7 +189,7 @@ fn included_lines(file: &File) -> Vec<(String, Origin)> {
 }
 
 /// Splits a text outside quotes and parentheses, and drops the pieces that are comments.
-fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &str> {
+fn split_unquoted(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &str> {
     let mut quoted = false;
     let mut depth = 0_usize;
     let pieces = text.split(move |c| {
@@ -198,13 +206,14 @@ fn split(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<Item = &st
 
 /// Splits a list of addresses at commas and white space. Quotes, and a name before an address in
 /// angle brackets, keep words together. Comments are removed.
-fn items(text: &str) -> Vec<&str> {
+fn split_alias_targets(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
-    for piece in split(text, |c| c == ',') {
+    for piece in split_unquoted(text, |c| c == ',') {
         match piece.strip_suffix('>').and_then(|piece| piece.rsplit_once('<')) {
+            // A command or an `:include:` may contain spaces, so it stays in one piece.
             _ if piece.starts_with(['|', ':']) => found.push(piece),
             Some((_, address)) => found.push(address),
-            None => found.extend(split(piece, char::is_whitespace)),
+            None => found.extend(split_unquoted(piece, char::is_whitespace)),
         }
     }
     found

@@ -4,6 +4,8 @@
 //! called *sealed* while its keys are encrypted.
 //!
 //! An issued certificate is stored as `next`. The module `rollover` later makes it `active`.
+//!
+//! A closure that is passed to `store.change` returns whether it has changed anything.
 
 use std::{sync::Arc, time::Duration};
 
@@ -49,9 +51,9 @@ enum RenewalError {
     #[error(transparent)]
     Acme(#[from] AcmeError),
     #[error("the CA has sent a useless certificate: {0}")]
-    Unfit(#[from] UnusableCertificate),
+    Unusable(#[from] UnusableCertificate),
     #[error("the settings have been changed in the meantime")]
-    Changed,
+    SettingsChanged,
 }
 
 impl RenewalError {
@@ -59,8 +61,8 @@ impl RenewalError {
     fn ends_order(&self) -> bool {
         match self {
             Self::Acme(error) => !error.is_temporary(),
-            Self::Unfit(_) => true,
-            Self::Cluster(_) | Self::Changed => false,
+            Self::Unusable(_) => true,
+            Self::Cluster(_) | Self::SettingsChanged => false,
         }
     }
 
@@ -79,12 +81,12 @@ pub async fn renew(plane: Plane, web: Arc<dyn Call>, dns_command: Option<Vec<Str
     loop {
         job.turn().await;
         // The one that has waited longest comes first, so that none can keep the others waiting.
-        let all = store.all();
-        let first = all
+        let certificates = store.all();
+        let earliest_due = certificates
             .values()
             .filter_map(|certificate| Some((order_ms(certificate)?, certificate)))
             .min_by_key(|(due_ms, _)| *due_ms);
-        if let Some((due_ms, certificate)) = first
+        if let Some((due_ms, certificate)) = earliest_due
             && due_ms <= SystemClock.now().0
             && let Err(error) = attempt(&plane, &web, dns_command.as_deref(), certificate).await
         {
@@ -123,7 +125,7 @@ async fn attempt(
     let attempts = sealed.attempts.saturating_add(1);
 
     // The attempt counts before it begins, so that changing leaders do not order again and again.
-    let begun = store.change(name, |certificate| {
+    let count_attempt = store.change(name, |certificate| {
         let Some(acme) = certificate.acme.as_mut().filter(|acme| **acme == *sealed) else {
             return false;
         };
@@ -131,7 +133,7 @@ async fn attempt(
         acme.retry_ms = next_attempt_ms(attempts);
         true
     });
-    begun.await?;
+    count_attempt.await?;
 
     let key = match due_with_old_key(certificate, SystemClock.now().0) {
         Some(active) => OrderKey::OfActive(active),
@@ -145,7 +147,7 @@ async fn attempt(
     let error: String = failure.to_string().chars().take(ERROR_CHARS_MAX).collect();
     let error = error.replace(char::is_control, " ");
     tracing::warn!(name, attempts, "cannot order a TLS certificate: {error}");
-    let recorded = store.change(name, |certificate| {
+    let record_failure = store.change(name, |certificate| {
         let Some(acme) = same_renewal(&mut certificate.acme, sealed) else { return false };
         acme.error.clone_from(&error);
         acme.retry_ms =
@@ -155,7 +157,7 @@ async fn attempt(
         }
         true
     });
-    recorded.await
+    record_failure.await
 }
 
 /// The private key for which a certificate is ordered.
@@ -178,20 +180,22 @@ async fn order(
     sealed: &pb::AcmeRenewal,
     key: OrderKey<'_>,
 ) -> Result<(), RenewalError> {
-    // Decrypt the keys, and check that the settings are still those of `sealed`.
+    // Decrypt the keys with `open`, and check that the settings are still those of `sealed`.
     let store = plane.certificates();
     let found = store.open().await?.into_iter().find(|certificate| certificate.name == name);
-    let pb::ServerCertificate { acme, active, next, .. } = found.ok_or(RenewalError::Changed)?;
-    let mut decrypted =
-        acme.filter(|acme| acme.settings == sealed.settings).ok_or(RenewalError::Changed)?;
+    let pb::ServerCertificate { acme, active, next, .. } =
+        found.ok_or(RenewalError::SettingsChanged)?;
+    let mut decrypted = acme
+        .filter(|acme| acme.settings == sealed.settings)
+        .ok_or(RenewalError::SettingsChanged)?;
     if let OrderKey::OfActive(due) = key {
         let still_active = active.as_ref().filter(|active| active.chain == due.chain);
-        decrypted.key = still_active.ok_or(RenewalError::Changed)?.key.clone();
+        decrypted.key = still_active.ok_or(RenewalError::SettingsChanged)?.key.clone();
     }
 
     // Open or resume the order. It names the certificate that it replaces only if the CA has
     // suggested a time for that certificate's renewal (RFC 9773).
-    let settings = decrypted.settings.as_ref().ok_or(RenewalError::Changed)?;
+    let settings = decrypted.settings.as_ref().ok_or(RenewalError::SettingsChanged)?;
     let renewed = match key {
         OrderKey::Configured => next.as_ref().or(active.as_ref()),
         OrderKey::OfActive(due) => Some(due),

@@ -2,6 +2,9 @@
 //!
 //! If a host has TLSA records, one of them must match the new certificate, and older answers must
 //! have expired from the caches. This runs only on the leader of the control group.
+//!
+//! The new certificate is stored as `next`. Until it becomes `active`, `waits_for` tells operators
+//! the reason for the delay.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -17,9 +20,9 @@ use ppsw_smtp::Certificates;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 /// The interval between two checks for new certificates.
-const TURN: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// For a certificate that is waiting, the DNS is asked again after this many turns.
+/// For a certificate that is waiting, the DNS is asked again after this many check intervals.
 const RECHECK_TURNS: u64 = 10;
 
 /// Longest wait for caches. Resolvers keep no records for longer.
@@ -38,13 +41,15 @@ enum Readiness {
 
 /// Activates each new certificate as soon as that is safe. Never returns.
 pub async fn activate(plane: Plane, dns: Arc<Resolver>, certificates: Certificates) {
-    let mut job = OnLeader::every(TURN, || plane.leads_control());
+    let mut job = OnLeader::every(CHECK_INTERVAL, || plane.leads_control());
     for turn in 0_u64.. {
         job.turn().await;
         let all = plane.certificates().all();
         for certificate in all.values() {
-            if (certificate.waits_for.is_empty() || turn.is_multiple_of(RECHECK_TURNS))
-                && let Err(error) = check(&plane, &dns, &certificates, certificate).await
+            let is_due = certificate.waits_for.is_empty() || turn.is_multiple_of(RECHECK_TURNS);
+            if is_due
+                && let Err(error) =
+                    activate_if_ready(&plane, &dns, &certificates, certificate).await
             {
                 tracing::warn!(name = certificate.name, "cannot activate a certificate: {error}");
             }
@@ -53,43 +58,44 @@ pub async fn activate(plane: Plane, dns: Arc<Resolver>, certificates: Certificat
 }
 
 /// Activates the next certificate, or records what it is waiting for.
-async fn check(
+async fn activate_if_ready(
     plane: &Plane,
     dns: &Resolver,
     certificates: &Certificates,
     certificate: &pb::ServerCertificate,
 ) -> Result<(), PlaneError> {
     let Some(next) = &certificate.next else { return Ok(()) };
-    let questions = Vec::from_iter(next.names.iter().map(|host| dns.own_tlsa(host)));
-    let answers = join_all(questions).await;
+    let lookups = Vec::from_iter(next.names.iter().map(|host| dns.own_tlsa(host)));
+    let answers = join_all(lookups).await;
     let now = SystemClock.now();
-    let shown = certificates.chains();
-    let chain = Vec::from_iter(next.chain.iter().map(|der| CertificateDer::from(der.to_vec())));
-    let at = UnixTime::since_unix_epoch(Duration::from_millis(now.0.max(next.valid_from_ms)));
+    let served_chains = certificates.chains();
+    let new_chain = Vec::from_iter(next.chain.iter().map(|der| CertificateDer::from(der.to_vec())));
+    let verification_time =
+        UnixTime::since_unix_epoch(Duration::from_millis(now.0.max(next.valid_from_ms)));
 
     // All names must be ready, so keep the first unmet need and the longest delay.
-    let mut needed = None;
-    let mut delay = Duration::ZERO;
+    let mut unmet_need = None;
+    let mut cache_delay = Duration::ZERO;
     for (host, answer) in next.names.iter().zip(answers) {
-        // A name without its own certificate is served with that of whichever personality answers.
-        let has_own = shown.iter().any(|(name, _)| name == host);
-        let old = shown.iter().filter(|(name, _)| !has_own || name == host);
+        // A host without its own certificate may be served with any of this node's certificates.
+        let has_own = served_chains.iter().any(|(name, _)| name == host);
+        let old = served_chains.iter().filter(|(name, _)| !has_own || name == host);
         let old = Vec::from_iter(old.map(|(_, old)| old.as_slice()));
-        match judge(host, answer, &old, &chain, at) {
-            Readiness::After(time) => delay = delay.max(time),
-            Readiness::Needs(what) => needed = needed.or(Some(what)),
+        match readiness_for_host(host, answer, &old, &new_chain, verification_time) {
+            Readiness::After(time) => cache_delay = cache_delay.max(time),
+            Readiness::Needs(what) => unmet_need = unmet_need.or(Some(what)),
         }
     }
 
     // The wait for caches begins when all records are first seen to fit. Until then, its end is
     // stored as 0. Later checks keep that end, unless there is no longer a reason to wait.
     let use_from_ms = match certificate.use_from_ms {
-        _ if needed.is_some() => 0,
-        0 => now.plus(delay).0,
-        known if delay.is_zero() => known.min(now.0),
-        known => known,
+        _ if unmet_need.is_some() => 0,
+        0 => now.plus(cache_delay).0,
+        stored_ms if cache_delay.is_zero() => stored_ms.min(now.0),
+        stored_ms => stored_ms,
     };
-    let waits_for = needed.unwrap_or_else(|| reason_to_wait(next, use_from_ms, now.0));
+    let waits_for = unmet_need.unwrap_or_else(|| reason_to_wait(next, use_from_ms, now.0));
     let is_ready = waits_for.is_empty();
     if !is_ready && waits_for == certificate.waits_for && use_from_ms == certificate.use_from_ms {
         return Ok(());
@@ -149,7 +155,7 @@ fn dane_accepts(host: &str, records: &[Tlsa], chain: &Chain, now: UnixTime) -> b
 
 /// Compares a new chain with the TLSA records of a host. The host currently presents one of the
 /// chains in `old`, or an unknown one if `old` is empty.
-fn judge(
+fn readiness_for_host(
     host: &str,
     answer: Result<(Vec<Tlsa>, Duration), DnsError>,
     old: &[&Chain],
@@ -167,19 +173,20 @@ fn judge(
         }
     };
 
-    let (fitting, others): (Vec<Tlsa>, Vec<Tlsa>) = dane::decisive_records(&published)
+    let (matching_new, other_records): (Vec<Tlsa>, Vec<Tlsa>) = dane::decisive_records(&published)
         .into_iter()
         .partition(|record| dane_accepts(host, slice::from_ref(record), new, now));
     // Waiting helps only if the current certificate depends on the other records. A cache may still
     // hold those without the records that fit the new certificate.
     let must_wait = old.is_empty()
         || old.iter().any(|old| {
-            dane_accepts(host, &others, old, now) && !dane_accepts(host, &fitting, old, now)
+            dane_accepts(host, &other_records, old, now)
+                && !dane_accepts(host, &matching_new, old, now)
         });
 
-    if others.is_empty() {
+    if other_records.is_empty() {
         Readiness::After(Duration::ZERO)
-    } else if fitting.is_empty() {
+    } else if matching_new.is_empty() {
         let record =
             new.first().and_then(|own| dane::record_with_published_digest(own, &published));
         let content = record.map(|record| record.to_string()).unwrap_or_default();
@@ -208,7 +215,7 @@ mod tests {
     fn verdict(records: Option<Vec<&Tlsa>>, old: &[&Chain], new: &Chain) -> Readiness {
         let answer = records.map(|records| (Vec::from_iter(records.into_iter().cloned()), TTL));
         let answer = answer.ok_or_else(|| DnsError::Temporary(String::new()));
-        judge(HOST, answer, old, new, UnixTime::since_unix_epoch(Duration::ZERO))
+        readiness_for_host(HOST, answer, old, new, UnixTime::since_unix_epoch(Duration::ZERO))
     }
 
     #[test]

@@ -13,10 +13,10 @@ use ppsw_shared::leader::OnLeader;
 use super::acme::{RenewalInfo, renewal_info};
 
 /// The interval between two checks for requests that are due.
-const TURN: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause between two requests, unless the CA names one (RFC 9773 §4.3).
-const PAUSE: Duration = Duration::from_secs(6 * 3600);
+const DEFAULT_PAUSE: Duration = Duration::from_secs(6 * 3600);
 
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 
@@ -24,32 +24,39 @@ const PAUSE_AFTER_OUTAGE: Duration = Duration::from_secs(30 * 60);
 
 /// Polls the CAs for the renewal windows of the certificates that they have issued. Never returns.
 pub async fn follow_suggestions(plane: Plane, web: Arc<dyn Call>) {
-    let mut job = OnLeader::every(TURN, || plane.leads_control() && plane.supports(ACME_LEVEL));
+    let mut job =
+        OnLeader::every(CHECK_INTERVAL, || plane.leads_control() && plane.supports(ACME_LEVEL));
     // The times of the next requests, by encrypted key. That key stays the same over renewals, but
     // changes with each `certificates order`.
-    let mut ask_at = BTreeMap::<Bytes, UnixMs>::new();
+    let mut next_request_at = BTreeMap::<Bytes, UnixMs>::new();
     loop {
         job.turn().await;
-        let all = plane.certificates().all();
-        ask_at.retain(|key, _| {
-            all.values().flat_map(|certificate| &certificate.acme).any(|acme| acme.key == *key)
+        let certificates = plane.certificates().all();
+        next_request_at.retain(|key, _| {
+            certificates
+                .values()
+                .flat_map(|certificate| &certificate.acme)
+                .any(|acme| acme.key == *key)
         });
 
-        for certificate in all.values() {
+        for certificate in certificates.values() {
             let now = SystemClock.now();
             if let Some(acme) = &certificate.acme
                 && acme.issued
-                && ask_at.get(&acme.key).is_none_or(|at| *at <= now)
+                && next_request_at.get(&acme.key).is_none_or(|at| *at <= now)
                 && let Some(settings) = &acme.settings
             {
                 let mut pauses = Vec::new();
                 for issued in certificate.active.iter().chain(&certificate.next) {
                     if issued.expires_ms > now.0 {
-                        pauses.push(ask(&plane, &*web, &certificate.name, settings, issued).await);
+                        pauses.push(
+                            refresh_suggestion(&plane, &*web, &certificate.name, settings, issued)
+                                .await,
+                        );
                     }
                 }
                 let pause = pauses.into_iter().max().unwrap_or_default().max(PAUSE_MIN);
-                ask_at.insert(acme.key.clone(), now.plus(pause));
+                next_request_at.insert(acme.key.clone(), now.plus(pause));
             }
         }
     }
@@ -57,7 +64,7 @@ pub async fn follow_suggestions(plane: Plane, web: Arc<dyn Call>) {
 
 /// Asks the CA about one certificate, stores the time for its renewal, and returns the pause before
 /// the next request.
-async fn ask(
+async fn refresh_suggestion(
     plane: &Plane,
     web: &dyn Call,
     name: &str,
@@ -66,14 +73,15 @@ async fn ask(
 ) -> Duration {
     let info = match renewal_info(web, settings, issued).await {
         Ok(Some(info)) => info,
-        Ok(None) => return PAUSE,
+        Ok(None) => return DEFAULT_PAUSE,
         Err(error) => {
             tracing::warn!(name, error = error.to_string(), "cannot get renewal information");
-            let usual = if error.is_temporary() { PAUSE_AFTER_OUTAGE } else { PAUSE };
-            return error.retry_after().unwrap_or(usual);
+            let fallback_pause =
+                if error.is_temporary() { PAUSE_AFTER_OUTAGE } else { DEFAULT_PAUSE };
+            return error.retry_after().unwrap_or(fallback_pause);
         }
     };
-    let (renewal_ms, pause) = plan(info, issued.suggested_renewal_ms, SystemClock.now());
+    let (renewal_ms, pause) = plan_renewal(info, issued.suggested_renewal_ms, SystemClock.now());
     if renewal_ms == issued.suggested_renewal_ms {
         return pause;
     }
@@ -81,9 +89,9 @@ async fn ask(
     let store = plane.certificates();
     let stored = store.change(name, |certificate| {
         let mut candidates = certificate.active.iter_mut().chain(&mut certificate.next);
-        let same = candidates.find(|candidate| candidate.chain == issued.chain);
-        let Some(same) = same else { return false };
-        same.suggested_renewal_ms = renewal_ms;
+        let stored_copy = candidates.find(|candidate| candidate.chain == issued.chain);
+        let Some(stored_copy) = stored_copy else { return false };
+        stored_copy.suggested_renewal_ms = renewal_ms;
         true
     });
     if let Err(error) = stored.await {
@@ -95,13 +103,13 @@ async fn ask(
 
 /// Returns a random time in the window, and the pause before the next request. The stored time is
 /// kept if it is still in the window.
-fn plan(info: RenewalInfo, stored_ms: u64, now: UnixMs) -> (u64, Duration) {
+fn plan_renewal(info: RenewalInfo, stored_ms: u64, now: UnixMs) -> (u64, Duration) {
     let is_kept = info.window_ms.contains(&stored_ms);
     let renewal_ms = if is_kept { stored_ms } else { rand::random_range(info.window_ms) };
-    let mut pause = info.retry_after.unwrap_or(PAUSE).max(PAUSE_MIN);
+    let mut pause = info.retry_after.unwrap_or(DEFAULT_PAUSE).max(PAUSE_MIN);
     if renewal_ms <= now.plus(pause).0 {
         // A CA that calls every certificate due must not make us order one after another.
-        pause = pause.max(PAUSE);
+        pause = pause.max(DEFAULT_PAUSE);
     }
     // A stored time of 0 would mean that the CA has suggested none.
     (renewal_ms.max(1), pause)
@@ -115,9 +123,9 @@ mod tests {
     fn time_stays_while_the_window_has_it_and_renewals_cannot_loop() {
         let info =
             || RenewalInfo { window_ms: 500_000..600_000, retry_after: Some(Duration::ZERO) };
-        assert_eq!(plan(info(), 512_345, UnixMs(0)), (512_345, PAUSE_MIN));
-        let (renewal_ms, pause) = plan(info(), 900_000, UnixMs(700_000));
+        assert_eq!(plan_renewal(info(), 512_345, UnixMs(0)), (512_345, PAUSE_MIN));
+        let (renewal_ms, pause) = plan_renewal(info(), 900_000, UnixMs(700_000));
         assert!(info().window_ms.contains(&renewal_ms));
-        assert_eq!(pause, PAUSE);
+        assert_eq!(pause, DEFAULT_PAUSE);
     }
 }

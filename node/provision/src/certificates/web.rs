@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// Longest token of a challenge. Usual ones have 43 characters.
 const TOKEN_BYTES_MAX: usize = 256;
 
-type Current = watch::Receiver<Arc<Configuration>>;
+type ConfigurationWatch = watch::Receiver<Arc<Configuration>>;
 
 /// Answers challenges of the type `http-01` (RFC 8555 §8.3).
 pub fn challenges(plane: &Plane) -> Router {
@@ -26,7 +26,7 @@ pub fn challenges(plane: &Plane) -> Router {
 }
 
 /// Serves the policies of the table `mta_sts` (RFC 8461 §3.3).
-pub fn mta_sts(configuration: Current) -> Router {
+pub fn mta_sts(configuration: ConfigurationWatch) -> Router {
     Router::new().route("/.well-known/mta-sts.txt", get(policy)).with_state(configuration)
 }
 
@@ -58,8 +58,8 @@ async fn challenge(
     Err(StatusCode::NOT_FOUND)
 }
 
-/// Returns the thumbprint (RFC 7638) of an uncompressed point of P-256. The library would need the
-/// private key for this.
+/// Returns the thumbprint (RFC 7638) of an uncompressed point of P-256. `instant-acme` would need
+/// the private key for this.
 fn thumbprint(public_key: &[u8]) -> String {
     // A tag byte is followed by two coordinates of 32 bytes.
     let x = BASE64URL_NOPAD.encode(public_key.get(1..33).unwrap_or(&[]));
@@ -69,7 +69,7 @@ fn thumbprint(public_key: &[u8]) -> String {
 }
 
 async fn policy(
-    State(current): State<Current>,
+    State(current): State<ConfigurationWatch>,
     headers: HeaderMap,
 ) -> Result<String, (StatusCode, &'static str)> {
     let configuration = Arc::clone(&current.borrow());
@@ -78,7 +78,7 @@ async fn policy(
         .strip_prefix("mta-sts.")
         .and_then(|domain| configuration.tables().get(sts::TABLE, domain));
     let entry = entry.ok_or((StatusCode::NOT_FOUND, "This domain has no MTA-STS policy.\n"))?;
-    // A push refuses such an entry, but a stored version may have one.
+    // An invalid entry is refused when tables are pushed, but one may be stored already.
     let invalid = "The entry of this domain in the table mta_sts is not valid.\n";
     sts::policy_text(entry).map_err(|_| (StatusCode::INTERNAL_SERVER_ERROR, invalid))
 }

@@ -15,7 +15,8 @@ const INTERNET: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)),
 ];
 
-/// The part of `ppswd.toml` that decides the addresses. It is empty for a witness.
+/// The part of `ppswd.toml` that decides the addresses. It is empty for a witness, which is a node
+/// that handles no mail.
 #[derive(Debug, Default)]
 pub struct Addresses {
     /// The node's name, which is its default HELO name. `None` for a node that sends nothing.
@@ -48,39 +49,48 @@ impl Addresses {
     pub fn outgoing(&self) -> Vec<IpAddr> {
         let configured =
             self.sources.0.iter().map(|source| source.public_address.unwrap_or(source.address));
-        configured.chain(self.routed()).collect()
+        configured.chain(self.default_sources()).collect()
     }
 
     /// Returns the source addresses that the operating system chooses for outgoing connections.
-    fn routed(&self) -> Vec<IpAddr> {
-        let mut routed: Vec<IpAddr> = INTERNET.into_iter().filter_map(source_towards).collect();
+    fn default_sources(&self) -> Vec<IpAddr> {
+        let mut default_sources: Vec<IpAddr> =
+            INTERNET.into_iter().filter_map(source_towards).collect();
         // A router may announce a default route without giving the machine a public IPv6 address.
-        routed.retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
-        if routed.is_empty() {
-            routed.extend(self.resolver.and_then(|resolver| source_towards(resolver.ip())));
+        default_sources
+            .retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
+        if default_sources.is_empty() {
+            default_sources
+                .extend(self.resolver.and_then(|resolver| source_towards(resolver.ip())));
         }
-        routed
+        default_sources
     }
 
     /// Describes this node for the one that checks the DNS.
     pub(super) fn appearance(&self, certificates: &Certificates) -> pb::NodeAppearance {
         let Some(name) = &self.name else { return pb::NodeAppearance::default() };
-        let routed = self.routed();
+        let default_sources = self.default_sources();
         pb::NodeAppearance {
-            sources: self.source_addresses(&routed, name),
-            listeners: self.listener_addresses(&routed),
+            sources: self.source_addresses(&default_sources, name),
+            listeners: self.listener_addresses(&default_sources),
             certificates: shown_certificates(certificates),
         }
     }
 
-    /// Returns the configured sources, and the `routed` addresses that none of them replaces.
-    fn source_addresses(&self, routed: &[IpAddr], node_name: &str) -> Vec<pb::SourceAddress> {
+    /// Returns the configured sources, and the `default_sources` that none of them replaces.
+    fn source_addresses(
+        &self,
+        default_sources: &[IpAddr],
+        node_name: &str,
+    ) -> Vec<pb::SourceAddress> {
         let mut addresses = Vec::new();
         for source in &self.sources.0 {
             let helo_name = source.helo_name.as_deref().unwrap_or(node_name);
             addresses.push(source_address(source.address, source.public_address, helo_name));
         }
-        for &address in routed {
+        for &address in default_sources {
+            // `Ok(None)` means that no source is configured for mail in general (`*`), so that the
+            // operating system chooses.
             if matches!(self.sources.choose(None, "*", address), Ok(None)) {
                 addresses.push(source_address(address, None, node_name));
             }
@@ -88,13 +98,15 @@ impl Addresses {
         addresses
     }
 
-    /// Returns the public addresses of the listeners. A wildcard stands for the `routed` addresses.
-    fn listener_addresses(&self, routed: &[IpAddr]) -> Vec<String> {
+    /// Returns the public addresses of the listeners. A wildcard stands for the `default_sources`.
+    fn listener_addresses(&self, default_sources: &[IpAddr]) -> Vec<String> {
         let mut addresses = Vec::new();
         for &listener in &self.listeners {
             if listener.is_unspecified() {
                 addresses.extend(
-                    routed.iter().filter(|address| listener.is_ipv6() || address.is_ipv4()),
+                    default_sources
+                        .iter()
+                        .filter(|address| listener.is_ipv6() || address.is_ipv4()),
                 );
             } else {
                 addresses.push(listener);

@@ -7,13 +7,13 @@ use ppsw_control::Plane;
 use ppsw_proto::control::dns_finding::State;
 use ppsw_shared::leader::OnLeader;
 
-/// A node that has become the leader checks after this time at the latest.
-const TURN: Duration = Duration::from_secs(10 * 60);
+/// The time between two turns of the loop. A new leader checks after this time at the latest.
+const TURN_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// The turns between two checks make a day. While there are errors, they make an hour, so that the
-/// alert ends soon after a repair.
+/// After a check without errors, the next one comes a day later.
 const TURNS_IF_CLEAN: u32 = 24 * 6;
-const TURNS_IF_WRONG: u32 = 6;
+/// After errors, the next check comes an hour later, so that the alert ends soon after a repair.
+const TURNS_IF_ERRORS: u32 = 6;
 
 /// Runs the checks while this node leads the control group. Never returns.
 pub async fn check_daily(plane: Plane) {
@@ -21,14 +21,15 @@ pub async fn check_daily(plane: Plane) {
         "ppsw_dns_errors",
         "Errors that the last DNS check found, on the node that runs the checks."
     );
-    let errors = gauge!("ppsw_dns_errors");
-    errors.set(0.0);
+    let error_gauge = gauge!("ppsw_dns_errors");
+    error_gauge.set(0.0);
 
-    let mut job = OnLeader::every(TURN, || plane.leads_control());
+    let mut job = OnLeader::every(TURN_INTERVAL, || plane.leads_control());
     let mut turns_left = 0;
     loop {
+        // The closure runs while another node leads, which then reports the errors instead.
         job.turn_or(|| {
-            errors.set(0.0);
+            error_gauge.set(0.0);
             turns_left = 0;
         })
         .await;
@@ -37,6 +38,7 @@ pub async fn check_daily(plane: Plane) {
             continue;
         }
 
+        // The empty name selects all domains.
         let mut findings = match plane.check_dns("").await {
             Ok(findings) => findings,
             Err(error) => {
@@ -50,7 +52,7 @@ pub async fn check_daily(plane: Plane) {
             let first = format!("{}: {}", first.domain, first.message);
             tracing::warn!(count, first, "the DNS has errors; run `ppswctl dns check`");
         }
-        errors.set(findings.len() as f64);
-        turns_left = if findings.is_empty() { TURNS_IF_CLEAN } else { TURNS_IF_WRONG };
+        error_gauge.set(findings.len() as f64);
+        turns_left = if findings.is_empty() { TURNS_IF_CLEAN } else { TURNS_IF_ERRORS };
     }
 }

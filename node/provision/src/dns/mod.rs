@@ -52,7 +52,7 @@ pub struct DnsChecker {
     pub dns: Arc<Resolver>,
     pub sts: StsPolicies,
     pub certificates: Certificates,
-    /// Ignores `https_ca_file`, which senders do not have.
+    /// An HTTPS client that ignores `https_ca_file`, because other mail servers do not have it.
     pub public_web: HttpsFetcher,
     /// CAs that senders are taken to trust instead of the public ones.
     pub sts_ca_file: Option<PathBuf>,
@@ -94,12 +94,13 @@ impl DnsChecker {
         domain: &str,
     ) -> Result<Vec<pb::DnsFinding>, HookError> {
         let mut site = self.site(nodes);
-        let only = if domain.is_empty() { None } else { Some(checked_name(domain)?) };
-        let domains = only.clone().map_or_else(|| site.domains(), |domain| vec![domain]);
+        let requested_domain = if domain.is_empty() { None } else { Some(checked_name(domain)?) };
+        let domains =
+            requested_domain.clone().map_or_else(|| site.domains(), |domain| vec![domain]);
         let configuration = Arc::clone(&self.configuration.borrow());
         for domain in &domains {
-            if !site.hosted.contains(domain) && configuration.knows_domain(domain) {
-                site.hosted.insert(domain.clone());
+            if !site.hosted_domains.contains(domain) && configuration.knows_domain(domain) {
+                site.hosted_domains.insert(domain.clone());
             }
         }
 
@@ -110,18 +111,19 @@ impl DnsChecker {
         // Reverse DNS and block lists are checked for each source address, not for each domain.
         let dns = &*self.dns;
         let mut source_checks = Vec::new();
-        for source in site.sources.iter().chain(&site.private) {
-            let name = only.as_deref().unwrap_or(&source.helo_name);
-            source_checks.push(run(name, "ptr", sources::ptr(dns, &site, source)).boxed());
-            source_checks.push(run(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed());
+        for source in site.sources.iter().chain(&site.private_sources) {
+            let name = requested_domain.as_deref().unwrap_or(&source.helo_name);
+            source_checks.push(run_check(name, "ptr", sources::ptr(dns, &site, source)).boxed());
+            source_checks
+                .push(run_check(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed());
         }
         findings.extend(join_all(source_checks).await.concat());
 
-        for node in &site.silent {
+        for node in &site.unresponsive_nodes {
             let text = format!(
                 "Node {node} has not answered, so its addresses and certificates were not checked."
             );
-            let domain = only.as_deref().unwrap_or(&site.main_domain);
+            let domain = requested_domain.as_deref().unwrap_or(&site.main_domain);
             findings.push(Finding::warning(text).into_proto(domain, "spf"));
         }
         Ok(findings)
@@ -131,18 +133,18 @@ impl DnsChecker {
         let dns = &*self.dns;
         let ca_file = self.sts_ca_file.as_deref();
         let checks = [
-            run(domain, "mx", receiving::mx(dns, site, domain)).boxed(),
-            run(domain, "spf", sending::spf(dns, site, domain)).boxed(),
-            run(domain, "dkim", sending::dkim(dns, site, domain)).boxed(),
-            run(domain, "dmarc", sending::dmarc(dns, domain)).boxed(),
-            run(
+            run_check(domain, "mx", receiving::mx(dns, site, domain)).boxed(),
+            run_check(domain, "spf", sending::spf(dns, site, domain)).boxed(),
+            run_check(domain, "dkim", sending::dkim(dns, site, domain)).boxed(),
+            run_check(domain, "dmarc", sending::dmarc(dns, domain)).boxed(),
+            run_check(
                 domain,
                 "mta-sts",
                 tls::mta_sts(dns, &self.sts, &self.public_web, ca_file, site, domain),
             )
             .boxed(),
-            run(domain, "tlsrpt", tls::tlsrpt(dns, domain)).boxed(),
-            run(domain, "tlsa", tls::tlsa(dns, site, domain)).boxed(),
+            run_check(domain, "tlsrpt", tls::tlsrpt(dns, domain)).boxed(),
+            run_check(domain, "tlsa", tls::tlsa(dns, site, domain)).boxed(),
         ];
         join_all(checks).await.concat()
     }
@@ -154,7 +156,7 @@ impl DnsChecker {
 }
 
 /// Runs one check. A failure of the DNS is an error, because other servers get no answer either.
-async fn run(
+async fn run_check(
     domain: &str,
     check: &str,
     work: impl Future<Output = finding::Checked>,

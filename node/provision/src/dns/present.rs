@@ -21,8 +21,10 @@ pub struct PresentRecords {
     pub mx: Vec<String>,
     pub spf: Vec<String>,
     pub(super) dmarc: Vec<String>,
+    /// Whether the domain has no DMARC record of its own, but that of a parent domain applies.
     pub(super) inherits_dmarc: bool,
     pub(super) tlsrpt: Vec<String>,
+    /// The addresses of the hosts that the caller has named.
     pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
 }
 

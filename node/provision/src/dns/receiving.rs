@@ -2,6 +2,8 @@
 //!
 //! Each MX host is first checked on its own, and only its first problem is reported. Then the hosts
 //! are checked together: one of them should be ours, and none should draw mail away from it.
+//!
+//! `site.exchangers` maps the cluster's own MX host names to their addresses.
 
 use std::net::IpAddr;
 
@@ -12,7 +14,7 @@ use super::{
     finding::{Checked, Finding, or_empty},
     scope::is_internal,
     site::Site,
-    sources::local_override,
+    sources::hosts_file_warning,
     zone,
 };
 
@@ -41,11 +43,11 @@ pub(super) async fn hosts(dns: &dyn Dns, domain: &str) -> Result<Vec<Host>, DnsE
 /// Checks that the MX records of a domain are valid, and that they lead to this cluster.
 pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     let hosts = hosts(dns, domain).await?;
-    let mx_records = zone::mx(site, domain);
+    let suggested_mx = zone::mx(site, domain);
     if hosts.iter().all(|host| host.name.is_empty()) {
         return Ok(vec![
             Finding::error("There is no MX host, so the domain gets neither mail nor bounces.")
-                .fix(mx_records),
+                .fix(suggested_mx),
         ]);
     }
 
@@ -53,35 +55,43 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     // Set if an MX host has a node's name, but `/etc/hosts` hides its real addresses from us.
     let mut names_a_node = false;
     for Host { name, addresses, .. } in &hosts {
-        let own = site.exchangers.get(name);
+        let node_addresses = site.exchangers.get(name);
         if name.is_empty() {
             findings.push(
                 Finding::error("A null MX stands beside other MX records. Remove it.")
-                    .fix(mx_records.clone()),
+                    .fix(suggested_mx.clone()),
             );
         } else if name.parse::<IpAddr>().is_ok() {
             let text = format!("An MX record has the address {name} instead of a name.");
-            findings.push(Finding::error(text).fix(mx_records.clone()));
+            findings.push(Finding::error(text).fix(suggested_mx.clone()));
         } else if addresses.is_empty() {
             let text = format!("The MX host {name} has no address.");
-            let repair =
-                if own.is_some() { address_records(site, name) } else { mx_records.clone() };
+            let repair = if node_addresses.is_some() {
+                address_records(site, name)
+            } else {
+                suggested_mx.clone()
+            };
             findings.push(Finding::error(text).fix(repair));
         } else if dns.is_alias(name).await? {
             let text = format!(
                 "The MX host {name} is an alias (CNAME), which RFC 2181 forbids. Give it addresses, or name its target."
             );
-            let repair =
-                if own.is_some() { address_records(site, name) } else { mx_records.clone() };
+            let repair = if node_addresses.is_some() {
+                address_records(site, name)
+            } else {
+                suggested_mx.clone()
+            };
             findings.push(Finding::error(text).fix(repair));
         } else if let Some(source) = site.sources.iter().find(|source| source.helo_name == *name)
-            && let Some(finding) = local_override(dns, source, name).await
+            && let Some(finding) = hosts_file_warning(dns, source, name).await
         {
             names_a_node = true;
             findings.push(finding);
-        } else if let Some(finding) = unreachable(site, name, addresses) {
+        } else if let Some(finding) = unreachable_warning(site, name, addresses) {
             findings.push(finding.fix(address_records(site, name)));
-        } else if own.is_some_and(|own| !addresses.iter().any(|address| own.contains(address))) {
+        } else if node_addresses.is_some_and(|node_addresses| {
+            !addresses.iter().any(|address| node_addresses.contains(address))
+        }) {
             let text = format!(
                 "{name} has no address of a node. That is right only if a load balancer has it. \
                  Behind NAT, set public_address in ppswd.toml."
@@ -89,15 +99,15 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
             findings.push(Finding::warning(text).fix(address_records(site, name)));
         }
     }
-    findings.extend(detours(site, &hosts));
+    findings.extend(bypass_warnings(site, &hosts));
 
     let names = Vec::from_iter(hosts.iter().map(|host| host.name.as_str())).join(", ");
     let is_ours = hosts.iter().any(|host| site.exchanger(&host.name, &host.addresses).is_some());
     if !is_ours && !names_a_node && !site.exchangers.is_empty() {
         let text = format!("Mail goes to {names}, and not to this cluster.");
         // A domain may only be signed here, and have its mailboxes elsewhere.
-        let finding = Finding::error(text).error_only_if(site.hosted.contains(domain));
-        findings.push(finding.fix(mx_records));
+        let finding = Finding::error(text).error_only_if(site.hosted_domains.contains(domain));
+        findings.push(finding.fix(suggested_mx));
     }
     if findings.is_empty() {
         findings.push(Finding::ok(format!("Mail goes to {names}.")));
@@ -114,7 +124,11 @@ fn address_records(site: &Site, name: &str) -> String {
 
 /// Finds a host that only the site itself can reach. This is only a warning, because the zone may
 /// have another view for the outside.
-pub(super) fn unreachable(site: &Site, name: &str, addresses: &[IpAddr]) -> Option<Finding> {
+pub(super) fn unreachable_warning(
+    site: &Site,
+    name: &str,
+    addresses: &[IpAddr],
+) -> Option<Finding> {
     if is_internal(name) {
         return Some(Finding::warning(format!(
             "Other servers cannot look up {name}. Use a public name."
@@ -129,23 +143,24 @@ pub(super) fn unreachable(site: &Site, name: &str, addresses: &[IpAddr]) -> Opti
 
 /// Finds the ways in which mail can miss the nodes although an MX host is ours. These are only
 /// warnings, because load balancers, NAT and filtering services look the same.
-fn detours(site: &Site, hosts: &[Host]) -> Vec<Finding> {
+fn bypass_warnings(site: &Site, hosts: &[Host]) -> Vec<Finding> {
     let our_hosts =
         hosts.iter().filter(|host| site.exchanger(&host.name, &host.addresses).is_some());
-    let Some(best) = our_hosts.map(|host| host.preference).min() else {
+    let Some(our_best_preference) = our_hosts.map(|host| host.preference).min() else {
         return Vec::new();
     };
 
     let mut findings = Vec::new();
     for Host { name, preference, addresses } in hosts {
-        let others = addresses.iter().filter(|address| !site.has_address(**address));
-        let others = Vec::from_iter(others.map(ToString::to_string));
-        let is_partly_ours = !others.is_empty() && others.len() < addresses.len();
-        if *preference < best && !addresses.is_empty() {
+        let foreign_addresses = addresses.iter().filter(|address| !site.has_address(**address));
+        let foreign_addresses = Vec::from_iter(foreign_addresses.map(ToString::to_string));
+        let is_partly_ours =
+            !foreign_addresses.is_empty() && foreign_addresses.len() < addresses.len();
+        if *preference < our_best_preference && !addresses.is_empty() {
             findings.push(Finding::warning(format!(
                 "Senders prefer {name} to this cluster. Remove its MX record, unless it passes the mail on."
             )));
-        } else if *preference == best
+        } else if *preference == our_best_preference
             && !addresses.is_empty()
             && site.exchanger(name, addresses).is_none()
         {
@@ -153,10 +168,10 @@ fn detours(site: &Site, hosts: &[Host]) -> Vec<Finding> {
                 "{name} has the same preference as this cluster, and gets a share of the mail. \
                  Remove its MX record, unless it passes the mail on."
             )));
-        } else if site.silent.is_empty() && is_partly_ours {
+        } else if site.unresponsive_nodes.is_empty() && is_partly_ours {
             findings.push(Finding::warning(format!(
                 "{name} also leads to {}, where no node is known. Remove that, unless a load balancer or NAT has it.",
-                others.join(", ")
+                foreign_addresses.join(", ")
             )));
         }
     }
@@ -178,7 +193,7 @@ mod tests {
             preference,
             addresses: addresses.to_vec(),
         };
-        let count = |hosts: &[Host]| detours(&site, hosts).len();
+        let count = |hosts: &[Host]| bypass_warnings(&site, hosts).len();
         assert_eq!(count(&[host(name, 10, &[own]), host("backup.example", 20, &[other])]), 0);
         assert_eq!(count(&[host("old.example", 5, &[other]), host(name, 10, &[own])]), 1);
         assert_eq!(count(&[host("old.example", 10, &[other]), host(name, 10, &[own])]), 1);

@@ -16,31 +16,30 @@ use super::{
     finding::{Checked, Finding, mailto_domain, or_empty, tag, temporary, with_version},
     receiving::hosts,
     site::Site,
-    sources::{local_override, unknown_outside},
+    sources::{hosts_file_warning, private_source_warning},
     zone,
 };
 
 /// An address that nobody can send from (RFC 1112 §4).
-const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
+const IMPOSSIBLE_SENDER: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 
 /// Checks that a domain has one valid SPF record, which allows all nodes but not everybody.
 pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let mut findings = spf_problems(dns, site, domain).await?;
-    findings.extend(site.private.iter().map(unknown_outside));
+    findings.extend(site.private_sources.iter().map(private_source_warning));
     if findings.is_empty() {
         findings.push(if site.sources.is_empty() {
             Finding::warning("No node knows its source address. Add a [[source]] to ppswd.toml.")
         } else {
-            site.ok_for_all("The SPF record allows all addresses of the nodes.")
+            site.ok_if_all_nodes_answered("The SPF record allows all addresses of the nodes.")
         });
     }
     Ok(findings)
 }
 
-/// Returns the first problem with a domain's SPF record, or no findings if there is none.
-///
-/// The record is evaluated as a receiver would do it: first for [`NOBODY`], which must not pass,
-/// and then for each of our source addresses, which must.
+/// Returns the first problem with a domain's SPF record, or no findings if there is none. The
+/// record is evaluated as a receiver would do it: first for [`IMPOSSIBLE_SENDER`], which must not
+/// pass, and then for each of our source addresses, which must.
 async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let texts = or_empty(dns.texts(domain).await)?;
     let is_mistyped = texts.iter().any(|text| text.to_ascii_lowercase().contains("v=spf"));
@@ -61,14 +60,15 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let all_sources = Vec::from_iter(&site.sources);
     if records.len() > 1 {
         let text = "There are several SPF records, so none counts. Merge them.";
-        return Ok(vec![Finding::error(text).fix(zone::spf_with(domain, &all_sources, &terms))]);
+        return Ok(vec![Finding::error(text).fix(zone::merged_spf(domain, &all_sources, &terms))]);
     }
 
     let lookup = Records(dns);
     let sender = format!("postmaster@{domain}");
     // A stranger's address makes the evaluation reach every term.
     let stranger =
-        spf::check(&lookup, Query { client: NOBODY, helo: domain, sender: &sender }).await;
+        spf::check(&lookup, Query { client: IMPOSSIBLE_SENDER, helo: domain, sender: &sender })
+            .await;
     match stranger.result {
         SpfResult::Pass => {
             let finding = Finding::error(
@@ -76,7 +76,7 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
             );
             let has_pass_all = terms.iter().any(|term| matches!(*term, "all" | "+all"));
             return Ok(vec![if has_pass_all {
-                finding.fix(zone::spf_with(domain, &all_sources, &terms))
+                finding.fix(zone::merged_spf(domain, &all_sources, &terms))
             } else {
                 finding
             }]);
@@ -104,26 +104,28 @@ async fn spf_source_problems(
     terms: &[&str],
 ) -> Checked {
     let lookup = Records(dns);
-    let mut missing = Vec::new();
+    let mut unauthorized_sources = Vec::new();
     for source in &site.sources {
         let query = Query { client: source.address, helo: domain, sender };
         if spf::check(&lookup, query).await.result != SpfResult::Pass {
-            missing.push(source);
+            unauthorized_sources.push(source);
         }
     }
     // `/etc/hosts` usually overrides only the name of its own machine, so it can be the cause only
     // if all missing addresses belong to one node.
-    if let [source, others @ ..] = missing.as_slice()
+    if let [source, others @ ..] = unauthorized_sources.as_slice()
         && others.iter().all(|other| other.node == source.node)
         && allows_by_name(dns, domain, terms, &source.helo_name).await
-        && let Some(finding) = local_override(dns, source, &source.helo_name).await
+        && let Some(finding) = hosts_file_warning(dns, source, &source.helo_name).await
     {
         return Ok(vec![finding]);
     }
 
-    let finding = if !missing.is_empty() {
+    let finding = if !unauthorized_sources.is_empty() {
         let named = Vec::from_iter(
-            missing.iter().map(|source| format!("{} (node {})", source.address, source.node)),
+            unauthorized_sources
+                .iter()
+                .map(|source| format!("{} (node {})", source.address, source.node)),
         );
         Finding::error(format!("The SPF record does not allow {}.", named.join(", ")))
     } else if has_mechanism_after_all(terms) {
@@ -131,7 +133,7 @@ async fn spf_source_problems(
     } else {
         return Ok(Vec::new());
     };
-    Ok(vec![finding.fix(zone::spf_with(domain, &missing, terms))])
+    Ok(vec![finding.fix(zone::merged_spf(domain, &unauthorized_sources, terms))])
 }
 
 /// Modifiers, which contain `=`, may follow `all`. Mechanisms after it are ignored.
@@ -142,13 +144,14 @@ fn has_mechanism_after_all(terms: &[&str]) -> bool {
 
 /// Whether the terms of an SPF record allow the addresses of `name`, with `a:NAME` or with `mx`.
 async fn allows_by_name(dns: &dyn Dns, domain: &str, terms: &[&str], name: &str) -> bool {
-    let mut allowing = vec![format!("a:{name}")];
+    let mut allowing_terms = vec![format!("a:{name}")];
     let exchangers = hosts(dns, domain).await.unwrap_or_default();
     if exchangers.iter().any(|host| host.name.eq_ignore_ascii_case(name)) {
-        allowing.push("mx".to_owned());
+        allowing_terms.push("mx".to_owned());
     }
     let mut mechanisms = terms.iter().map(|term| term.trim_start_matches('+'));
-    mechanisms.any(|mechanism| allowing.iter().any(|term| term.eq_ignore_ascii_case(mechanism)))
+    mechanisms
+        .any(|mechanism| allowing_terms.iter().any(|term| term.eq_ignore_ascii_case(mechanism)))
 }
 
 /// Checks that the keys which sign for a domain are published, and are aligned for DMARC.
@@ -165,7 +168,9 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let any_signs = keys.iter().any(|key| key.signing_ms != 0);
     let mut findings = Vec::new();
     for key in &keys {
-        let is_spare = key.retired_ms != 0 || key.signing_ms == 0 && any_signs;
+        let is_retired = key.retired_ms != 0;
+        let is_waiting = key.signing_ms == 0 && any_signs;
+        let is_spare = is_retired || is_waiting;
         findings.push(check_key_record(dns, key).await?.error_only_if(!is_spare));
     }
     if keys.iter().all(|key| key.algorithm != "rsa" || key.retired_ms != 0) {
@@ -229,14 +234,14 @@ async fn check_key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, D
 /// Checks the DMARC record that applies to a domain, and its addresses for reports.
 pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
     let records = with_version(or_empty(dns.texts(&format!("_dmarc.{domain}")).await)?, "v=DMARC1");
-    let first = records.first().map_or("", String::as_str);
+    let own_record = records.first().map_or("", String::as_str);
     if let Some(error) = dmarc_syntax_error(&records) {
-        return Ok(vec![Finding::error(error).fix(zone::dmarc_like(domain, first))]);
+        return Ok(vec![Finding::error(error).fix(zone::repaired_dmarc(domain, own_record))]);
     }
     let published = dmarc::published(&Records(dns), domain).await;
     let Some(published) = published.map_err(temporary)? else {
         let error = "There is no DMARC record, which the large providers require.";
-        return Ok(vec![Finding::error(error).fix(zone::dmarc_like(domain, first))]);
+        return Ok(vec![Finding::error(error).fix(zone::repaired_dmarc(domain, own_record))]);
     };
 
     let policy =
@@ -251,7 +256,7 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         }
         policy => format!("The policy is {}.", policy.word()),
     })];
-    findings.extend(first.split(';').filter(|tag| is_malformed_tag(tag)).map(|faulty| {
+    findings.extend(own_record.split(';').filter(|tag| is_malformed_tag(tag)).map(|faulty| {
         Finding::warning(format!(
             "Receivers ignore {:?} in the DMARC record, or the whole record. Correct or remove it.",
             faulty.trim()
@@ -267,7 +272,7 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
             ));
             let is_repairable = owner == domain && !uri.contains(':');
             findings.push(if is_repairable {
-                finding.fix(zone::dmarc_like(domain, first))
+                finding.fix(zone::repaired_dmarc(domain, own_record))
             } else {
                 finding
             });
@@ -297,7 +302,8 @@ fn dmarc_syntax_error(records: &[String]) -> Option<&'static str> {
 
 /// Warns if `receiver` is another organisation that has not agreed to get the reports of `owner`.
 async fn check_report_consent(dns: &dyn Dns, owner: &str, receiver: &str) -> Option<Finding> {
-    if dmarc::is_aligned(&Records(dns), owner, receiver, false).await == Ok(true) {
+    let is_strict = false;
+    if dmarc::is_aligned(&Records(dns), owner, receiver, is_strict).await == Ok(true) {
         return None;
     }
     let name = format!("{owner}._report._dmarc.{receiver}");

@@ -15,17 +15,18 @@ use rustls::pki_types::CertificateDer;
 
 use super::{finding::Finding, scope::is_private};
 
+/// The domains, addresses, certificates and DKIM keys of all nodes. Nodes are named by their IDs.
 #[derive(Debug, Default)]
 pub(super) struct Site {
     pub(super) main_domain: String,
     /// The domains whose mail this cluster should receive.
-    pub(super) hosted: BTreeSet<String>,
+    pub(super) hosted_domains: BTreeSet<String>,
     /// One source for each public address.
     pub(super) sources: Vec<Source>,
-    /// Sources that greet with another name from one of these addresses, as behind one NAT gateway.
-    pub(super) sharing: Vec<Source>,
+    /// Sources that use the address of one in `sources` with another HELO name, as behind NAT.
+    pub(super) sources_sharing_address: Vec<Source>,
     /// Sources whose public address is unknown.
-    pub(super) private: Vec<Source>,
+    pub(super) private_sources: Vec<Source>,
     /// The public SMTP listeners of each node that handles mail, except those behind a proxy.
     pub(super) listeners: BTreeMap<u64, BTreeSet<IpAddr>>,
     /// The names for MX records, with their addresses on both sides of NAT.
@@ -34,7 +35,7 @@ pub(super) struct Site {
     pub(super) keys: Vec<pb::DkimKey>,
     pub(super) blocklists: BTreeSet<String>,
     /// The nodes that have not reported their addresses and certificates.
-    pub(super) silent: Vec<u64>,
+    pub(super) unresponsive_nodes: Vec<u64>,
 }
 
 #[derive(Debug)]
@@ -53,7 +54,7 @@ pub(super) struct NodeCertificate {
 }
 
 /// The two sides of a source address behind NAT. Without NAT, they are equal.
-struct Translation {
+struct NatMapping {
     local: IpAddr,
     public: IpAddr,
 }
@@ -66,7 +67,7 @@ impl Site {
     ) -> Self {
         let mut site = Self {
             main_domain: configuration.options().qualify_domain.clone(),
-            hosted: configuration.hosted_domains(),
+            hosted_domains: configuration.hosted_domains(),
             exchangers: configuration.mail_exchangers(),
             blocklists: configuration.blocklists(),
             keys,
@@ -78,12 +79,13 @@ impl Site {
 
     /// Adds the addresses and certificates that the nodes have reported.
     pub(super) fn add_nodes(&mut self, nodes: Appearances) {
-        let mut translations = Vec::new();
+        let mut nat_mappings = Vec::new();
         for (node, appearance) in nodes {
             let Some(appearance) = appearance else {
-                self.silent.push(node);
+                self.unresponsive_nodes.push(node);
                 continue;
             };
+            // A witness is a node that handles no mail, so its report is empty.
             let is_witness = appearance == pb::NodeAppearance::default();
             if !is_witness {
                 let listeners =
@@ -93,7 +95,7 @@ impl Site {
             for pb::SourceAddress { address, helo_name, local_address } in appearance.sources {
                 let Ok(address) = address.parse::<IpAddr>() else { continue };
                 let local = local_address.parse().unwrap_or(address);
-                translations.push(Translation { local, public: address });
+                nat_mappings.push(NatMapping { local, public: address });
                 self.add_source(Source {
                     node,
                     address,
@@ -105,16 +107,16 @@ impl Site {
                 NodeCertificate { node, name: shown.name, chain }
             }));
         }
-        self.complete_exchangers(&translations);
+        self.complete_exchangers(&nat_mappings);
     }
 
     /// Gives the listeners' addresses to exchangers that have none, and adds the other side of NAT.
-    fn complete_exchangers(&mut self, translations: &[Translation]) {
+    fn complete_exchangers(&mut self, nat_mappings: &[NatMapping]) {
         for addresses in self.exchangers.values_mut() {
             if addresses.is_empty() {
                 addresses.extend(self.listeners.values().flatten());
             }
-            for Translation { local, public } in translations {
+            for NatMapping { local, public } in nat_mappings {
                 if addresses.contains(local) {
                     addresses.insert(*public);
                 } else if addresses.contains(public) && is_private(*local) {
@@ -128,24 +130,26 @@ impl Site {
         }
     }
 
-    /// Adds a source to `private`, `sharing` or `sources`, unless it is known already.
+    /// Adds a source to the one of the three lists that suits its address, unless it is a
+    /// duplicate.
     fn add_source(&mut self, source: Source) {
-        let mut all = self.sources.iter().chain(&self.sharing).chain(&self.private);
+        let mut all =
+            self.sources.iter().chain(&self.sources_sharing_address).chain(&self.private_sources);
         if all.any(|known| known.address == source.address && known.helo_name == source.helo_name) {
             return;
         }
         if is_private(source.address) {
-            self.private.push(source);
+            self.private_sources.push(source);
         } else if self.sources.iter().any(|known| known.address == source.address) {
-            self.sharing.push(source);
+            self.sources_sharing_address.push(source);
         } else {
             self.sources.push(source);
         }
     }
 
     /// Reports a good result about all nodes, which is only a warning if some have not answered.
-    pub(super) fn ok_for_all(&self, text: &str) -> Finding {
-        if self.silent.is_empty() {
+    pub(super) fn ok_if_all_nodes_answered(&self, text: &str) -> Finding {
+        if self.unresponsive_nodes.is_empty() {
             return Finding::ok(text);
         }
         Finding::warning(format!("{text} This covers only the nodes that have answered."))
@@ -154,7 +158,9 @@ impl Site {
     /// Returns the domains that are checked unless the operator names one.
     pub(super) fn domains(&self) -> Vec<String> {
         let signing = self.keys.iter().map(|key| &key.domain);
-        BTreeSet::from_iter(self.hosted.iter().chain(signing).cloned()).into_iter().collect()
+        BTreeSet::from_iter(self.hosted_domains.iter().chain(signing).cloned())
+            .into_iter()
+            .collect()
     }
 
     /// Returns the keys of a domain, or else those of its nearest parent, which sign for it.
@@ -167,7 +173,7 @@ impl Site {
 
     /// Returns the certificate that each node presents when a client connects to our exchanger
     /// `name` and asks for `host` by SNI.
-    pub(super) fn shown(&self, host: &str, name: &str) -> Vec<&NodeCertificate> {
+    pub(super) fn presented_certificates(&self, host: &str, name: &str) -> Vec<&NodeCertificate> {
         let mut by_node = BTreeMap::new();
         // A node's certificate for `host` comes last, so that it replaces the one for `name`.
         for wanted in [name, host] {
@@ -186,7 +192,11 @@ impl Site {
     /// Whether the nodes are known to receive or send at an address.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         self.exchangers.values().any(|own| own.contains(&address))
-            || self.sources.iter().chain(&self.private).any(|source| source.address == address)
+            || self
+                .sources
+                .iter()
+                .chain(&self.private_sources)
+                .any(|source| source.address == address)
     }
 
     /// Returns our name for the host in an MX record, if it is ours.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use ppsw_policy::dns::Dns;
+use ppsw_policy::dns::{Dns, DnsError};
 use tokio::time::timeout;
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
 /// Most large providers use this DNSBL, so it is asked whatever the policy uses.
 const COMMON_BLOCKLIST: &str = "zen.spamhaus.org";
 
-/// The same list for subscribers, whose key comes before this name.
+/// The name of [`COMMON_BLOCKLIST`] for subscribers, who put their account key in front of it.
 const SUBSCRIBED_BLOCKLIST: &str = ".zen.dq.spamhaus.net";
 
 /// Every working DNSBL lists this address (RFC 5782 §5).
@@ -32,7 +32,7 @@ const LIST_TIME_MAX: Duration = Duration::from_secs(20);
 const ACCOUNT_KEY_BYTES_MIN: usize = 16;
 
 /// Warns that a source cannot be checked, because its public address is unknown.
-pub(super) fn unknown_outside(Source { node, address, .. }: &Source) -> Finding {
+pub(super) fn private_source_warning(Source { node, address, .. }: &Source) -> Finding {
     Finding::warning(format!(
         "{address} (node {node}) is private, so the address that other servers see was not checked. \
          Set public_address in a [[source]] of its ppswd.toml."
@@ -42,13 +42,17 @@ pub(super) fn unknown_outside(Source { node, address, .. }: &Source) -> Finding 
 /// Recognises an answer that comes from `/etc/hosts`. Debian gives the machine's own name a
 /// loopback address there, and systemd-resolved answers with that instead of asking the DNS, even
 /// for the other address family.
-pub(super) async fn local_override(dns: &dyn Dns, source: &Source, name: &str) -> Option<Finding> {
+pub(super) async fn hosts_file_warning(
+    dns: &dyn Dns,
+    source: &Source,
+    name: &str,
+) -> Option<Finding> {
     // In a demo, loopback addresses stand in for public ones.
     if source.address.is_loopback() {
         return None;
     }
-    let found = dns.addresses(name).await.ok()?;
-    let loopback = found.into_iter().find(IpAddr::is_loopback)?;
+    let resolved = dns.addresses(name).await.ok()?;
+    let loopback = resolved.into_iter().find(IpAddr::is_loopback)?;
     Some(Finding::warning(format!(
         "The resolver answers {loopback} for {name}, probably from /etc/hosts, so it was not checked \
          whether that name leads to {} (node {}). Remove the name from that file, or set dns in \
@@ -60,7 +64,7 @@ pub(super) async fn local_override(dns: &dyn Dns, source: &Source, name: &str) -
 /// Checks that a source's PTR record leads back to its address, and matches its HELO name.
 pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
     if is_private(source.address) {
-        return Ok(vec![unknown_outside(source)]);
+        return Ok(vec![private_source_warning(source)]);
     }
     let Source { node, address, helo_name } = source;
     let names = or_empty(dns.names(*address).await)?;
@@ -70,13 +74,13 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
     };
 
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(helo_name)).unwrap_or(first);
-    let found = or_empty(dns.family(name, address.is_ipv6()).await)?;
-    let finding = if let Some(finding) = local_override(dns, source, name).await {
+    let resolved = or_empty(dns.family(name, address.is_ipv6()).await)?;
+    let finding = if let Some(finding) = hosts_file_warning(dns, source, name).await {
         finding
-    } else if !found.contains(address) {
+    } else if !resolved.contains(address) {
         let mut text =
             format!("{address} (node {node}) has the name {name}, which does not lead back to it.");
-        if let Some(other) = found.first() {
+        if let Some(other) = resolved.first() {
             text += &format!(" It leads to {other}.");
         }
         Finding::error(text).fix(zone::address(name, *address))
@@ -98,14 +102,14 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
     // Other sources may greet with different names from this address. The PTR record cannot match
     // them all, so their names only have to resolve to the address.
     let mut findings = vec![finding];
-    for other in site.sharing.iter().filter(|other| other.address == *address) {
+    for other in site.sources_sharing_address.iter().filter(|other| other.address == *address) {
         let Source { node, helo_name, .. } = other;
-        if let Some(finding) = local_override(dns, other, helo_name).await {
+        if let Some(finding) = hosts_file_warning(dns, other, helo_name).await {
             findings.push(finding);
             continue;
         }
-        let found = dns.family(helo_name, address.is_ipv6()).await;
-        if !found.is_ok_and(|found| found.contains(address)) {
+        let resolved = dns.family(helo_name, address.is_ipv6()).await;
+        if !resolved.is_ok_and(|resolved| resolved.contains(address)) {
             findings.push(Finding::warning(format!(
                 "Node {node} greets as {helo_name}, which does not lead to its address {address}. \
                  Publish that address, or set helo_name in ppswd.toml to {name}."
@@ -119,7 +123,7 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
 pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checked {
     let Source { node, address, .. } = *source;
     if is_private(address) {
-        return Ok(vec![unknown_outside(source)]);
+        return Ok(vec![private_source_warning(source)]);
     }
 
     let mut lists: Vec<&str> = site.blocklists.iter().map(String::as_str).collect();
@@ -134,22 +138,23 @@ pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checke
         ))]);
     }
 
-    let asked =
-        Vec::from_iter(lists.iter().map(|list| timeout(LIST_TIME_MAX, ask(dns, list, address))));
-    let answers = join_all(asked).await;
+    let lookups = Vec::from_iter(
+        lists.iter().map(|list| timeout(LIST_TIME_MAX, look_up_listing(dns, list, address))),
+    );
+    let answers = join_all(lookups).await;
     let mut findings = Vec::new();
     for (list, answer) in lists.iter().zip(answers) {
-        let shown = without_account_key(list);
+        let list_name = without_account_key(list);
         match answer.unwrap_or(Listing::Unknown) {
             Listing::Absent => {}
             Listing::Present { why } => {
                 let text = format!(
-                    "{address} (node {node}) is listed by {shown}. Stop the cause, and ask for removal. {why}"
+                    "{address} (node {node}) is listed by {list_name}. Stop the cause, and ask for removal. {why}"
                 );
                 findings.push(Finding::error(text.trim_end()));
             }
             Listing::Unknown => findings.push(Finding::warning(format!(
-                "{shown} gives this resolver no answer about {address}, or none for its test entry. \
+                "{list_name} gives this resolver no answer about {address}, or none for its test entry. \
                  Check the name of the list, and use a resolver of your own."
             ))),
         }
@@ -168,6 +173,11 @@ fn without_account_key(list: &str) -> &str {
     }
 }
 
+async fn ipv4_addresses(dns: &dyn Dns, name: &str) -> Result<Vec<IpAddr>, DnsError> {
+    let is_ipv6 = false;
+    dns.family(name, is_ipv6).await
+}
+
 fn query_name(list: &str, address: IpAddr) -> String {
     format!("{}.{list}", zone::reversed(address))
 }
@@ -182,9 +192,9 @@ enum Listing {
 ///
 /// A list that has closed, or that refuses this resolver, may deny every name. So an absence counts
 /// only if the test entry is present.
-async fn ask(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
+async fn look_up_listing(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
     let name = query_name(list, address);
-    match or_empty(dns.family(&name, false).await) {
+    match or_empty(ipv4_addresses(dns, &name).await) {
         Ok(answers) if answers.is_empty() => {}
         Ok(answers) if answers.iter().any(is_listing) => {
             let why = dns.texts(&name).await.unwrap_or_default().join(" ");
@@ -194,7 +204,7 @@ async fn ask(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
     }
 
     for entry in [IpAddr::V4(TEST_ENTRY), IpAddr::V6(TEST_ENTRY.to_ipv6_mapped())] {
-        let answers = dns.family(&query_name(list, entry), false).await;
+        let answers = ipv4_addresses(dns, &query_name(list, entry)).await;
         if answers.is_ok_and(|answers| answers.iter().any(is_listing)) {
             return Listing::Absent;
         }

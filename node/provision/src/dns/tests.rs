@@ -57,11 +57,11 @@ async fn private_addresses_are_neither_passed_nor_suggested() {
         let site = site(&[[address, address, MX]]);
         let record = "v=spf1 ip4:172.20.0.5 ip4:100.70.0.5 ip6:fd12::5 -all";
         let dns = FixedDns::default().with_host(MX, ip(address)).with_text(DOMAIN, record);
-        let source = &site.private[0];
+        let source = &site.private_sources[0];
         expect(sending::spf(&dns, &site, DOMAIN).await, State::Warning, "public_address");
         expect(sources::ptr(&dns, &site, source).await, State::Warning, "public_address");
         expect(sources::dnsbl(&dns, &site, source).await, State::Warning, "public_address");
-        assert!(receiving::unreachable(&site, MX, &[ip(address)]).is_some());
+        assert!(receiving::unreachable_warning(&site, MX, &[ip(address)]).is_some());
         let records = zone::all(&site, DOMAIN, &PresentRecords::default());
         assert!(records.contains("INCOMPLETE"), "{records}");
         assert!(!records.contains(address) && !records.contains("v=spf1"), "{records}");
@@ -104,9 +104,9 @@ async fn nodes_behind_one_gateway_can_pass() {
     assert!(!records.contains("127.0.1.1"), "{records}");
     assert!(!records.contains("172.20") && !records.contains("INCOMPLETE"), "{records}");
     assert_eq!(site.exchanger("other.example", &[ip(PUBLIC)]), Some(MX));
-    assert!(receiving::unreachable(&site, MX, &[ip(PUBLIC)]).is_none());
-    assert!(receiving::unreachable(&site, MX, &[ip("127.0.1.1")]).is_some());
-    assert!(receiving::unreachable(&site, "mx.college.internal", &[ip(PUBLIC)]).is_some());
+    assert!(receiving::unreachable_warning(&site, MX, &[ip(PUBLIC)]).is_none());
+    assert!(receiving::unreachable_warning(&site, MX, &[ip("127.0.1.1")]).is_some());
+    assert!(receiving::unreachable_warning(&site, "mx.college.internal", &[ip(PUBLIC)]).is_some());
 
     let dns = FixedDns::default().with_host(MX, ip(PUBLIC));
     expect(sources::ptr(&dns, &site, &site.sources[0]).await, State::Warning, second);
@@ -114,7 +114,7 @@ async fn nodes_behind_one_gateway_can_pass() {
         dns.with_address(second, ip(PUBLIC)).with_text(DOMAIN, "v=spf1 ip4:203.0.113.25 -all");
     expect(sources::ptr(&dns, &site, &site.sources[0]).await, State::Ok, "leads back");
     expect(sending::spf(&dns, &site, DOMAIN).await, State::Ok, "allows all");
-    site.silent.push(3);
+    site.unresponsive_nodes.push(3);
     expect(sending::spf(&dns, &site, DOMAIN).await, State::Warning, "have answered");
 }
 

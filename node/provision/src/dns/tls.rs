@@ -5,6 +5,9 @@
 //! certificates from a trusted CA. DANE (RFC 7672) pins the certificates in signed TLSA records.
 //! Both checks judge the certificates that the nodes have reported as a sender would. A bad one is
 //! an error if the policy is enforced or the records are validated, and otherwise a warning.
+//!
+//! An *exchanger* is the cluster's own name for an MX host. An MX record may use another name that
+//! leads to one of its addresses.
 
 use std::{path::Path, time::Duration};
 
@@ -29,7 +32,7 @@ use x509_parser::parse_x509_certificate;
 
 use super::{
     finding::{Checked, Finding, mailto_domain, or_empty, tag, with_version},
-    receiving::{Host, hosts, unreachable},
+    receiving::{Host, hosts, unreachable_warning},
     site::{NodeCertificate, Site},
     zone,
 };
@@ -119,7 +122,7 @@ async fn web_server_problems(
 ) -> Checked {
     let web_server = format!("mta-sts.{domain}");
     let addresses = or_empty(dns.addresses(&web_server).await)?;
-    let mut findings = Vec::from_iter(unreachable(site, &web_server, &addresses));
+    let mut findings = Vec::from_iter(unreachable_warning(site, &web_server, &addresses));
     if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
         findings.push(Finding::warning(format!(
             "The policy could not be fetched with only the public CAs, which senders trust. \
@@ -131,7 +134,7 @@ async fn web_server_problems(
 
 fn policy_is_satisfied(site: &Site, mode: &str, ca_file: Option<&Path>) -> Finding {
     let trusted = if ca_file.is_some() { "a CA in sts_ca_file" } else { "a public CA" };
-    site.ok_for_all(&format!(
+    site.ok_if_all_nodes_answered(&format!(
         "The policy has the mode {mode}, and lists all MX hosts. They have valid certificates from {trusted}."
     ))
 }
@@ -143,20 +146,20 @@ pub(super) fn certificate_problems(
     authorities: &dyn ServerCertVerifier,
     now: UnixTime,
 ) -> Vec<Finding> {
-    let Some(name) = site.exchanger(&host.name, &host.addresses) else {
+    let Some(exchanger) = site.exchanger(&host.name, &host.addresses) else {
         return vec![foreign_host_warning(host)];
     };
     let required = format!("The policy requires a certificate for {}", host.name);
-    let all = site.shown(&host.name, name);
-    if all.is_empty() {
+    let certificates = site.presented_certificates(&host.name, exchanger);
+    if certificates.is_empty() {
         return vec![Finding::error(format!("{required}, but the nodes have none. Install one."))];
     }
-    let mut findings = missing_certificates(site, host, name);
-    for shown in all {
-        let prefix = format!("{required}, but that of node {}", shown.node);
-        if let Err(error) = verify_chain(shown, &host.name, authorities, now) {
+    let mut findings = missing_certificates(site, host, exchanger);
+    for certificate in certificates {
+        let prefix = format!("{required}, but that of node {}", certificate.node);
+        if let Err(error) = verify_chain(certificate, &host.name, authorities, now) {
             findings.push(Finding::error(format!("{prefix} {}", explain_rejection(&error))));
-        } else if expires_soon(shown, now) {
+        } else if expires_soon(certificate, now) {
             findings.push(Finding::warning(format!("{prefix} expires soon. Renew it.")));
         }
     }
@@ -164,12 +167,13 @@ pub(super) fn certificate_problems(
 }
 
 fn verify_chain(
-    shown: &NodeCertificate,
+    certificate: &NodeCertificate,
     host: &str,
     authorities: &dyn ServerCertVerifier,
     now: UnixTime,
 ) -> Result<(), Error> {
-    let (leaf, intermediates) = shown.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (leaf, intermediates) =
+        certificate.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let server = ServerName::try_from(host).map_err(|_| Error::UnsupportedNameType)?;
     authorities.verify_server_cert(leaf, intermediates, &server, &[], now).map(|_| ())
 }
@@ -196,8 +200,8 @@ fn explain_rejection(error: &Error) -> String {
 
 /// Short-lived certificates are always near their end, so only the last fifth of a lifetime counts.
 /// A certificate for 90 days gets the full notice of 14 days, and one for 5 days gets 1 day.
-fn expires_soon(shown: &NodeCertificate, now: UnixTime) -> bool {
-    let leaf = shown.chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
+fn expires_soon(certificate: &NodeCertificate, now: UnixTime) -> bool {
+    let leaf = certificate.chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
     leaf.is_some_and(|(_, leaf)| {
         let end = leaf.validity().not_after.timestamp();
         let lifetime = end - leaf.validity().not_before.timestamp();
@@ -207,15 +211,18 @@ fn expires_soon(shown: &NodeCertificate, now: UnixTime) -> bool {
 
 /// Finds the nodes that lack the certificate which others show for an MX host. Behind a load
 /// balancer, any node may get its mail.
-fn missing_certificates(site: &Site, host: &Host, name: &str) -> Vec<Finding> {
-    let shown = site.shown(&host.name, name);
+fn missing_certificates(site: &Site, host: &Host, exchanger: &str) -> Vec<Finding> {
+    let presented = site.presented_certificates(&host.name, exchanger);
     let is_direct =
         site.listeners.values().flatten().any(|address| host.addresses.contains(address));
     let mut findings = Vec::new();
     for (node, listeners) in &site.listeners {
         let is_reached =
             !is_direct || listeners.iter().any(|address| host.addresses.contains(address));
-        if is_reached && !shown.is_empty() && shown.iter().all(|shown| shown.node != *node) {
+        if is_reached
+            && !presented.is_empty()
+            && presented.iter().all(|certificate| certificate.node != *node)
+        {
             let text = format!("Node {node} has no certificate for {}. Install one.", host.name);
             findings.push(Finding::error(text).error_only_if(is_direct));
         }
@@ -259,13 +266,14 @@ pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
 pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     let mut findings = Vec::new();
     for host in hosts(dns, domain).await? {
-        let Some(name) = site.exchanger(&host.name, &host.addresses) else {
+        let Some(exchanger) = site.exchanger(&host.name, &host.addresses) else {
             if dns.own_tlsa(&host.name).await.is_ok_and(|(records, _)| !records.is_empty()) {
                 findings.push(foreign_host_warning(&host));
             }
             continue;
         };
 
+        // `tlsa` returns only records that DNSSEC has validated, while `own_tlsa` returns any.
         let mut dane = Dane { domains: vec![domain.to_owned()], ..dns.tlsa(&host.name, 25).await? };
         let is_validated = !dane.records.is_empty();
         if !is_validated {
@@ -280,9 +288,10 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
             }
         }
 
-        let Some(compared) = compare_tlsa(site, &dane, name, now()) else { continue };
-        let all = std::iter::once(compared).chain(missing_certificates(site, &host, name));
-        findings.extend(all.map(|finding| finding.error_only_if(is_validated)));
+        let Some(compared) = compare_tlsa(site, &dane, exchanger, now()) else { continue };
+        let host_findings =
+            std::iter::once(compared).chain(missing_certificates(site, &host, exchanger));
+        findings.extend(host_findings.map(|finding| finding.error_only_if(is_validated)));
         if !is_validated {
             findings.push(Finding::warning(format!(
                 "The TLSA records of {} are not validated. Sign the zone with DNSSEC, and run a \
@@ -297,39 +306,42 @@ pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     Ok(findings)
 }
 
-/// Compares the TLSA records of a host with the certificates for our name `name`.
-fn compare_tlsa(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Finding> {
+/// Compares the TLSA records of a host with the certificates that the nodes present as `exchanger`.
+/// Returns `None` if there are no records.
+fn compare_tlsa(site: &Site, dane: &Dane, exchanger: &str, now: UnixTime) -> Option<Finding> {
     if dane.records.is_empty() {
         return None;
     }
 
     let host = &dane.base;
-    let shown = site.shown(host, name);
-    let refused = shown.iter().filter(|shown| !dane::accepts(dane, &shown.chain, now));
-    let refused = Vec::from_iter(refused.map(|shown| shown.node.to_string())).join(", ");
-    let usable = dane.records.iter().filter(|record| dane::is_usable(record)).count();
-    let finding = if shown.is_empty() {
+    let presented = site.presented_certificates(host, exchanger);
+    let mismatched_nodes =
+        presented.iter().filter(|certificate| !dane::accepts(dane, &certificate.chain, now));
+    let mismatched_nodes =
+        Vec::from_iter(mismatched_nodes.map(|certificate| certificate.node.to_string())).join(", ");
+    let usable_count = dane.records.iter().filter(|record| dane::is_usable(record)).count();
+    let finding = if presented.is_empty() {
         Finding::error(format!(
             "{host} has TLSA records but no certificate, so servers that use DANE send nothing."
         ))
-    } else if usable == 0 {
+    } else if usable_count == 0 {
         Finding::warning(format!(
             "No TLSA record of {host} can be used for mail, which needs usage 2 or 3."
         ))
-    } else if refused.is_empty() {
-        return Some(site.ok_for_all(&format!(
+    } else if mismatched_nodes.is_empty() {
+        return Some(site.ok_if_all_nodes_answered(&format!(
             "The TLSA records of {host} match the certificates of all nodes."
         )));
-    } else if dane::decisive_records(&dane.records).len() < usable {
+    } else if dane::decisive_records(&dane.records).len() < usable_count {
         Finding::error(format!(
-            "No TLSA record of {host} matches the certificate of node {refused}. Senders ignore SHA-256 beside SHA-512."
+            "No TLSA record of {host} matches the certificate of node {mismatched_nodes}. Senders ignore SHA-256 beside SHA-512."
         ))
     } else {
         Finding::error(format!(
-            "No TLSA record of {host} matches the certificate of node {refused}."
+            "No TLSA record of {host} matches the certificate of node {mismatched_nodes}."
         ))
     };
-    Some(finding.fix(zone::tlsa(site, host, name, &dane.records)))
+    Some(finding.fix(zone::tlsa(site, host, exchanger, &dane.records)))
 }
 
 #[cfg(test)]

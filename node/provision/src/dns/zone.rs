@@ -64,7 +64,7 @@ fn address_records(site: &Site, domain: &str) -> AddressRecords {
     for (name, addresses) in &site.exchangers {
         hosts.extend(addresses.iter().map(|ip| (name, *ip)));
     }
-    for source in site.sources.iter().chain(&site.sharing) {
+    for source in site.sources.iter().chain(&site.sources_sharing_address) {
         if source.helo_name.contains('.') {
             hosts.insert((&source.helo_name, source.address));
         }
@@ -99,10 +99,10 @@ fn dkim_records(site: &Site, domain: &str) -> String {
 /// Returns a comment for each node or MX host whose public address is unknown.
 fn missing_addresses(site: &Site) -> String {
     let mut notes = Vec::new();
-    for node in &site.silent {
+    for node in &site.unresponsive_nodes {
         notes.push(format!("; Node {node} has not answered: its addresses are missing."));
     }
-    for Source { node, .. } in &site.private {
+    for Source { node, .. } in &site.private_sources {
         notes.push(format!(
             "; Node {node} sends from a private address: set public_address in its ppswd.toml."
         ));
@@ -122,10 +122,10 @@ fn comment_out(text: String) -> String {
 /// Names the present records that lead incoming mail to other servers.
 fn migration_warnings(site: &Site, domain: &str, present: &PresentRecords) -> String {
     let mut notes = Vec::new();
-    let mut others = present.mx.clone();
-    others.retain(|host| !site.exchangers.contains_key(host));
-    if !others.is_empty() && !site.exchangers.is_empty() {
-        notes.push(format!("{domain} now has MX records for {}.", others.join(", ")));
+    let mut foreign_mx_hosts = present.mx.clone();
+    foreign_mx_hosts.retain(|host| !site.exchangers.contains_key(host));
+    if !foreign_mx_hosts.is_empty() && !site.exchangers.is_empty() {
+        notes.push(format!("{domain} now has MX records for {}.", foreign_mx_hosts.join(", ")));
     }
     for (host, addresses) in &present.addresses {
         // A loopback address comes from the hosts file of this machine.
@@ -147,7 +147,7 @@ fn spf_section(site: &Site, domain: &str, present: &PresentRecords) -> Section {
         return ("SPF. Add any other servers that send for this domain.", spf(site, domain));
     }
     let terms = present.spf.iter().flat_map(|record| record.split_whitespace().skip(1));
-    let record = spf_with(domain, &Vec::from_iter(&site.sources), &Vec::from_iter(terms));
+    let record = merged_spf(domain, &Vec::from_iter(&site.sources), &Vec::from_iter(terms));
     (
         "SPF. This replaces the present record, and keeps its senders. Take out any nodes that you have retired.",
         record,
@@ -189,16 +189,17 @@ pub(super) fn address(name: &str, address: IpAddr) -> String {
     format!("{name}. IN {} {address}", if address.is_ipv4() { "A" } else { "AAAA" })
 }
 
-/// Returns nothing if no public address is known, because that record would disown all mail.
+/// Returns an SPF record for the nodes. It is left out if no public address is known, because it
+/// would then allow no sender at all.
 pub(super) fn spf(site: &Site, domain: &str) -> String {
     if site.sources.is_empty() {
         return String::new();
     }
-    spf_with(domain, &Vec::from_iter(&site.sources), &[])
+    merged_spf(domain, &Vec::from_iter(&site.sources), &[])
 }
 
 /// Returns an SPF record with these sources, and with the terms that the domain has already.
-pub(super) fn spf_with(domain: &str, sources: &[&Source], terms: &[&str]) -> String {
+pub(super) fn merged_spf(domain: &str, sources: &[&Source], terms: &[&str]) -> String {
     let mut merged = Vec::new();
     for Source { address, .. } in sources {
         let mechanism = if address.is_ipv4() { "ip4" } else { "ip6" };
@@ -231,7 +232,7 @@ pub(super) fn is_policy(word: &str) -> bool {
 }
 
 /// Returns a valid DMARC record that keeps everything that is right in `record`.
-pub(super) fn dmarc_like(domain: &str, record: &str) -> String {
+pub(super) fn repaired_dmarc(domain: &str, record: &str) -> String {
     if record.is_empty() {
         return dmarc(domain);
     }
@@ -286,7 +287,7 @@ pub(super) fn mta_sts(domain: &str) -> String {
 /// Returns the TLSA records to add to the `published` ones of `host`: one for each key that the
 /// nodes present as our exchanger `name`.
 pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> String {
-    let shown = site.shown(host, name).into_iter();
+    let shown = site.presented_certificates(host, name).into_iter();
     let records =
         BTreeSet::from_iter(shown.filter_map(|shown| {
             dane::record_with_published_digest(shown.chain.first()?, published)
@@ -317,7 +318,8 @@ mod tests {
     #[test]
     fn repairs_keep_what_is_right() {
         let ours = Source { node: 1, address: [192, 0, 2, 1].into(), helo_name: String::new() };
-        let spf = |terms: &str| spf_with("a.example", &[&ours], &Vec::from_iter(terms.split(' ')));
+        let spf =
+            |terms: &str| merged_spf("a.example", &[&ours], &Vec::from_iter(terms.split(' ')));
         let expected = |terms: &str| txt("a.example", &format!("v=spf1 ip4:192.0.2.1 {terms}"));
         assert_eq!(
             spf("ip4:192.0.2.1 -all include:b.example ~all"),
@@ -326,11 +328,11 @@ mod tests {
         assert_eq!(spf("mx +all"), expected("mx ~all"));
         assert_eq!(spf("redirect=b.example"), expected("redirect=b.example"));
         assert_eq!(
-            dmarc_like("a.example", "v=dmarc1; p=reject; sp=nope; rua=x@a.example; adkim=s"),
+            repaired_dmarc("a.example", "v=dmarc1; p=reject; sp=nope; rua=x@a.example; adkim=s"),
             txt("_dmarc.a.example", "v=DMARC1; p=reject; rua=mailto:x@a.example; adkim=s")
         );
         assert_eq!(
-            dmarc_like("a.example", "v=DMARC1; p=reject rua=mailto:x@a.example"),
+            repaired_dmarc("a.example", "v=DMARC1; p=reject rua=mailto:x@a.example"),
             txt("_dmarc.a.example", "v=DMARC1; p=reject; rua=mailto:x@a.example")
         );
     }

@@ -47,7 +47,7 @@ struct Finding {
     has_dns_failure: bool,
 }
 
-/// Checks the live copy of a domain. Returns `None` if it has none.
+/// Checks the active table of a domain's aliases. Returns `None` if it has none.
 pub(crate) async fn audit(
     configuration: &Configuration,
     dns: &dyn Dns,
@@ -89,8 +89,8 @@ struct Checker<'a> {
 impl Checker<'_> {
     /// Adds the warnings to `audit` as they are found, so that a timeout does not lose them.
     async fn check_all(&self, aliases: &[(&str, &str)], audit: &mut Audit) {
-        let enabled = self.is_enabled(aliases).await;
-        if !enabled {
+        let aliases_in_use = self.routers_use_aliases(aliases).await;
+        if !aliases_in_use {
             audit.incomplete.push(format!(
                 "no router uses the aliases of {} yet, so loops were not checked",
                 self.domain
@@ -98,19 +98,19 @@ impl Checker<'_> {
         }
 
         let mut findings = stream::iter(0..aliases.len())
-            .map(|number| self.check_alias(aliases[number], enabled))
+            .map(|index| self.check_alias(aliases[index], aliases_in_use))
             .buffered(CHECK_CONCURRENT);
-        let mut done = 0_usize;
+        let mut checked_count = 0_usize;
         let mut dns_failures = 0_usize;
         while let Some(finding) = findings.next().await {
-            done += 1;
+            checked_count += 1;
             dns_failures += usize::from(finding.has_dns_failure);
             audit.warnings.extend(finding.warnings);
             if audit.warnings.len() > CHECK_WARNINGS_MAX {
                 audit.warnings.truncate(CHECK_WARNINGS_MAX);
-                let left = aliases.len() - done;
+                let unchecked_count = aliases.len() - checked_count;
                 audit.incomplete.push(format!(
-                    "there are more than {} warnings; {left} aliases were not checked",
+                    "there are more than {} warnings; {unchecked_count} aliases were not checked",
                     CHECK_WARNINGS_MAX
                 ));
                 break;
@@ -126,10 +126,10 @@ impl Checker<'_> {
     /// Whether routers use the domain's aliases. They do not while the domain is being prepared. A
     /// single alias proves nothing, because another router may take its mail first, as for
     /// `postmaster` and `abuse`.
-    async fn is_enabled(&self, aliases: &[(&str, &str)]) -> bool {
-        let asks =
-            stream::iter(0..aliases.len()).map(|number| self.is_looked_up(aliases[number].0));
-        let mut answers = asks.buffer_unordered(CHECK_CONCURRENT);
+    async fn routers_use_aliases(&self, aliases: &[(&str, &str)]) -> bool {
+        let lookups =
+            stream::iter(0..aliases.len()).map(|index| self.is_looked_up(aliases[index].0));
+        let mut answers = lookups.buffer_unordered(CHECK_CONCURRENT);
         while let Some(is_looked_up) = answers.next().await {
             if is_looked_up {
                 return true;
@@ -140,33 +140,43 @@ impl Checker<'_> {
 
     /// Whether a router looks up an alias when mail for it arrives.
     async fn is_looked_up(&self, alias: &str) -> bool {
-        let own = format!("{alias}@{}", self.domain);
+        let alias_address = format!("{alias}@{}", self.domain);
         let context = MessageContext::default();
-        let (_, stops) =
-            route::explain(self.configuration.routes(), self.dns, &context, &own, false).await;
-        let table = format!("{}: ", table_name(self.domain));
-        let mut routers = stops.iter().flat_map(|stop| &stop.routers);
-        routers.any(|router| router.lookups.iter().any(|lookup| lookup.starts_with(&table)))
+        let as_verification = false;
+        let (_, trace) = route::explain(
+            self.configuration.routes(),
+            self.dns,
+            &context,
+            &alias_address,
+            as_verification,
+        )
+        .await;
+        let lookup_prefix = format!("{}: ", table_name(self.domain));
+        let mut routers = trace.iter().flat_map(|step| &step.routers);
+        routers.any(|router| router.lookups.iter().any(|lookup| lookup.starts_with(&lookup_prefix)))
     }
 
-    /// Routes one alias. If no router uses the aliases yet (`enabled` is false), its targets are
-    /// routed directly.
-    async fn check_alias(&self, (alias, value): (&str, &str), enabled: bool) -> Finding {
+    /// Routes one alias. Unless `aliases_in_use`, its targets are routed directly.
+    async fn check_alias(&self, (alias, value): (&str, &str), aliases_in_use: bool) -> Finding {
         let mut finding = Finding { warnings: Vec::new(), has_dns_failure: false };
         if is_blackhole(value) {
             return finding;
         }
-        // Accept `:fail:` here. Where it is not allowed, the router reports it.
+        // The argument `true` accepts `:fail:`. Where it is not allowed, the router reports it.
         for fault in items(value).iter().filter_map(|item| item.fault(true)) {
             finding.warnings.push(one_line(&format!("{alias}: {fault}")));
         }
-        if enabled && !finding.warnings.is_empty() {
+        if aliases_in_use && !finding.warnings.is_empty() {
             // Routers send the alias's mail nowhere then, so there is nothing to follow.
             return finding;
         }
 
-        let own = format!("{alias}@{}", self.domain);
-        let starts = if enabled { vec![own.as_str()] } else { addresses_of(value).collect() };
+        let alias_address = format!("{alias}@{}", self.domain);
+        let starts = if aliases_in_use {
+            vec![alias_address.as_str()]
+        } else {
+            addresses_of(value).collect()
+        };
         for start in starts {
             let context = MessageContext::default();
             for target in
@@ -210,9 +220,9 @@ impl Checker<'_> {
         let value = self.configuration.tables().get(&table_name(domain), local)?;
         let mut chain: Vec<&str> = target.parents.iter().map(String::as_str).collect();
         chain.push(&target.address);
-        let again = addresses_of(value)
-            .find(|address| chain.iter().any(|passed| AddrSpec::new(passed).is_same(address)))?;
-        chain.push(again);
+        let repeated = addresses_of(value)
+            .find(|address| chain.iter().any(|visited| AddrSpec::new(visited).is_same(address)))?;
+        chain.push(repeated);
         Some(chain.join(" → "))
     }
 }

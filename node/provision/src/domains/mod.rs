@@ -27,7 +27,7 @@ use ppsw_proto::control::{self as pb, fetch_domain_reply, record_fetch};
 use audit::Audit;
 pub(crate) use notification::{Notification, Writer};
 use ppsw_client::https::{Fetch, Fetched, Source, Validators};
-use traits::{DomainError, LiveCopies, Post, Registry};
+use traits::{DomainError, LiveCopies, Notifier, Registry};
 
 pub use node::DomainDeps;
 
@@ -44,7 +44,7 @@ pub struct Domains {
     registry: Arc<dyn Registry>,
     live: Arc<dyn LiveCopies>,
     fetcher: Arc<dyn Fetch>,
-    post: Arc<dyn Post>,
+    notifier: Arc<dyn Notifier>,
     dns: Arc<dyn Dns>,
     clock: Arc<dyn Clock>,
     periods: Periods,
@@ -65,14 +65,14 @@ impl Domains {
     pub fn list(&self, only: &str) -> Vec<pb::DomainInfo> {
         let configuration = self.live.current();
         let tables = configuration.tables();
-        let fetched = self.registry.domains();
+        let https_domains = self.registry.domains();
         let mut names: Vec<&str> = tables.names().filter_map(domain_of_table).collect();
-        names.extend(fetched.iter().map(|domain| domain.domain.as_str()));
+        names.extend(https_domains.iter().map(|domain| domain.domain.as_str()));
         names.sort_unstable();
         names.dedup();
         let only = canonical(only);
         names.retain(|name| only.is_empty() || *name == only);
-        names.into_iter().map(|name| domain_info(name, tables, &fetched)).collect()
+        names.into_iter().map(|name| domain_info(name, tables, &https_domains)).collect()
     }
 
     /// Fetches a domain now. With `force`, accepts a file that has shrunk.
@@ -82,7 +82,7 @@ impl Domains {
     pub async fn fetch(&self, name: &str, force: bool) -> Result<pb::FetchDomainReply, String> {
         use fetch_domain_reply::Result as Reply;
         let name = &*canonical(name);
-        let domain = self.fetched(name).ok_or_else(|| {
+        let domain = self.https_domain(name).ok_or_else(|| {
             format!("{name} is not fetched from a web server; see `ppswctl domains list`")
         })?;
         let fetched = self.fetch_and_record(&domain, force).await;
@@ -94,13 +94,17 @@ impl Domains {
         Ok(pb::FetchDomainReply { result: Some(result) })
     }
 
-    /// Checks a domain in detail. With `mail`, also sends the result to its managers.
+    /// Checks a domain in detail. With `notify_managers`, also sends the result to its managers.
     ///
     /// # Errors
     /// There is no such domain, or the notification was not accepted.
-    pub async fn check(&self, name: &str, mail: bool) -> Result<pb::CheckDomainReply, String> {
+    pub async fn check(
+        &self,
+        name: &str,
+        notify_managers: bool,
+    ) -> Result<pb::CheckDomainReply, String> {
         let name = &*canonical(name);
-        let https = self.fetched(name);
+        let https = self.https_domain(name);
         let audit = match self.audit(name).await {
             Some(audit) => audit,
             None if https.is_some() => Audit::default(),
@@ -109,10 +113,12 @@ impl Domains {
             }
         };
 
-        let notification = Notification::of_report(name, &audit, https.as_deref()).filter(|_| mail);
-        let letter = match notification {
+        let notification =
+            Notification::of_report(name, &audit, https.as_deref()).filter(|_| notify_managers);
+        let message_id = match notification {
             Some(notification) => {
-                let id = self.post.send(&notification).await.map_err(|error| error.to_string())?;
+                let id =
+                    self.notifier.send(&notification).await.map_err(|error| error.to_string())?;
                 id.to_string()
             }
             None => String::new(),
@@ -127,7 +133,7 @@ impl Domains {
             warnings,
             incomplete: audit.incomplete,
             problem: https.and_then(|domain| domain.problem.clone()),
-            letter,
+            letter: message_id,
         })
     }
 
@@ -136,7 +142,7 @@ impl Domains {
     }
 
     /// Returns the settings and state of a domain, if its aliases are fetched from a web server.
-    fn fetched(&self, name: &str) -> Option<Arc<pb::HttpsDomain>> {
+    fn https_domain(&self, name: &str) -> Option<Arc<pb::HttpsDomain>> {
         self.registry.domains().into_iter().find(|domain| domain.domain == name)
     }
 
@@ -152,14 +158,14 @@ impl Domains {
         domain: &pb::HttpsDomain,
         may_shrink: bool,
     ) -> Result<FetchResult, DomainError> {
-        let began = self.now();
-        let started = self.clock.instant();
+        let began_at = self.now();
+        let start_instant = self.clock.instant();
         let outcome = self.fetch_and_publish(domain, may_shrink).await;
 
         metrics::counter!("ppsw_https_fetches_total", "result" => result_label(&outcome))
             .increment(1);
-        let took = self.clock.instant().saturating_duration_since(started);
-        metrics::histogram!("ppsw_https_fetch_seconds").record(took.as_secs_f64());
+        let elapsed = self.clock.instant().saturating_duration_since(start_instant);
+        metrics::histogram!("ppsw_https_fetch_seconds").record(elapsed.as_secs_f64());
 
         let outcome = outcome?;
         let name = &domain.domain;
@@ -176,7 +182,7 @@ impl Domains {
         let record = pb::RecordFetch {
             domain: name.clone(),
             setting: domain.setting,
-            began_ms: began.0,
+            began_ms: began_at.0,
             next_due_ms: schedule::next_fetch(name, self.now(), self.periods.fetch).0,
             result: Some(outcome.clone()),
         };
@@ -197,18 +203,19 @@ impl Domains {
             password: self.registry.password(domain)?,
             ca_pem: domain.ca_pem.clone(),
         };
-        let copy = self.live.find(name).await?;
-        let live_hash = copy.map(|copy| copy.hash);
+        let live_copy = self.live.find(name).await?;
+        let live_hash = live_copy.map(|live_copy| live_copy.hash);
 
         // A forced fetch is unconditional, so that the file is always reviewed again.
-        let known = if may_shrink { None } else { cache_validators(domain, live_hash) };
-        let (content, validators) = match self.fetcher.fetch(&source, known.as_ref()).await {
-            Ok(Fetched::NotModified) => return Ok(FetchResult::NotModified(true)),
-            Ok(Fetched::File { content, validators }) => (content, validators),
-            Err(error) => return Ok(FetchResult::Problem(review::unfetched(&error))),
-        };
+        let last_validators = if may_shrink { None } else { cache_validators(domain, live_hash) };
+        let (content, validators) =
+            match self.fetcher.fetch(&source, last_validators.as_ref()).await {
+                Ok(Fetched::NotModified) => return Ok(FetchResult::NotModified(true)),
+                Ok(Fetched::File { content, validators }) => (content, validators),
+                Err(error) => return Ok(FetchResult::Problem(review::fetch_problem(&error))),
+            };
 
-        let size = copy.map(|copy| copy.size);
+        let size = live_copy.map(|live_copy| live_copy.size);
         let review = ppsw_sys::blocking::run(move || review::review(&content, size, may_shrink));
         let reviewed = match review.await {
             Ok(reviewed) => reviewed,
@@ -253,9 +260,13 @@ fn cache_validators(domain: &pb::HttpsDomain, live_hash: Option<BlobHash>) -> Op
 }
 
 /// Describes a domain for operators, without its password and its CA file.
-fn domain_info(name: &str, tables: &Tables, fetched: &[Arc<pb::HttpsDomain>]) -> pb::DomainInfo {
+fn domain_info(
+    name: &str,
+    tables: &Tables,
+    https_domains: &[Arc<pb::HttpsDomain>],
+) -> pb::DomainInfo {
     let size = Size::live(tables, name);
-    let https = fetched.iter().find(|domain| domain.domain == name);
+    let https = https_domains.iter().find(|domain| domain.domain == name);
     let redacted = https.map(|domain| pb::HttpsDomain {
         sealed_password: Default::default(),
         ca_pem: String::new(),

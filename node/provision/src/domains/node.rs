@@ -28,7 +28,7 @@ use tokio::{sync::watch, time::timeout};
 use super::{
     Domains, Periods,
     notification::{Notification, Writer},
-    traits::{DomainError, LiveCopies, LiveCopy, Post, Registry},
+    traits::{DomainError, LiveCopies, LiveCopy, Notifier, Registry},
 };
 
 /// Parts of a node that the managed domains need.
@@ -53,17 +53,17 @@ impl Domains {
             total_timeout: settings.fetch_time,
             bytes_max: settings.size_max,
         };
-        let post = Mail {
-            own: OwnMail { spool: plane.spool(), log, clock: clock.clone() },
+        let notifier = MailNotifier {
+            own_mail: OwnMail { spool: plane.spool(), log, clock: clock.clone() },
             configuration: configuration.clone(),
             host_name,
         };
         describe_metrics();
         Self {
             registry: Arc::new(plane.clone()),
-            live: Arc::new(Active { plane, configuration }),
+            live: Arc::new(ActiveTables { plane, configuration }),
             fetcher: Arc::new(web.with_limits(fetch_limits)),
-            post: Arc::new(post),
+            notifier: Arc::new(notifier),
             dns,
             clock,
             periods: Periods { fetch: settings.period, report: settings.report_period },
@@ -93,9 +93,10 @@ impl Registry for Plane {
         // An operator's fetch can overlap with a periodic one. The record of the earlier fetch is
         // then refused, which is not an error.
         let mut states = self.watch_state();
-        let overtaken = states.wait_for(|state| has_later_fetch(state, &domain, setting, began_ms));
+        let later_fetch_recorded =
+            states.wait_for(|state| has_later_fetch(state, &domain, setting, began_ms));
         if matches!(error, PlaneError::Refused(_))
-            && timeout(STATE_TIMEOUT, overtaken).await.is_ok()
+            && timeout(STATE_TIMEOUT, later_fetch_recorded).await.is_ok()
         {
             return Ok(());
         }
@@ -116,13 +117,13 @@ fn has_later_fetch(state: &State, domain: &str, setting: u64, began_ms: u64) -> 
 }
 
 /// The active version of policy and tables, with the changes of single files made since.
-struct Active {
+struct ActiveTables {
     plane: Plane,
     configuration: watch::Receiver<Arc<Configuration>>,
 }
 
 #[async_trait]
-impl LiveCopies for Active {
+impl LiveCopies for ActiveTables {
     fn current(&self) -> Arc<Configuration> {
         self.configuration.borrow().clone()
     }
@@ -147,12 +148,12 @@ impl LiveCopies for Active {
         &self,
         domain: &str,
         table: String,
-        before: Option<BlobHash>,
+        expected_hash: Option<BlobHash>,
     ) -> Result<(), DomainError> {
         let content = NewContent {
             path: table_name(domain),
             content: Some(table.into()),
-            expected: before.map_or(Expected::Nothing, Expected::Content),
+            expected: expected_hash.map_or(Expected::Nothing, Expected::Content),
         };
         let new = NewContents {
             files: vec![content],
@@ -170,19 +171,19 @@ impl LiveCopies for Active {
 }
 
 /// Sends notifications.
-struct Mail {
-    own: OwnMail,
+struct MailNotifier {
+    own_mail: OwnMail,
     configuration: watch::Receiver<Arc<Configuration>>,
     host_name: String,
 }
 
 #[async_trait]
-impl Post for Mail {
+impl Notifier for MailNotifier {
     async fn send(&self, notification: &Notification) -> Result<MessageId, DomainError> {
         let configuration = self.configuration.borrow().clone();
         let options = configuration.options();
         let host_name = &self.host_name;
-        self.own
+        self.own_mail
             .send(|id, now| notification.to_message(&Writer { options, host_name, id, now }))
             .await
             .map_err(DomainError::NotSent)

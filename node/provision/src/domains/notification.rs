@@ -24,7 +24,7 @@ pub(crate) struct Notification {
     pub(crate) body: String,
 }
 
-/// Sender and time of a notification.
+/// The settings, message ID and time that turn a notification into a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Writer<'a> {
     pub(crate) options: &'a Options,
@@ -46,19 +46,20 @@ impl Notification {
         );
         body.push_str(&indented(&problem.text));
 
-        let live = match domain.succeeded_ms {
+        let last_success = match domain.succeeded_ms {
             0 => "No file has been fetched successfully yet.".to_owned(),
             succeeded => {
                 format!("The last successful fetch was on {}.", rfc5322_date(UnixMs(succeeded)))
             }
         };
-        let rest = format!("Mail is delivered with the aliases from before the problem. {live}");
-        let next = format!(
+        let consequence =
+            format!("Mail is delivered with the aliases from before the problem. {last_success}");
+        let outlook = format!(
             "The next fetch is on {}. You will get a daily reminder until the problem is fixed, and \
              immediate notice of any new problem. A corrected file becomes active without further notice.",
             rfc5322_date(UnixMs(domain.next_due_ms))
         );
-        let _ = write!(body, "\r\n{}\r\n{}", wrap(&rest, "", ""), wrap(&next, "", ""));
+        let _ = write!(body, "\r\n{}\r\n{}", wrap(&consequence, "", ""), wrap(&outlook, "", ""));
 
         Self {
             from: FROM,
@@ -111,9 +112,9 @@ impl Notification {
             body.push_str(&indented(&audit.incomplete.join("\n")));
         }
 
-        let why = "Mail is still delivered where possible. The managers of a domain whose aliases are fetched receive this report \
+        let footer = "Mail is still delivered where possible. The managers of a domain whose aliases are fetched receive this report \
                    once a month, if there are warnings.";
-        let _ = write!(body, "\r\n{}", wrap(why, "", ""));
+        let _ = write!(body, "\r\n{}", wrap(footer, "", ""));
         Some(Self {
             from: FROM,
             domain: name.to_owned(),

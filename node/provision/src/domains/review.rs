@@ -1,5 +1,7 @@
 //! Decides whether a fetched file may become the live copy. If not, explains the reason to its
 //! managers.
+//!
+//! The *live copy* is the table of aliases by which the domain's mail is routed.
 
 use ppsw_client::https::FetchError;
 use ppsw_control::limits::PROBLEM_BYTES_MAX;
@@ -63,15 +65,14 @@ fn drops_much(old: usize, new: usize) -> bool {
 }
 
 /// Describes a failed fetch for the managers.
-pub(crate) fn unfetched(error: &FetchError) -> pb::Problem {
+pub(crate) fn fetch_problem(error: &FetchError) -> pb::Problem {
     problem(error.kind(), &error.stable_description(), error.to_string())
 }
 
 /// Creates a problem, whose fingerprint tells a repeated failure from a new one. The fingerprint is
-/// made from `essence`, the part that stays the same. `text` is unsuitable for that, because it
-/// contains byte counts and server addresses.
-pub(crate) fn problem(kind: &str, essence: &str, text: String) -> pb::Problem {
-    let fingerprint = Sha256::digest(format!("{kind}\0{essence}"));
+/// made from `stable_part`, because `text` contains changing byte counts and server addresses.
+pub(crate) fn problem(kind: &str, stable_part: &str, text: String) -> pb::Problem {
+    let fingerprint = Sha256::digest(format!("{kind}\0{stable_part}"));
     pb::Problem {
         kind: kind.to_owned(),
         text,
@@ -82,7 +83,7 @@ pub(crate) fn problem(kind: &str, essence: &str, text: String) -> pb::Problem {
 
 fn unparsable(errors: &[LineError]) -> pb::Problem {
     let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
-    let essence = lines.join("\n");
+    let stable_part = lines.join("\n");
     let mut text = String::new();
     for (number, line) in lines.iter().enumerate() {
         // Leave room for the line that counts the omitted ones.
@@ -93,7 +94,7 @@ fn unparsable(errors: &[LineError]) -> pb::Problem {
         text.push_str(line);
         text.push('\n');
     }
-    problem("unparsable", &essence, text.trim_end().to_owned())
+    problem("unparsable", &stable_part, text.trim_end().to_owned())
 }
 
 #[cfg(test)]
@@ -135,7 +136,7 @@ mod tests {
 
     #[test]
     fn recurring_problem_has_the_same_fingerprint() {
-        let of = |error: FetchError| unfetched(&error).fingerprint;
+        let of = |error: FetchError| fetch_problem(&error).fingerprint;
         let status = |text: &str| of(FetchError::Status(text.to_owned()));
         assert_eq!(status("500 x"), status("500 x"));
         assert_ne!(status("500 x"), status("404 x"));

@@ -19,17 +19,17 @@ use super::{
     traits::DomainError,
 };
 
-/// Maximum number of fetches at the same time. Each holds a connection and a file of up to
-/// `size_max`.
-pub(crate) const FETCHES_CONCURRENT: usize = 8;
+/// Maximum number of fetches and notifications that run at the same time. Each fetch holds a
+/// connection and a whole file.
+pub(crate) const TASKS_MAX: usize = 8;
 
 /// How often the leader looks for work that is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pause before work is tried again that failed for an internal reason, such as a full spool.
-const NOTIFICATION_RETRY: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
-/// Work on one domain. Each kind runs at most once at the same time.
+/// A task for the domain with this name. Two equal tasks never run at the same time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
     Fetch(String),
@@ -66,7 +66,8 @@ impl Rounds {
     pub(crate) async fn run(mut self, domains: Domains) {
         let mut job = OnLeader::every(POLL_INTERVAL, || domains.registry.leads()).starting_now();
         loop {
-            // A former leader still has results to collect, and metrics to withdraw.
+            // The closure runs while another node leads, because a former leader still has results
+            // to collect, and metrics to withdraw.
             job.turn_or(|| self.poll(&domains)).await;
             self.poll(&domains);
         }
@@ -89,13 +90,13 @@ impl Rounds {
         }
 
         let now = domains.now();
-        let all = domains.registry.domains();
-        update_metrics(&all, now);
-        for domain in all {
+        let https_domains = domains.registry.domains();
+        update_metrics(&https_domains, now);
+        for domain in https_domains {
             let name = &domain.domain;
             if schedule::fetch_is_due(&domain, now, domains.periods.fetch)
-                && self.tasks.len() < FETCHES_CONCURRENT
-                && self.try_begin(Work::Fetch(name.clone()), domain.setting, now)
+                && self.tasks.len() < TASKS_MAX
+                && self.try_mark_running(Work::Fetch(name.clone()), domain.setting, now)
             {
                 let domains = domains.clone();
                 let domain = Arc::clone(&domain);
@@ -106,8 +107,8 @@ impl Rounds {
                 });
             }
             if let Some(due) = schedule::notification_due(&domain, now, domains.periods.report)
-                && self.tasks.len() < FETCHES_CONCURRENT
-                && self.try_begin(Work::Notification(name.clone()), domain.setting, now)
+                && self.tasks.len() < TASKS_MAX
+                && self.try_mark_running(Work::Notification(name.clone()), domain.setting, now)
             {
                 let domains = domains.clone();
                 self.tasks.spawn(async move {
@@ -128,7 +129,7 @@ impl Rounds {
     }
 
     /// Marks work as running. Returns false if it is paused, or is running already.
-    fn try_begin(&mut self, work: Work, setting: u64, now: UnixMs) -> bool {
+    fn try_mark_running(&mut self, work: Work, setting: u64, now: UnixMs) -> bool {
         if let Some(pause) = self.paused.get(&work)
             && pause.setting == setting
             && now < pause.until
@@ -143,7 +144,7 @@ impl Rounds {
         self.running.remove(&work);
         if let Err(error) = result {
             tracing::warn!(?work, why = error.to_string(), "failed; retrying soon");
-            self.paused.insert(work, Pause { setting, until: now.plus(NOTIFICATION_RETRY) });
+            self.paused.insert(work, Pause { setting, until: now.plus(RETRY_PAUSE) });
         }
     }
 }
@@ -166,7 +167,7 @@ async fn notify(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result
     };
 
     if let Some(notification) = notification {
-        let id = domains.post.send(&notification).await?;
+        let id = domains.notifier.send(&notification).await?;
         let about = if due == Due::Problem { "problem" } else { "report" };
         tracing::info!(domain = domain.domain, %id, about, "managers notified");
         metrics::counter!("ppsw_https_letters_total", "about" => about).increment(1);

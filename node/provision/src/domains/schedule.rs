@@ -44,6 +44,7 @@ pub(crate) fn notification_due(
     report_period: Duration,
 ) -> Option<Notification> {
     if let Some(problem) = &domain.problem {
+        // The `told_` fields describe the last notification about a problem.
         let is_new = domain.told_fingerprint != problem.fingerprint;
         let reminder_due = UnixMs(domain.told_ms).plus(PROBLEM_NOTIFICATION_PERIOD);
         if is_new || now >= reminder_due {

@@ -65,18 +65,18 @@ pub(crate) trait LiveCopies: Send + Sync + 'static {
     /// Returns the live copy of a domain, if there is one.
     async fn find(&self, domain: &str) -> Result<Option<LiveCopy>, DomainError>;
 
-    /// Makes a file the live copy on all nodes, if `before` is still the current one.
+    /// Makes a file the live copy on all nodes, if `expected_hash` still matches the current one.
     async fn publish(
         &self,
         domain: &str,
         table: String,
-        before: Option<BlobHash>,
+        expected_hash: Option<BlobHash>,
     ) -> Result<(), DomainError>;
 }
 
 /// Accepts notifications.
 #[async_trait]
-pub(crate) trait Post: Send + Sync + 'static {
+pub(crate) trait Notifier: Send + Sync + 'static {
     /// Sends a notification. Returns when it is in the spool of the cluster.
     async fn send(&self, notification: &Notification) -> Result<MessageId, DomainError>;
 }

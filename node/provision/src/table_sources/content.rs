@@ -22,7 +22,7 @@ pub(super) fn path(source: &TableSourceConfig) -> String {
 pub(super) fn from_output(
     source: &TableSourceConfig,
     output: &[u8],
-    running: &Configuration,
+    configuration: &Configuration,
 ) -> Result<(String, Skipped), OutputError> {
     let output = String::from_utf8_lossy(output);
     let (text, mut skipped) = match (&source.entries, &source.ldif_key) {
@@ -31,14 +31,15 @@ pub(super) fn from_output(
         (None, None) => (output.to_string(), Skipped::default()),
     };
 
-    let content = sift::usable(running, &path(source), &text, &mut skipped)?;
+    let content = sift::usable(configuration, &path(source), &text, &mut skipped)?;
     if rows(&content).next().is_some() {
         if skipped.count == 0 {
-            check_some_key_stays(source, &content, running)?;
+            check_some_key_stays(source, &content, configuration)?;
         }
         return Ok((content, skipped));
     }
 
+    // No row is left. That empties the table only if the command has really found nothing.
     if skipped.count > 0 {
         return Err(OutputError::NoUsableRows(skipped));
     }
@@ -60,14 +61,15 @@ fn rows(text: &str) -> impl Iterator<Item = &str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Refuses a shorter output that has none of the present keys, such as an error message. The limit
-/// for removals would not protect a small table from it.
+/// Refuses an output that has fewer rows than the active table and none of its keys, such as an
+/// error message. The cluster limits how much a change may remove, but that would not protect a
+/// small table.
 fn check_some_key_stays(
     source: &TableSourceConfig,
     content: &str,
-    running: &Configuration,
+    configuration: &Configuration,
 ) -> Result<(), OutputError> {
-    let tables = running.tables();
+    let tables = configuration.tables();
     let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
     let present = tables.entries(name).count();
     let mut keys = rows(content).map(|row| line::split(row).0);
@@ -104,8 +106,8 @@ mod tests {
         let settings = format!("table = '{table}'\ncommand = []\nevery = '1m'\n{settings}");
         let source: TableSourceConfig = toml::from_str(&settings).unwrap();
         let files = ACTIVE.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
-        let running = Configuration::from_files(&files.into()).unwrap();
-        let (content, skipped) = from_output(&source, output, &running)?;
+        let configuration = Configuration::from_files(&files.into()).unwrap();
+        let (content, skipped) = from_output(&source, output, &configuration)?;
         let tables = Tables::from_files(&[(path(&source), content.into_bytes())].into()).unwrap();
         let entries = tables.entries(table).map(|(key, value, _)| format!("{key}={value}"));
         let mut entries: Vec<String> = entries.collect();

@@ -47,17 +47,17 @@ pub(super) fn table(
     let mut skipped = Skipped::default();
     let mut has_entries = false;
     let mut has_keys = false;
-    for_each_entry(text, |name, attributes| {
-        has_entries |= name.is_some();
-        let name = name.unwrap_or_default();
-        let keys = values_of(attributes, key_attribute, name, &mut skipped)?;
+    for_each_entry(text, |dn, attributes| {
+        has_entries |= dn.is_some();
+        let dn = dn.unwrap_or_default();
+        let keys = values_of(attributes, key_attribute, dn, &mut skipped)?;
         let skipped_before = skipped.count;
         let values =
-            value_attribute.map(|wanted| usable_values(attributes, wanted, name, &mut skipped));
+            value_attribute.map(|wanted| usable_values(attributes, wanted, dn, &mut skipped));
         let has_lost_values = skipped.count > skipped_before;
         for key in keys {
             if !is_key(&key) {
-                skipped.add(name, "a short key without blanks, `:` or a leading `#`", &key);
+                skipped.add(dn, "a short key without blanks, `:` or a leading `#`", &key);
                 continue;
             }
             has_keys = true;
@@ -88,7 +88,7 @@ pub(super) fn table(
     }
 
     lines.sort_unstable();
-    Ok((distinct(lines).into_iter().map(|line| line + "\n").collect(), skipped))
+    Ok((dedup_ignoring_case(lines).into_iter().map(|line| line + "\n").collect(), skipped))
 }
 
 /// Lists the attributes that an answer contains, for the error about a missing one.
@@ -103,10 +103,10 @@ pub(super) fn attribute_names(text: &str) -> String {
     Vec::from_iter(names).join(", ")
 }
 
-/// Calls `each` with the distinguished name and the attributes of every entry.
+/// Calls `visit` with the distinguished name and the attributes of every entry.
 pub(super) fn for_each_entry(
     text: &str,
-    mut each: impl FnMut(Option<&str>, &[(&str, &str)]) -> Result<(), OutputError>,
+    mut visit: impl FnMut(Option<&str>, &[(&str, &str)]) -> Result<(), OutputError>,
 ) -> Result<(), OutputError> {
     let text = text.replace("\r\n", "\n");
     // A line that begins with a space continues the one before it.
@@ -118,7 +118,7 @@ pub(super) fn for_each_entry(
             return Err(OutputError::IncompleteSearch(result.to_owned()));
         }
         let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
-        each(name.map(|(_, name)| name.trim()), &attributes)?;
+        visit(name.map(|(_, name)| name.trim()), &attributes)?;
     }
     Ok(())
 }
@@ -140,7 +140,7 @@ pub(super) fn is_key(text: &str) -> bool {
 }
 
 /// Keeps the first of the texts that differ only in case.
-fn distinct(mut texts: Vec<String>) -> Vec<String> {
+fn dedup_ignoring_case(mut texts: Vec<String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     texts.retain(|text| seen.insert(text.to_lowercase()));
     texts
@@ -155,8 +155,8 @@ fn has_name(names: &[&str], wanted: &str) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(wanted))
 }
 
-/// Like [`values_of`], for an attribute that supplies no keys. If that is incomplete, only the keys
-/// of its own entry are affected.
+/// Returns the values of an attribute that supplies no keys. An error of [`values_of`] then affects
+/// only this entry, so it is noted in `skipped`, and no values are returned.
 pub(super) fn usable_values(
     attributes: &[(&str, &str)],
     wanted: &str,
@@ -205,7 +205,7 @@ pub(super) fn values_of(
         }
     }
 
-    if !ranges.is_empty() && !cover_everything(&ranges) {
+    if !ranges.is_empty() && !ranges_are_complete(&ranges) {
         let ranges = Vec::from_iter(ranges).join(" and ");
         return Err(OutputError::PartialRange {
             entry: entry.to_owned(),
@@ -213,7 +213,7 @@ pub(super) fn values_of(
             ranges,
         });
     }
-    Ok(distinct(values))
+    Ok(dedup_ignoring_case(values))
 }
 
 /// Turns `SMTP:a@example.org` into `a@example.org`. A value without a type stays as it is.
@@ -233,16 +233,16 @@ fn smtp_address(text: String, entry: &str, skipped: &mut Skipped) -> Option<Stri
 
 /// Whether ranges such as `0-1499` and `1500-*` leave out no value. Active Directory sends at most
 /// 1,500 values at a time.
-fn cover_everything(ranges: &BTreeSet<&str>) -> bool {
+fn ranges_are_complete(ranges: &BTreeSet<&str>) -> bool {
     let sorted: BTreeSet<(u64, u64)> = ranges.iter().copied().filter_map(parse_range).collect();
-    let mut next = 0;
+    let mut first_uncovered = 0;
     for (first, last) in sorted {
-        if first > next {
+        if first > first_uncovered {
             return false;
         }
-        next = next.max(last.saturating_add(1));
+        first_uncovered = first_uncovered.max(last.saturating_add(1));
     }
-    next == u64::MAX
+    first_uncovered == u64::MAX
 }
 
 /// Returns the first and the last index of a range. `*` becomes `u64::MAX`.

@@ -37,8 +37,8 @@ use crate::domains::{Notification, Writer};
 const REMINDER_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 /// How long a new cluster may need to find out that its nodes know all kinds of tables.
-const LEVEL_WAIT: Duration = Duration::from_secs(10);
-const LEVEL_POLL: Duration = Duration::from_millis(100);
+const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(10);
+const FEATURE_LEVEL_POLL: Duration = Duration::from_millis(100);
 
 /// Names the change in the cluster's audit trail.
 const AUDIT_ACTOR: &str = "table source";
@@ -48,6 +48,7 @@ pub struct Sources {
     pub sources: Vec<TableSourceConfig>,
     pub plane: Plane,
     pub configuration: watch::Receiver<Arc<Configuration>>,
+    /// Sends the messages that the node itself writes.
     pub own: OwnMail,
     pub flow: FlowRecords,
     pub clock: Arc<dyn Clock>,
@@ -56,7 +57,7 @@ pub struct Sources {
 
 /// A problem about which the postmaster is notified.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Trouble {
+enum ProblemKind {
     /// The table could not be updated at all.
     UpdateFailed,
     /// The table was updated without some rows.
@@ -67,21 +68,21 @@ enum Trouble {
 struct Wording {
     subject: &'static str,
     finding: &'static str,
-    result: &'static str,
+    consequence: &'static str,
 }
 
-impl Trouble {
+impl ProblemKind {
     const fn wording(self) -> Wording {
         match self {
             Self::UpdateFailed => Wording {
                 subject: "cannot be updated",
                 finding: "Its last output cannot be used",
-                result: "The table is unchanged.",
+                consequence: "The table is unchanged.",
             },
             Self::BadRows => Wording {
                 subject: "has bad rows",
                 finding: "Some rows of its last output cannot be used",
-                result: "The rest of the table is up to date. A key without a usable value keeps its last entry.",
+                consequence: "The rest of the table is up to date. A key without a usable value keeps its last entry.",
             },
         }
     }
@@ -97,19 +98,19 @@ impl Sources {
 
         // Wait for the cluster's feature level. Otherwise the first run in a new cluster could
         // fail, and the next may be an hour away.
-        let deadline = Instant::now() + LEVEL_WAIT;
+        let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
         while !self.plane.supports(PATTERNS_LEVEL) && Instant::now() < deadline {
-            sleep(LEVEL_POLL).await;
+            sleep(FEATURE_LEVEL_POLL).await;
         }
-        join_all(self.sources.iter().map(|source| self.follow_one(source))).await;
+        join_all(self.sources.iter().map(|source| self.keep_table_updated(source))).await;
         // Without any source, there is nothing to do.
         std::future::pending::<()>().await;
     }
 
-    /// Updates one table at its interval. While a kind of trouble lasts, the postmaster is notified
+    /// Updates one table at its interval. While a kind of problem lasts, the postmaster is notified
     /// of it once per [`REMINDER_INTERVAL`]. Never returns.
-    async fn follow_one(&self, source: &TableSourceConfig) {
-        let mut notified_at: HashMap<Trouble, UnixMs> = HashMap::new();
+    async fn keep_table_updated(&self, source: &TableSourceConfig) {
+        let mut notified_at: HashMap<ProblemKind, UnixMs> = HashMap::new();
         let mut job = OnLeader::every(source.every, || self.may_update()).starting_now();
         let table = &source.table;
         let failing = gauge!("ppsw_table_source_failing", "table" => table.clone());
@@ -122,9 +123,9 @@ impl Sources {
             .await;
             let result = self.update(source).await;
             failing.set(f64::from(u8::from(result.is_err())));
-            self.record(table, result.is_ok());
+            self.record_flow_status(table, result.is_ok());
 
-            let (trouble, why) = match result {
+            let (problem, why) = match result {
                 Ok(Skipped { count: 0, .. }) => {
                     notified_at.clear();
                     continue;
@@ -133,21 +134,21 @@ impl Sources {
                     let count = skipped.count;
                     let examples = skipped.examples.join("; ");
                     tracing::warn!(table, count, examples, "values of a table source are skipped");
-                    notified_at.remove(&Trouble::UpdateFailed);
-                    (Trouble::BadRows, skipped.explain(format!("Skipped: {count}")))
+                    notified_at.remove(&ProblemKind::UpdateFailed);
+                    (ProblemKind::BadRows, skipped.explain(format!("Skipped: {count}")))
                 }
                 Err(error) => {
                     let why = error.to_string();
                     tracing::warn!(table, why, "a table cannot be updated");
-                    (Trouble::UpdateFailed, why)
+                    (ProblemKind::UpdateFailed, why)
                 }
             };
 
             let now = self.clock.now();
-            if notified_at.get(&trouble).is_none_or(|last| now.since(*last) >= REMINDER_INTERVAL) {
-                match self.notify_postmaster(source, trouble, &why).await {
+            if notified_at.get(&problem).is_none_or(|last| now.since(*last) >= REMINDER_INTERVAL) {
+                match self.notify_postmaster(source, problem, &why).await {
                     Ok(()) => {
-                        notified_at.insert(trouble, now);
+                        notified_at.insert(problem, now);
                     }
                     Err(why) => tracing::warn!(why, "cannot notify the postmaster"),
                 }
@@ -162,7 +163,7 @@ impl Sources {
     }
 
     /// Records the result of an update for the monitoring of the mail flow.
-    fn record(&self, table: &str, has_succeeded: bool) {
+    fn record_flow_status(&self, table: &str, has_succeeded: bool) {
         let now = self.clock.now();
         if has_succeeded {
             self.flow.succeeded(pb::FlowStep::TableSource, table, now);
@@ -175,9 +176,9 @@ impl Sources {
     async fn update(&self, source: &TableSourceConfig) -> Result<Skipped, UpdateError> {
         let output = super::command::output(&source.command).await?;
         let settings = source.clone();
-        let running = self.configuration.borrow().clone();
+        let configuration = self.configuration.borrow().clone();
         let (text, skipped) =
-            blocking::run(move || content::from_output(&settings, &output, &running)).await?;
+            blocking::run(move || content::from_output(&settings, &output, &configuration)).await?;
 
         // The text is empty only with `allow_empty`, which overrides the limit on removals.
         let force = text.is_empty();
@@ -205,7 +206,7 @@ impl Sources {
     async fn notify_postmaster(
         &self,
         source: &TableSourceConfig,
-        trouble: Trouble,
+        problem: ProblemKind,
         why: &str,
     ) -> Result<(), String> {
         let configuration = self.configuration.borrow().clone();
@@ -215,15 +216,15 @@ impl Sources {
 
         let mut body =
             format!("The table {table} is printed by\r\n\r\n    {}\r\n\r\n", plain(&command));
-        let Wording { subject, finding, result } = trouble.wording();
+        let Wording { subject, finding, consequence } = problem.wording();
         let _ = write!(body, "{finding}:\r\n\r\n");
         for line in why.lines() {
             let _ = write!(body, "{}", wrap(&plain(line), "    ", "      "));
         }
-        let rest = format!(
-            "{result} You will get a daily reminder until the problem is fixed, and no further notice after that."
+        let footer = format!(
+            "{consequence} You will get a daily reminder until the problem is fixed, and no further notice after that."
         );
-        let _ = write!(body, "\r\n{}", wrap(&rest, "", ""));
+        let _ = write!(body, "\r\n{}", wrap(&footer, "", ""));
 
         let notification = Notification {
             from: "Mail tables",

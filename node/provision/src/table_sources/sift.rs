@@ -24,7 +24,7 @@ const CHECKS_MAX: usize = 50;
 struct Row<'a> {
     text: Cow<'a, str>,
     /// Whether the row was taken from the active table to stand in for an invalid one.
-    is_old: bool,
+    is_from_active_table: bool,
 }
 
 impl Row<'_> {
@@ -35,7 +35,7 @@ impl Row<'_> {
 
 /// The rows of a table while the invalid ones are being removed.
 struct Sieve<'a> {
-    running: &'a Configuration,
+    configuration: &'a Configuration,
     /// The name of the table.
     name: &'a str,
     rows: Vec<Row<'a>>,
@@ -47,7 +47,7 @@ struct Sieve<'a> {
 /// # Errors
 /// A fault cannot be traced to a single row, or too many rows are invalid.
 pub(super) fn usable(
-    running: &Configuration,
+    configuration: &Configuration,
     path: &str,
     text: &str,
     skipped: &mut Skipped,
@@ -60,27 +60,25 @@ pub(super) fn usable(
         return Ok(text.to_owned());
     };
 
-    let mut sieve = Sieve { running, name, rows: split_rows(text, path, kind), skipped };
-    sieve.keep_keys_without_values();
-    let garbled = sieve.rows.iter().enumerate().filter(|(_, row)| is_garbled(&row.text));
-    let why = "expected text in UTF-8 without control characters";
-    sieve.replace(&garbled.map(|(index, _)| (index, why.to_owned())).collect());
+    let mut sieve = Sieve { configuration, name, rows: split_rows(text, path, kind), skipped };
+    sieve.restore_skipped_keys();
+    sieve.replace_garbled_rows();
 
     for _ in 0..CHECKS_MAX {
         let content: String = sieve.rows.iter().flat_map(|row| [&*row.text, "\n"]).collect();
-        let faults = running.table_faults(path, content.as_bytes());
+        let faults = configuration.table_faults(path, content.as_bytes());
         if faults.is_empty() {
             return Ok(content);
         }
 
         let row_of_line = sieve.row_of_each_line();
-        let mut bad = BTreeMap::new();
+        let mut reasons_by_row = BTreeMap::new();
         for fault in faults {
             let row = fault.line.checked_sub(1).and_then(|line| row_of_line.get(line));
             let Some(row) = row else { return Err(OutputError::Table(fault)) };
-            bad.entry(*row).or_insert(fault.what);
+            reasons_by_row.entry(*row).or_insert(fault.what);
         }
-        sieve.replace(&bad);
+        sieve.replace_bad_rows(&reasons_by_row);
     }
     Err(OutputError::TooManyBadRows(std::mem::take(sieve.skipped)))
 }
@@ -100,7 +98,7 @@ fn split_rows<'a>(text: &'a str, path: &str, kind: Kind) -> Vec<Row<'a>> {
 
     let mut seen = HashSet::new();
     rows.retain(|row| seen.insert(row.clone()));
-    rows.into_iter().map(|text| Row { text, is_old: false }).collect()
+    rows.into_iter().map(|text| Row { text, is_from_active_table: false }).collect()
 }
 
 fn ends_with_comma(row: &str, kind: Kind) -> bool {
@@ -114,48 +112,57 @@ fn is_garbled(text: &str) -> bool {
 }
 
 impl<'a> Sieve<'a> {
-    /// Gives their old entries to the keys whose only values were skipped before.
-    fn keep_keys_without_values(&mut self) {
+    /// Copies entries from the active table for the keys that lost all their values while the
+    /// output of the command was parsed.
+    fn restore_skipped_keys(&mut self) {
         let mut missing = std::mem::take(&mut self.skipped.keys);
         for row in &self.rows {
             missing.remove(&*folded(row.key()));
         }
-        let old: Vec<Row<'a>> = missing.iter().filter_map(|key| self.old_row(key)).collect();
-        self.rows.extend(old);
+        let replacements: Vec<Row<'a>> =
+            missing.iter().filter_map(|key| self.active_row(key)).collect();
+        self.rows.extend(replacements);
     }
 
-    /// Removes the `bad` rows, which are given by index with their reasons. If a key has an old
-    /// entry, that replaces all its rows.
-    fn replace(&mut self, bad: &BTreeMap<usize, String>) {
-        let mut old = BTreeMap::new();
-        for (index, why) in bad {
+    fn replace_garbled_rows(&mut self) {
+        let garbled = self.rows.iter().enumerate().filter(|(_, row)| is_garbled(&row.text));
+        let why = "expected text in UTF-8 without control characters";
+        self.replace_bad_rows(&garbled.map(|(index, _)| (index, why.to_owned())).collect());
+    }
+
+    /// Removes the rows with the given indexes, and notes the reasons. If the key of such a row has
+    /// an entry in the active table, that entry replaces all rows of the key.
+    fn replace_bad_rows(&mut self, reasons_by_row: &BTreeMap<usize, String>) {
+        let mut replacements = BTreeMap::new();
+        for (index, why) in reasons_by_row {
             let row = &self.rows[*index];
             self.skipped.note(&format!("{:?}: {why}", row.key()));
             // An old entry may not suit the present policy either.
-            if !row.is_old
-                && let Some(entry) = self.old_row(row.key())
+            if !row.is_from_active_table
+                && let Some(entry) = self.active_row(row.key())
             {
-                old.insert(folded(row.key()).into_owned(), entry);
+                replacements.insert(folded(row.key()).into_owned(), entry);
             }
         }
 
         let rows = std::mem::take(&mut self.rows).into_iter().enumerate();
         let good = rows.filter(|(index, row)| {
-            !bad.contains_key(index) && !old.contains_key(&*folded(row.key()))
+            !reasons_by_row.contains_key(index) && !replacements.contains_key(&*folded(row.key()))
         });
         self.rows = good.map(|(_, row)| row).collect();
-        self.rows.extend(old.into_values());
+        self.rows.extend(replacements.into_values());
     }
 
     /// Returns the entry that a key has in the active table.
-    fn old_row(&self, key: &str) -> Option<Row<'a>> {
-        let value = self.running.tables().get(self.name, key)?;
+    fn active_row(&self, key: &str) -> Option<Row<'a>> {
+        let value = self.configuration.tables().get(self.name, key)?;
         // The invalid row may have been meant to withdraw a password, so `*` disables the old one.
         // Dropping the entry instead would make the user count as having left.
         let value = if self.name == "users/passwd" { "*" } else { value };
-        Some(Row { text: format!("{key} : {value}").into(), is_old: true })
+        Some(Row { text: format!("{key} : {value}").into(), is_from_active_table: true })
     }
 
+    /// Returns, for each line of the table, the index of the row that it belongs to.
     fn row_of_each_line(&self) -> Vec<usize> {
         let rows = self.rows.iter().enumerate();
         rows.flat_map(|(index, row)| row.text.split('\n').map(move |_| index)).collect()

@@ -35,24 +35,24 @@ impl<'a> DnsRecords<'a> {
         }
         // A command that fails or is stopped may have added the record nevertheless.
         self.published.push(record.clone());
-        self.run("present", &record).await
+        self.run_command("present", &record).await
     }
 
     /// Removes the records. Failures are only logged, because a leftover record does no harm.
     pub(super) async fn clean_up(self) {
-        let all = async {
+        let remove_all = async {
             for record in &self.published {
-                if let Err(error) = self.run("cleanup", record).await {
+                if let Err(error) = self.run_command("cleanup", record).await {
                     tracing::warn!(name = record.name, "cannot remove a TXT record: {error}");
                 }
             }
         };
-        if timeout(CLEANUP_TIME_MAX, all).await.is_err() {
+        if timeout(CLEANUP_TIME_MAX, remove_all).await.is_err() {
             tracing::warn!("acme_dns_command has not removed its TXT records in time");
         }
     }
 
-    async fn run(&self, action: &str, record: &Record) -> Result<(), AcmeError> {
+    async fn run_command(&self, action: &str, record: &Record) -> Result<(), AcmeError> {
         let mut words = self.command.ok_or(AcmeError::NoDnsCommand)?.to_vec();
         words.extend([action.to_owned(), record.name.clone(), record.value.clone()]);
         command::output(&words).await.map_err(AcmeError::DnsCommand)?;

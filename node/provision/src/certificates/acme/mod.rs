@@ -39,8 +39,9 @@ const ORDER_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(ORDER_TIME_MAX);
 
-/// How often an order is resumed. The library itself gives up after three refused nonces.
-const RESUMPTIONS_MAX: usize = 8;
+/// The number of retries after the CA has refused a request for an outdated nonce or order state.
+/// The library itself gives up after three refused nonces.
+const STALE_REQUEST_RETRIES_MAX: usize = 8;
 
 /// Longest common name (RFC 5280, appendix A).
 const COMMON_NAME_BYTES_MAX: usize = 64;
@@ -54,8 +55,8 @@ pub(crate) enum AcmeError {
         "the CA requires an external account, so repeat the order with --eab-id and --eab-key-file: {0}"
     )]
     NoBinding(Problem),
-    #[error("the CA could not validate {name}, {needed}: {problem}")]
-    NotValidated { name: String, needed: &'static str, problem: Box<Problem> },
+    #[error("the CA could not validate {name}, {requirement}: {problem}")]
+    NotValidated { name: String, requirement: &'static str, problem: Box<Problem> },
     #[error("the CA wants to validate {0:?}, which was not ordered")]
     OtherName(String),
     #[error(
@@ -142,7 +143,7 @@ impl OrderAttempt<'_> {
     /// Returns the stored order if the CA can still complete it, or else a new one.
     pub(super) async fn open(&self) -> Result<Order, AcmeError> {
         let opened = async {
-            for _ in 0..RESUMPTIONS_MAX {
+            for _ in 0..STALE_REQUEST_RETRIES_MAX {
                 match self.find_or_create().await {
                     Err(error) if error.is_stale_request() => {}
                     result => return result,
@@ -157,7 +158,7 @@ impl OrderAttempt<'_> {
     pub(super) async fn complete(&self, mut order: Order) -> Result<String, AcmeError> {
         let mut records = DnsRecords::new(self.dns_command);
         let completed = async {
-            for _ in 0..RESUMPTIONS_MAX {
+            for _ in 0..STALE_REQUEST_RETRIES_MAX {
                 match self.advance(&mut order, &mut records).await {
                     Err(error) if error.is_stale_request() => {}
                     result => return result,
@@ -170,6 +171,8 @@ impl OrderAttempt<'_> {
         chain.map_err(|_| AcmeError::Timeout)?
     }
 
+    /// Signs in, and tries in turn the stored order, a new order that names the certificate which
+    /// it replaces, and a plain new order.
     async fn find_or_create(&self) -> Result<Order, AcmeError> {
         let ca_pem = self.settings.ca_pem.clone();
         let transport = Transport { web: Arc::clone(&self.web), ca_pem, registration: None };
@@ -265,7 +268,7 @@ impl OrderAttempt<'_> {
     /// Returns the error of the first failed challenge, because the order does not say which it
     /// was.
     async fn check_challenges(&self, order: &mut Order) -> Result<(), AcmeError> {
-        let needed = if self.settings.dns_challenge {
+        let requirement = if self.settings.dns_challenge {
             "whose TXT record must be on all name servers when acme_dns_command ends"
         } else {
             "whose port 80 must lead to a node"
@@ -277,14 +280,19 @@ impl OrderAttempt<'_> {
                 state.challenges.iter().find_map(|challenge| challenge.error.clone())
             {
                 let name = state.identifier().to_string();
-                return Err(AcmeError::NotValidated { name, needed, problem: Box::new(problem) });
+                return Err(AcmeError::NotValidated {
+                    name,
+                    requirement,
+                    problem: Box::new(problem),
+                });
             }
         }
         Ok(())
     }
 }
 
-/// Returns `None` after a lasting error, which a plain new order may avoid.
+/// Turns a permanent error into `None`, so that the caller falls back to a new order. A temporary
+/// error is passed on.
 fn unless_refused(result: Result<Order, Error>) -> Result<Option<Order>, AcmeError> {
     match result.map_err(AcmeError::from) {
         Err(error) if !error.is_temporary() => {
@@ -307,7 +315,7 @@ fn signing_request(names: &[String], key: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Finds the account of the stored key, or creates it. The search comes first, because many CAs
-/// accept a binding only once.
+/// accept an external account binding (the proof of a customer's account) only once.
 async fn sign_in(
     mut transport: Transport,
     settings: &pb::AcmeSettings,
@@ -322,7 +330,10 @@ async fn sign_in(
         Err(Error::Api(problem)) if has_type(&problem, "accountDoesNotExist") => {}
         // Some CAs want the binding even for the search. Registering again finds the account too.
         Err(Error::Api(problem)) if has_type(&problem, "externalAccountRequired") => {}
-        found => return Ok(found?.0),
+        lookup => {
+            let (account, _credentials) = lookup?;
+            return Ok(account);
+        }
     }
 
     transport.registration = Some(Arc::new(Registration::new(settings, &der, &acme.binding_key)?));

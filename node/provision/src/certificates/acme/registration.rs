@@ -41,10 +41,11 @@ impl Registration {
         let header = BASE64URL_NOPAD.decode(request["protected"].as_str()?.as_bytes()).ok()?;
         let header: Value = serde_json::from_slice(&header).ok()?;
         // All other requests name the account instead of the key.
-        header.get("jwk").map(|jwk| self.request(&header, jwk))
+        header.get("jwk").map(|jwk| self.new_account_request(&header, jwk))
     }
 
-    fn request(&self, header: &Value, jwk: &Value) -> Result<Value, Error> {
+    /// Builds the signed request from the library's protected `header` and the public key `jwk`.
+    fn new_account_request(&self, header: &Value, jwk: &Value) -> Result<Value, Error> {
         let pb::AcmeSettings { contact, binding_id, .. } = &self.settings;
         let mut account = json!({ "termsOfServiceAgreed": true });
         if !contact.is_empty() {
@@ -53,14 +54,16 @@ impl Registration {
         if !binding_id.is_empty() {
             let header = json!({ "alg": "HS256", "kid": binding_id, "url": header["url"] });
             account["externalAccountBinding"] =
-                signed(&header, jwk, |text| Some(hmac::sign(&self.binding_key, text)))?;
+                json_web_signature(&header, jwk, |text| Some(hmac::sign(&self.binding_key, text)))?;
         }
-        signed(header, &account, |text| self.account_key.sign(&SystemRandom::new(), text).ok())
+        json_web_signature(header, &account, |text| {
+            self.account_key.sign(&SystemRandom::new(), text).ok()
+        })
     }
 }
 
 /// Builds a JSON Web Signature in the flattened serialization (RFC 7515 §7.2.2).
-fn signed<S: AsRef<[u8]>>(
+fn json_web_signature<S: AsRef<[u8]>>(
     header: &Value,
     payload: &Value,
     sign: impl FnOnce(&[u8]) -> Option<S>,

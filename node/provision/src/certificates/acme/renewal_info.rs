@@ -16,7 +16,7 @@ use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
 
 use super::{
     AcmeError,
-    transport::{checked_url, content, retry_after},
+    transport::{checked_url, json_or_error, retry_after},
 };
 
 #[derive(Debug, PartialEq, Eq)]
@@ -37,19 +37,20 @@ pub(super) fn identifier(issued: &pb::IssuedCertificate) -> Option<CertificateId
     Some(CertificateIdentifier::new(authority.0.into(), fields.raw_serial().into()))
 }
 
-/// Returns `None` if the CA offers no renewal information.
+/// Fetches the renewal window of `issued`. Returns `None` if the CA offers none, or if the
+/// certificate cannot be identified.
 pub(crate) async fn renewal_info(
     web: &dyn Call,
     settings: &pb::AcmeSettings,
     issued: &pb::IssuedCertificate,
 ) -> Result<Option<RenewalInfo>, AcmeError> {
     let Some(id) = identifier(issued) else { return Ok(None) };
-    let directory = content(&get(web, &settings.directory, &settings.ca_pem).await?)?;
+    let directory = json_or_error(&get(web, &settings.directory, &settings.ca_pem).await?)?;
     let Some(base) = directory["renewalInfo"].as_str() else { return Ok(None) };
 
     let url = format!("{}/{id}", base.trim_end_matches('/'));
     let response = get(web, &url, &settings.ca_pem).await?;
-    let info = content(&response)?;
+    let info = json_or_error(&response)?;
     let window_ms = parse_window(&info["suggestedWindow"])
         .ok_or(Error::Str("a suggested window that starts before it ends"))?;
     Ok(Some(RenewalInfo { window_ms, retry_after: retry_after(&response) }))

@@ -34,6 +34,7 @@ pub(super) struct Busy {
     pub(super) retry_after: Option<Duration>,
 }
 
+/// The HTTP client that `instant-acme` (called "the library" below) is given.
 #[derive(Clone)]
 pub(super) struct Transport {
     pub(super) web: Arc<dyn Call>,
@@ -63,19 +64,15 @@ impl Transport {
         {
             body = replacement?.to_string().into();
         }
-        let fields: &[_] =
+        let headers: &[_] =
             if body.is_empty() { &[] } else { &[(header::CONTENT_TYPE, "application/jose+json")] };
 
         let mut retries = 0;
         loop {
             let method = head.method.clone();
-            let sent = self.web.call(method, &url, fields, body.clone(), &self.ca_pem);
+            let sent = self.web.call(method, &url, headers, body.clone(), &self.ca_pem);
             let response = sent.await.map_err(|error| Error::Other(error.into()))?;
-            let pause = match response.status() {
-                StatusCode::SERVICE_UNAVAILABLE => Some(retry_after(&response).unwrap_or_default()),
-                StatusCode::TOO_MANY_REQUESTS => retry_after(&response),
-                _ => None,
-            };
+            let pause = pause_before_retry(&response);
             let Some(pause) = pause.filter(|pause| *pause <= PAUSE_MAX && retries < RETRIES_MAX)
             else {
                 return checked_response(&head.method, response).await;
@@ -87,6 +84,15 @@ impl Transport {
     }
 }
 
+/// Returns how long to wait before repeating a request, or `None` if it is not to be repeated.
+fn pause_before_retry(response: &Response<Vec<u8>>) -> Option<Duration> {
+    match response.status() {
+        StatusCode::SERVICE_UNAVAILABLE => Some(retry_after(response).unwrap_or_default()),
+        StatusCode::TOO_MANY_REQUESTS => retry_after(response),
+        _ => None,
+    }
+}
+
 /// Parses a URL. The library panics if that of the directory or of nonces is not a [`Uri`].
 pub(super) fn checked_url(text: &str) -> Result<Url, Error> {
     let url = Url::parse(text).ok().filter(|_| text.parse::<Uri>().is_ok());
@@ -94,7 +100,7 @@ pub(super) fn checked_url(text: &str) -> Result<Url, Error> {
 }
 
 /// Returns the JSON in a response, or the error that it reports.
-pub(super) fn content(response: &Response<Vec<u8>>) -> Result<Value, Error> {
+pub(super) fn json_or_error(response: &Response<Vec<u8>>) -> Result<Value, Error> {
     let status = response.status();
     let content: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     if status.is_success() {
@@ -115,7 +121,7 @@ async fn checked_response(
     mut response: Response<Vec<u8>>,
 ) -> Result<BytesResponse, Error> {
     let mut pause = retry_after(&response).unwrap_or_default().min(PAUSE_MAX);
-    match content(&response) {
+    match json_or_error(&response) {
         Ok(content) => {
             // The library takes a nonce only with this status, which RFC 8555 merely recommends.
             *response.status_mut() = StatusCode::OK;
@@ -125,7 +131,8 @@ async fn checked_response(
             }
             // The library would not wait after the request that finalizes an order.
             if content["status"] == "processing" && content["finalize"].is_string() {
-                sleep(std::mem::take(&mut pause)).await;
+                sleep(pause).await;
+                pause = Duration::ZERO;
             }
         }
         // The library needs the nonce in this response.

@@ -35,7 +35,7 @@ use super::super::{
     notification::Notification,
     round::Rounds,
     schedule,
-    traits::{DomainError, LiveCopies, LiveCopy, Post, Registry},
+    traits::{DomainError, LiveCopies, LiveCopy, Notifier, Registry},
 };
 use crate::domains::tests::loaded_with;
 
@@ -177,7 +177,7 @@ impl LiveCopies for Copies {
 }
 
 #[async_trait]
-impl Post for Notifications {
+impl Notifier for Notifications {
     async fn send(&self, notification: &Notification) -> Result<MessageId, DomainError> {
         if self.failing.load(Ordering::SeqCst) {
             return Err(DomainError::NotSent("no space".to_owned()));
@@ -214,7 +214,7 @@ impl World {
             registry: registry.clone(),
             live: copies.clone(),
             fetcher: web.clone(),
-            post: notifications.clone(),
+            notifier: notifications.clone(),
             dns: Arc::new(dns()),
             clock: clock.clone(),
             periods: Periods { fetch: HOUR, report: limits::REPORT_PERIOD },
@@ -520,7 +520,7 @@ async fn concurrent_fetches_are_limited() {
         rounds.poll(&world.domains);
         tokio::task::yield_now().await;
     }
-    assert_eq!(world.web.asked.lock().unwrap().len(), super::super::round::FETCHES_CONCURRENT);
+    assert_eq!(world.web.asked.lock().unwrap().len(), super::super::round::TASKS_MAX);
     gate.add_permits(1_000);
     for _ in 0..10 {
         world.poll(&mut rounds).await;
