@@ -173,7 +173,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     run::prepare_process();
     if let Command::ExplodeList { smtp } = args.command {
-        return explode(smtp);
+        return run_explode_list(smtp);
     }
 
     match run_command(args.command) {
@@ -239,6 +239,7 @@ fn run_command(command: Command) -> Result<(), Failure> {
     }
 }
 
+/// Runs `ppswd rejoin`. [`for_owner`] gives the files that it writes to the node's user.
 async fn rejoin(path: &Path) -> Result<(), Failure> {
     let config = read_config(path)?;
     let node = for_owner(&config.data, run::rejoin(&config)).await?;
@@ -255,27 +256,28 @@ async fn recover(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
 
 /// Runs `explode-list`. The transport copies its output into a bounce, and derives the result of the
 /// delivery from its exit code.
-fn explode(smtp: Option<SocketAddr>) -> ExitCode {
+fn run_explode_list(smtp: Option<SocketAddr>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return ExitCode::from(EX_TEMPFAIL) };
     let posting = match Posting::from_environment() {
         Ok(posting) => posting,
-        Err(ended) => return report_result(&ended),
+        Err(outcome) => return report_result(&outcome),
     };
 
     let posting = Posting { smtp: smtp.or(posting.smtp), ..posting };
     let Ok(input) = explode::standard_input() else { return ExitCode::from(EX_TEMPFAIL) };
-    let ended = runtime.block_on(posting.resubmit(input));
+    let outcome = runtime.block_on(posting.resubmit(input));
     // Do not wait for the thread that reads standard input.
     runtime.shutdown_background();
-    report_result(&ended)
+    report_result(&outcome)
 }
 
-fn report_result(ended: &explode::Ended) -> ExitCode {
-    if !ended.text.is_empty() {
-        let _ = writeln!(std::io::stdout(), "{}", ended.text);
+/// Prints the text of an `explode-list` run, and returns its exit code.
+fn report_result(outcome: &explode::Ended) -> ExitCode {
+    if !outcome.text.is_empty() {
+        let _ = writeln!(std::io::stdout(), "{}", outcome.text);
     }
-    ExitCode::from(ended.code)
+    ExitCode::from(outcome.code)
 }
 
 fn comma_separated(numbers: &[impl ToString]) -> String {
@@ -344,6 +346,7 @@ fn list_programs(path: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Runs `ppswd check`: prints all errors and warnings, and fails if there are any errors.
 fn check(path: &Path) -> Result<(), Failure> {
     let config = read_config(path)?;
     let problems = futures::executor::block_on(Configuration::problems(&config.config));
@@ -357,9 +360,9 @@ fn check(path: &Path) -> Result<(), Failure> {
 
     let certificates =
         Certificates::load(&config.certificates).inspect_err(|errors| eprintln!("{errors}")).ok();
-    let obstacles = run::obstacles(&config, path);
+    let systemd_obstacles = run::obstacles(&config, path);
     let warnings = run::service_warnings(&config, path, certificates.as_ref());
-    for warning in obstacles.iter().chain(&warnings) {
+    for warning in systemd_obstacles.iter().chain(&warnings) {
         eprintln!("warning: {warning}");
     }
 
@@ -371,7 +374,7 @@ fn check(path: &Path) -> Result<(), Failure> {
     }
     run::check_https(&config).map_err(|error| format!("{}: {error}", path.display()))?;
 
-    if obstacles.is_empty() {
+    if systemd_obstacles.is_empty() {
         println!("{}: good", path.display());
     } else {
         println!("{}: valid, but this machine is not ready for it", path.display());

@@ -6,6 +6,8 @@
 //! [`Certificates`] can be reloaded while sessions run. Each handshake takes an [`Acceptor`] from
 //! it. Most acceptors share the rustls configuration of their name. A client that is asked for a
 //! certificate gets one of its own, whose verifier records what the client shows.
+//!
+//! A *personality* is the host name and the rules with which the server meets a client.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,7 +37,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::{
     client_certificate::{Authorities, RecordingVerifier, Usage},
-    validity::{Validity, missing},
+    validity::{Validity, describe_missing},
 };
 
 /// File with the CAs that may sign certificates of clients.
@@ -100,7 +102,7 @@ struct Store {
     overridden_files: BTreeMap<String, Identity>,
     keys: SniKeys,
     /// The CAs that verify the certificates of clients.
-    clients: Option<Authorities>,
+    client_cas: Option<Authorities>,
     /// The validity periods of those CAs, for the status report.
     client_ca_validities: Vec<Validity>,
     dir: PathBuf,
@@ -115,15 +117,16 @@ type SniKeys = Arc<RwLock<BTreeMap<String, Arc<SingleCertAndKey>>>>;
 /// own is shown.
 #[derive(Debug)]
 struct SniResolver {
-    identity: Arc<SingleCertAndKey>,
+    default_key: Arc<SingleCertAndKey>,
     keys: SniKeys,
 }
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let keys = self.keys.read_locked();
-        let asked = hello.server_name().and_then(|name| keys.get(&name.to_ascii_lowercase()));
-        asked.unwrap_or(&self.identity).resolve(hello)
+        let requested_key =
+            hello.server_name().and_then(|name| keys.get(&name.to_ascii_lowercase()));
+        requested_key.unwrap_or(&self.default_key).resolve(hello)
     }
 }
 
@@ -196,13 +199,13 @@ impl Certificates {
     /// Loads every `NAME.pem` (chain, leaf first) in `dir` that has a `NAME.key`, and the CAs of
     /// clients in `clients.pem`, if it exists. A missing `dir` counts as empty.
     pub fn load(dir: &Path) -> Result<Self, TlsErrors> {
-        let all = Self::default();
-        let errors = all.load_directory(dir);
+        let certificates = Self::default();
+        let errors = certificates.load_directory(dir);
         if !errors.is_empty() {
             return Err(TlsErrors { dir: dir.to_owned(), errors });
         }
-        all.store.write_locked().dir = dir.to_owned();
-        Ok(all)
+        certificates.store.write_locked().dir = dir.to_owned();
+        Ok(certificates)
     }
 
     /// Adds all usable certificates in `dir`, and returns the errors of the others.
@@ -216,7 +219,11 @@ impl Certificates {
         let mut errors = Vec::new();
         for entry in entries {
             match entry {
-                Ok(entry) => errors.extend(self.load_file(&entry.path()).err()),
+                Ok(entry) => {
+                    if let Err(error) = self.load_file(&entry.path()) {
+                        errors.push(error);
+                    }
+                }
                 Err(source) => errors.push(TlsError::Directory { dir: dir.to_owned(), source }),
             }
         }
@@ -226,7 +233,7 @@ impl Certificates {
     /// Loads the CAs for clients, or a chain with its key. Any other file is ignored.
     fn load_file(&self, chain_file: &Path) -> Result<(), TlsError> {
         if chain_file.file_name().is_some_and(|name| name == CLIENTS_FILE) {
-            let cas = certificates_in(chain_file)?;
+            let cas = read_certificates(chain_file)?;
             return self.trust_clients(cas).map_err(|error| TlsError::Clients {
                 file: chain_file.to_owned(),
                 what: error.to_string(),
@@ -242,7 +249,7 @@ impl Certificates {
             return Ok(());
         }
 
-        let chain = certificates_in(chain_file)?;
+        let chain = read_certificates(chain_file)?;
         let key = PrivateKeyDer::from_pem_file(&key_file)
             .map_err(|source| TlsError::Pem { file: key_file.clone(), source })?;
         self.add(name, chain, key)
@@ -271,39 +278,40 @@ impl Certificates {
         self.store.write_locked().share(shared);
     }
 
-    /// Describes the certificates, with what is wrong. `needed` are the names where users log in,
-    /// which they can do only with TLS.
+    /// Describes the certificates and their problems. Each of `login_names` needs a certificate,
+    /// because users can log in only with TLS.
     #[must_use]
-    pub fn report(&self, needed: &BTreeSet<String>, now: UnixMs) -> Vec<CertificateInfo> {
+    pub fn report(&self, login_names: &BTreeSet<String>, now: UnixMs) -> Vec<CertificateInfo> {
         let store = self.store.read_locked();
         let mut report = Vec::new();
         if let Some(why) = &store.reload_error {
             let problem = format!("{why}. The old ones are in use, and the next start would fail");
-            report.push(missing("", problem));
+            report.push(describe_missing("", problem));
         }
 
         for (name, identity) in &store.by_name {
             // Shared certificates are reported by the cluster.
             if !store.shared.contains_key(name) {
-                report.push(identity.validity.of_server(name, now));
+                report.push(identity.validity.describe_server(name, now));
             }
         }
 
         let dir = store.dir.display();
-        for name in needed {
+        for name in login_names {
             if !store.by_name.contains_key(&name.to_ascii_lowercase()) {
                 let problem = format!(
                     "nobody can log in at {name}: {dir} has no {name}.pem with its {name}.key, so there is no TLS"
                 );
-                report.push(missing(name, problem));
+                report.push(describe_missing(name, problem));
             }
         }
 
-        report.extend(store.client_ca_validities.iter().map(Validity::of_clients));
+        report.extend(store.client_ca_validities.iter().map(Validity::describe_client_ca));
         report
     }
 
-    /// Describes the missing certificates among those that transports present.
+    /// Describes which of `names` have no certificate. These are the client certificates that
+    /// outgoing transports present to other servers.
     pub fn report_presented(&self, names: &BTreeSet<String>) -> Vec<CertificateInfo> {
         let mut report = Vec::new();
         for name in names.iter().filter(|name| !self.has(name)) {
@@ -311,7 +319,7 @@ impl Certificates {
                 "the mail of transports with tls-certificate=\"{name}\" waits, because there is no such \
                  certificate: add it with `ppswctl certificates order` or `set`"
             );
-            report.push(missing(name, problem));
+            report.push(describe_missing(name, problem));
         }
         report
     }
@@ -349,17 +357,17 @@ impl Certificates {
         for ca in cas {
             roots.add(ca)?;
         }
-        let clients = Authorities::new(roots)?;
+        let client_cas = Authorities::new(roots)?;
 
         let mut store = self.store.write_locked();
-        store.clients = Some(clients);
+        store.client_cas = Some(client_cas);
         store.client_ca_validities = client_ca_validities;
         Ok(())
     }
 
     /// Whether clients can be asked for certificates, because there is a CA to verify them.
     pub fn know_clients(&self) -> bool {
-        self.store.read_locked().clients.is_some()
+        self.store.read_locked().client_cas.is_some()
     }
 
     /// Returns the chain that each name shows.
@@ -383,7 +391,8 @@ impl Certificates {
         self.acceptor(name, None).map(|acceptor| acceptor.tls())
     }
 
-    /// Returns the acceptor for a web server with all names. Clients must ask for one.
+    /// Returns the acceptor for a web server that serves all names. The configuration of any name
+    /// will do, because each one chooses the certificate by SNI.
     pub fn web_by_name(&self) -> Option<TlsAcceptor> {
         let store = self.store.read_locked();
         store
@@ -398,10 +407,10 @@ impl Certificates {
     pub(super) fn acceptor(&self, name: &str, client_usage: Option<Usage>) -> Option<Acceptor> {
         let store = self.store.read_locked();
         let identity = store.by_name.get(&name.to_ascii_lowercase())?;
-        if let Some(clients) = &store.clients
+        if let Some(client_cas) = &store.client_cas
             && let Some(usage) = client_usage
         {
-            let verifier = Arc::new(RecordingVerifier::new(clients.clone(), usage));
+            let verifier = Arc::new(RecordingVerifier::new(client_cas.clone(), usage));
             // This key has already worked without a verifier, and a verifier cannot make it fail.
             if let Ok(mut config) =
                 server_config(&identity.key, &store.keys, Some(Arc::clone(&verifier) as _))
@@ -450,15 +459,19 @@ fn server_config(
         // A request for a certificate confuses mail programs.
         None => builder.with_no_client_auth(),
     };
-    let resolver = SniResolver { identity: Arc::clone(key), keys: Arc::clone(keys) };
+    let resolver = SniResolver { default_key: Arc::clone(key), keys: Arc::clone(keys) };
     Ok(builder.with_cert_resolver(Arc::new(resolver)))
 }
 
-fn certificates_in(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all = CertificateDer::pem_file_iter(file)
+fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates = CertificateDer::pem_file_iter(file)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|source| TlsError::Pem { file: file.to_owned(), source })?;
-    if all.is_empty() { Err(TlsError::Empty { file: file.to_owned() }) } else { Ok(all) }
+    if certificates.is_empty() {
+        Err(TlsError::Empty { file: file.to_owned() })
+    } else {
+        Ok(certificates)
+    }
 }
 
 #[cfg(test)]
@@ -473,16 +486,19 @@ mod tests {
         write(&file("Smtp.example.org.pem"), &made.cert.pem());
         write(&file("Smtp.example.org.key"), &made.signing_key.serialize_pem());
         write(&file("lonely.pem"), &made.cert.pem());
-        let all = Certificates::load(dir.path()).unwrap();
-        assert!(all.has("smtp.EXAMPLE.org"));
-        assert!(!all.has("lonely"));
+        let certificates = Certificates::load(dir.path()).unwrap();
+        assert!(certificates.has("smtp.EXAMPLE.org"));
+        assert!(!certificates.has("lonely"));
         let none = Certificates::load(&file("nowhere")).unwrap();
         assert!(none.store.read().unwrap().by_name.is_empty());
-        let needed = ["smtp.example.org", "lonely"].map(str::to_owned).into();
-        let told: Vec<String> =
-            all.report(&needed, UnixMs(0)).into_iter().map(|info| info.problem).collect();
-        assert!(told[0].contains("not valid yet"), "{told:?}");
-        assert!(told[1].contains("lonely.pem with its lonely.key"), "{told:?}");
+        let login_names = ["smtp.example.org", "lonely"].map(str::to_owned).into();
+        let problems: Vec<String> = certificates
+            .report(&login_names, UnixMs(0))
+            .into_iter()
+            .map(|info| info.problem)
+            .collect();
+        assert!(problems[0].contains("not valid yet"), "{problems:?}");
+        assert!(problems[1].contains("lonely.pem with its lonely.key"), "{problems:?}");
         // All errors are reported.
         write(&file("lonely.key"), "rubbish");
         let other = rcgen::generate_simple_self_signed(["x.example".to_owned()]).unwrap();
@@ -490,26 +506,30 @@ mod tests {
         let wrong = Certificates::load(dir.path()).unwrap_err().to_string();
         assert!(wrong.contains("lonely.key: "), "{wrong}");
         assert!(wrong.contains("Smtp.example.org.key is not the key of"), "{wrong}");
-        assert!(all.reload(dir.path()).is_err() && all.has("smtp.example.org"));
-        assert!(all.report(&needed, UnixMs(0))[0].problem.contains("the next start would fail"));
+        assert!(certificates.reload(dir.path()).is_err() && certificates.has("smtp.example.org"));
+        assert!(
+            certificates.report(&login_names, UnixMs(0))[0]
+                .problem
+                .contains("the next start would fail")
+        );
     }
 
     #[test]
     fn clients_get_the_certificate_of_the_name_that_they_ask_for() {
-        let all = Certificates::default();
+        let certificates = Certificates::default();
         let mut identity = BTreeMap::new();
         for name in ["mx.example", "other.example"] {
             let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
             let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
             identity.insert(name, made.cert.der().clone());
-            all.add(name, vec![made.cert.into()], key).unwrap();
+            certificates.add(name, vec![made.cert.into()], key).unwrap();
         }
         for (asked, shown) in [
             ("mx.example", "mx.example"),
             ("Other.example", "other.example"),
             ("x.example", "mx.example"),
         ] {
-            let server = all.acceptor("mx.example", None).unwrap().config;
+            let server = certificates.acceptor("mx.example", None).unwrap().config;
             let mut server = ServerConnection::new(server).unwrap();
             let client = ppsw_client::tls::unverified_config();
             let name = asked.to_owned().try_into().unwrap();
@@ -537,33 +557,33 @@ mod tests {
             write(&dir.path().join(format!("{name}.key")), &made.signing_key.serialize_pem());
         };
         renew("a.example");
-        let all = Certificates::load(dir.path()).unwrap();
-        let shared = all.clone();
+        let certificates = Certificates::load(dir.path()).unwrap();
+        let shared = certificates.clone();
         let config = || shared.acceptor("a.example", Some(Usage::Client)).unwrap().config;
         let before = config();
         renew("a.example");
         renew("b.example");
         assert!(Arc::ptr_eq(&before, &config()), "nobody has asked for it yet");
-        all.reload(dir.path()).unwrap();
+        certificates.reload(dir.path()).unwrap();
         let after = config();
         assert!(!Arc::ptr_eq(&before, &after) && shared.has("b.example"));
         write(&dir.path().join("a.example.key"), "rubbish");
-        assert!(all.reload(dir.path()).is_err());
+        assert!(certificates.reload(dir.path()).is_err());
         assert!(Arc::ptr_eq(&after, &config()));
         // The same holds for the CAs of clients.
         renew("a.example");
         let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
         write(&dir.path().join("clients.pem"), &ca.cert.pem());
         assert!(!shared.know_clients());
-        all.reload(dir.path()).unwrap();
+        certificates.reload(dir.path()).unwrap();
         assert!(shared.know_clients() && !shared.has("clients"));
         for bad in ["", "-----BEGIN CERTIFICATE-----\nMAAA\n-----END CERTIFICATE-----\n"] {
             write(&dir.path().join("clients.pem"), bad);
-            let error = all.reload(dir.path()).unwrap_err().to_string();
+            let error = certificates.reload(dir.path()).unwrap_err().to_string();
             assert!(error.contains("clients.pem") && shared.know_clients(), "{error}");
         }
         std::fs::remove_file(dir.path().join("clients.pem")).unwrap();
-        all.reload(dir.path()).unwrap();
+        certificates.reload(dir.path()).unwrap();
         assert!(!shared.know_clients());
     }
 

@@ -29,8 +29,8 @@ pub(crate) const DATA_BLOCK_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time without content after which a session frees its buffers.
 const DATA_PAUSE: Duration = Duration::from_secs(1);
 
-/// Largest buffer that is reserved for a read while content arrives, after reads have filled
-/// smaller ones. A buffer that grows has up to twice as much room, and a read fills it.
+/// The most room that is reserved for one read of content. A read may still return up to twice as
+/// much, because the buffer can grow by more than was reserved.
 pub(crate) const SESSION_READ_BYTES_MAX: usize = 64 * 1024;
 
 /// Time for a client to read a reply. RFC 5321 §4.5.3.2 has no value for servers, so this is the
@@ -41,7 +41,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// still send meanwhile.
 const CLOSE_LINGER: Duration = Duration::from_secs(2);
 
-/// See [`CLOSE_LINGER`].
+/// The most input that is read and discarded during [`CLOSE_LINGER`].
 const CLOSE_LINGER_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Time for a TLS handshake: some round trips, even with a slow phone.
@@ -130,7 +130,8 @@ impl Wire {
         self.revoked = revoked;
     }
 
-    /// Whether the client has sent something too early.
+    /// Whether unhandled input waits in the buffer or the socket. Before a reply is sent, this
+    /// means that the client has not waited for it.
     pub(super) fn has_early_input(&self) -> bool {
         !self.input.is_empty() || self.stream.has_input()
     }
@@ -144,7 +145,7 @@ impl Wire {
 
     /// Sends what is in the buffer.
     pub(super) async fn flush(&mut self) -> Result<(), Lost> {
-        let all = async {
+        let write_all = async {
             while !self.output.is_empty() {
                 if self.stream.write_buf(&mut self.output).await? == 0 {
                     return Err(io::Error::from(io::ErrorKind::WriteZero));
@@ -152,18 +153,18 @@ impl Wire {
             }
             self.stream.flush().await
         };
-        timeout(REPLY_TIMEOUT, all).await.map_err(|_| Lost::TimedOut)??;
+        timeout(REPLY_TIMEOUT, write_all).await.map_err(|_| Lost::TimedOut)??;
         if self.output.capacity() > SESSION_REPLY_BYTES_MAX {
             self.output = BytesMut::new();
         }
         Ok(())
     }
 
-    /// Reads the next line. It must arrive completely within [`COMMAND_TIMEOUT`]. Cancelling this
-    /// loses nothing.
+    /// Reads the next line, which must end with CRLF if `strict` is set. It must arrive completely
+    /// within [`COMMAND_TIMEOUT`]. Cancelling this loses nothing.
     pub(super) async fn line(&mut self, strict: bool) -> Result<Line, Lost> {
         let revoked = self.revoked.clone();
-        let whole = async {
+        let read_line = async {
             loop {
                 if let Some(line) = self.lines.next(&mut self.input, strict) {
                     return Ok(line);
@@ -172,7 +173,7 @@ impl Wire {
                 self.fill(SESSION_READ_BYTES_MIN).await?;
             }
         };
-        unless_revoked(revoked, timeout(COMMAND_TIMEOUT, whole))
+        unless_revoked(revoked, timeout(COMMAND_TIMEOUT, read_line))
             .await?
             .map_err(|_| Lost::TimedOut)?
     }
@@ -183,29 +184,30 @@ impl Wire {
     pub(super) async fn content(&mut self, on_pause: impl FnOnce()) -> Result<&[u8], Lost> {
         if self.input.is_empty() {
             self.flush().await?;
-            let bytes = self.read_size;
-            if bytes > SESSION_READ_BYTES_FIRST {
+            let read_size = self.read_size;
+            if read_size > SESSION_READ_BYTES_FIRST {
                 // Usually more of a long message is already waiting: let other sessions go first.
                 tokio::task::yield_now().await;
             }
 
-            let mut filled =
-                unless_revoked(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(bytes))).await?;
-            if filled.is_err() {
+            let mut timed_read =
+                unless_revoked(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(read_size)))
+                    .await?;
+            if timed_read.is_err() {
                 // The client has paused, so wait for the rest of the time with small buffers.
                 self.shrink();
                 on_pause();
-                let left = DATA_BLOCK_TIMEOUT.saturating_sub(DATA_PAUSE);
-                filled = unless_revoked(
+                let time_left = DATA_BLOCK_TIMEOUT.saturating_sub(DATA_PAUSE);
+                timed_read = unless_revoked(
                     self.revoked.clone(),
-                    timeout(left, self.fill(SESSION_READ_BYTES_MIN)),
+                    timeout(time_left, self.fill(SESSION_READ_BYTES_MIN)),
                 )
                 .await?;
             }
-            filled.map_err(|_| Lost::TimedOut)??;
+            timed_read.map_err(|_| Lost::TimedOut)??;
 
-            if self.input.len() >= bytes {
-                self.read_size = (2 * bytes).min(SESSION_READ_BYTES_MAX);
+            if self.input.len() >= read_size {
+                self.read_size = (2 * read_size).min(SESSION_READ_BYTES_MAX);
             }
         }
         Ok(&self.input)
@@ -264,7 +266,7 @@ impl Wire {
     /// makes the kernel reset the connection, and the client would not see our last reply.
     pub(super) async fn close(&mut self) {
         self.input = BytesMut::new();
-        let leave = async {
+        let linger = async {
             self.stream.shutdown().await?;
             let mut left = CLOSE_LINGER_BYTES_MAX;
             while left > 0 {
@@ -278,7 +280,7 @@ impl Wire {
             Ok::<_, io::Error>(())
         };
         // A failure means that the client has gone, which is all we wait for.
-        let _ = timeout(CLOSE_LINGER, leave).await;
+        let _ = timeout(CLOSE_LINGER, linger).await;
     }
 
     /// Reads once, after making room for at least `bytes` in the input buffer.

@@ -27,9 +27,10 @@ pub(super) struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    /// Call this before the files are loaded, so that no change is missed.
+    /// Takes a snapshot of `dir`. Call this before the files are loaded, so that no change is
+    /// missed.
     pub(super) fn note(dir: &Path) -> Self {
-        Self { dir: dir.to_owned(), stamps: stamps(dir) }
+        Self { dir: dir.to_owned(), stamps: read_stamps(dir) }
     }
 
     /// Waits until the files have changed and then stayed the same for one interval. Otherwise
@@ -39,35 +40,38 @@ impl CertificateFiles {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let dir = self.dir.clone();
-            let found = ppsw_sys::blocking::run(move || stamps(&dir)).await;
-            if self.is_renewed_in(&found) && previous.as_ref() == Some(&found) {
+            let current = ppsw_sys::blocking::run(move || read_stamps(&dir)).await;
+            if self.is_renewed_in(&current) && previous.as_ref() == Some(&current) {
                 return;
             }
-            previous = Some(found);
+            previous = Some(current);
         }
     }
 
     /// Whether files have changed and none is gone. A file may be missing by accident, which
     /// must not turn TLS off, so a removal takes effect only with SIGHUP.
-    fn is_renewed_in(&self, found: &Stamps) -> bool {
-        *found != self.stamps && self.stamps.keys().all(|path| found.contains_key(path))
+    fn is_renewed_in(&self, current: &Stamps) -> bool {
+        *current != self.stamps && self.stamps.keys().all(|path| current.contains_key(path))
     }
 }
 
 /// Returns the stamps of all certificates and keys. Errors are ignored, because loading the files
 /// reports them.
-fn stamps(dir: &Path) -> Stamps {
+fn read_stamps(dir: &Path) -> Stamps {
     let mut stamps = Stamps::new();
     let Ok(entries) = dir.read_dir() else { return stamps };
     for entry in entries.flatten() {
         let path = entry.path();
-        if path.extension().is_none_or(|it| it != "pem" && it != "key") {
+        if path.extension().is_none_or(|extension| extension != "pem" && extension != "key") {
             continue;
         }
         // This follows links, because Kubernetes and certbot replace only their targets.
-        let Ok(file) = path.metadata() else { continue };
-        let stamp =
-            Stamp { inode: file.ino(), seconds: file.ctime(), nanoseconds: file.ctime_nsec() };
+        let Ok(metadata) = path.metadata() else { continue };
+        let stamp = Stamp {
+            inode: metadata.ino(),
+            seconds: metadata.ctime(),
+            nanoseconds: metadata.ctime_nsec(),
+        };
         stamps.insert(path, stamp);
     }
     stamps
@@ -85,8 +89,8 @@ mod tests {
         files::write(&dir.path().join("a.key"), b"").unwrap();
         let noted = CertificateFiles::note(dir.path());
         files::write(&dir.path().join("a.pem"), b"").unwrap();
-        assert!(noted.is_renewed_in(&stamps(dir.path())));
+        assert!(noted.is_renewed_in(&read_stamps(dir.path())));
         files::remove(&dir.path().join("a.key")).unwrap();
-        assert!(!noted.is_renewed_in(&stamps(dir.path())));
+        assert!(!noted.is_renewed_in(&read_stamps(dir.path())));
     }
 }

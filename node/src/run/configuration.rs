@@ -36,6 +36,7 @@ pub(super) async fn configured(
         tracing::warn!("{warning}");
     }
 
+    // Wait until the control plane knows whether a pushed version applies to this node.
     loop {
         let runs_version = tokio::select! {
             runs_version = plane.settled() => runs_version,
@@ -58,8 +59,8 @@ pub(super) async fn configured(
         }
     }
 
-    let configuration = load(config).await?;
-    live.run_own(configuration);
+    let configuration = load_own_directory(config).await?;
+    live.activate_own_directory(configuration);
     live.watch().ok_or_else(|| "no policy is loaded".into())
 }
 
@@ -71,9 +72,9 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
         );
         return;
     }
-    match load(config).await {
+    match load_own_directory(config).await {
         Ok(configuration) => {
-            live.run_own(configuration);
+            live.activate_own_directory(configuration);
             tracing::info!("configuration reloaded");
         }
         Err(error) => {
@@ -82,7 +83,7 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
     }
 }
 
-async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
+async fn load_own_directory(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     let directory = config.config.clone();
     match ppsw_sys::blocking::run(move || Configuration::load(&directory)).await {
         Ok(configuration) => Ok(configuration),
@@ -138,26 +139,30 @@ pub fn service_warnings(
         }
     };
 
-    let mut names = BTreeSet::new();
+    let mut login_names = BTreeSet::new();
     if let Some(configuration) = configuration {
         let reasons = Listeners::of(config).unconfigured(&configuration).reasons;
         warnings.extend(reasons.iter().map(|why| format!("the node will not be ready: {why}")));
         warnings.extend(machine::program_warnings(config, &configuration, path));
-        names = configuration.submission_names();
+        login_names = configuration.submission_names();
     }
     if let Some(certificates) = certificates {
-        warnings.extend(certificate_warnings(certificates, &names));
+        warnings.extend(certificate_warnings(certificates, &login_names));
     }
     warnings
 }
 
-/// Returns warnings about the certificates that mail clients see. Users log in at `names`.
-fn certificate_warnings(certificates: &Certificates, names: &BTreeSet<String>) -> Vec<String> {
+/// Returns warnings about the certificates that mail clients see. Users log in at
+/// `login_names`.
+fn certificate_warnings(
+    certificates: &Certificates,
+    login_names: &BTreeSet<String>,
+) -> Vec<String> {
     let now = SystemClock.now();
-    let found = certificates.report(&BTreeSet::new(), now);
-    let problems = found.iter().filter_map(|info| expiry::warning(info, now));
+    let report = certificates.report(&BTreeSet::new(), now);
+    let problems = report.iter().filter_map(|info| expiry::warning(info, now));
     // Only a running node knows the certificates of the cluster.
-    let missing = names.iter().filter(|name| !certificates.has(name)).map(|name| {
+    let missing = login_names.iter().filter(|name| !certificates.has(name)).map(|name| {
         format!(
             "nobody can log in at {name} unless `ppswctl certificates list` shows that name, \
              because this node has no {name}.pem with its {name}.key"
@@ -182,6 +187,7 @@ pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: 
 /// The configuration that is active now.
 pub(super) struct CurrentRules {
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
+    /// The grace period after a push, if any, in which new refusals are only temporary.
     pub(super) grace: CurrentGrace,
 }
 

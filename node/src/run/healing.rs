@@ -26,29 +26,32 @@ use super::hooks::{Hooks, Services};
 
 #[async_trait]
 impl HealingHooks for Hooks {
+    /// Tests the resolver and the filters, and records the failures in the mail flow monitor.
+    /// Returns the results for comparison with the peers, so a node without peers returns none.
     async fn check_services(&self, scanners: &[String], has_peers: bool) -> Vec<pb::SelfCheck> {
         let Some(Services { front, dns, .. }) = self.services.get() else {
             return Vec::new();
         };
         let Some(running) = self.live.running() else { return Vec::new() };
         let domain = &running.options().qualify_domain;
-        let names = async {
+        let check_resolver = async {
             if has_peers {
                 return dns.check(domain).await;
             }
             dns.check_alone(domain).await;
             Vec::new()
         };
-        let (names, scans) = tokio::join!(names, check_filters(front, &running, scanners));
+        let (resolver_checks, filter_checks) =
+            tokio::join!(check_resolver, check_filters(front, &running, scanners));
 
         // The resolver has no name, so an empty one stands for it.
-        let failed = if dns.is_broken() { vec![String::new()] } else { Vec::new() };
-        front.activity.flow.tested(FlowStep::Resolver, &failed, front.clock.now());
+        let failed_resolvers = if dns.is_broken() { vec![String::new()] } else { Vec::new() };
+        front.activity.flow.tested(FlowStep::Resolver, &failed_resolvers, front.clock.now());
         if !running.options().has_login_server() {
             // Without a login server, no successful login would ever clear earlier failures.
             front.activity.flow.tested(FlowStep::Login, &[], front.clock.now());
         }
-        if has_peers { [names, scans].concat() } else { Vec::new() }
+        if has_peers { [resolver_checks, filter_checks].concat() } else { Vec::new() }
     }
 
     fn faults(&self) -> Vec<pb::NodeFault> {
@@ -58,20 +61,25 @@ impl HealingHooks for Hooks {
         faults
     }
 
+    /// Returns the mail servers that take this node's mail only from the addresses of peers.
     fn detours(&self) -> Vec<pb::Detour> {
-        self.services.get().map(|it| it.deliverer.detours()).unwrap_or_default()
+        self.services.get().map(|services| services.deliverer.detours()).unwrap_or_default()
     }
 
     async fn resolve(&self, request: pb::ResolveRequest) -> Option<Bytes> {
         self.services.get()?.dns.answer_peer(&request).await
     }
 
+    /// Connects to a mail server for a peer. Returns the stream and the HELO name that goes with
+    /// its source address.
     async fn connect(
         &self,
         egress: &pb::Egress,
         to: SocketAddr,
     ) -> io::Result<(TcpStream, String)> {
         let Services { front, sources, dialer, .. } = self.started().map_err(io::Error::other)?;
+        // A sandboxed node must not connect to the outside. An address that is not *shared* would
+        // mean a different server here than at the peer.
         if dialer.is_confined() || !is_shared(to) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
@@ -90,12 +98,13 @@ impl HealingHooks for Hooks {
 async fn check_filters(
     front: &FrontEnd,
     policy: &Configuration,
-    suspected: &[String],
+    suspected_by_peers: &[String],
 ) -> Vec<pb::SelfCheck> {
-    let facts = facts(&front.host_name);
+    let facts = test_message_facts(&front.host_name);
     let mut filters = policy.used_filters();
-    filters
-        .retain(|_, filter| suspected.contains(&filter.name) || front.filters.has_failed(filter));
+    filters.retain(|_, filter| {
+        suspected_by_peers.contains(&filter.name) || front.filters.has_failed(filter)
+    });
     let mut tests = Vec::new();
     for filter in filters.values() {
         tests.push(timeout(SELF_CHECK_TIMEOUT, front.filters.works(filter, &facts)));
@@ -138,16 +147,16 @@ fn describe(filter: &Filter) -> String {
 }
 
 /// Describes a message from this machine to its postmaster.
-fn facts(host_name: &str) -> Facts {
-    let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+fn test_message_facts(host_name: &str) -> Facts {
+    let localhost = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     Facts {
         host_name: host_name.to_owned(),
         service_name: host_name.to_owned(),
         id: "health-check".to_owned(),
-        client: here,
+        client: localhost,
         client_name: None,
         helo: host_name.to_owned(),
-        server: here,
+        server: localhost,
         user: None,
         tls: None,
         certificate: None,

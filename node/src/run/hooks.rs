@@ -54,6 +54,7 @@ pub(super) struct Services {
     pub(super) deliverer: Deliverer,
     pub(super) dns: Arc<Resolver>,
     pub(super) dialer: Arc<dyn Dialer>,
+    /// The source addresses for outgoing connections.
     pub(super) sources: Sources,
     pub(super) log: MailLog,
     pub(super) explainer: Explainer,
@@ -73,11 +74,15 @@ pub(super) struct Hooks {
     pub(super) services: OnceLock<Services>,
     /// Messages that are suspected of having crashed a node.
     pub(super) suspects: Suspects,
+    /// The senders whose return paths carry BATV tags.
     pub(super) tagged: BatvSenders,
+    /// The tickets that identify messages which are at a content filter.
     pub(super) tickets: Tickets,
     pub(super) tls_sessions: TlsSessions,
     pub(super) received_reports: ReceivedReports,
+    /// The running policy and tables.
     pub(super) live: Live,
+    /// The grace period after a policy push, if any, in which new refusals are only temporary.
     pub(super) grace: CurrentGrace,
     pub(super) lists: Lists,
     pub(super) tracer: Tracer,
@@ -127,10 +132,11 @@ impl Hooks {
     ) -> Result<(&Explainer, Arc<Configuration>), HookError> {
         let explainer = &self.started()?.explainer;
         let Some(files) = files else { return Ok((explainer, explainer.running())) };
-        let configuration = self.live.configuration(files).await.map_err(|error| match error {
-            CompileError::Wrong(lines) => Invalid(lines.join("\n")),
-            CompileError::Unread(why) => Refused(why),
-        })?;
+        let configuration =
+            self.live.compile_configuration(files).await.map_err(|error| match error {
+                CompileError::Wrong(lines) => Invalid(lines.join("\n")),
+                CompileError::Unread(why) => Refused(why),
+            })?;
         configuration.set_return_paths(self.live.return_paths());
         Ok((explainer, configuration))
     }
@@ -145,48 +151,54 @@ impl DrainHooks for Hooks {
     }
 
     fn open_transactions(&self) -> usize {
-        self.services.get().map_or(0, |it| it.front.activity.open_transactions())
+        self.services.get().map_or(0, |services| services.front.activity.open_transactions())
     }
 
     fn attempts_in_flight(&self, partition: PartitionId) -> usize {
-        self.services.get().map_or(0, |it| it.deliverer.attempts_in_flight(partition))
+        self.services.get().map_or(0, |services| services.deliverer.attempts_in_flight(partition))
     }
 
     fn attempts_before_handover(&self, partition: PartitionId) -> usize {
-        self.services.get().map_or(0, |it| it.deliverer.attempts_before_handover(partition))
+        self.services
+            .get()
+            .map_or(0, |services| services.deliverer.attempts_before_handover(partition))
     }
 
+    /// Returns the deliveries that have sent their final dot and await the reply. `only` restricts
+    /// the result to one message.
     fn unanswered(&self, only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
-        self.services.get().map(|it| it.deliverer.unanswered(only)).unwrap_or_default()
+        self.services.get().map(|services| services.deliverer.unanswered(only)).unwrap_or_default()
     }
 }
 
 impl StatusHooks for Hooks {
     fn shedding(&self) -> Option<pb::Shedding> {
-        self.services.get().and_then(|it| it.front.shedding())
+        self.services.get().and_then(|services| services.front.shedding())
     }
 
     fn traffic(&self) -> Vec<pb::TrafficSample> {
-        self.services.get().map(|it| it.traffic.samples()).unwrap_or_default()
+        self.services.get().map(|services| services.traffic.samples()).unwrap_or_default()
     }
 
     fn traffic_in(&self, period: pb::traffic_request::Period) -> pb::TrafficReply {
-        let hours = self.services.get().map(|it| &it.traffic.hours);
+        let hours = self.services.get().map(|services| &services.traffic.hours);
         hours.map(|hours| hours.summary(period, SystemClock.now())).unwrap_or_default()
     }
 
     fn traffic_hours(&self) -> Hours {
-        let hours = self.services.get().map(|it| &it.traffic.hours);
+        let hours = self.services.get().map(|services| &services.traffic.hours);
         hours.map(|hours| hours.last_week(SystemClock.now())).unwrap_or_default()
     }
 
     fn flow_steps(&self, waiting: &ByStep) -> Vec<pb::StepReport> {
-        let flow = self.services.get().map(|it| &it.front.activity.flow);
+        let flow = self.services.get().map(|services| &services.front.activity.flow);
         flow.map(|flow| flow.report(waiting, SystemClock.now())).unwrap_or_default()
     }
 
     fn time_zone(&self) -> TimeZone {
-        self.live.running().map_or(TimeZone::UTC, |it| it.options().organisation.zone.clone())
+        self.live
+            .running()
+            .map_or(TimeZone::UTC, |running| running.options().organisation.zone.clone())
     }
 
     fn unconfigured(&self) -> Unconfigured {
@@ -204,7 +216,7 @@ impl StatusHooks for Hooks {
     fn slowed(&self) -> Vec<pb::SlowedDestination> {
         self.services
             .get()
-            .map(|it| it.deliverer.destinations().slowed_destinations())
+            .map(|services| services.deliverer.destinations().slowed_destinations())
             .unwrap_or_default()
     }
 
@@ -216,13 +228,13 @@ impl StatusHooks for Hooks {
         let Some(Services { front, .. }) = self.services.get() else { return Vec::new() };
         let Some(running) = self.live.running() else { return Vec::new() };
 
-        let mut needed = running.submission_names();
+        let mut login_names = running.submission_names();
         if !has_logins(&running) {
-            needed.clear();
+            login_names.clear();
         }
-        let mut all = front.certificates.report(&needed, SystemClock.now());
-        all.extend(front.certificates.report_presented(&running.client_certificate_names()));
-        all
+        let mut report = front.certificates.report(&login_names, SystemClock.now());
+        report.extend(front.certificates.report_presented(&running.client_certificate_names()));
+        report
     }
 
     fn busy_senders(&self) -> pb::BusySenders {
@@ -235,8 +247,12 @@ impl StatusHooks for Hooks {
 
 #[async_trait]
 impl SharedStateHooks for Hooks {
+    /// Lends a part of this node's allowance under cluster-wide rate limits to another node.
     fn lend(&self, shares: &[pb::RateShare]) -> pb::BorrowReply {
-        let reply = self.services.get().map(|it| rates::lend(&it.front.eval_context.rates, shares));
+        let reply = self
+            .services
+            .get()
+            .map(|services| rates::lend(&services.front.eval_context.rates, shares));
         reply.unwrap_or_default()
     }
 
@@ -276,7 +292,7 @@ impl QueueHooks for Hooks {
         {
             return Some(message.envelope.received.plus(limit));
         }
-        self.services.get().and_then(|it| it.deliverer.expiry(message))
+        self.services.get().and_then(|services| services.deliverer.expiry(message))
     }
 
     fn scheduler_state(&self, partition: PartitionId, message: MessageId) -> pb::SchedulerState {
@@ -287,7 +303,8 @@ impl QueueHooks for Hooks {
     }
 
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
-        let queues = self.services.get().map(|it| Arc::clone(it.deliverer.destinations()));
+        let queues =
+            self.services.get().map(|services| Arc::clone(services.deliverer.destinations()));
         Box::new(move |message| queues.as_ref()?.why_waiting(message))
     }
 
@@ -296,10 +313,10 @@ impl QueueHooks for Hooks {
         partition: Partition,
         message: MessageId,
         recipients: &[u32],
-        wanted: &QueueAction,
+        action: &QueueAction,
     ) -> Result<(), String> {
         let Services { deliverer, .. } = self.services.get().ok_or_else(|| Starting.to_string())?;
-        deliverer.operate(&partition, message, recipients, wanted).await
+        deliverer.operate(&partition, message, recipients, action).await
     }
 
     fn imported(&self, message: MessageId, import: &Import) {
@@ -315,14 +332,15 @@ impl QueueHooks for Hooks {
         }
     }
 
+    /// Lists or clears the hints that deliveries, callouts and the flow monitor keep about `name`.
     fn destination(&self, name: &str, action: DestinationAction) -> Vec<pb::Remembered> {
         let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
         let Some(services) = self.services.get() else { return Vec::new() };
-        let mut found = services.deliverer.list_or_clear_hints(name, action);
-        found.extend(services.callouts.list_or_clear_hints(name, action));
+        let mut hints = services.deliverer.list_or_clear_hints(name, action);
+        hints.extend(services.callouts.list_or_clear_hints(name, action));
         let flow = &services.front.activity.flow;
-        found.extend(flow.bouncing(name, action == DestinationAction::Forget, SystemClock.now()));
-        found
+        hints.extend(flow.bouncing(name, action == DestinationAction::Forget, SystemClock.now()));
+        hints
     }
 
     async fn run_program(
@@ -339,6 +357,7 @@ impl QueueHooks for Hooks {
 
 #[async_trait]
 impl ConfigurationHooks for Hooks {
+    /// Describes the stored records whose owner is ambiguous.
     async fn unclear_records(&self) -> Vec<String> {
         let Some(running) = self.live.running() else { return Vec::new() };
         ppsw_manage::abridged(blocking::drive(async move { running.unclear_records() }).await)
@@ -370,6 +389,7 @@ impl ConfigurationHooks for Hooks {
         self.live.compiled()
     }
 
+    /// Estimates how the `new` configuration would change the fate of queued and recent mail.
     async fn assess(
         &self,
         new: Arc<dyn Compiled>,
@@ -388,6 +408,7 @@ impl ConfigurationHooks for Hooks {
         Ok(impact.await)
     }
 
+    /// Begins a grace period. `baseline` is the configuration from before the push.
     fn begin_grace(&self, suspension: Suspension, baseline: Option<Arc<dyn Compiled>>) {
         self.grace.begin(suspension, baseline.as_deref().and_then(live::configuration_of));
     }
@@ -437,6 +458,7 @@ impl ConfigurationHooks for Hooks {
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
+    /// Describes this node's addresses and certificates, as other mail servers see them.
     fn appearance(&self) -> Result<pb::NodeAppearance, HookError> {
         Ok(self.started()?.dns_checker.appearance())
     }

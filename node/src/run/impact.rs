@@ -4,8 +4,9 @@
 //! queue, and one from recent arrivals in the mail log. Those that would be refused or routed
 //! differently are counted.
 //!
-//! During the grace period of an earlier push, the samples are also compared with the version
-//! before that push, the *baseline*. This shows whether the new version undoes its effects.
+//! A push may be followed by a *grace period*, in which its new refusals are only temporary. During
+//! that time, the samples are also compared with the version before that push, the *baseline*.
+//! This shows whether the new version undoes its effects.
 
 use std::{
     net::SocketAddr,
@@ -33,10 +34,10 @@ use serde::Deserialize;
 const SAMPLE_TIME: Duration = Duration::from_millis(200);
 
 /// Recipients in each sample.
-const SAMPLE_MAX: u64 = 5_000;
+const SAMPLE_RECIPIENTS_MAX: u64 = 5_000;
 
 /// Recipients of one message in a sample, so that a mailing list does not fill it.
-const PER_MESSAGE_MAX: usize = 100;
+const RECIPIENTS_PER_MESSAGE_MAX: usize = 100;
 
 /// The end of the mail log that is read, across rotations: some thousands of messages.
 const LOG_BYTES: usize = 4 << 20;
@@ -47,7 +48,7 @@ const LOG_TIME: Duration = Duration::from_millis(500);
 /// Mail that is older than a day is not recent.
 const RECENT_MS: u64 = 24 * 3_600_000;
 
-/// Refused recipients that a node names.
+/// The most refused recipients that a node reports as examples.
 const EXAMPLES_MAX: usize = 3;
 
 /// The fields of an event in the mail log on which rules can depend.
@@ -97,6 +98,7 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
+    /// Returns how the later version in `comparison` treats this recipient differently, if it does.
     async fn difference(&self, comparison: &Comparison) -> Option<Difference> {
         if let Some(envelope) = &self.envelope
             && let Some(reply) = comparison.new_refusal(envelope).await
@@ -111,17 +113,21 @@ impl Case<'_> {
 struct Sample {
     counts: pb::ImpactCounts,
     addresses: pb::ImpactAddresses,
-    end: Instant,
+    deadline: Instant,
 }
 
 impl Sample {
     fn begin() -> Self {
-        let end = SystemClock.instant() + SAMPLE_TIME;
-        Self { counts: pb::ImpactCounts::default(), addresses: pb::ImpactAddresses::default(), end }
+        let deadline = SystemClock.instant() + SAMPLE_TIME;
+        Self {
+            counts: pb::ImpactCounts::default(),
+            addresses: pb::ImpactAddresses::default(),
+            deadline,
+        }
     }
 
-    fn is_full(&self) -> bool {
-        self.counts.checked >= SAMPLE_MAX || SystemClock.instant() >= self.end
+    fn has_reached_limit(&self) -> bool {
+        self.counts.checked >= SAMPLE_RECIPIENTS_MAX || SystemClock.instant() >= self.deadline
     }
 }
 
@@ -134,7 +140,7 @@ struct Baseline {
 /// The check of one version on one node.
 pub(super) struct Assessment {
     /// The running version compared with the new one.
-    push: Comparison,
+    running_to_new: Comparison,
     /// Set during a grace period.
     baseline: Option<Baseline>,
     impact: pb::PushImpact,
@@ -147,7 +153,7 @@ impl Assessment {
         new: &Arc<Configuration>,
     ) -> Self {
         Self {
-            push: Comparison::new(running, new),
+            running_to_new: Comparison::new(running, new),
             baseline: baseline.map(|old| Baseline {
                 to_running: Comparison::new(old, running),
                 to_new: Comparison::new(old, new),
@@ -161,9 +167,9 @@ impl Assessment {
         let queued = self.sample_queued(partitions).await;
 
         let oldest = UnixMs(SystemClock.now().0.saturating_sub(RECENT_MS));
-        let end = SystemClock.instant() + LOG_TIME;
+        let deadline = SystemClock.instant() + LOG_TIME;
         let (lines, problems) =
-            newest_lines(log, Since::new(oldest.0), LOG_BYTES, || SystemClock.instant() < end);
+            newest_lines(log, Since::new(oldest.0), LOG_BYTES, || SystemClock.instant() < deadline);
         self.impact.gaps.extend(problems);
         let recent = self.sample_recent(&lines, oldest).await;
 
@@ -182,13 +188,14 @@ impl Assessment {
         for partition in partitions {
             self.impact.partitions.push(partition.id());
             for message in partition.messages() {
-                let open =
-                    std::iter::zip(0_u32.., &message.recipients).filter(|(_, it)| it.is_open());
-                let mut open = open.map(|(number, _)| number);
-                let numbers: Vec<u32> = open.by_ref().take(PER_MESSAGE_MAX).collect();
-                sample.counts.partial |= open.next().is_some();
+                let unfinished = std::iter::zip(0_u32.., &message.recipients)
+                    .filter(|(_, state)| state.is_open());
+                let mut unfinished = unfinished.map(|(number, _)| number);
+                let numbers: Vec<u32> =
+                    unfinished.by_ref().take(RECIPIENTS_PER_MESSAGE_MAX).collect();
+                sample.counts.partial |= unfinished.next().is_some();
                 for recipient in recipients_of(&message, &numbers) {
-                    if sample.is_full() {
+                    if sample.has_reached_limit() {
                         sample.counts.partial = true;
                         return sample;
                     }
@@ -214,14 +221,14 @@ impl Assessment {
                 continue;
             }
 
-            sample.counts.partial |= logged.recipients.len() > PER_MESSAGE_MAX;
+            sample.counts.partial |= logged.recipients.len() > RECIPIENTS_PER_MESSAGE_MAX;
             let context = MessageContext {
                 sender: &logged.sender,
                 personality: &logged.personality,
                 ..MessageContext::default()
             };
-            for address in logged.recipients.iter().take(PER_MESSAGE_MAX) {
-                if sample.is_full() {
+            for address in logged.recipients.iter().take(RECIPIENTS_PER_MESSAGE_MAX) {
+                if sample.has_reached_limit() {
                     sample.counts.partial = true;
                     return sample;
                 }
@@ -237,23 +244,25 @@ impl Assessment {
     /// Compares how the versions treat one recipient, and adds the result to the counts.
     async fn check(&mut self, case: &Case<'_>, sample: &mut Sample) {
         let Sample { counts, addresses, .. } = sample;
-        let person = person_of(case.recipient.address);
+        // Variants of an address in case or subaddress are listed only once.
+        let base_address = person_of(case.recipient.address);
         counts.checked += 1;
-        add_address(&mut addresses.checked, &person);
-        if self.push.withholds(&case.context, &case.recipient).await {
+        add_address(&mut addresses.checked, &base_address);
+        // Mail is *withheld* if it is deferred because its address has changed owner.
+        if self.running_to_new.withholds(&case.context, &case.recipient).await {
             counts.withheld += 1;
         }
 
-        match case.difference(&self.push).await {
+        match case.difference(&self.running_to_new).await {
             Some(Difference::Refused(why)) => {
                 counts.refused += 1;
-                add_address(&mut addresses.refused, &person);
-                add_address(&mut addresses.affected, &person);
+                add_address(&mut addresses.refused, &base_address);
+                add_address(&mut addresses.affected, &base_address);
                 self.add_example(case.recipient.address, &why);
             }
             Some(Difference::Rerouted) => {
                 counts.rerouted += 1;
-                add_address(&mut addresses.affected, &person);
+                add_address(&mut addresses.affected, &base_address);
             }
             None => {}
         }
@@ -270,7 +279,9 @@ impl Assessment {
 
     fn add_example(&mut self, address: &str, why: &str) {
         let examples = &mut self.impact.examples;
-        if examples.len() < EXAMPLES_MAX && !examples.iter().any(|it| it.starts_with(address)) {
+        if examples.len() < EXAMPLES_MAX
+            && !examples.iter().any(|example| example.starts_with(address))
+        {
             examples.push(printable(&format!("{address}: {why}")));
         }
     }

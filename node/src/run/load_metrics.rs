@@ -17,9 +17,11 @@ pub(super) struct NodeLoad {
 }
 
 impl LoadMetrics for NodeLoad {
+    /// Sums the backlog of the queue partitions that this node leads.
     fn queue_length(&self) -> u64 {
-        let led = self.spool.partitions().into_iter().filter(|p| p.group().leads());
-        led.map(|partition| partition.backlog() as u64).sum()
+        let led_partitions =
+            self.spool.partitions().into_iter().filter(|partition| partition.group().leads());
+        led_partitions.map(|partition| partition.backlog() as u64).sum()
     }
 
     fn load(&self) -> Option<u32> {
@@ -27,18 +29,24 @@ impl LoadMetrics for NodeLoad {
     }
 
     fn commit_time(&self) -> Duration {
-        let led = self.spool.partitions().into_iter().map(|partition| partition.group());
-        led.filter(|group| group.leads()).map(|group| group.commit_time()).max().unwrap_or_default()
+        let groups = self.spool.partitions().into_iter().map(|partition| partition.group());
+        groups
+            .filter(|group| group.leads())
+            .map(|group| group.commit_time())
+            .max()
+            .unwrap_or_default()
     }
 
     fn room_bytes(&self) -> Option<u64> {
         Some(self.plane.free_bytes())
     }
 
+    /// Returns the percentage of a personality's new sessions that `ppswctl shed` refuses.
     fn shed_percent(&self, personality: &str) -> u8 {
         self.plane.active_rules().shed_percent(personality, SystemClock.now())
     }
 
+    /// Whether the policy or an operator has made all permanent refusals temporary.
     fn soft_bounces(&self) -> bool {
         let is_in_policy = self.configuration.borrow().options().soft_bounce;
         is_in_policy || self.plane.active_rules().soft_bounce_until(SystemClock.now()).is_some()

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause between two tries.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Locks a directory. If another process uses it, waits for that process to end.
 ///
@@ -26,13 +26,13 @@ async fn lock_within(dir: &Path, max_wait: Duration) -> io::Result<File> {
     loop {
         match files::lock(dir) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && waited < max_wait => {}
-            done => return done,
+            result => return result,
         }
         if waited.is_zero() {
             tracing::warn!(dir = %dir.display(), "another ppswd uses this directory; waiting for it to exit");
         }
-        sleep(PAUSE).await;
-        waited += PAUSE;
+        sleep(RETRY_INTERVAL).await;
+        waited += RETRY_INTERVAL;
     }
 }
 
@@ -44,11 +44,11 @@ mod tests {
     async fn lock_of_a_process_that_is_ending_is_awaited() {
         let dir = tempfile::tempdir().unwrap();
         let first = lock(dir.path()).await.unwrap();
-        let refused = lock_within(dir.path(), 2 * PAUSE).await.unwrap_err();
+        let refused = lock_within(dir.path(), 2 * RETRY_INTERVAL).await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
         assert!(refused.to_string().contains("in use by another ppswd"), "{refused}");
         let ends = async {
-            sleep(3 * PAUSE).await;
+            sleep(3 * RETRY_INTERVAL).await;
             drop(first);
         };
         let (second, ()) = tokio::join!(lock(dir.path()), ends);

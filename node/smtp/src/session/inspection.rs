@@ -41,7 +41,7 @@ pub(super) struct Changes {
     pub(super) disposition: Disposition,
     /// Set if a rule or a filter has changed `From`.
     pub(super) authors: Option<Authors>,
-    /// Set if a rule has asked for the results.
+    /// The results of SPF, DKIM, DMARC and ARC, if a rule has asked for them.
     pub(super) authentication: Option<Authentication>,
     /// The body that a filter has sent instead, or why it cannot be used.
     pub(super) new_body: Option<Result<NewBody, BodyError>>,
@@ -61,7 +61,8 @@ impl Session {
         }
     }
 
-    /// Counts a message for the DMARC reports to the domains of its authors.
+    /// Counts a message for the DMARC reports to the domains of its authors. `treatment` is the
+    /// way in which we have handled it.
     pub(super) fn count_for_reports(
         &self,
         inspection: &Inspection,
@@ -107,12 +108,20 @@ impl Session {
         }
 
         let policy = self.policy();
-        let reports = policy.options().dmarc_report_sender.is_some();
-        let rules = Arc::clone(&policy);
-        let is_tested = Arc::new(move |result: &str| rules.tests_dmarc_for(result));
-        let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
+        let sends_dmarc_reports = policy.options().dmarc_report_sender.is_some();
+        let policy_for_dmarc = Arc::clone(&policy);
+        let is_dmarc_result_tested =
+            Arc::new(move |result: &str| policy_for_dmarc.tests_dmarc_for(result));
+        let trusts_sealer = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
         let now = self.front.clock.now();
-        let site = Site { dns, server: server.clone(), trusts, is_tested, now, reports };
+        let site = Site {
+            dns,
+            server: server.clone(),
+            trusts: trusts_sealer,
+            is_tested: is_dmarc_result_tested,
+            now,
+            reports: sends_dmarc_reports,
+        };
 
         let checks = MessageChecks {
             sender: SenderCheck::new(site, spf, original),
@@ -156,8 +165,8 @@ impl Inspection {
         self.checks.filtering.has_milters()
     }
 
-    /// Applies changes to the envelope, and returns the others. Addresses without a domain get
-    /// `qualify_domain`.
+    /// Applies the edits of the envelope to `mail`, and returns the result of all other edits.
+    /// Addresses without a domain get `qualify_domain`.
     pub(super) async fn apply(
         &self,
         edits: Vec<Edit>,
@@ -167,9 +176,11 @@ impl Inspection {
         let checks = &self.checks;
         let mut changes = Changes { header: checks.header.clone(), ..Changes::default() };
         let changes_author = edits.iter().any(changes_author);
+        // Our results are kept for an ARC seal only if they are also added to the header.
         let is_sealable = edits.contains(&Edit::AuthenticationResults);
         for edit in edits {
-            if checks.change_header(&mut changes.header, &edit).await {
+            let was_header_edit = checks.change_header(&mut changes.header, &edit).await;
+            if was_header_edit {
                 continue;
             }
             match edit {
@@ -204,17 +215,20 @@ fn changes_author(edit: &Edit) -> bool {
 
 #[async_trait]
 impl RecipientFilters for Inspection {
+    /// Sets the numbers of the recipients for which the rules run next.
     fn decide_for(&self, recipients: Vec<usize>) {
         *self.checks.recipients.locked() = recipients;
     }
 
+    /// Whether a milter has refused the current group, which its first recipient represents.
     async fn has_refused(&self) -> bool {
         let milters = self.checks.milters.lock().await;
-        let first = self.checks.recipients.locked().first().copied();
+        let first_recipient = self.checks.recipients.locked().first().copied();
         let mut refused = milters.iter().flat_map(|(_, result)| &result.refused);
-        refused.any(|(number, _)| Some(*number) == first)
+        refused.any(|(number, _)| Some(*number) == first_recipient)
     }
 
+    /// Splits a group of recipients if the milters have treated its members differently.
     async fn split(&self, groups: &mut Groups, group: usize) {
         let milters = self.checks.milters.lock().await;
         if milters.iter().any(|(_, result)| !result.refused.is_empty()) {

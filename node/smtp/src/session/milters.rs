@@ -81,20 +81,20 @@ impl Session {
         self.milter_refusal.clone()
     }
 
-    /// Returns the reply to RCPT if a milter refuses the recipient. `refused` is set if the rules
-    /// have already refused it, which some milters want to be told.
+    /// Returns the reply to RCPT if a milter refuses the recipient. `policy_refusal` is set if the
+    /// rules have already refused it, which some milters want to be told.
     pub(super) async fn ask_milters_about_recipient(
         &mut self,
         mail: &MailTransaction,
         recipient: &Recipient,
-        refused: Option<&Reply>,
+        policy_refusal: Option<&Reply>,
     ) -> Option<Reply> {
         if !self.has_milters() {
             return None;
         }
         let mut facts = self.facts_of_message(mail, None);
         facts.recipients.push(recipient_for_filters(recipient));
-        let event = refused.map_or(Event::Rcpt, Event::RefusedRcpt);
+        let event = policy_refusal.map_or(Event::Rcpt, Event::RefusedRcpt);
         let reply = self.ask_milters(event, &facts).await?;
         self.milter_refusal = Some(reply.clone());
         Some(reply)
@@ -113,18 +113,21 @@ impl Session {
         self.ask_milters(Event::Data, &facts).await
     }
 
+    /// Tells the milters that the current transaction, if any, is over.
     pub(super) async fn end_message_of_milters(&mut self) {
         if let Some(milters) = &self.milters {
             Box::pin(milters.lock().await.end_message()).await;
         }
     }
 
+    /// Tells the milters that the client's HELO or EHLO no longer applies.
     pub(super) async fn end_greeting_of_milters(&mut self) {
         if let Some(milters) = &self.milters {
             Box::pin(milters.lock().await.end_greeting()).await;
         }
     }
 
+    /// Ends the conversation with all milters, at the end of the session.
     pub(super) async fn quit_milters(&mut self) {
         if self.dialogue.connection.helo.is_some() {
             self.end_greeting_of_milters().await;
@@ -138,13 +141,13 @@ impl Session {
     async fn ask_milters(&mut self, event: Event<'_>, facts: &Facts) -> Option<Reply> {
         let milters = self.milters.clone()?;
         // Boxed, so that sessions without milters do not pay for the size of this future.
-        let asked = Box::pin(async { milters.lock().await.refusal(event, facts).await });
-        let Ok(refused) = timeout(RULES_DEADLINE, asked).await else {
+        let query = Box::pin(async { milters.lock().await.refusal(event, facts).await });
+        let Ok(answer) = timeout(RULES_DEADLINE, query).await else {
             // The milters may disagree about the state of the session now.
             let reply = Reply::new(421, reply::SYSTEM_LATER, "Checks timed out, try again later");
             return Some(reply.closing());
         };
-        let refused = refused?;
+        let refused = answer?;
         self.front.events.note(&self.peer(), &refused.why);
         let verdict = refused.verdict;
         let codes = refused.codes;

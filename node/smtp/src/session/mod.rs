@@ -8,7 +8,8 @@
 //! MAIL and RCPT, and `receive` DATA and BDAT. `decide` carries out the decision about a whole
 //! message, for which `inspection` prepares the checks, and `commit` passes the message on to the
 //! spool. `milters` asks milters about the commands.
-//! This file has the states, the loop, and what all of them use.
+//! `refusal` can *soften* a reply, which turns a permanent refusal into a temporary one.
+//! This file has the states, the loop, and the methods that these modules share.
 
 mod acts;
 mod checks;
@@ -127,14 +128,14 @@ struct Session {
     tap: Tap,
     /// The state of the protocol and the facts about the client, as the policy sees them.
     dialogue: Dialogue,
-    /// Set during a transaction, which a drain waits for.
+    /// Held during a transaction. A node that is draining (going out of service) waits for it.
     open_transaction: Option<OpenTransaction>,
     /// Started at the first accepted recipient, if rules may need its result.
     spf: Option<SpfCheck>,
     /// The client is a balancer that has sent no more than a greeting.
     is_health_check: bool,
     sync: Synchronization,
-    /// The events that rates have counted for the current message.
+    /// The amounts that the current message has added to rate limits, kept for a possible refund.
     charges: Vec<Charge>,
     has_sent_banner: bool,
     has_received_quit: bool,
@@ -159,7 +160,7 @@ pub(super) async fn serve(front: Arc<FrontEnd>, stream: Box<dyn Transport>, ends
 
 /// Serves a client about which something is already known: it may have authenticated, or use TLS.
 pub async fn serve_from(front: Arc<FrontEnd>, stream: Box<dyn Transport>, connection: Connection) {
-    serve_connection(front, stream, connection, false).await;
+    serve_connection(front, stream, connection, /* is_health_check */ false).await;
 }
 
 /// Runs a session within its time limit, and closes it properly even after a panic.
@@ -171,12 +172,12 @@ async fn serve_connection(
 ) {
     let mut session = Session::new(front, stream, connection, is_health_check);
 
-    let ended = {
+    let outcome = {
         let run = pin!(timeout(SESSION_TIME_MAX, session.run()));
         Scope::of(Task::Session).catch(run).await
     };
     session.open_transaction = None;
-    let last_reply = match ended {
+    let last_reply = match outcome {
         Ok(Ok(())) => None,
         Ok(Err(_)) => Some(Reply::new(421, reply::TIMED_OUT, "Session has lasted too long")),
         Err(Panicked) => {
@@ -184,6 +185,7 @@ async fn serve_connection(
         }
     };
     if let Some(reply) = last_reply {
+        // The session ends anyway, so a failure to send this reply does not matter.
         let _ = session.say(reply.closing(), State::Closed).await;
     }
 
@@ -226,14 +228,14 @@ impl Session {
         Dialogue::look_up_ends(self);
         let mut state = match self.greet().await {
             Ok(state) => state,
-            Err(lost) => return self.handle_lost_input(&lost, false).await,
+            Err(lost) => return self.handle_lost_input(&lost, /* in_transaction */ false).await,
         };
 
         while !matches!(state, State::Closed) {
             let was_in_transaction = state.in_transaction();
             let next = self.step(state).await;
 
-            // What a transaction holds is released however it ends, even by a lost connection.
+            // A transaction's resources are released however it ends, even by a lost connection.
             let is_in_transaction = next.as_ref().is_ok_and(State::in_transaction);
             if !is_in_transaction {
                 self.close_transaction();
@@ -275,15 +277,16 @@ impl Session {
         match state {
             // The work on content needs by far the largest future. Boxed, it is not copied for each
             // command.
-            State::Data(receiving) => Box::pin(self.data(receiving)).await,
+            State::Data(receiving) => Box::pin(self.read_data(receiving)).await,
             State::Auth(exchange) => self.read_auth_response(exchange).await,
             State::Ready => {
                 let strict = self.is_strict();
                 let mut draining = self.front.activity.draining.subscribe();
-                let drained = async move { draining.wait_for(|d| *d).await.is_ok() };
+                let drain_started =
+                    async move { draining.wait_for(|is_draining| *is_draining).await.is_ok() };
                 let line = tokio::select! {
                     biased;
-                    _ = drained => {
+                    _ = drain_started => {
                         let text = "This host is no longer accepting mail, try another";
                         let reply = Reply::new(421, reply::NOT_ACCEPTING, text).closing();
                         return self.say(reply, State::Closed).await;
@@ -325,11 +328,16 @@ impl Session {
         if self.login.as_ref().is_some_and(Login::has_expired) {
             return Err(Lost::Revoked);
         }
-        let line = if matches!(line, Line::BareLineEnd) { self.excuse_line().await } else { line };
+        let line = if matches!(line, Line::BareLineEnd) {
+            self.recover_bare_lf_line().await
+        } else {
+            line
+        };
         let Line::Whole(mut line) = line else { return self.refuse_bad_line(&line, state).await };
         if self.tap.is_on() {
             self.tap.heard(names(&self.dialogue.connection), &line);
         }
+        // Tests can inject a panic here.
         faults::provoke("session", &line);
 
         self.verb = command::verb(&line);
@@ -352,8 +360,8 @@ impl Session {
 
     async fn execute(&mut self, command: Command<'_>, state: State) -> Result<State, Lost> {
         match command {
-            Command::Ehlo(name) => self.hello(name, true).await,
-            Command::Helo(name) => self.hello(name, false).await,
+            Command::Ehlo(name) => self.hello(name, /* is_esmtp */ true).await,
+            Command::Helo(name) => self.hello(name, /* is_esmtp */ false).await,
             Command::StartTls => self.starttls(state).await,
             Command::Auth { mechanism, initial } => self.auth(mechanism, initial, state).await,
             Command::Mail { sender, parameters } => self.mail(sender, parameters, state).await,
@@ -407,7 +415,7 @@ impl Session {
             Refusal::Policy(reply) => self.say(reply, state).await?,
         };
         match self.dialogue.too_many_refusals() {
-            Some(last) => self.say(last, State::Closed).await,
+            Some(closing_reply) => self.say(closing_reply, State::Closed).await,
             None => Ok(next),
         }
     }
@@ -419,7 +427,9 @@ impl Session {
         self.front.events.protocol_error(&self.peer(), &reply);
         let next = self.say(reply, state).await?;
         match self.dialogue.count_error() {
-            Some(last) if !matches!(next, State::Closed) => self.say(last, State::Closed).await,
+            Some(closing_reply) if !matches!(next, State::Closed) => {
+                self.say(closing_reply, State::Closed).await
+            }
             _ => Ok(next),
         }
     }
@@ -433,9 +443,11 @@ impl Session {
     /// A client that should have waited for it may get a refusal instead: see [`Synchronization`].
     async fn say(&mut self, reply: Reply, next: State) -> Result<State, Lost> {
         // Checked after the rules, so that this also catches clients that talk during a delay.
-        let early = self.sync.client_must_wait && !reply.closes() && self.wire.has_early_input();
+        let has_early_input =
+            self.sync.client_must_wait && !reply.closes() && self.wire.has_early_input();
         // Boxed, so that the future of every reply does not grow.
-        let reply = if early { Box::pin(self.reply_to_early_input(reply)).await } else { reply };
+        let reply =
+            if has_early_input { Box::pin(self.reply_to_early_input(reply)).await } else { reply };
         let mut reply = self.soften(reply);
         if self.sync.sent_early_input
             && self.sync.client_must_wait
@@ -494,7 +506,8 @@ impl Session {
         decision
     }
 
-    /// Prepares the rates that rules may count for this client.
+    /// Prefetches quota from other nodes for the cluster-wide rate limits that rules may apply to
+    /// this client, so that it is here before a message arrives.
     fn prefetch_rates(&self, transaction: &Transaction) {
         self.policy().prefetch_rates(
             &self.dialogue.connection,

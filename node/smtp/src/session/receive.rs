@@ -93,7 +93,7 @@ impl Receiving {
 impl Session {
     /// Handles the DATA command.
     pub(super) async fn begin_data(&mut self, state: State) -> Result<State, Lost> {
-        if let Some(reply) = self.repeated_refusal(&state) {
+        if let Some(reply) = self.milter_refusal_to_repeat(&state) {
             return self.say(reply, state).await;
         }
         let mail = match state {
@@ -113,13 +113,13 @@ impl Session {
     }
 
     /// Reads content up to the final dot.
-    pub(super) async fn data(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+    pub(super) async fn read_data(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
         let read_all = async {
             while !receiving.content.ended() {
                 let input = self.wire.content(|| receiving.content.shrink()).await?;
-                let used = receiving.content.feed(input).await;
-                self.wire.consume(used);
-                self.tap.count(used);
+                let consumed = receiving.content.feed(input).await;
+                self.wire.consume(consumed);
+                self.tap.count(consumed);
                 if receiving.content.is_far_over_limit() {
                     return Ok::<_, Lost>(DataEnd::FarOverLimit);
                 }
@@ -140,7 +140,7 @@ impl Session {
         last: bool,
         state: State,
     ) -> Result<State, Lost> {
-        if let Some(reply) = self.repeated_refusal(&state) {
+        if let Some(reply) = self.milter_refusal_to_repeat(&state) {
             return self.skip_chunk(size, reply, state).await;
         }
         if self.dialogue.hides(ppsw_policy::Extension::Chunking)
@@ -165,12 +165,12 @@ impl Session {
         match receiving {
             Ok(receiving) => {
                 let elapsed = self.front.clock.instant().saturating_duration_since(receiving.since);
-                let left = DATA_TIME_MAX.checked_sub(elapsed).ok_or(Lost::TimedOut)?;
+                let time_left = DATA_TIME_MAX.checked_sub(elapsed).ok_or(Lost::TimedOut)?;
                 if size > 0 {
                     // A message may have any number of chunks. Its size and its time are limited.
                     self.dialogue.note_progress();
                 }
-                let chunk = timeout(left, self.read_chunk(receiving, size, last));
+                let chunk = timeout(time_left, self.read_chunk(receiving, size, last));
                 chunk.await.map_err(|_| Lost::TimedOut)?
             }
             Err((reply, next)) => self.skip_chunk(size, reply, next).await,
@@ -184,14 +184,14 @@ impl Session {
         size: u64,
         last: bool,
     ) -> Result<State, Lost> {
-        let mut left = size;
-        while left > 0 {
+        let mut bytes_left = size;
+        while bytes_left > 0 {
             let input = self.wire.content(|| receiving.content.shrink()).await?;
-            let piece = usize::try_from(left).unwrap_or(usize::MAX).min(input.len());
-            let used = receiving.content.feed(&input[..piece]).await;
-            self.wire.consume(used);
-            self.tap.count(used);
-            left -= used as u64;
+            let piece_len = usize::try_from(bytes_left).unwrap_or(usize::MAX).min(input.len());
+            let consumed = receiving.content.feed(&input[..piece_len]).await;
+            self.wire.consume(consumed);
+            self.tap.count(consumed);
+            bytes_left -= consumed as u64;
             if receiving.content.is_far_over_limit() {
                 return self.close_oversized(receiving).await;
             }
@@ -214,16 +214,17 @@ impl Session {
     /// one.
     async fn skip_chunk(&mut self, size: u64, reply: Reply, state: State) -> Result<State, Lost> {
         let next = if matches!(state, State::Envelope(_)) { State::Ready } else { state };
+        // A chunk that is far over the size limit is not worth reading just to keep the session.
         if size > self.dialogue.personality.size_limit.saturating_mul(2) {
             return self.protocol_error(reply.closing(), State::Closed).await;
         }
-        let mut left = size;
-        while left > 0 {
-            let waiting = self.wire.content(|| ()).await?.len();
-            let used = usize::try_from(left).unwrap_or(usize::MAX).min(waiting);
-            self.wire.consume(used);
-            self.tap.count(used);
-            left -= used as u64;
+        let mut bytes_left = size;
+        while bytes_left > 0 {
+            let buffered_len = self.wire.content(|| ()).await?.len();
+            let consumed = usize::try_from(bytes_left).unwrap_or(usize::MAX).min(buffered_len);
+            self.wire.consume(consumed);
+            self.tap.count(consumed);
+            bytes_left -= consumed as u64;
         }
         self.tap.end_of_content(names(&self.dialogue.connection));
         self.wire.shrink();
@@ -237,7 +238,7 @@ impl Session {
     /// Returns the reply to content if a milter has refused the sender or all recipients. A client
     /// that pipelines has sent the command anyway, and must not take a temporary refusal for a
     /// permanent one.
-    fn repeated_refusal(&self, state: &State) -> Option<Reply> {
+    fn milter_refusal_to_repeat(&self, state: &State) -> Option<Reply> {
         let lacks_recipients = match state {
             State::Ready => true,
             State::Envelope(mail) => mail.lacks_recipients().is_some(),
@@ -247,7 +248,7 @@ impl Session {
     }
 
     /// Refuses a bounce to an untagged address of a user whose mail always leaves with a BATV tag.
-    fn forged_bounce(&self, mail: &MailTransaction) -> Option<Reply> {
+    fn refusal_of_forged_bounce(&self, mail: &MailTransaction) -> Option<Reply> {
         // The tag was checked and removed before the message went to a content filter.
         let is_bounce = mail.facts.sender.is_empty() && !self.dialogue.personality.is_reinjection;
         if !is_bounce {
@@ -270,12 +271,12 @@ impl Session {
     async fn begin_content(
         &mut self,
         mut mail: Box<MailTransaction>,
-        reader: impl FnOnce(LineEnds) -> ContentReader,
+        new_reader: impl FnOnce(LineEnds) -> ContentReader,
     ) -> Result<Box<Receiving>, Reply> {
         self.milter_refusal = None;
         let refusal = mail.predata(self).await.err();
         // Bounces are not checked at RCPT, because others ask there whether a sender exists.
-        if let Some(reply) = refusal.or_else(|| self.forged_bounce(&mail)) {
+        if let Some(reply) = refusal.or_else(|| self.refusal_of_forged_bounce(&mail)) {
             self.log_rejection("predata", &mail, &reply, "");
             return Err(reply);
         }
@@ -296,10 +297,11 @@ impl Session {
         let (editor, needs) =
             mail.begin_content(self, id, &front.host_name, front.clock.now()).await;
         let line_ends = self.line_ends(&mail).await;
-        let limit = self.dialogue.personality.size_limit;
+        let size_limit = self.dialogue.personality.size_limit;
+        // `needs` is `None` if the rules neither inspect nor change the message.
         let filtering = needs.map(|needs| {
             let new_bodies =
-                Arc::new(ReplacementBodies::new(Arc::clone(&self.front.intake), limit));
+                Arc::new(ReplacementBodies::new(Arc::clone(&self.front.intake), size_limit));
             let facts = self.facts_of_message(&mail, Some(id));
             Filtering::new(
                 self.front.filters.clone(),
@@ -309,7 +311,7 @@ impl Session {
                 new_bodies,
             )
         });
-        let content = Content::new(reader(line_ends), writer, editor, filtering, limit);
+        let content = Content::new(new_reader(line_ends), writer, editor, filtering, size_limit);
         let since = self.front.clock.instant();
         Ok(Box::new(Receiving { mail, content, id, since }))
     }
@@ -369,6 +371,7 @@ impl Session {
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.content.finish().await;
         let sender = Some(receiving.mail.facts.sender.as_str());
+        // Bare line ends were repaired while reading, but only some clients may send them.
         if receiving.content.was_normalised()
             && !Dialogue::tolerates(self, Tolerance::LineEnds, sender).await
         {
@@ -386,8 +389,8 @@ impl Session {
             }
             None => self.decide(&mut receiving).await,
         };
-        let FinalReplies { each, last: reply } = match outcome {
-            Ok(answer) => answer,
+        let FinalReplies { each: prdr_replies, last: reply } = match outcome {
+            Ok(replies) => replies,
             Err(reply) => {
                 receiving.abort().await;
                 self.log_content_rejection(&receiving, &reply);
@@ -395,7 +398,7 @@ impl Session {
             }
         };
 
-        for reply in each {
+        for reply in prdr_replies {
             self.send_intermediate(reply).await?;
         }
         self.count_for_reputation(&receiving.mail.facts.sender, &reply, receiving.mail.bad_mail);

@@ -1,5 +1,8 @@
 //! Logs refusals, and *softens* them where necessary, which means that a permanent one becomes
-//! temporary. That happens while soft bounce is on, and in the grace period after a push.
+//! temporary.
+//!
+//! That happens while the operator has turned on *soft bounce*, and in the *grace period*: the time
+//! after a new policy has been pushed, in which a mistake in it must not yet bounce mail.
 
 use ppsw_base::{Owner, Recipient};
 use ppsw_mail::smtp::reply::Reply;
@@ -12,8 +15,8 @@ use ppsw_policy::{
 use super::Session;
 use crate::events::{RefusedMail, Rejection};
 
-/// Describes a transaction for an offline evaluation.
-fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
+/// Describes a transaction so that a policy can be evaluated on it without a session.
+fn offline_envelope(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
     let certificate = connection
         .certificate
         .as_ref()
@@ -42,6 +45,7 @@ impl Session {
         if self.softens(&reply) { reply.softened() } else { reply }
     }
 
+    /// Whether [`Self::soften`] would change this reply.
     pub(super) fn softens(&self, reply: &Reply) -> bool {
         reply.code() >= 500 && self.front.eval_context.facts.soft_bounces()
     }
@@ -62,7 +66,7 @@ impl Session {
             return reply;
         }
 
-        let envelope = envelope_of(&self.dialogue.connection, sender, recipient);
+        let envelope = offline_envelope(&self.dialogue.connection, sender, recipient);
         if Comparison::new(baseline, &running).new_refusal(&envelope).await.is_none() {
             return reply;
         }
@@ -88,6 +92,8 @@ impl Session {
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };
         let policy = self.policy();
+        // The log names the account of each recipient. Accepted recipients carry their owner, but
+        // the owner of one that is refused at RCPT has to be looked up.
         let accounts = match rejection.recipient {
             Some(address) if recipients.is_empty() => {
                 Vec::from_iter(policy.owner(address).logged())

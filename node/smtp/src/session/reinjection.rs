@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep};
 use super::{Session, receive::Receiving};
 use crate::front_end::Supports;
 
-/// How long a new cluster may need to find out that all its nodes know content filters.
+/// How long a new cluster may need to learn that all its nodes support reinjection. Each node
+/// announces its capabilities as a number, the feature *level*.
 const LEVEL_WAIT: Duration = Duration::from_secs(3);
 const LEVEL_POLL: Duration = Duration::from_millis(50);
 
@@ -28,14 +29,14 @@ const NO_RELAYING: &str = "A content filter may relay only to the recipients of 
 impl Session {
     /// Refuses a recipient that no ticket could allow. The ticket itself comes with the content.
     pub(super) fn refusal_of_reinjected(&self, to: &str) -> Option<Reply> {
-        let is_possible = !self.dialogue.personality.is_reinjection
+        let may_be_allowed = !self.dialogue.personality.is_reinjection
             || self.is_in_own_domain(to)
             || self
                 .front
                 .activity
                 .tickets
                 .any(|original| original.is_for(to) || original.is_from(to));
-        if is_possible { None } else { Some(deferral(NO_RELAYING)) }
+        if may_be_allowed { None } else { Some(deferral(NO_RELAYING)) }
     }
 
     /// Returns the original of a message that comes back. `None` for all other mail, including the
@@ -46,18 +47,22 @@ impl Session {
         receiving: &Receiving,
     ) -> Result<Option<Arc<Original>>, Reply> {
         let tickets = &self.front.activity.tickets;
-        let found = match receiving.content.edited.ticket.as_deref() {
+        let ticket_lookup = match receiving.content.edited.ticket.as_deref() {
             Some(ticket) => tickets.find(ticket, &self.front.host_name),
             None => Ok(None),
         };
         if !self.dialogue.personality.is_reinjection {
             let text = "A content filter must return mail to a personality with reinjection";
-            return if matches!(found, Ok(Some(_))) { Err(deferral(text)) } else { Ok(None) };
+            return if matches!(ticket_lookup, Ok(Some(_))) {
+                Err(deferral(text))
+            } else {
+                Ok(None)
+            };
         }
         if !(self.front.supports)(REINJECTION_LEVEL) {
             return Err(deferral("Content filters need release 0.4.0 or newer on all nodes"));
         }
-        let original = found.map_err(|OtherNode| {
+        let original = ticket_lookup.map_err(|OtherNode| {
             deferral("A content filter must return mail to the node that has sent it")
         })?;
 
@@ -79,6 +84,7 @@ impl Session {
         Ok(original)
     }
 
+    /// Whether an address is in one of our domains, and does not name a further host to relay to.
     fn is_in_own_domain(&self, address: &str) -> bool {
         !has_route(address)
             && self.policy().knows_domain(&AddrSpec::new(address).canonical_domain())
@@ -100,17 +106,23 @@ fn deferral(text: &'static str) -> Reply {
     Reply::new(451, reply::POLICY_LATER, text)
 }
 
-/// Gives a message the provenance of its original. `authors` are those that it has now.
+/// Gives a returned message the provenance of its original: who sent it, and whether it may be
+/// signed. `authors` come from its `From` field, which the filter may have changed.
 pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Authors) {
-    let new = envelope.provenance.take().unwrap_or_default();
-    let old = &original.provenance;
+    let after_filter = envelope.provenance.take().unwrap_or_default();
+    let before_filter = &original.provenance;
     envelope.provenance = Some(Provenance {
-        kind: old.kind,
-        signs: old.signs && new.author == old.author && authors.form() == FromForm::Valid,
+        kind: before_filter.kind,
+        signs: before_filter.signs
+            && after_filter.author == before_filter.author
+            && authors.form() == FromForm::Valid,
         // The results of DMARC say nothing about another author.
-        authentication: old.authentication.clone().filter(|_| new.author == old.author),
-        filters: old.filters.max(new.filters),
-        ..new
+        authentication: before_filter
+            .authentication
+            .clone()
+            .filter(|_| after_filter.author == before_filter.author),
+        filters: before_filter.filters.max(after_filter.filters),
+        ..after_filter
     });
 
     envelope.origin.clone_from(&original.origin);
@@ -125,9 +137,9 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
 
     // Restore the addresses by which the sender has named the recipients, for use in reports.
     for recipient in &mut envelope.recipients {
-        let sent = original.recipient(&recipient.address).map_or("", Recipient::as_given);
-        if !sent.is_empty() && !AddrSpec::new(sent).is_same(&recipient.address) {
-            recipient.given = sent.to_owned();
+        let given_address = original.recipient(&recipient.address).map_or("", Recipient::as_given);
+        if !given_address.is_empty() && !AddrSpec::new(given_address).is_same(&recipient.address) {
+            recipient.given = given_address.to_owned();
         }
     }
 }

@@ -10,11 +10,12 @@ use ppsw_policy::{AddressPlace, Rewriting};
 
 /// Removes an unproven sender from mail to an SRS address, and notes that for the log.
 pub(super) fn drop_sender(envelope: &mut Envelope, rewritten: &mut Vec<Rewriting>) {
-    if rewritten.iter().any(|done| done.reverses_srs) {
+    if rewritten.iter().any(|rewriting| rewriting.reverses_srs) {
         rewritten.push(Rewriting {
             place: AddressPlace::EnvelopeSender,
             old: std::mem::take(&mut envelope.sender),
             new: String::new(),
+            // Rewriting rules are numbered from 1, and none of them has made this change.
             rule: 0,
             whole: false,
             reverses_srs: false,

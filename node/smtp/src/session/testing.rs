@@ -41,7 +41,7 @@ pub(crate) const MUA: &str = "127.0.0.66";
 pub(crate) const OURS: &str = "127.0.0.9";
 
 /// A client that is asked for a certificate.
-pub(crate) const ASKED: &str = "127.0.0.77";
+pub(crate) const ASKED_FOR_CERTIFICATE: &str = "127.0.0.77";
 
 const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 200, 1, 1));
 
@@ -63,7 +63,7 @@ fn configuration(acl: &str, options: &str, size_limit: u64) -> Arc<Configuration
     let policy = format!(
         r#"qualify_domain "ppsw.example"
         smtp_reserve_hosts "127.0.0.0/16"
-        tls_try_verify_hosts "{ASKED}"
+        tls_try_verify_hosts "{ASKED_FOR_CERTIFICATE}"
         {options}
         acl "{acl}" {{ rcpt {{ deny }} }}
         rewrite {{
@@ -245,9 +245,9 @@ impl Callouts for NoCallouts {
     }
 }
 
-struct NoFacts;
+struct NoLoad;
 
-impl LoadMetrics for NoFacts {
+impl LoadMetrics for NoLoad {
     fn queue_length(&self) -> u64 {
         0
     }
@@ -275,52 +275,58 @@ impl Bench {
         Self::with(acl, |_, _, _| decision(Verdict::Accept))
     }
 
+    /// Creates a front end in which `rule` makes every decision instead of the ACL.
     pub(crate) fn with(
         acl: &str,
         rule: impl Fn(Stage, &Connection, &Transaction) -> Decision + Send + Sync + 'static,
     ) -> Self {
-        Self::of(configuration(acl, "", 10_000), Box::new(rule))
+        Self::with_policy_and_rule(configuration(acl, "", 10_000), Box::new(rule))
     }
 
     /// Like [`Self::new`] for `mx`, with further options and another limit for messages.
     pub(crate) fn limited(options: &str, size_limit: u64) -> Self {
-        Self::of(configuration("mx", options, size_limit), Box::new(|_, _, _| Decision::default()))
+        Self::with_policy_and_rule(
+            configuration("mx", options, size_limit),
+            Box::new(|_, _, _| Decision::default()),
+        )
     }
 
     /// Uses a policy without tables.
     pub(crate) fn configured(policy: &str) -> Self {
-        Self::configured_in(policy, TestDns)
+        Self::configured_with_dns(policy, TestDns)
     }
 
-    /// The same with this DNS. Hosts answer callouts as in `node/policy/src/example/answers.txt`.
-    pub(crate) fn configured_in(policy: &str, dns: impl Dns) -> Self {
-        Self::with_files_in(&[(POLICY, policy)], Arc::new(dns))
+    /// Uses a policy without tables, and this DNS. Hosts answer callouts as in
+    /// `node/policy/src/example/answers.txt`.
+    pub(crate) fn configured_with_dns(policy: &str, dns: impl Dns) -> Self {
+        Self::with_files_and_dns(&[(POLICY, policy)], Arc::new(dns))
     }
 
     /// Uses a policy with tables, which are given by path.
     pub(crate) fn with_files(files: &[(&str, &str)]) -> Self {
-        Self::with_files_in(files, example::eval_context(0).dns)
+        Self::with_files_and_dns(files, example::eval_context(0).dns)
     }
 
-    /// The same with this DNS.
-    pub(crate) fn with_files_in(files: &[(&str, &str)], dns: Arc<dyn Dns>) -> Self {
+    /// Uses a policy with tables, which are given by path, and this DNS.
+    pub(crate) fn with_files_and_dns(files: &[(&str, &str)], dns: Arc<dyn Dns>) -> Self {
         let files = files.iter().map(|(path, text)| ((*path).to_owned(), text.as_bytes().to_vec()));
         let eval_context = EvaluationContext { dns, ..example::eval_context(0) };
-        Self::by(Configuration::from_files(&files.collect()).unwrap(), None, eval_context)
+        Self::from_parts(Configuration::from_files(&files.collect()).unwrap(), None, eval_context)
     }
 
-    fn of(policy: Arc<Configuration>, rule: Box<Rule>) -> Self {
+    fn with_policy_and_rule(policy: Arc<Configuration>, rule: Box<Rule>) -> Self {
         let eval_context = EvaluationContext {
             dns: Arc::new(TestDns),
-            facts: Arc::new(NoFacts),
+            facts: Arc::new(NoLoad),
             callouts: Arc::new(NoCallouts),
             rates: Rates::default().into(),
             clients: Clients::default(),
         };
-        Self::by(policy, Some(rule), eval_context)
+        Self::from_parts(policy, Some(rule), eval_context)
     }
 
-    pub(crate) fn by(
+    /// Builds the front end. Without a `rule`, the ACLs of `policy` decide.
+    pub(crate) fn from_parts(
         policy: Arc<Configuration>,
         rule: Option<Box<Rule>>,
         eval_context: EvaluationContext,
@@ -329,10 +335,14 @@ impl Bench {
         let events = Arc::new(TestEvents::default());
         let policy = Arc::new(Mutex::new(policy));
         let locked = Arc::<Mutex<String>>::default();
-        let made = rcgen::generate_simple_self_signed(["submit.example".to_owned()]).unwrap();
+        let self_signed =
+            rcgen::generate_simple_self_signed(["submit.example".to_owned()]).unwrap();
         let certificates = Certificates::default();
-        let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der());
-        certificates.add("submit.example", vec![made.cert.der().clone()], key.unwrap()).unwrap();
+        let key =
+            rustls::pki_types::PrivateKeyDer::try_from(self_signed.signing_key.serialize_der());
+        certificates
+            .add("submit.example", vec![self_signed.cert.der().clone()], key.unwrap())
+            .unwrap();
         let front = FrontEnd {
             host_name: "ppsw-1.example".into(),
             cluster_tag: "(tag)".into(),
@@ -368,7 +378,7 @@ impl Bench {
 
     /// Connects without reading the banner.
     pub(crate) fn connect(&self) -> Client {
-        let (near, far) = tokio::io::duplex(256 * 1024);
+        let (client_end, server_end) = tokio::io::duplex(256 * 1024);
         let ends = Ends {
             client: SocketAddr::new(self.client, 40_000),
             server: "127.10.1.1:2525".parse().unwrap(),
@@ -376,15 +386,16 @@ impl Bench {
             is_at_local_smtp: false,
             is_health_check: false,
         };
-        let task = tokio::spawn(serve(Arc::clone(&self.front), Box::new(far), ends));
-        Client { stream: Box::new(near), input: Vec::new(), task }
+        let task = tokio::spawn(serve(Arc::clone(&self.front), Box::new(server_end), ends));
+        Client { stream: Box::new(client_end), input: Vec::new(), task }
     }
 
     /// Connects as a client that may already use TLS, or have logged in.
     pub(crate) fn connect_as(&self, connection: Connection) -> Client {
-        let (near, far) = tokio::io::duplex(256 * 1024);
-        let task = tokio::spawn(serve_from(Arc::clone(&self.front), Box::new(far), connection));
-        Client { stream: Box::new(near), input: Vec::new(), task }
+        let (client_end, server_end) = tokio::io::duplex(256 * 1024);
+        let task =
+            tokio::spawn(serve_from(Arc::clone(&self.front), Box::new(server_end), connection));
+        Client { stream: Box::new(client_end), input: Vec::new(), task }
     }
 
     /// Connects and says EHLO.
@@ -395,6 +406,7 @@ impl Bench {
         client
     }
 
+    /// Returns the envelope and the content of each message that the spool has accepted.
     pub(crate) fn accepted(&self) -> Vec<(Envelope, String)> {
         let accepted = self.spool.accepted.lock().unwrap();
         accepted
@@ -420,6 +432,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Sends bytes as they are, without waiting for a reply.
     pub(crate) async fn raw(&mut self, bytes: impl AsRef<[u8]>) {
         self.stream.write_all(bytes.as_ref()).await.unwrap();
         self.stream.flush().await.unwrap();
@@ -450,6 +463,7 @@ impl Client {
         reply
     }
 
+    /// Sends a command, and returns its reply, which must begin with `prefix`.
     pub(crate) async fn ask(&mut self, command: &str, prefix: &str) -> String {
         self.raw(format!("{command}\r\n")).await;
         self.expect(prefix).await
@@ -472,13 +486,15 @@ impl Client {
         self.start_tls_showing(rustls::ALL_VERSIONS, None).await
     }
 
-    /// The same with these versions, and with a certificate if the server asks for one.
+    /// Starts TLS with one of these versions, and presents `identity` if the server asks for it.
     pub(crate) async fn start_tls_showing(
         self,
         versions: &[&'static rustls::SupportedProtocolVersion],
-        shown: Option<Shown>,
+        identity: Option<ClientIdentity>,
     ) -> Self {
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(trusting(versions, shown)));
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(unverified_client_config(
+            versions, identity,
+        )));
         let name = rustls::pki_types::ServerName::try_from("submit.example").unwrap();
         let stream = connector.connect(name, self.stream).await.unwrap();
         Self { stream: Box::new(stream), ..self }
@@ -486,30 +502,30 @@ impl Client {
 }
 
 /// A client's certificate with its key, or with the key of another one.
-pub(crate) type Shown =
+pub(crate) type ClientIdentity =
     (Vec<rustls::pki_types::CertificateDer<'static>>, rustls::pki_types::PrivateKeyDer<'static>);
 
-fn trusting(
+fn unverified_client_config(
     versions: &[&'static rustls::SupportedProtocolVersion],
-    shown: Option<Shown>,
+    identity: Option<ClientIdentity>,
 ) -> rustls::ClientConfig {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone(provider)));
-    let Some((chain, key)) = shown else { return builder.with_no_client_auth() };
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)));
+    let Some((chain, key)) = identity else { return builder.with_no_client_auth() };
     // Unlike the builder of rustls, this does not check whether the two belong together.
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).unwrap();
-    let own = rustls::sign::CertifiedKey::new(chain, key);
-    builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(own)))
+    let certified_key = rustls::sign::CertifiedKey::new(chain, key);
+    builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified_key)))
 }
 
 #[derive(Debug)]
-struct Anyone(Arc<rustls::crypto::CryptoProvider>);
+struct AcceptAnyCertificate(Arc<rustls::crypto::CryptoProvider>);
 
-impl rustls::client::danger::ServerCertVerifier for Anyone {
+impl rustls::client::danger::ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &rustls::pki_types::CertificateDer<'_>,

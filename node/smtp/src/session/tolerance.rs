@@ -15,19 +15,21 @@ use ppsw_policy::{
 use super::Session;
 
 impl Session {
-    /// Whether commands are read strictly. [`Self::excuse_line`] may still let one through.
+    /// Whether commands must end with CRLF. [`Self::recover_bare_lf_line`] may still let one with a
+    /// bare LF through.
     pub(super) fn is_strict(&self) -> bool {
         !self.dialogue.is_lenient(Tolerance::LineEnds)
     }
 
     /// Returns the line that was refused for its bare LF, if this client may send it.
-    pub(super) async fn excuse_line(&mut self) -> Line {
+    pub(super) async fn recover_bare_lf_line(&mut self) -> Line {
         let Some(line) = self.wire.lines.take_refused() else { return Line::BareLineEnd };
-        let is_excused = Dialogue::tolerates(self, Tolerance::LineEnds, None).await;
-        if is_excused { Line::Whole(line) } else { Line::BareLineEnd }
+        let is_tolerated = Dialogue::tolerates(self, Tolerance::LineEnds, None).await;
+        if is_tolerated { Line::Whole(line) } else { Line::BareLineEnd }
     }
 
-    /// Chooses how content is read. If it has bare line ends, the client is checked at its end.
+    /// Chooses how the line ends of the content are treated. If bare ones get normalised, the
+    /// session checks at the end of the message whether this client may send them.
     pub(super) async fn line_ends(&mut self, mail: &MailTransaction) -> LineEnds {
         if !self.wire.lines.has_seen_crlf() && Dialogue::is_own_client(self, None).await {
             LineEnds::Lf

@@ -49,12 +49,12 @@ const CHUNK_BYTES_MAX: u64 = 64 * 1024;
 const PIPE_BYTES: usize = 64 * 1024;
 
 /// Starts a session of `connection` with the rules of `configuration`. Everything else is as in
-/// `front`.
+/// `front`. Other hosts are asked to verify addresses only if `makes_callouts` is set.
 pub(super) fn begin(
     front: &FrontEnd,
     configuration: Arc<Configuration>,
     connection: Connection,
-    callouts: bool,
+    makes_callouts: bool,
     permit: OwnedSemaphorePermit,
 ) -> Dialogue {
     let rules = Arc::new(ExplainingRules {
@@ -62,11 +62,11 @@ pub(super) fn begin(
         stages: Mutex::default(),
         notes: Mutex::default(),
     });
-    let simulated = Arc::new(simulated_front_end(front, &rules, callouts));
+    let simulated = Arc::new(simulated_front_end(front, &rules, makes_callouts));
 
     let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
     let mut session = JoinSet::new();
-    session.spawn(unmetered(serve_from(
+    session.spawn(without_metrics(serve_from(
         simulated,
         Box::new(PipeTransport(server_end)),
         connection,
@@ -75,19 +75,23 @@ pub(super) fn begin(
         pipe: BufReader::new(client_end),
         rules,
         in_message: false,
-        stuffer: DotStuffer::new(false),
-        chunk_left: 0,
+        stuffer: DotStuffer::new(/* strip_nul */ false),
+        chunk_bytes_left: 0,
         _session: session,
         _permit: permit,
     }
 }
 
 /// Copies a front end, but replaces the parts that store, log or count anything.
-fn simulated_front_end(front: &FrontEnd, rules: &Arc<ExplainingRules>, callouts: bool) -> FrontEnd {
+fn simulated_front_end(
+    front: &FrontEnd,
+    rules: &Arc<ExplainingRules>,
+    makes_callouts: bool,
+) -> FrontEnd {
     let eval_context = EvaluationContext {
         dns: Arc::clone(&front.eval_context.dns),
         facts: Arc::clone(&front.eval_context.facts),
-        callouts: if callouts {
+        callouts: if makes_callouts {
             Arc::clone(&front.eval_context.callouts)
         } else {
             Arc::new(NoCallouts)
@@ -119,7 +123,7 @@ fn simulated_front_end(front: &FrontEnd, rules: &Arc<ExplainingRules>, callouts:
 }
 
 /// Runs a future without recording its metrics.
-fn unmetered<F: Future + Send>(work: F) -> impl Future<Output = F::Output> + Send {
+fn without_metrics<F: Future + Send>(work: F) -> impl Future<Output = F::Output> + Send {
     let mut work = Box::pin(work);
     poll_fn(move |context| {
         metrics::with_local_recorder(&NoopRecorder, || work.as_mut().poll(context))
@@ -135,9 +139,10 @@ pub(super) struct Dialogue {
     /// Encodes a message that comes from a file.
     stuffer: DotStuffer,
     /// Bytes of the BDAT chunk that are still missing.
-    chunk_left: u64,
+    chunk_bytes_left: u64,
     /// Dropping this ends the session.
     _session: JoinSet<()>,
+    /// Counts this dry run against the limit of concurrent ones.
     _permit: OwnedSemaphorePermit,
 }
 
@@ -152,19 +157,20 @@ impl DryRun for Dialogue {
             let max = LINE_BYTES_MAX;
             return Err(format!("expected one line of at most {max} bytes"));
         }
-        if self.chunk_left > 0 {
-            return self.line_of_chunk(line).await;
+        if self.chunk_bytes_left > 0 {
+            return self.send_chunk_line(line).await;
         }
 
-        let chunk = if self.in_message { 0 } else { chunk_size(line.as_bytes()).unwrap_or(0) };
-        if chunk > CHUNK_BYTES_MAX {
+        let chunk_bytes =
+            if self.in_message { 0 } else { chunk_size(line.as_bytes()).unwrap_or(0) };
+        if chunk_bytes > CHUNK_BYTES_MAX {
             let max = CHUNK_BYTES_MAX;
             return Err(format!("a chunk of a simulated session has at most {max} bytes"));
         }
 
         self.write(format!("{line}\r\n").as_bytes()).await;
-        self.chunk_left = chunk;
-        if chunk > 0 || (self.in_message && line != ".") {
+        self.chunk_bytes_left = chunk_bytes;
+        if chunk_bytes > 0 || (self.in_message && line != ".") {
             return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
         }
         Ok(self.read_reply(line).await)
@@ -181,7 +187,7 @@ impl DryRun for Dialogue {
             return None;
         }
         self.stuffer.finish(&mut bytes);
-        self.stuffer = DotStuffer::new(false);
+        self.stuffer = DotStuffer::new(/* strip_nul */ false);
         bytes.extend_from_slice(b".\r\n");
         self.write(&bytes).await;
         Some(self.read_reply(".".to_owned()).await)
@@ -229,16 +235,16 @@ impl AsyncWrite for PipeTransport {
 impl Dialogue {
     /// Sends a line of a BDAT chunk. If the chunk ends with the line's text, the line end comes
     /// only from the terminal, and is dropped.
-    async fn line_of_chunk(&mut self, line: String) -> Result<pb::SessionStep, String> {
-        if line.len() as u64 > self.chunk_left {
-            let left = self.chunk_left;
+    async fn send_chunk_line(&mut self, line: String) -> Result<pb::SessionStep, String> {
+        if line.len() as u64 > self.chunk_bytes_left {
+            let left = self.chunk_bytes_left;
             return Err(format!("the chunk ends inside this line: it has {left} more bytes"));
         }
         let mut bytes = format!("{line}\r\n").into_bytes();
-        bytes.truncate(usize::try_from(self.chunk_left).unwrap_or(usize::MAX));
+        bytes.truncate(usize::try_from(self.chunk_bytes_left).unwrap_or(usize::MAX));
         self.write(&bytes).await;
-        self.chunk_left -= bytes.len() as u64;
-        if self.chunk_left > 0 {
+        self.chunk_bytes_left -= bytes.len() as u64;
+        if self.chunk_bytes_left > 0 {
             return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
         }
         Ok(self.read_reply(line).await)

@@ -42,7 +42,7 @@ enum OptionError {
 pub struct Explainer {
     front: Arc<FrontEnd>,
     configuration: watch::Receiver<Arc<Configuration>>,
-    permits: Arc<Semaphore>,
+    dry_run_permits: Arc<Semaphore>,
     sts: Option<StsPolicies>,
     local_smtp: Option<SocketAddr>,
 }
@@ -57,7 +57,7 @@ impl Explainer {
         Self {
             front,
             configuration,
-            permits: Arc::new(Semaphore::new(DRY_RUNS_MAX)),
+            dry_run_permits: Arc::new(Semaphore::new(DRY_RUNS_MAX)),
             sts,
             local_smtp: None,
         }
@@ -88,16 +88,16 @@ impl Explainer {
             label: &request.label,
             ..MessageContext::default()
         };
-        let (targets, stops) =
+        let (targets, routing_steps) =
             route::explain(configuration.routes(), dns, &context, &request.address, request.verify)
                 .await;
 
         let sts = match &self.sts {
             Some(sts) if request.tls => sts,
-            _ => return wire::route(targets, stops),
+            _ => return wire::route(targets, routing_steps),
         };
-        let mut reply = wire::route(targets.clone(), stops);
-        tls::add(TlsPolicySources { dns, sts }, targets, &mut reply).await;
+        let mut reply = wire::route(targets.clone(), routing_steps);
+        tls::add_requirements(TlsPolicySources { dns, sts }, targets, &mut reply).await;
         reply
     }
 
@@ -107,45 +107,46 @@ impl Explainer {
     /// The request is invalid, or there are too many dry runs.
     pub fn begin_dry_run(
         &self,
-        open: &pb::SessionOpen,
+        request: &pb::SessionOpen,
         configuration: Arc<Configuration>,
     ) -> Result<Box<dyn DryRun>, String> {
-        let mut connection = connection(open).map_err(|error| error.to_string())?;
+        let mut connection = simulated_connection(request).map_err(|error| error.to_string())?;
         connection.is_at_local_smtp = self.local_smtp == Some(connection.server);
-        let permit = Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
+        let permit = Arc::clone(&self.dry_run_permits).try_acquire_owned().map_err(|_| {
             format!("{DRY_RUNS_MAX} simulated sessions are already running here: try again later")
         })?;
-        let dry_run = dry_run::begin(&self.front, configuration, connection, open.callouts, permit);
+        let dry_run =
+            dry_run::begin(&self.front, configuration, connection, request.callouts, permit);
         Ok(Box::new(dry_run))
     }
 }
 
 /// Builds the connection that the operator describes.
-fn connection(open: &pb::SessionOpen) -> Result<Connection, OptionError> {
-    let (service, default_port) = match open.service.as_str() {
+fn simulated_connection(request: &pb::SessionOpen) -> Result<Connection, OptionError> {
+    let (service, default_port) = match request.service.as_str() {
         "" | "smtp" => (Service::Smtp, 25),
         "submission" => (Service::Submission, 587),
         "submissions" => (Service::Submissions, 465),
         other => return Err(OptionError::Service(other.to_owned())),
     };
-    let client = socket_address("client", &open.client, 0)?;
-    let port = match u16::try_from(open.port) {
+    let client = socket_address("client", &request.client, 0)?;
+    let port = match u16::try_from(request.port) {
         Ok(0) => default_port,
         Ok(given) => given,
-        Err(_) => return Err(OptionError::Port(open.port)),
+        Err(_) => return Err(OptionError::Port(request.port)),
     };
-    let server = socket_address("server", &open.server, port)?;
+    let server = socket_address("server", &request.server, port)?;
 
     // Clients authenticate only over TLS, so a user implies it. Only the hosts that AUTH EXTERNAL
     // is for may do without, and an operator can type that command in the session.
-    let tls = open.tls
-        || !open.user.is_empty()
-        || !open.certificate.is_empty()
+    let tls = request.tls
+        || !request.user.is_empty()
+        || !request.certificate.is_empty()
         || service == Service::Submissions;
     Ok(Connection {
-        authenticated: if open.user.is_empty() { None } else { Some(open.user.clone()) },
+        authenticated: if request.user.is_empty() { None } else { Some(request.user.clone()) },
         tls: if tls { Some("assumed".to_owned()) } else { None },
-        certificate: client_certificate(&open.certificate),
+        certificate: client_certificate(&request.certificate),
         ..Connection::new(client, server, service)
     })
 }

@@ -19,8 +19,8 @@ pub(in crate::run) fn diff(
     after: Option<&[u8]>,
     limit: usize,
 ) -> pb::FileDiff {
-    let before = Side::of(path, before);
-    let after = Side::of(path, after);
+    let before = FileContent::parse(path, before);
+    let after = FileContent::parse(path, after);
 
     let mut diff = pb::FileDiff { path: path.to_owned(), ..pb::FileDiff::default() };
     compare_entries(&before.entries, &after.entries, limit, &mut diff);
@@ -85,6 +85,7 @@ fn compare_lines(before: &[String], after: &[String], limit: usize, diff: &mut p
 
 /// Returns each copy of a line that `lines` has more often than `other`, in the order of `lines`.
 fn surplus_lines<'a>(lines: &'a [String], other: &[String]) -> Vec<&'a String> {
+    // The balance of a line is its count in `lines` minus its count in `other`.
     let mut balance: BTreeMap<&String, i64> = BTreeMap::new();
     for line in lines {
         *balance.entry(line).or_default() += 1;
@@ -107,14 +108,14 @@ fn surplus_lines<'a>(lines: &'a [String], other: &[String]) -> Vec<&'a String> {
 
 /// One side of a comparison.
 #[derive(Default)]
-struct Side {
+struct FileContent {
     entries: BTreeMap<String, String>,
     lines: Vec<String>,
 }
 
-impl Side {
+impl FileContent {
     /// Reads a table's entries. Other files, patterns, and tables with errors are compared by line.
-    fn of(path: &str, content: Option<&[u8]>) -> Self {
+    fn parse(path: &str, content: Option<&[u8]>) -> Self {
         let Some(content) = content else { return Self::default() };
         if path != POLICY
             && let Ok(parsed) = Parsed::of(path, content)
@@ -123,7 +124,9 @@ impl Side {
             if let Some(name) = tables.names().find(|name| !tables.is_patterns(name)) {
                 let entries = tables.entries(name);
                 return Self {
-                    entries: entries.map(|(k, v, _)| (k.to_owned(), v.to_owned())).collect(),
+                    entries: entries
+                        .map(|(key, value, _)| (key.to_owned(), value.to_owned()))
+                        .collect(),
                     lines: tables.lines(name).map(<[String]>::to_vec).unwrap_or_default(),
                 };
             }

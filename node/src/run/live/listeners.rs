@@ -1,6 +1,9 @@
 //! Checks that the policy has a personality for each SMTP listener of the node.
 //!
 //! A listener without one defers the mail of other hosts, so the node must not report itself ready.
+//!
+//! A *personality* is the host name and the rules with which the server meets a client. A listener
+//! that has one is *served*.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -43,6 +46,7 @@ impl Listener {
             Purpose::Service | Purpose::AnyAddress => true,
             Purpose::Programs => false,
             Purpose::Localhost => !is_any_served,
+            // `defines_local` means that the policy has an ACL for addresses without a personality.
             Purpose::Machine => !(is_any_served && configuration.defines_local()),
         }
     }
@@ -128,7 +132,7 @@ mod tests {
     const MX: &str = "acl \"mx\" { rcpt { deny } }\n";
     const FOR_MACHINE: &str = "acl \"local\" { rcpt { require hosts=\"@[]\"; accept } }\n";
     const FOR_OTHERS: &str = "acl \"local\" { rcpt { accept hosts=\"10.0.0.0/8\" } }\n";
-    const ONE: &str = "192.0.2.10 name=mx.example acl=mx\n";
+    const ONE_ADDRESS: &str = "192.0.2.10 name=mx.example acl=mx\n";
 
     /// Returns the reasons for a node at 192.0.2.1. A listener with `+` is behind a balancer.
     fn reasons(policy: &str, addrparams: &str, listeners: &[&str]) -> Vec<String> {
@@ -174,20 +178,21 @@ mod tests {
 
     #[test]
     fn listeners_for_other_hosts_need_a_personality() {
-        let (paper, open) = (format!("{MX}{FOR_MACHINE}"), format!("{MX}{FOR_OTHERS}"));
+        let (for_machine, for_others) = (format!("{MX}{FOR_MACHINE}"), format!("{MX}{FOR_OTHERS}"));
+        // Each case has a policy, `addrparams`, the listeners, and those that must be reported.
         let cases: [(&str, &str, &[&str], &[&str]); 12] = [
-            (MX, ONE, &["192.0.2.10:25", "192.0.2.11:25"], &["192.0.2.11:25"]),
-            (&paper, ONE, &["192.0.2.10:25", "192.0.2.11:25"], &["192.0.2.11:25"]),
-            (&open, "", &["192.0.2.11:25", "0.0.0.0:587"], &[]),
-            (MX, ONE, &["0.0.0.0:25", "[::]:25", "192.0.2.1:3525+"], &[]),
+            (MX, ONE_ADDRESS, &["192.0.2.10:25", "192.0.2.11:25"], &["192.0.2.11:25"]),
+            (&for_machine, ONE_ADDRESS, &["192.0.2.10:25", "192.0.2.11:25"], &["192.0.2.11:25"]),
+            (&for_others, "", &["192.0.2.11:25", "0.0.0.0:587"], &[]),
+            (MX, ONE_ADDRESS, &["0.0.0.0:25", "[::]:25", "192.0.2.1:3525+"], &[]),
             (MX, "", &["0.0.0.0:25", "192.0.2.1:3525+"], &["0.0.0.0:25", "192.0.2.1:3525"]),
             (MX, "", &["192.0.2.2:26"], &[]),
-            (MX, ONE, &["192.0.2.10:25", "192.0.2.2:25"], &["192.0.2.2:25"]),
-            (MX, ONE, &["192.0.2.10:25", "127.0.0.1:25", "[::1]:25"], &[]),
-            (MX, ONE, &["127.0.0.1:25"], &["127.0.0.1:25"]),
-            (MX, ONE, &["192.0.2.10:25", "192.0.2.1:25"], &["192.0.2.1:25"]),
-            (&paper, ONE, &["192.0.2.10:25", "192.0.2.1:25"], &[]),
-            (&paper, ONE, &["192.0.2.1:25"], &["192.0.2.1:25"]),
+            (MX, ONE_ADDRESS, &["192.0.2.10:25", "192.0.2.2:25"], &["192.0.2.2:25"]),
+            (MX, ONE_ADDRESS, &["192.0.2.10:25", "127.0.0.1:25", "[::1]:25"], &[]),
+            (MX, ONE_ADDRESS, &["127.0.0.1:25"], &["127.0.0.1:25"]),
+            (MX, ONE_ADDRESS, &["192.0.2.10:25", "192.0.2.1:25"], &["192.0.2.1:25"]),
+            (&for_machine, ONE_ADDRESS, &["192.0.2.10:25", "192.0.2.1:25"], &[]),
+            (&for_machine, ONE_ADDRESS, &["192.0.2.1:25"], &["192.0.2.1:25"]),
         ];
         for (policy, addrparams, listeners, expected) in cases {
             let found = reasons(policy, addrparams, listeners);

@@ -7,30 +7,30 @@ use ppsw_proto::control as pb;
 /// the order does not exist.
 pub(super) fn look_up(
     tables: &Tables,
-    names: &str,
+    table_names: &str,
     key: &str,
     order: &str,
 ) -> Option<pb::GetReply> {
     let mut reply = pb::GetReply::default();
     if order.is_empty() {
-        reply.found.extend(tables.find(names, key)?.into_iter().map(wire));
-        reply.entries = tables.len(names) as u64;
+        reply.found.extend(tables.find(table_names, key)?.into_iter().map(to_protobuf));
+        reply.entries = tables.len(table_names) as u64;
         return Some(reply);
     }
 
-    let search = Search::new(Order::named(order)?, names);
+    let search = Search::new(Order::named(order)?, table_names);
     if search.tables.is_empty() || !search.tables.iter().all(|name| tables.has(name)) {
         return None;
     }
     let hit = tables.search_with(&search, key, |table, key, _| {
         reply.tried.push(format!("{table}: {key}"));
     });
-    reply.found.extend(hit.map(|hit| wire(hit.found)));
+    reply.found.extend(hit.map(|hit| to_protobuf(hit.found)));
     reply.entries = search.tables.iter().map(|name| tables.len(name) as u64).sum();
     Some(reply)
 }
 
-fn wire(found: TableMatch<'_>) -> pb::get_reply::Match {
+fn to_protobuf(found: TableMatch<'_>) -> pb::get_reply::Match {
     pb::get_reply::Match {
         how: found.how.to_owned(),
         key: found.key.to_owned(),

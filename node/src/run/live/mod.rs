@@ -75,7 +75,7 @@ struct Running {
     /// Whether this is a version of the cluster, rather than the node's own directory.
     is_version: bool,
     /// Passes each new configuration to sessions and delivery attempts.
-    switch: Option<watch::Sender<Arc<Configuration>>>,
+    publisher: Option<watch::Sender<Arc<Configuration>>>,
     listeners: Listeners,
     /// The gaps in the configuration of the listeners.
     unconfigured: Unconfigured,
@@ -85,21 +85,23 @@ struct Running {
 
 impl Running {
     fn switch_to(&mut self, configuration: Arc<Configuration>) {
-        if let Some(switch) = &self.switch {
-            switch.send_replace(Arc::clone(&configuration));
+        if let Some(publisher) = &self.publisher {
+            publisher.send_replace(Arc::clone(&configuration));
         }
         self.configuration = Some(configuration);
-        self.compare_with_listeners();
+        self.update_unconfigured();
     }
 
     /// Finds the listeners that the configuration does not serve, and logs the new ones.
-    fn compare_with_listeners(&mut self) {
+    fn update_unconfigured(&mut self) {
         let Some(configuration) = &self.configuration else { return };
-        let now = self.listeners.unconfigured(configuration);
-        for reason in now.reasons.iter().filter(|new| !self.unconfigured.reasons.contains(new)) {
+        let unconfigured = self.listeners.unconfigured(configuration);
+        for reason in
+            unconfigured.reasons.iter().filter(|new| !self.unconfigured.reasons.contains(new))
+        {
             tracing::warn!("not ready: {reason}");
         }
-        self.unconfigured = now;
+        self.unconfigured = unconfigured;
     }
 }
 
@@ -117,7 +119,7 @@ impl Live {
     pub(super) fn set_listeners(&self, listeners: Listeners) {
         let mut running = self.lock();
         running.listeners = listeners;
-        running.compare_with_listeners();
+        running.update_unconfigured();
     }
 
     pub(super) fn unconfigured(&self) -> Unconfigured {
@@ -125,7 +127,7 @@ impl Live {
     }
 
     /// Activates the node's own directory, unless a version became active while it was read.
-    pub(super) fn run_own(&self, configuration: Arc<Configuration>) {
+    pub(super) fn activate_own_directory(&self, configuration: Arc<Configuration>) {
         configuration.set_return_paths(self.return_paths());
         let mut running = self.lock();
         if !running.is_version {
@@ -133,7 +135,7 @@ impl Live {
         }
     }
 
-    fn run_version(&self, configuration: Arc<Configuration>) {
+    fn activate_version(&self, configuration: Arc<Configuration>) {
         configuration.set_return_paths(self.return_paths());
         let mut running = self.lock();
         running.is_version = true;
@@ -147,9 +149,9 @@ impl Live {
     /// Follows the running configuration. Returns `None` if there is none yet.
     pub(super) fn watch(&self) -> Option<watch::Receiver<Arc<Configuration>>> {
         let mut running = self.lock();
-        let now = Arc::clone(running.configuration.as_ref()?);
-        let switch = running.switch.get_or_insert_with(|| watch::Sender::new(now));
-        Some(switch.subscribe())
+        let current = Arc::clone(running.configuration.as_ref()?);
+        let publisher = running.publisher.get_or_insert_with(|| watch::Sender::new(current));
+        Some(publisher.subscribe())
     }
 
     /// Returns the running configuration as the control plane sees it.
@@ -160,12 +162,12 @@ impl Live {
 
     /// Compiles the files of a version, so that they can be activated.
     pub(super) async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError> {
-        let configuration = self.configuration(files).await?;
+        let configuration = self.compile_configuration(files).await?;
         Ok(Arc::new(Prepared { configuration, live: self.clone() }))
     }
 
     /// Compiles files in a thread of its own, because that would block the event loop.
-    pub(super) async fn configuration(
+    pub(super) async fn compile_configuration(
         &self,
         files: Files,
     ) -> Result<Arc<Configuration>, CompileError> {
@@ -209,7 +211,7 @@ impl Live {
                     cacheable.insert(key, table.downgrade());
                     tables.push(table);
                 }
-                Err(wrong) => errors.extend(wrong.iter().map(ToString::to_string)),
+                Err(parse_errors) => errors.extend(parse_errors.iter().map(ToString::to_string)),
             }
             if errors.len() > CONFIGURATION_ERRORS_MAX {
                 break;
@@ -237,11 +239,13 @@ impl Live {
             policy.and_then(|(_, hash)| files.read(hash).ok())
         })
         .map_err(CompileError::Wrong)?;
-        if let Some(separate) = &files.separate {
-            // A source sets its table separately, even if the output equals the pushed file.
-            let mut awaited = self.0.sourced_tables.clone();
-            awaited.retain(|table| !separate.contains(&path_of(table)));
-            configuration.await_tables(awaited);
+        if let Some(set_without_push) = &files.separate {
+            // A table source always sets its table without a push, even if its output equals the
+            // pushed file. Its table is therefore unfilled until it appears in this set, and
+            // addresses that routers seek in it are deferred instead of failed.
+            let mut unfilled_tables = self.0.sourced_tables.clone();
+            unfilled_tables.retain(|table| !set_without_push.contains(&table_path(table)));
+            configuration.await_tables(unfilled_tables);
         }
 
         let mut cache = self.0.table_cache.locked();
@@ -291,9 +295,10 @@ pub(super) fn configuration_of(compiled: &dyn Compiled) -> Option<Arc<Configurat
 
 #[async_trait]
 impl Compiled for Prepared {
+    /// Returns the path and the number of entries of each table.
     fn tables(&self) -> Vec<(String, u64)> {
         let sizes = self.configuration.tables().sizes();
-        sizes.map(|(name, entries)| (path_of(name), entries as u64)).collect()
+        sizes.map(|(name, entries)| (table_path(name), entries as u64)).collect()
     }
 
     fn entries_of(&self, path: &str) -> u64 {
@@ -334,11 +339,14 @@ impl Compiled for Prepared {
         self.configuration.synonyms(name)
     }
 
+    /// Returns the entries that record the added and removed users if `after` replaces this
+    /// version.
     fn turnover(&self, after: &dyn Compiled, edited: &[String], moment: Moment) -> Vec<Entry> {
         let after = configuration_of(after);
         after.map(|after| self.configuration.turnover(&after, edited, moment)).unwrap_or_default()
     }
 
+    /// Describes each password, right and relay network that a rollback to `earlier` brings back.
     async fn revived_by(&self, earlier: &dyn Compiled) -> Vec<String> {
         match configuration_of(earlier) {
             Some(earlier) => self.configuration.revived_by(&earlier).await,
@@ -346,10 +354,14 @@ impl Compiled for Prepared {
         }
     }
 
+    /// Returns the times at which a user with a new password may have been mistaken for a new user.
     fn doubtful_arrivals(&self) -> BTreeSet<u64> {
         self.configuration.doubtful_arrivals()
     }
 
+    /// Returns the entries that release the mail which was withheld at `at_ms`, one of the
+    /// `doubtful_arrivals`. `push` has the versions before and after that time, unless only
+    /// passwords changed.
     fn free_withheld_mail(&self, at_ms: u64, push: Option<[&dyn Compiled; 2]>) -> Vec<Entry> {
         match push.map(|versions| versions.map(configuration_of)) {
             None => self.configuration.free_withheld_mail(at_ms, None),
@@ -361,12 +373,12 @@ impl Compiled for Prepared {
     }
 
     fn activate(&self) {
-        self.live.run_version(Arc::clone(&self.configuration));
+        self.live.activate_version(Arc::clone(&self.configuration));
     }
 }
 
 /// Returns the path of a table's file.
-fn path_of(table: &str) -> String {
+fn table_path(table: &str) -> String {
     if table.contains('/') { table.to_owned() } else { format!("tables/{table}") }
 }
 
@@ -393,11 +405,11 @@ mod tests {
         };
         let (own, version) = (built(), built());
         let live = Live::default();
-        live.run_own(own.clone());
+        live.activate_own_directory(own.clone());
         let watch = live.watch().unwrap();
         assert!(Arc::ptr_eq(&watch.borrow(), &own));
-        live.run_version(version.clone());
-        live.run_own(own);
+        live.activate_version(version.clone());
+        live.activate_own_directory(own);
         assert!(Arc::ptr_eq(&watch.borrow(), &version));
     }
 

@@ -39,11 +39,12 @@ impl Live {
             let started = Instant::now();
             let configuration = Arc::clone(&running.borrow_and_update());
             let found = find(&configuration).await;
-            // It may hold large tables that the next version has replaced.
+            // Release it before the pause: it may hold large tables that a new version has
+            // replaced.
             drop(configuration);
 
-            let known = std::mem::replace(&mut self.lock().open_relays, found.clone());
-            for relay in found.iter().filter(|relay| !known.contains(relay)) {
+            let already_logged = std::mem::replace(&mut self.lock().open_relays, found.clone());
+            for relay in found.iter().filter(|relay| !already_logged.contains(relay)) {
                 tracing::error!("{relay}");
             }
 

@@ -9,7 +9,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::super::testing::{ASKED, Bench, Client, Shown, decision};
+use super::super::testing::{ASKED_FOR_CERTIFICATE, Bench, Client, ClientIdentity, decision};
 
 type Ca = Issuer<'static, KeyPair>;
 
@@ -29,7 +29,7 @@ fn params(name: &str) -> CertificateParams {
     params
 }
 
-fn shown(params: &CertificateParams, ca: &Ca) -> Shown {
+fn shown(params: &CertificateParams, ca: &Ca) -> ClientIdentity {
     let key = KeyPair::generate().unwrap();
     let made = params.signed_by(&key, ca).unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
@@ -63,7 +63,7 @@ fn bench(client: &str, cas: Option<CertificateDer<'static>>) -> Bench {
 async fn said_of(
     bench: &Bench,
     version: &'static rustls::SupportedProtocolVersion,
-    shown: Option<Shown>,
+    shown: Option<ClientIdentity>,
 ) -> String {
     let mut client = bench.hello().await;
     client.ask("STARTTLS", "220").await;
@@ -76,7 +76,7 @@ async fn said_of(
 async fn client_certificate_counts_if_we_know_its_ca() {
     let (ours, ca_file) = ca("ours");
     let (other, _) = ca("other");
-    let bench = bench(ASKED, Some(ca_file));
+    let bench = bench(ASKED_FOR_CERTIFICATE, Some(ca_file));
     let good = params("relay.example");
     let mut server_only = good.clone();
     server_only.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -116,6 +116,6 @@ async fn other_clients_are_not_asked_for_a_certificate() {
     let own = || Some(shown(&params("relay.example"), &ours));
     let stranger = bench("127.200.1.1", Some(ca_file));
     assert!(said_of(&stranger, &TLS13, own()).await.contains("none"));
-    let without_cas = bench(ASKED, None);
+    let without_cas = bench(ASKED_FOR_CERTIFICATE, None);
     assert!(said_of(&without_cas, &TLS13, own()).await.contains("none"));
 }

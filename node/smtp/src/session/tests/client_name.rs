@@ -31,7 +31,7 @@ async fn begin(stages: &str, records: fn(FixedDns) -> FixedDns) -> (Bench, Clien
     let address = "192.0.2.9".parse().unwrap();
     let dns = records(FixedDns::default().with_pointer(address, NAME));
     let files = [&[("policy.kdl", &*policy)], &TABLES[..]].concat();
-    let mut bench = Bench::with_files_in(&files, Arc::new(dns));
+    let mut bench = Bench::with_files_and_dns(&files, Arc::new(dns));
     bench.client = address;
     let mut client = bench.hello().await;
     client.ask("MAIL FROM:<>", "250").await;
@@ -172,7 +172,7 @@ fn site(client: &str, stages: &str, rules: &str, plaintext_hosts: &str) -> Bench
     let files = [("policy.kdl", &*policy), ("users/passwd", &*passwords)];
     let address = client.parse().unwrap();
     let dns = FixedDns::default().with_pointer(address, NAME).broken(NAME);
-    let mut bench = Bench::with_files_in(&files, Arc::new(dns));
+    let mut bench = Bench::with_files_and_dns(&files, Arc::new(dns));
     bench.client = address;
     bench
 }

@@ -243,7 +243,7 @@ async fn bare_line_feeds_in_chunks_of_strangers_are_converted() {
 async fn bare_line_feeds_cannot_hide_a_second_field() {
     let rules = r#"personality "all" name="mx.y.org"
         acl "all" { rcpt { accept domains="y.org" }; data { accept single-header="Org" } }"#;
-    let bench = Bench::configured_in(rules, ppsw_policy::dns::FixedDns::default());
+    let bench = Bench::configured_with_dns(rules, ppsw_policy::dns::FixedDns::default());
     let mut client = bench.hello().await;
     for (content, code) in [
         ("A: a\r\nOrg: real\r\n\r\nx\n", "250"),

@@ -19,7 +19,7 @@ async fn checked_mail_counts_unless_it_will_come_again() {
             acl "local" {{ rcpt {{ accept; }}; data {{ {rule}; accept; }} }}"#
         );
         let dns = FixedDns::default().with_text("_dmarc.x.org", "v=DMARC1; p=reject");
-        let bench = Bench::configured_in(&policy, dns);
+        let bench = Bench::configured_with_dns(&policy, dns);
         *bench.spool.accept_error.lock().unwrap() = error;
         let mut client = bench.hello().await;
         client.begin().await;

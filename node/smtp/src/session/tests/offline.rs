@@ -205,7 +205,7 @@ async fn agree(policy: &Arc<Configuration>, site: &Site, count: u64, wanted: &st
         let mut generator = Generator { site, random: StdRng::seed_from_u64(seed) };
         let connection = generator.connection();
         let mut transcript = format!("seed {seed}: {connection:?}\n");
-        let bench = Bench::by(Arc::clone(policy), None, context());
+        let bench = Bench::from_parts(Arc::clone(policy), None, context());
         let name = policy.personality_of(connection.ends()).name;
         let mut commands = generator.commands();
         commands.retain(|line| line != "STARTTLS" || bench.front.certificates.has(&name));

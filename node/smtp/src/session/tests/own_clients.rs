@@ -36,7 +36,7 @@ drop_headers "Envelope-To"
 
 fn site(client: &str, rule: &str) -> Bench {
     let dns = FixedDns::default().with_address("y.org", [192, 0, 2, 25].into()).broken("down.org");
-    let mut bench = Bench::configured_in(&RULES.replace("RULE", rule), dns);
+    let mut bench = Bench::configured_with_dns(&RULES.replace("RULE", rule), dns);
     bench.client = client.parse().unwrap();
     bench
 }
@@ -193,8 +193,11 @@ async fn starter_lets_programs_write_as_noreply_to_the_postmaster_of_a_new_domai
     let mut files = files::read_tree(&dir).unwrap();
     files.get_mut("tables/domainlist").unwrap().extend(b"new.example\n");
     files.insert("users/stores".to_owned(), b"anna 192.0.2.24\n".into());
-    let bench =
-        Bench::by(Configuration::from_files(&files).unwrap(), None, example::eval_context(0));
+    let bench = Bench::from_parts(
+        Configuration::from_files(&files).unwrap(),
+        None,
+        example::eval_context(0),
+    );
     let here = "127.0.0.1:25".parse().unwrap();
     let mut client = bench.connect_as(Connection::new(here, here, Service::Smtp));
     client.expect("220").await;

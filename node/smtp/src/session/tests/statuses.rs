@@ -23,7 +23,7 @@ const ROUTES: &str = r#"
 async fn heard(rules: &str, sender: &str, recipient: &str) -> String {
     let strict = r#"connect { accept control="strict" about="dns" }"#;
     let policy = format!("{ROUTES} acl \"local\" {{ {strict}; rcpt {{ {rules} }} }}");
-    let bench = Bench::configured_in(&policy, example::dns());
+    let bench = Bench::configured_with_dns(&policy, example::dns());
     let mut client = bench.hello().await;
     client.ask(&format!("MAIL FROM:<{sender}> SIZE=2000"), "250").await;
     let reply = {
