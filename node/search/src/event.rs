@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// One event of a message: a line of `events.jsonl` or of the message history. It has only those
 /// members that tell what happened to the message. Members that are missing in a line are empty.
 /// Events sort by time.
+///
+/// The mail log is written by the node that did the work. The message history has fewer details,
+/// but every replica of the message writes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Event {
@@ -21,7 +24,7 @@ pub struct Event {
     #[serde(skip_serializing_if = "is_default")]
     pub node: u64,
 
-    /// Empty for a bounce.
+    /// The envelope sender, which is empty for a bounce.
     #[serde(skip_serializing_if = "is_default")]
     pub sender: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
@@ -39,16 +42,18 @@ pub struct Event {
     pub sender_account: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub user_account: Option<String>,
-    /// Address and port.
+    /// The IP address and port of the client.
     #[serde(skip_serializing_if = "is_default")]
     pub client: String,
     #[serde(skip_serializing_if = "is_default")]
     pub client_name: String,
+    /// The name of the user who has logged in.
     #[serde(skip_serializing_if = "is_default")]
     pub authenticated: String,
     /// Only in the mail log.
     #[serde(skip_serializing_if = "is_default")]
     pub personality: String,
+    /// The value of the Message-ID header field.
     #[serde(skip_serializing_if = "is_default")]
     pub message_id: String,
     /// For a report, the message that it is about.
@@ -84,10 +89,11 @@ pub struct Event {
     pub by: String,
     #[serde(skip_serializing_if = "is_default")]
     pub reason: String,
-    /// The recipients concerned. In the message history, also the final addresses of attempts with the
-    /// same result, in the order of `numbers`.
+    /// The recipients concerned. In the message history, also the final addresses of attempts with
+    /// the same result, in the order of `numbers`.
     #[serde(skip_serializing_if = "is_default")]
     pub addresses: Vec<String>,
+    /// The new address, if an operator has redirected the recipients.
     #[serde(skip_serializing_if = "is_default")]
     pub to: String,
 
@@ -179,8 +185,8 @@ impl Event {
     }
 }
 
-/// Kind of an event. Those before `Expansion` are described in docs/reference/logs.md. Within a millisecond,
-/// events happen in this order.
+/// Kind of an event. Those before `Expansion` are described in docs/reference/logs.md. Within a
+/// millisecond, events happen in this order.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize,
 )]
@@ -240,12 +246,12 @@ impl Id {
     /// Finds the id in a line without parsing it. A sender cannot fake one: the id precedes all
     /// untrusted text, and quotation marks in such text are escaped.
     pub(crate) fn find_in_line(line: &[u8]) -> Option<Self> {
-        const NAME: &[u8] = b"\"id\":\"";
+        const ID_PREFIX: &[u8] = b"\"id\":\"";
         const SEARCHED_BYTES: usize = 200;
 
-        let start = &line[..line.len().min(SEARCHED_BYTES)];
-        let at = memchr::memmem::find(start, NAME)? + NAME.len();
-        str::from_utf8(start.get(at..at + ID_BYTES)?).ok().and_then(Self::new)
+        let line_start = &line[..line.len().min(SEARCHED_BYTES)];
+        let id_offset = memchr::memmem::find(line_start, ID_PREFIX)? + ID_PREFIX.len();
+        str::from_utf8(line_start.get(id_offset..id_offset + ID_BYTES)?).ok().and_then(Self::new)
     }
 }
 

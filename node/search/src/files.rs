@@ -35,15 +35,15 @@ const PROBE_BYTES: usize = 16 << 10;
 
 /// Lines may be this much older than their place in the file or the date of the file says: clocks
 /// are corrected, and lines are written with a delay.
-const DISORDER_MS: u64 = 300_000;
+const TIME_TOLERANCE_MS: u64 = 300_000;
 
 /// How often a directory is listed again because a rotation renamed its files meanwhile.
 const LISTINGS_MAX: usize = 5;
 
 /// The first bytes of a file that gzip has compressed.
-const GZIP: [u8; 2] = [0x1f, 0x8b];
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
-/// The files in a directory whose names begin with a text.
+/// The location of a log and its rotated files: all files in `dir` whose names have `prefix`.
 #[derive(Clone, Debug)]
 pub struct Place {
     pub dir: PathBuf,
@@ -58,7 +58,7 @@ impl Since {
     /// Returns a time shortly before the beginning of a period.
     #[must_use]
     pub const fn new(unix_ms: u64) -> Self {
-        Self(unix_ms.saturating_sub(DISORDER_MS))
+        Self(unix_ms.saturating_sub(TIME_TOLERANCE_MS))
     }
 }
 
@@ -72,8 +72,8 @@ pub(crate) struct EventFile {
     modified: Duration,
 }
 
-/// Opens the files of a place that may have events of the period, the newest first, and returns
-/// problems with others.
+/// Opens the files that may have events of the period. Returns them, the newest first, and an error
+/// message for each file that cannot be searched.
 pub(crate) fn open(place: &Place, since: Since) -> (Vec<EventFile>, Vec<String>) {
     let mut listed = list(place);
     for _ in 0..LISTINGS_MAX {
@@ -87,8 +87,9 @@ pub(crate) fn open(place: &Place, since: Since) -> (Vec<EventFile>, Vec<String>)
     open_listed(&listed, since)
 }
 
-/// Returns about the last `bytes` of the lines of a period, also from rotated files, and problems with files. Lines may be
-/// incomplete. A compressed file is read from its beginning, and only while `should_continue` allows it.
+/// Returns about the last `bytes` of the lines of a period, also from rotated files, and problems
+/// with files. Lines may be incomplete. A compressed file is read from its beginning, and only
+/// while `should_continue` allows it.
 pub fn newest_lines(
     place: &Place,
     since: Since,
@@ -98,12 +99,12 @@ pub fn newest_lines(
     let (files, mut problems) = open(place, since);
     let mut newest = Vec::new();
     for file in files {
-        let wanted = bytes.saturating_sub(newest.len());
-        if wanted == 0 {
+        let bytes_left = bytes.saturating_sub(newest.len());
+        if bytes_left == 0 {
             break;
         }
         let path = file.path.clone();
-        match file.read_end(wanted, &should_continue) {
+        match file.read_end(bytes_left, &should_continue) {
             Ok(older) => newest = [older, newest].join(&b'\n'),
             Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
         }
@@ -121,6 +122,7 @@ fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
         .collect()
 }
 
+/// Opens the files of one directory listing. Returns the files and error messages of [`open`].
 fn open_listed(listed: &BTreeSet<(PathBuf, u64)>, since: Since) -> (Vec<EventFile>, Vec<String>) {
     let mut opened = Vec::new();
     let mut problems = Vec::new();
@@ -152,14 +154,14 @@ impl EventFile {
         let mut file = File::open(path)?;
         let mut start = [0; 2];
         let read = file.read_at(&mut start, 0)?;
-        let compressed = start == GZIP;
+        let compressed = start == GZIP_MAGIC;
         if !compressed && read > 0 && !matches!(start[0], b'{' | b'\n') {
             return Err(io::Error::other("expected JSON lines, perhaps compressed by gzip"));
         }
 
         let bytes = metadata.len();
         if !compressed {
-            let offset = find_time(&file, bytes, since.0)?;
+            let offset = offset_before_time(&file, bytes, since.0)?;
             file.seek(SeekFrom::Start(offset))?;
         }
         Ok(Some(Self { path: path.to_owned(), file, bytes, compressed, modified }))
@@ -172,18 +174,19 @@ impl EventFile {
             self.file.seek(SeekFrom::Start(start))?;
         }
         // The seek limits the work for an uncompressed file, so that is always read to its end.
-        let is_short = !self.compressed;
+        let is_bounded = !self.compressed;
         let mut end = Vec::new();
         self.read(|block| {
             end.extend_from_slice(block);
             end.drain(..end.len().saturating_sub(bytes));
-            is_short || should_continue()
+            is_bounded || should_continue()
         })?;
         Ok(end)
     }
 
-    /// Passes the lines on in blocks, until `each` returns false. The first line may be incomplete.
-    pub(crate) fn read(self, mut each: impl FnMut(&[u8]) -> bool) -> io::Result<()> {
+    /// Passes the lines on in blocks, until `on_block` returns false. The first line may be
+    /// incomplete.
+    pub(crate) fn read(self, mut on_block: impl FnMut(&[u8]) -> bool) -> io::Result<()> {
         let mut content: Box<dyn Read> = if self.compressed {
             Box::new(MultiGzDecoder::new(BufReader::with_capacity(BLOCK_BYTES / 8, self.file)))
         } else {
@@ -193,11 +196,11 @@ impl EventFile {
         let mut block = vec![0; BLOCK_BYTES];
         let mut filled = 0;
         loop {
-            let ended = fill(&mut *content, &mut block, &mut filled)?;
+            let is_at_end = fill_block(&mut *content, &mut block, &mut filled)?;
             // Whole lines are passed on, and the rest begins the next block. A longer line than the
             // block makes it grow.
-            let whole = match memrchr(b'\n', &block[..filled]) {
-                _ if ended => filled,
+            let lines_end = match memrchr(b'\n', &block[..filled]) {
+                _ if is_at_end => filled,
                 Some(last) => last + 1,
                 None if block.len() < LINE_BYTES_MAX => {
                     block.resize(block.len() * 2, 0);
@@ -205,17 +208,17 @@ impl EventFile {
                 }
                 None => filled,
             };
-            if !each(&block[..whole]) || ended {
+            if !on_block(&block[..lines_end]) || is_at_end {
                 return Ok(());
             }
-            block.copy_within(whole..filled, 0);
-            filled -= whole;
+            block.copy_within(lines_end..filled, 0);
+            filled -= lines_end;
         }
     }
 }
 
 /// Fills the rest of a block. Returns whether the content has ended.
-fn fill(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Result<bool> {
+fn fill_block(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Result<bool> {
     while *filled < block.len() {
         match content.read(&mut block[*filled..]) {
             Ok(0) => return Ok(true),
@@ -230,12 +233,12 @@ fn fill(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Res
 }
 
 /// Returns an offset in an uncompressed file shortly before its first line at or after `time`.
-fn find_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
+fn offset_before_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
     let mut before = 0;
     let mut after = bytes;
     while after - before > SKIP_BYTES_MIN {
         let middle = before + (after - before) / 2;
-        match time_at(file, middle)? {
+        match time_after_offset(file, middle)? {
             Some(found) if found < time => before = middle,
             _ => after = middle,
         }
@@ -244,16 +247,16 @@ fn find_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
 }
 
 /// Returns the time of the first line that begins after an offset, if it can be read there.
-fn time_at(file: &File, offset: u64) -> io::Result<Option<u64>> {
+fn time_after_offset(file: &File, offset: u64) -> io::Result<Option<u64>> {
     let mut probe = vec![0; PROBE_BYTES];
     let read = file.read_at(&mut probe, offset)?;
     let probe = &probe[..read];
     let Some(line_end) = memchr(b'\n', probe) else { return Ok(None) };
-    Ok(time_of(&probe[line_end + 1..]).and_then(parse_time))
+    Ok(timestamp_text(&probe[line_end + 1..]).and_then(parse_time))
 }
 
 /// Returns the time with which a line begins.
-pub(crate) fn time_of(line: &[u8]) -> Option<&[u8]> {
+pub(crate) fn timestamp_text(line: &[u8]) -> Option<&[u8]> {
     let rest = line.strip_prefix(b"{\"time\":\"")?;
     Some(&rest[..memchr(b'"', rest)?])
 }
@@ -295,7 +298,7 @@ mod tests {
         let seconds = |bytes| {
             let (lines, problems) = newest_lines(&place, since(0), bytes, || true);
             assert_eq!(problems, [""; 0]);
-            let times = lines.split(|byte| *byte == b'\n').filter_map(time_of);
+            let times = lines.split(|byte| *byte == b'\n').filter_map(timestamp_text);
             times.filter_map(parse_time).map(|ms| ms / 1_000).collect::<Vec<_>>()
         };
         assert_eq!(seconds(1 << 20), [1, 2, 3, 4]);

@@ -5,6 +5,9 @@
 //! threads. The [`Finder`] keeps only the newest hits of each query, and parses a line only if the
 //! cheaper tests have passed. The [`Collector`] selects lines by their id without parsing them. For
 //! a web page, it makes an *excerpt*, which leaves out most deliveries of a post to a large list.
+//!
+//! A [`Token`] is the hash of an address, a user or an id. The index lists the tokens of each
+//! block, so that most blocks need not be read. An *attempt* is a delivery or a deferral.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -20,8 +23,8 @@ use ppsw_base::MutexExt as _;
 
 use crate::{
     event::{Event, Id},
-    files::{Since, parse_time, time_of},
-    index::{Block, Reader, ShouldContinue, each_line},
+    files::{Since, parse_time, timestamp_text},
+    index::{Block, Reader, ShouldContinue, lines_in_reverse},
     needle::Needle,
     source::{INCOMPLETE, Source},
     token::{Token, TokenFilter},
@@ -32,7 +35,7 @@ use crate::{
 const REFUSALS_BYTES_MAX: usize = 16 << 20;
 
 /// The most deliveries and deferrals in an excerpt, not counting those that have one of its tokens.
-const ATTEMPTS_MAX: usize = 10_000;
+const EXCERPT_ATTEMPTS_MAX: usize = 10_000;
 
 /// Size of all lines in an excerpt.
 const EXCERPT_BYTES_MAX: usize = 8 << 20;
@@ -92,10 +95,10 @@ impl Source {
         queries: &[Query],
         should_continue: ShouldContinue<'_>,
     ) -> (Vec<Hits>, Vec<String>) {
-        let first = queries.iter().map(|query| *query.period.start()).min();
-        let Some(first) = first else { return Default::default() };
+        let start_ms = queries.iter().map(|query| *query.period.start()).min();
+        let Some(start_ms) = start_ms else { return Default::default() };
         let finder = Finder(queries.iter().map(|query| (query, Mutex::default())).collect());
-        let problems = self.feed(Since::new(first), &finder, should_continue);
+        let problems = self.feed(Since::new(start_ms), &finder, should_continue);
         let hits = finder.0.iter().map(|(_, hits)| mem::take(&mut *hits.locked()));
         (hits.collect(), problems)
     }
@@ -111,11 +114,13 @@ impl Source {
         should_continue: ShouldContinue<'_>,
         send: &(dyn Fn(&[u8]) + Sync),
     ) -> Vec<String> {
-        let messages =
-            ids.iter().map(|id| (*id, WantedMessage::new(*id, ATTEMPTS_MAX / ids.len()))).collect();
+        let messages = ids
+            .iter()
+            .map(|id| (*id, WantedMessage::new(*id, EXCERPT_ATTEMPTS_MAX / ids.len())))
+            .collect();
         let collector = Collector { messages, excerpt, unsent: Mutex::default(), send };
-        let first = ids.iter().filter_map(|id| id.received_ms()).min().unwrap_or(0);
-        let mut problems = self.feed(Since::new(first), &collector, should_continue);
+        let start_ms = ids.iter().filter_map(|id| id.received_ms()).min().unwrap_or(0);
+        let mut problems = self.feed(Since::new(start_ms), &collector, should_continue);
 
         let unsent = collector.unsent.locked();
         if unsent.len() >= EXCERPT_BYTES_MAX {
@@ -136,18 +141,18 @@ impl Query {
         if self.tokens.is_empty() {
             block.first_ms <= *self.period.end()
         } else {
-            block.has_any(&self.tokens)
+            block.has_any_token(&self.tokens)
         }
     }
 
-    /// Returns the hit that a line would be, unless it can be ruled out without parsing it.
+    /// Returns the time and the hit for a line, unless it can be ruled out without parsing it.
     fn candidate(&self, line: &[u8]) -> Option<(u64, Hit)> {
         let (time, hit) = match Id::find_in_line(line) {
             Some(id) if self.finds_messages && self.allows_id(id) => {
                 (id.received_ms()?, Hit::Message(id))
             }
             None if self.finds_refusals => {
-                (parse_time(time_of(line)?)?, Hit::Refusal([line, b"\n"].concat()))
+                (parse_time(timestamp_text(line)?)?, Hit::Refusal([line, b"\n"].concat()))
             }
             _ => return None,
         };
@@ -198,11 +203,14 @@ impl Reader for Finder<'_> {
             let lines: Vec<&[u8]> = query.needle.lines(lines).collect();
             // Once the newest lines have reached the limit, older ones need not be parsed.
             for line in lines.into_iter().rev() {
-                if (query.tokens.is_empty() || filter.passes(line))
-                    && let Some(hit) =
-                        query.candidate(line).filter(|hit| hits.locked().would_keep(hit))
-                    && Event::parse(line).is_some_and(|event| (query.matches)(&event))
-                {
+                if !query.tokens.is_empty() && !filter.passes(line) {
+                    continue;
+                }
+                let Some(hit) = query.candidate(line) else { continue };
+                if !hits.locked().would_keep(&hit) {
+                    continue;
+                }
+                if Event::parse(line).is_some_and(|event| (query.matches)(&event)) {
                     hits.locked().add(hit, query.limit);
                 }
             }
@@ -215,6 +223,7 @@ struct Collector<'a> {
     messages: HashMap<Id, WantedMessage>,
     /// For an excerpt, the tokens of the attempts that must not be left out.
     excerpt: Option<&'a [Token]>,
+    /// The selected lines that have not been passed to `send` yet.
     unsent: Mutex<Vec<u8>>,
     send: &'a (dyn Fn(&[u8]) + Sync),
 }
@@ -232,8 +241,8 @@ struct WantedMessage {
 impl WantedMessage {
     fn new(id: Id, attempts_left: usize) -> Self {
         Self {
-            main_token: Token::message(id, false),
-            attempts_token: Token::message(id, true),
+            main_token: Token::queue_id(id),
+            attempts_token: Token::attempt_id(id),
             attempts_left: AtomicUsize::new(attempts_left),
         }
     }
@@ -247,14 +256,14 @@ impl WantedMessage {
 impl Collector<'_> {
     /// Whether a block has lines of a message that would be sent.
     fn has_wanted_lines(&self, block: &Block, message: &WantedMessage) -> bool {
-        if block.has(message.main_token) {
+        if block.has_token(message.main_token) {
             return true;
         }
-        if !block.has(message.attempts_token) {
+        if !block.has_token(message.attempts_token) {
             return false;
         }
         message.attempts_left.load(Relaxed) > 0
-            || self.excerpt.is_some_and(|tokens| block.has_any(tokens))
+            || self.excerpt.is_some_and(|tokens| block.has_any_token(tokens))
     }
 }
 
@@ -267,14 +276,19 @@ impl Reader for Collector<'_> {
     fn read(&self, lines: &[u8]) {
         let mut filter = self.excerpt.map(TokenFilter::new);
         let mut selected = Vec::new();
-        for line in each_line(lines) {
+        for line in lines_in_reverse(lines) {
             let Some(message) = Id::find_in_line(line).and_then(|id| self.messages.get(&id)) else {
                 continue;
             };
-            let needs_room = filter.as_mut().is_some_and(|filter| filter.is_other_attempt(line));
-            if !needs_room || message.try_count_attempt() {
-                selected.push(line);
+            let needs_room =
+                filter.as_mut().is_some_and(|filter| filter.is_unmatched_attempt(line));
+            if needs_room {
+                let had_room = message.try_count_attempt();
+                if !had_room {
+                    continue;
+                }
             }
+            selected.push(line);
         }
 
         let mut unsent = self.unsent.locked();

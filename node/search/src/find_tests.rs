@@ -152,17 +152,17 @@ fn retries_of_old_mail_do_not_hide_newer_mail() {
 fn large_post_is_read_only_in_part() {
     let dir = tempfile::tempdir().unwrap();
     let member = |number| line(1, "delivery", 0, &format!("\"address\":\"m{number}@a.example\""));
-    let members: String = (0..3 * ATTEMPTS_MAX).map(member).collect();
+    let members: String = (0..3 * EXCERPT_ATTEMPTS_MAX).map(member).collect();
     fs::write(dir.path().join("log"), log(0..1) + &members + &log(2..999)).unwrap();
     let tokens = [Token::address("m5@a.example").unwrap()];
     for source in sources(dir.path()) {
         let (lines, problems) = read(&source, &[id(0)], Some(&tokens));
-        assert_eq!((lines.len(), problems.len()), (ATTEMPTS_MAX + 2, 0));
+        assert_eq!((lines.len(), problems.len()), (EXCERPT_ATTEMPTS_MAX + 2, 0));
         assert!(lines[0].contains("arrival") && lines.contains(&member(5)));
         if let Source::Indexed(_) = source {
             assert!(!lines.contains(&member(6)), "the newest attempts are kept");
         }
-        assert_eq!(read(&source, &[id(0)], None).0.len(), 3 * ATTEMPTS_MAX + 2);
+        assert_eq!(read(&source, &[id(0)], None).0.len(), 3 * EXCERPT_ATTEMPTS_MAX + 2);
         assert_eq!(source.read(&[id(0)], Some(&tokens), &|| false, &|_| ()), [INCOMPLETE]);
     }
 }

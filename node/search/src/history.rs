@@ -50,7 +50,7 @@ const TIDY_NICENESS: i32 = 19;
 const PREFIX: &str = "history-";
 
 /// Name of a file while it is being compressed.
-const UNFINISHED: &str = "compressing";
+const TEMPORARY_NAME: &str = "compressing";
 
 /// The message history of a node.
 pub struct History {
@@ -69,8 +69,8 @@ struct Writer {
     open: Option<OpenFile>,
     /// Whether the last lines were lost. This is reported only once.
     is_failing: bool,
-    /// An empty buffer that is swapped with that of the waiting lines. A new one would have to grow,
-    /// and would cause page faults while the queue waits.
+    /// An empty buffer that is swapped with that of the waiting lines. A new one would have to
+    /// grow, and would cause page faults while the queue waits.
     spare_buffer: Vec<u8>,
 }
 
@@ -78,13 +78,13 @@ struct OpenFile {
     path: PathBuf,
     file: File,
     bytes: u64,
-    since: SystemTime,
+    created_at: SystemTime,
 }
 
 impl History {
     /// Opens the history in `dir`, and starts the threads that write and tidy it. Files are deleted
-    /// `age_max` after their last line. Nothing is written while the disk has less than `free_bytes_min`
-    /// free bytes.
+    /// `age_max` after their last line. Nothing is written while the disk has less than
+    /// `free_bytes_min` free bytes.
     ///
     /// # Errors
     /// The directory cannot be created, or no thread can be started.
@@ -118,6 +118,7 @@ impl History {
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             while let Some(history) = history.upgrade() {
                 work(&history);
+                // A sleeping thread must not keep the history alive.
                 drop(history);
                 thread::sleep(pause);
             }
@@ -158,7 +159,8 @@ impl History {
                 count_lost(&lines);
                 // The file may now end within a line, so the next lines go to a new one.
                 writer.open = None;
-                if !std::mem::replace(&mut writer.is_failing, true) {
+                let was_failing = std::mem::replace(&mut writer.is_failing, true);
+                if !was_failing {
                     warn!(dir = %self.dir.display(), "the message history has gaps: {error}");
                 }
             }
@@ -191,14 +193,14 @@ impl History {
         let current = writer.open.as_ref().map(|open| open.path.clone());
         drop(writer);
 
-        tidy(files, current.as_deref(), now, self.age_max)
+        compress_and_prune(files, current.as_deref(), now, self.age_max)
     }
 }
 
 impl Writer {
     fn append(&mut self, dir: &Path, lines: &[u8]) -> io::Result<()> {
         let now = SystemTime::now();
-        if self.open.as_ref().is_some_and(|open| open.is_complete(now)) {
+        if self.open.as_ref().is_some_and(|open| open.needs_rotation(now)) {
             self.open = None;
         }
         let open = match &mut self.open {
@@ -213,15 +215,15 @@ impl Writer {
 
 impl OpenFile {
     fn create(dir: &Path, now: SystemTime) -> io::Result<Self> {
-        let age = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let path = dir.join(format!("{PREFIX}{}.jsonl", age.as_millis()));
+        let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let path = dir.join(format!("{PREFIX}{}.jsonl", since_epoch.as_millis()));
         let file = OpenOptions::new().create(true).append(true).mode(0o600).open(&path)?;
-        Ok(Self { path, file, bytes: 0, since: now })
+        Ok(Self { path, file, bytes: 0, created_at: now })
     }
 
     /// Whether the file is large or old enough for a new one to begin.
-    fn is_complete(&self, now: SystemTime) -> bool {
-        let age = now.duration_since(self.since).unwrap_or_default();
+    fn needs_rotation(&self, now: SystemTime) -> bool {
+        let age = now.duration_since(self.created_at).unwrap_or_default();
         self.bytes >= FILE_BYTES_MAX || age >= FILE_AGE_MAX
     }
 }
@@ -241,7 +243,7 @@ fn list(dir: &Path) -> io::Result<Vec<(SystemTime, PathBuf)>> {
 
 /// Compresses files, and deletes those beyond the limits of age and size. The `current` file is
 /// still being written, and is left alone.
-fn tidy(
+fn compress_and_prune(
     files: Vec<(SystemTime, PathBuf)>,
     current: Option<&Path>,
     now: SystemTime,
@@ -264,7 +266,7 @@ fn tidy(
 
 /// Replaces a file by a compressed one with the same date.
 fn compress(path: &Path) -> io::Result<PathBuf> {
-    let unfinished = path.with_file_name(UNFINISHED);
+    let unfinished = path.with_file_name(TEMPORARY_NAME);
     let mut content = File::open(path)?;
     let file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;

@@ -1,8 +1,9 @@
 //! An index of the recent mail log, so that a search reads a few blocks instead of gigabytes.
 //!
-//! It lists the tokens of each block of lines. It lives in memory and is made from the files, so it
-//! has no format to upgrade and cannot disagree with them. A compressed file cannot be read from
-//! the middle, so its blocks are compressed again one by one, into a file without a name.
+//! It lists the tokens (hashed addresses, users and ids) of each block of lines. It lives in memory
+//! and is made from the files, so it has no format to upgrade and cannot disagree with them. A
+//! compressed file cannot be read from the middle, so its blocks are compressed again one by one,
+//! into a file without a name.
 //!
 //! A background thread calls [`Index::update`] to add the blocks that the files have gained. A
 //! search calls [`Index::feed`] with a [`Reader`]. That first gets the end of each file, which is
@@ -23,7 +24,7 @@ use ppsw_base::MutexExt as _;
 use rustix::fs::{Mode, OFlags};
 
 use crate::{
-    files::{self, EventFile, Place, Since, parse_time, time_of},
+    files::{self, EventFile, Place, Since, parse_time, timestamp_text},
     token::{Token, Tokenizer},
 };
 
@@ -76,7 +77,7 @@ struct IndexedFile {
     /// The position in the file itself up to which it is indexed.
     end: u64,
     /// Lines before this time were skipped because of their age.
-    from: u64,
+    indexed_since_ms: u64,
     /// Lines up to this time were dropped because the index is full.
     evicted_until_ms: u64,
 }
@@ -94,26 +95,27 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    pub(crate) fn has(&self, token: Token) -> bool {
+    pub(crate) fn has_token(&self, token: Token) -> bool {
         self.tokens.binary_search(&token).is_ok()
     }
 
-    pub(crate) fn has_any(&self, tokens: &[Token]) -> bool {
-        tokens.iter().any(|token| self.has(*token))
+    pub(crate) fn has_any_token(&self, tokens: &[Token]) -> bool {
+        tokens.iter().any(|token| self.has_token(*token))
     }
 
     fn new(lines: &[u8], offset: u64, bytes: usize) -> Self {
         let tokenizer = Tokenizer::new();
         let mut tokens = Vec::new();
         let mut times = Vec::new();
-        for line in each_line(lines) {
+        for line in lines_in_reverse(lines) {
             tokenizer.add(line, &mut tokens);
-            times.extend(time_of(line));
+            times.extend(timestamp_text(line));
         }
         tokens.sort_unstable();
         tokens.dedup();
 
-        // Times sort as text, so only two need to be parsed.
+        // Times sort as text, so only two need to be parsed. They were collected backwards, and are
+        // nearly sorted once they are reversed.
         times.reverse();
         times.sort();
         let mut times = times.into_iter().filter_map(parse_time);
@@ -143,22 +145,23 @@ impl Index {
     pub fn update(&self, since: Since) -> io::Result<()> {
         // Each search reports the files that cannot be opened.
         let (opened, _) = files::open(&self.place, since);
-        let mut present = Vec::new();
+        let mut present_files = Vec::new();
         let mut result = Ok(());
         for log in opened {
             let identity = FileIdentity::read(&log)?;
-            present.push(identity);
-            let known = self.get(identity).filter(|known| known.is_usable(&log, since));
-            let indexed = match known {
-                Some(known) if log.compressed => Ok(known),
-                Some(known) => known.extended(log.bytes),
+            present_files.push(identity);
+            let existing =
+                self.find_file(identity).filter(|existing| existing.is_usable(&log, since));
+            let indexed = match existing {
+                Some(existing) if log.compressed => Ok(existing),
+                Some(existing) => existing.index_new_blocks(log.bytes),
                 None if log.compressed => {
                     IndexedFile::from_compressed(identity, log, &self.place, since)
                 }
                 None => IndexedFile::from_uncompressed(identity, log, since),
             };
             match indexed {
-                Ok(indexed) => self.put(indexed),
+                Ok(indexed) => self.insert_file(indexed),
                 Err(error) => result = Err(error),
             }
         }
@@ -166,13 +169,13 @@ impl Index {
         // A removed file is forgotten only now, so that searches could use it while its compressed
         // successor was being indexed.
         let mut indexed_files = self.files.locked();
-        indexed_files.retain(|indexed| present.contains(&indexed.identity));
+        indexed_files.retain(|indexed| present_files.contains(&indexed.identity));
         trim(&mut indexed_files, since, TOKENS_MAX);
         result
     }
 
-    /// Passes blocks to a reader, the newest first, while `should_continue` allows it. Returns whether
-    /// nothing is missing.
+    /// Passes blocks to a reader, the newest first, while `should_continue` allows it. Returns
+    /// whether nothing is missing.
     pub(crate) fn feed(
         &self,
         since: Since,
@@ -211,13 +214,13 @@ impl Index {
         is_complete
     }
 
-    fn get(&self, identity: FileIdentity) -> Option<IndexedFile> {
-        self.files.locked().iter().find(|known| known.identity == identity).cloned()
+    fn find_file(&self, identity: FileIdentity) -> Option<IndexedFile> {
+        self.files.locked().iter().find(|existing| existing.identity == identity).cloned()
     }
 
-    fn put(&self, indexed: IndexedFile) {
+    fn insert_file(&self, indexed: IndexedFile) {
         let mut indexed_files = self.files.locked();
-        indexed_files.retain(|known| known.identity != indexed.identity);
+        indexed_files.retain(|existing| existing.identity != indexed.identity);
         indexed_files.push(indexed);
     }
 }
@@ -245,13 +248,20 @@ impl FileIdentity {
 impl IndexedFile {
     fn new(identity: FileIdentity, content: File, end: u64, since: Since) -> Self {
         let content = Arc::new(content);
-        Self { identity, content, blocks: Vec::new(), end, from: since.0, evicted_until_ms: 0 }
+        Self {
+            identity,
+            content,
+            blocks: Vec::new(),
+            end,
+            indexed_since_ms: since.0,
+            evicted_until_ms: 0,
+        }
     }
 
     /// Whether these blocks still cover the file and the period. They do not after the file was
     /// truncated, or the clock was set back.
     fn is_usable(&self, log: &EventFile, since: Since) -> bool {
-        self.end <= log.bytes && self.from <= since.0
+        self.end <= log.bytes && self.indexed_since_ms <= since.0
     }
 
     /// Indexes an uncompressed file from the beginning of the period.
@@ -261,11 +271,11 @@ impl IndexedFile {
         since: Since,
     ) -> io::Result<Self> {
         let start = log.file.stream_position()?;
-        Self::new(identity, log.file, start, since).extended(log.bytes)
+        Self::new(identity, log.file, start, since).index_new_blocks(log.bytes)
     }
 
     /// Indexes the whole blocks that a growing file has gained.
-    fn extended(mut self, size: u64) -> io::Result<Self> {
+    fn index_new_blocks(mut self, size: u64) -> io::Result<Self> {
         while size - self.end > BLOCK_BYTES as u64 {
             let mut text = vec![0; (size - self.end).min(READ_BYTES as u64) as usize];
             self.content.read_exact_at(&mut text, self.end)?;
@@ -345,7 +355,7 @@ fn block_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Iterates over the lines of a block, the last one first.
-pub(crate) fn each_line(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn lines_in_reverse(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         if lines.is_empty() {
             return None;
@@ -358,13 +368,18 @@ pub(crate) fn each_line(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Reads the part of a file that is not indexed yet. Returns false if only its end was read.
-fn read_tail(mut log: EventFile, indexed: Option<u64>, reader: &dyn Reader) -> io::Result<bool> {
-    let first = indexed.filter(|end| *end <= log.bytes).unwrap_or(log.file.stream_position()?);
-    let start = first.max(log.bytes.saturating_sub(TAIL_BYTES_MAX));
+fn read_tail(
+    mut log: EventFile,
+    indexed_end: Option<u64>,
+    reader: &dyn Reader,
+) -> io::Result<bool> {
+    let unindexed_start =
+        indexed_end.filter(|end| *end <= log.bytes).unwrap_or(log.file.stream_position()?);
+    let start = unindexed_start.max(log.bytes.saturating_sub(TAIL_BYTES_MAX));
     let mut tail = vec![0; log.bytes.saturating_sub(start) as usize];
     log.file.read_exact_at(&mut tail, start)?;
     reader.read(&tail);
-    Ok(start == first)
+    Ok(start == unindexed_start)
 }
 
 /// Drops the blocks that are too old, and then the oldest ones whose tokens exceed `tokens_left`.
@@ -372,10 +387,11 @@ fn trim(indexed_files: &mut [IndexedFile], since: Since, mut tokens_left: usize)
     indexed_files
         .sort_by_cached_key(|indexed| Reverse(indexed.blocks.last().map(|block| block.last_ms)));
     for indexed in indexed_files {
-        let old = indexed.blocks.iter().take_while(|block| block.last_ms < since.0).count();
-        if old > 0 {
-            indexed.blocks.drain(..old);
-            indexed.from = since.0;
+        let expired_count =
+            indexed.blocks.iter().take_while(|block| block.last_ms < since.0).count();
+        if expired_count > 0 {
+            indexed.blocks.drain(..expired_count);
+            indexed.indexed_since_ms = since.0;
         }
 
         for index in (0..indexed.blocks.len()).rev() {

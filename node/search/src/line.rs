@@ -21,12 +21,13 @@ impl<'a> Line<'a> {
         entry: (u32, u64),
     ) -> Self {
         lines.extend_from_slice(b"{\"time\":");
-        string(lines, time);
+        write_string(lines, time);
         lines.extend_from_slice(b",\"event\":");
-        json(lines, kind);
+        write_json(lines, kind);
         let mut line = Self(lines);
+        let (partition, log_index) = entry;
         // The id comes early, where `Id::find_in_line` finds it.
-        line.text("id", id).number("partition", entry.0.into()).number("index", entry.1);
+        line.text("id", id).number("partition", partition.into()).number("index", log_index);
         line
     }
 
@@ -36,25 +37,25 @@ impl<'a> Line<'a> {
 
     /// Adds a text that says something even if it is empty, such as the sender of a bounce.
     pub fn even_empty(&mut self, name: &str, text: &str) -> &mut Self {
-        self.name(name);
-        string(self.0, text);
+        self.write_name(name);
+        write_string(self.0, text);
         self
     }
 
     pub fn number(&mut self, name: &str, number: u64) -> &mut Self {
         if number > 0 {
-            self.name(name);
-            json(self.0, number);
+            self.write_name(name);
+            write_json(self.0, number);
         }
         self
     }
 
     pub fn texts<'b>(&mut self, name: &str, texts: impl Iterator<Item = &'b str>) -> &mut Self {
-        self.list(name, texts, string)
+        self.list(name, texts, write_string)
     }
 
     pub fn numbers(&mut self, name: &str, numbers: impl IntoIterator<Item = u32>) -> &mut Self {
-        self.list(name, numbers.into_iter(), json)
+        self.list(name, numbers.into_iter(), write_json)
     }
 
     /// Adds an array whose items `write` encodes, or nothing if there are no items.
@@ -65,22 +66,22 @@ impl<'a> Line<'a> {
         write: fn(&mut Vec<u8>, T),
     ) -> &mut Self {
         // The byte that precedes the next item. It also tells whether the array has been opened.
-        let mut before = b'[';
+        let mut separator = b'[';
         for item in items {
-            if before == b'[' {
-                self.name(name);
+            if separator == b'[' {
+                self.write_name(name);
             }
-            self.0.push(before);
+            self.0.push(separator);
             write(self.0, item);
-            before = b',';
+            separator = b',';
         }
-        if before == b',' {
+        if separator == b',' {
             self.0.push(b']');
         }
         self
     }
 
-    fn name(&mut self, name: &str) {
+    fn write_name(&mut self, name: &str) {
         self.0.extend_from_slice(b",\"");
         self.0.extend_from_slice(name.as_bytes());
         self.0.extend_from_slice(b"\":");
@@ -94,16 +95,16 @@ impl Drop for Line<'_> {
 }
 
 /// Writes a JSON string, with a fast path for text that needs no escaping.
-fn string(out: &mut Vec<u8>, text: &str) {
+fn write_string(out: &mut Vec<u8>, text: &str) {
     if !ascii::is_quotable(text) {
-        return json(out, text);
+        return write_json(out, text);
     }
     out.push(b'"');
     out.extend_from_slice(text.as_bytes());
     out.push(b'"');
 }
 
-fn json(out: &mut Vec<u8>, value: impl serde::Serialize) {
+fn write_json(out: &mut Vec<u8>, value: impl serde::Serialize) {
     // Texts and numbers can always be serialised, and writing to a `Vec` cannot fail.
     let _ = serde_json::to_writer(out, &value);
 }

@@ -3,10 +3,13 @@
 use memchr::{memchr, memchr2, memrchr};
 
 /// Bytes of log lines, roughly from frequent to rare. All others are rarer.
-const FREQUENT: &[u8] = b"\"e,:0t1n2iaro3sd4l5m-.6c7p89hu@g_ yb";
+const BYTES_BY_FREQUENCY: &[u8] = b"\"e,:0t1n2iaro3sd4l5m-.6c7p89hu@g_ yb";
 
 fn rarity(byte: u8) -> usize {
-    FREQUENT.iter().position(|frequent| *frequent == byte).unwrap_or(FREQUENT.len())
+    BYTES_BY_FREQUENCY
+        .iter()
+        .position(|frequent| *frequent == byte)
+        .unwrap_or(BYTES_BY_FREQUENCY.len())
 }
 
 /// A text to search for, in upper and lower case.
@@ -15,7 +18,7 @@ pub struct Needle {
     /// In lower case.
     text: Vec<u8>,
     /// Position of the rarest byte, which is searched for first.
-    rarest: usize,
+    rarest_index: usize,
 }
 
 impl Needle {
@@ -23,8 +26,8 @@ impl Needle {
     #[must_use]
     pub fn new(text: &str) -> Self {
         let text = text.to_ascii_lowercase().into_bytes();
-        let rarest = (0..text.len()).max_by_key(|at| rarity(text[*at])).unwrap_or(0);
-        Self { text, rarest }
+        let rarest_index = (0..text.len()).max_by_key(|at| rarity(text[*at])).unwrap_or(0);
+        Self { text, rarest_index }
     }
 
     /// Returns the longest literal part of a pattern with `*` that JSON does not escape. Every
@@ -33,8 +36,9 @@ impl Needle {
     pub fn of_pattern(pattern: &str) -> Self {
         let (local, domain) = pattern.rsplit_once('@').unwrap_or((pattern, ""));
         let international = !domain.is_ascii() || domain.to_ascii_lowercase().contains("xn--");
-        let certain = if international { local } else { pattern };
-        let parts = certain.split(|c: char| !c.is_ascii_graphic() || matches!(c, '*' | '"' | '\\'));
+        let searchable = if international { local } else { pattern };
+        let parts =
+            searchable.split(|c: char| !c.is_ascii_graphic() || matches!(c, '*' | '"' | '\\'));
         Self::new(parts.max_by_key(|part| part.len()).unwrap_or_default())
     }
 
@@ -51,28 +55,31 @@ impl Needle {
 
     /// Iterates over the lines of a block that have the text.
     pub(crate) fn lines<'a>(&'a self, block: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-        let mut next = 0;
+        let mut next_line_start = 0;
         std::iter::from_fn(move || {
-            let rest = block.get(next..).filter(|rest| !rest.is_empty())?;
-            let at = next + self.find(rest)?;
+            let rest = block.get(next_line_start..).filter(|rest| !rest.is_empty())?;
+            let at = next_line_start + self.find(rest)?;
             let start = memrchr(b'\n', &block[..at]).map_or(0, |end| end + 1);
             let end = memchr(b'\n', &block[at..]).map_or(block.len(), |end| at + end);
-            next = end + 1;
+            next_line_start = end + 1;
             Some(&block[start..end])
         })
     }
 
+    /// Returns the offset of the first match. The whole text is compared only where its rarest byte
+    /// occurs.
     fn find(&self, block: &[u8]) -> Option<usize> {
-        let Some(byte) = self.text.get(self.rarest) else { return Some(0) };
-        let mut from = self.rarest;
+        let Some(byte) = self.text.get(self.rarest_index) else { return Some(0) };
+        let mut search_start = self.rarest_index;
         loop {
-            let at = from + memchr2(*byte, byte.to_ascii_uppercase(), block.get(from..)?)?;
-            let start = at - self.rarest;
+            let at = search_start
+                + memchr2(*byte, byte.to_ascii_uppercase(), block.get(search_start..)?)?;
+            let start = at - self.rarest_index;
             let found = block.get(start..start + self.text.len())?;
             if found.eq_ignore_ascii_case(&self.text) {
                 return Some(start);
             }
-            from = at + 1;
+            search_start = at + 1;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Decides which mail is that of one person.
+//! Decides whether a logged event concerns mail that one person has sent or received.
 
 use ppsw_base::Owner;
 use ppsw_mail::AddrSpec;
@@ -17,7 +17,7 @@ pub struct Party {
     pub addresses: Vec<String>,
     /// The characters that begin a suffix. The default is `+`.
     pub delimiters: Option<String>,
-    /// The personalities that serve only the site's own hosts.
+    /// The personalities (named SMTP services of the policy) that serve only the site's own hosts.
     pub personalities: Vec<String>,
 }
 
@@ -28,24 +28,25 @@ impl Party {
         let key = AddrSpec::new(address).key();
         let Some((local, domain)) = AddrSpec::new(&key).parts() else { return false };
         let delimiters = self.delimiters.as_deref().unwrap_or("+");
-        let mut ends = local.match_indices(|c| delimiters.contains(c));
+        let mut suffix_starts = local.match_indices(|c| delimiters.contains(c));
         self.addresses.contains(&key)
-            || ends.any(|(end, _)| self.addresses.contains(&format!("{}@{domain}", &local[..end])))
+            || suffix_starts
+                .any(|(start, _)| self.addresses.contains(&format!("{}@{domain}", &local[..start])))
     }
 
-    /// Whether an event names one of the person's addresses, or an account that has had one of them.
-    /// Only the history of that address can tell whether the account is really theirs.
+    /// Whether an event names one of the person's addresses, or an account that has had one of
+    /// them. Only the history of that address can tell whether the account is really theirs.
     #[must_use]
     pub fn may_concern(&self, event: &Event) -> bool {
         let is_from_inside = self.personalities.contains(&event.personality);
         self.receives(event)
             || self.has_sent(event)
-            || event.owners().any(|(_, owner)| self.may_be(&owner))
-            || (!self.users.is_empty() && self.may_be(&event.user_owner()))
-            || (is_from_inside && self.may_be(&event.sender_owner()))
+            || event.owners().any(|(_, owner)| self.may_own_account(&owner))
+            || (!self.users.is_empty() && self.may_own_account(&event.user_owner()))
+            || (is_from_inside && self.may_own_account(&event.sender_owner()))
     }
 
-    fn may_be(&self, owner: &Owner) -> bool {
+    fn may_own_account(&self, owner: &Owner) -> bool {
         owner.account().is_some_and(|id| self.owns(&id.address))
     }
 
@@ -55,8 +56,9 @@ impl Party {
         event.all_addresses().any(|address| self.owns(address))
     }
 
-    /// Whether this person has submitted the message of an arrival or a refusal. Anybody can claim their address
-    /// as the sender, so that counts only from the site's own hosts, and only if nobody else has logged in.
+    /// Whether this person has submitted the message of an arrival or a refusal. Anybody can claim
+    /// their address as the sender, so that counts only from the site's own hosts, and only if
+    /// nobody else has logged in.
     #[must_use]
     pub fn has_sent(&self, event: &Event) -> bool {
         let is_original =

@@ -22,7 +22,7 @@ use crate::event::{Event, Id, Kind};
 /// The events that the nodes have sent in answer to a search.
 #[derive(Debug, Default)]
 pub struct Collected {
-    /// By id, and so by the time of reception.
+    /// The events of each message, by its id. Ids sort by the time of reception.
     pub messages: BTreeMap<String, Vec<Event>>,
     pub rejections: Vec<Event>,
 }
@@ -71,7 +71,7 @@ pub struct Recipient {
     pub is_redirected: bool,
 }
 
-/// How far the delivery to an address has come.
+/// The latest result of the delivery to an address, which need not be final.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct End {
     pub state: State,
@@ -82,7 +82,7 @@ pub struct End {
 }
 
 impl End {
-    fn at(event: &Event, state: State, reply: &str) -> Self {
+    fn from_event(event: &Event, state: State, reply: &str) -> Self {
         Self { state, time: event.time.clone(), host: event.host.clone(), reply: reply.to_owned() }
     }
 }
@@ -126,17 +126,18 @@ impl MessageHistory {
         let first = events.first()?;
         let arrival = if first.kind == Kind::Arrival { Some(first) } else { None };
         let is_logged = events.iter().any(is_from_mail_log);
+        // An abort means that the client got an error instead of `250`.
         if !is_logged && events.iter().any(|event| event.kind == Kind::Abort) {
             return None;
         }
 
         let mut progress = Progress::new(arrival);
         for event in &events {
-            progress.add(event);
+            progress.apply(event);
         }
-        let known = arrival.cloned().unwrap_or_default();
-        let mut recipients = progress.end();
-        add_facts_of_arrival(&mut recipients, &known);
+        let arrival_facts = arrival.cloned().unwrap_or_default();
+        let mut recipients = progress.into_recipients();
+        add_facts_of_arrival(&mut recipients, &arrival_facts);
 
         let sender = events.iter().find_map(|event| event.sender.clone());
         let received = match arrival {
@@ -146,10 +147,10 @@ impl MessageHistory {
         Some(Self {
             id: first.id.clone(),
             sender: sender.unwrap_or_default(),
-            user: known.authenticated,
-            client: known.client,
-            message_id: known.message_id,
-            about: known.about,
+            user: arrival_facts.authenticated,
+            client: arrival_facts.client,
+            message_id: arrival_facts.message_id,
+            about: arrival_facts.about,
             received,
             recipients,
             events,
@@ -204,7 +205,11 @@ fn without_duplicates(mut events: Vec<Event>) -> Vec<Event> {
     let mut entries = BTreeSet::new();
     events.retain(|event| {
         let entry = Event { time: String::new(), ..event.clone() };
-        is_from_mail_log(event) || entries.insert(entry)
+        if is_from_mail_log(event) {
+            return true;
+        }
+        // The insertion succeeds only for the first copy of an entry.
+        entries.insert(entry)
     });
 
     // If both sources have an event, that of the mail log is kept, because it has more details.
@@ -277,7 +282,7 @@ struct Progress {
     /// The last time that an operator gave recipients up.
     given_up: Option<End>,
     /// The time at which the message left the queue.
-    completed: Option<String>,
+    completed_at: Option<String>,
 }
 
 impl Progress {
@@ -300,11 +305,11 @@ impl Progress {
         index
     }
 
-    fn add(&mut self, event: &Event) {
+    fn apply(&mut self, event: &Event) {
         match event.kind {
             Kind::Arrival if event.discarded => {
                 let discarded =
-                    End::at(event, State::Bounced, "accepted and discarded by the policy");
+                    End::from_event(event, State::Bounced, "accepted and discarded by the policy");
                 for RecipientProgress { address, ends } in &mut self.recipients {
                     ends.insert(address.clone(), discarded.clone());
                 }
@@ -313,7 +318,7 @@ impl Progress {
             Kind::Failure => self.add_attempt(event, State::Bounced),
             Kind::Deferral => self.add_attempt(event, State::Deferred),
             Kind::Operator => self.add_operation(event),
-            Kind::Completion => self.completed = Some(event.time.clone()),
+            Kind::Completion => self.completed_at = Some(event.time.clone()),
             Kind::Expansion => {
                 let from = event.numbers.first().copied().unwrap_or_default();
                 let into = event.first..event.first.saturating_add(event.count);
@@ -336,13 +341,13 @@ impl Progress {
                 && let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index)
                 && ends.is_empty()
             {
-                ends.insert(address.clone(), End::at(event, State::Delivered, ""));
+                ends.insert(address.clone(), End::from_event(event, State::Delivered, ""));
             }
         }
     }
 
     fn add_attempt(&mut self, event: &Event, state: State) {
-        let end = End::at(event, state, &event.text);
+        let end = End::from_event(event, state, &event.text);
         for index in self.recipients_of_attempt(event) {
             if let Some(RecipientProgress { ends, .. }) = self.recipients.get_mut(index) {
                 ends.insert(event.address.clone(), end.clone());
@@ -362,7 +367,7 @@ impl Progress {
         // The mail log has no numbers, but names the recipient as the first parent.
         let address = event.parents.first().unwrap_or(&event.address);
         match self.by_address.get(&address_key(address)) {
-            Some(known) => known.clone(),
+            Some(indexes) => indexes.clone(),
             None if self.accepted_count == Some(1) => vec![0],
             None => vec![self.add_recipient(address)],
         }
@@ -381,12 +386,12 @@ impl Progress {
 
     /// Returns the indexes of the recipients that an operator's action names by number or address.
     fn recipients_of_operation(&self, event: &Event) -> Vec<usize> {
-        let mut concerned: Vec<usize> =
+        let mut indexes: Vec<usize> =
             event.numbers.iter().filter_map(|number| self.original_recipient(*number)).collect();
         for address in &event.addresses {
-            concerned.extend(self.by_address.get(&address_key(address)).into_iter().flatten());
+            indexes.extend(self.by_address.get(&address_key(address)).into_iter().flatten());
         }
-        concerned
+        indexes
     }
 
     /// Applies an operator's action.
@@ -394,47 +399,48 @@ impl Progress {
         let by = if event.by.is_empty() { "an operator" } else { &event.by };
         let colon = if event.reason.is_empty() { "" } else { ": " };
         let description = format!("{} by {by}{colon}{}", event.verb, event.reason);
-        let concerned = self.recipients_of_operation(event);
+        let indexes = self.recipients_of_operation(event);
 
         match event.verb.as_str() {
-            "held" => self.held = Some(End::at(event, State::Held, &description)),
+            "held" => self.held = Some(End::from_event(event, State::Held, &description)),
             "released" if event.addresses.is_empty() => self.held = None,
-            // These recipients have got a copy, which is a message of its own.
-            "released" => {
-                for index in concerned {
-                    if let Some(RecipientProgress { address, ends }) =
-                        self.recipients.get_mut(index)
-                    {
-                        ends.insert(
-                            address.clone(),
-                            End::at(event, State::Delivered, &description),
-                        );
-                    }
-                }
-            }
-            "bounced" | "dropped" => {
-                let given_up = End::at(event, State::Bounced, &description);
-                for index in concerned {
-                    if let Some(RecipientProgress { address, ends }) =
-                        self.recipients.get_mut(index)
-                    {
-                        ends.retain(|_, end| end.state.is_final());
-                        ends.insert(address.clone(), given_up.clone());
-                    }
-                }
-                self.given_up = Some(given_up);
-            }
-            "redirected" => {
-                for index in &concerned {
-                    if let Some(RecipientProgress { ends, .. }) = self.recipients.get_mut(*index) {
-                        ends.retain(|_, end| end.state.is_final());
-                    }
-                }
-                self.redirected.extend(&concerned);
-                self.by_address.entry(address_key(&event.to)).or_default().extend(concerned);
-            }
+            "released" => self.release_recipients(indexes, event, &description),
+            "bounced" | "dropped" => self.give_up_recipients(indexes, event, &description),
+            "redirected" => self.redirect_recipients(indexes, event),
             _ => {}
         }
+    }
+
+    /// Marks recipients as delivered, because they have got a copy that is a message of its own.
+    fn release_recipients(&mut self, indexes: Vec<usize>, event: &Event, description: &str) {
+        for index in indexes {
+            if let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index) {
+                ends.insert(address.clone(), End::from_event(event, State::Delivered, description));
+            }
+        }
+    }
+
+    /// Marks recipients as bounced, and discards their results that were not final.
+    fn give_up_recipients(&mut self, indexes: Vec<usize>, event: &Event, description: &str) {
+        let given_up = End::from_event(event, State::Bounced, description);
+        for index in indexes {
+            if let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index) {
+                ends.retain(|_, end| end.state.is_final());
+                ends.insert(address.clone(), given_up.clone());
+            }
+        }
+        self.given_up = Some(given_up);
+    }
+
+    /// Discards the results that were not final, and links the new address to the recipients.
+    fn redirect_recipients(&mut self, indexes: Vec<usize>, event: &Event) {
+        for index in &indexes {
+            if let Some(RecipientProgress { ends, .. }) = self.recipients.get_mut(*index) {
+                ends.retain(|_, end| end.state.is_final());
+            }
+        }
+        self.redirected.extend(&indexes);
+        self.by_address.entry(address_key(&event.to)).or_default().extend(indexes);
     }
 
     /// Returns the result for the recipients of a completed message that have none of their own.
@@ -442,7 +448,7 @@ impl Progress {
     /// Either an operator has given up so many that the log does not name them all, or they have
     /// shared the delivery of another recipient.
     fn end_after_completion(&self) -> Option<End> {
-        let time = self.completed.as_ref()?;
+        let time = self.completed_at.as_ref()?;
         let ends = self.recipients.iter().flat_map(|recipient| recipient.ends.values());
         let last_delivery =
             ends.filter(|end| end.state == State::Delivered).max_by_key(|end| &end.time);
@@ -453,14 +459,14 @@ impl Progress {
     }
 
     /// Returns the state of each recipient after the last event.
-    fn end(self) -> Vec<Recipient> {
-        let finished = self.end_after_completion();
+    fn into_recipients(self) -> Vec<Recipient> {
+        let completion_end = self.end_after_completion();
         let mut recipients = Vec::with_capacity(self.recipients.len());
         for (index, recipient) in self.recipients.into_iter().enumerate() {
             let RecipientProgress { address, mut ends } = recipient;
             // An address that is still deferred after completion is one to which the recipient no
             // longer led at a later attempt.
-            if finished.is_some() && ends.values().any(|end| end.state.is_final()) {
+            if completion_end.is_some() && ends.values().any(|end| end.state.is_final()) {
                 ends.retain(|_, end| end.state.is_final());
             }
 
@@ -468,17 +474,18 @@ impl Progress {
             let end = ends.values().min_by_key(|end| (end.state, Reverse(&end.time)));
             let mut end = end.cloned().unwrap_or_default();
             if !end.state.is_final()
-                && let Some(overall) = finished.as_ref().or(self.held.as_ref())
+                && let Some(overall) = completion_end.as_ref().or(self.held.as_ref())
             {
                 end = overall.clone();
             }
 
-            let is_itself = ends.keys().all(|target| address_key(target) == address_key(&address));
+            let leads_only_to_itself =
+                ends.keys().all(|target| address_key(target) == address_key(&address));
             recipients.push(Recipient {
                 given: address.clone(),
                 address,
                 end,
-                led_to: if is_itself { BTreeMap::new() } else { ends },
+                led_to: if leads_only_to_itself { BTreeMap::new() } else { ends },
                 owner: Owner::Unrecorded,
                 is_redirected: self.redirected.contains(&index),
             });

@@ -1,4 +1,6 @@
 //! Supplies both passes of a search with lines, either through an index or by scanning files.
+//!
+//! The first pass finds messages, and the second collects their lines. Each is a [`Reader`].
 
 use std::{
     sync::{Arc, Mutex},
@@ -12,7 +14,7 @@ use crate::{
     index::{Index, Reader, ShouldContinue},
 };
 
-/// The problem of a search that has run out of time, or whose index has gaps.
+/// The warning for a search that has run out of time, or whose index has gaps.
 pub const INCOMPLETE: &str = "a part of the mail log was not searched";
 
 /// The files to search.

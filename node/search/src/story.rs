@@ -10,11 +10,11 @@ use crate::{
 /// The most addresses that one line names.
 const ADDRESSES_MAX: usize = 5;
 
-/// Returns the events that are worth telling, each with its text. `list_transport` is the name of the
-/// transport that leads to the list program.
+/// Returns the events that are worth telling, each with its text. `list_transport` is the name of
+/// the transport that leads to the list program.
 pub fn timeline<'a>(history: &'a MessageHistory, list_transport: &str) -> Vec<(&'a Event, String)> {
-    let operated = history.events.iter().filter(|event| event.verb == "dropped");
-    let dropped: BTreeSet<&String> = operated.flat_map(|event| &event.addresses).collect();
+    let drop_events = history.events.iter().filter(|event| event.verb == "dropped");
+    let dropped: BTreeSet<&String> = drop_events.flat_map(|event| &event.addresses).collect();
 
     let mut timeline = Vec::new();
     for event in &history.events {
@@ -32,18 +32,18 @@ pub fn timeline<'a>(history: &'a MessageHistory, list_transport: &str) -> Vec<(&
 /// Returns `None` for events that add nothing to the others.
 fn describe(event: &Event, list_transport: &str) -> Option<String> {
     Some(match event.kind {
-        Kind::Arrival => arrival(event),
+        Kind::Arrival => describe_arrival(event),
         // The text says whether the list has distributed, held or discarded the message.
         Kind::Delivery if event.transport == list_transport && event.host.is_empty() => {
-            attempt(event, "handled by the list")
+            describe_attempt(event, "handled by the list")
         }
-        Kind::Delivery => attempt(event, "delivered to"),
-        Kind::Failure => attempt(event, "bounced:"),
-        Kind::Deferral => attempt(event, "deferred:"),
+        Kind::Delivery => describe_attempt(event, "delivered to"),
+        Kind::Failure => describe_attempt(event, "bounced:"),
+        Kind::Deferral => describe_attempt(event, "deferred:"),
         // A release without a name comes from a replica, which records the same when a message
         // merely becomes due.
         Kind::Operator if event.by.is_empty() && event.verb == "released" => return None,
-        Kind::Operator => operation(event),
+        Kind::Operator => describe_operation(event),
         Kind::BounceDropped => "dropped, because this report cannot be delivered".to_owned(),
         Kind::Change => event.text.to_string(),
         Kind::OutcomeLost => {
@@ -56,7 +56,7 @@ fn describe(event: &Event, list_transport: &str) -> Option<String> {
     })
 }
 
-fn attempt(event: &Event, result: &str) -> String {
+fn describe_attempt(event: &Event, result: &str) -> String {
     let via = match event.parents.first() {
         Some(recipient) => format!(" for {recipient}"),
         None => String::new(),
@@ -64,7 +64,7 @@ fn attempt(event: &Event, result: &str) -> String {
     format!("{result} {}{via}{}", event.address, answer(&event.host, &event.text))
 }
 
-fn operation(event: &Event) -> String {
+fn describe_operation(event: &Event) -> String {
     let by = if event.by.is_empty() { "an operator" } else { &event.by };
     let mut text = format!("{} by {by}{}", event.verb, addresses(&event.addresses));
     if !event.to.is_empty() {
@@ -76,7 +76,7 @@ fn operation(event: &Event) -> String {
     text
 }
 
-fn arrival(event: &Event) -> String {
+fn describe_arrival(event: &Event) -> String {
     let mut text = if event.about.is_empty() {
         "received".to_owned()
     } else if event.sender.as_ref().is_some_and(|sender| !sender.is_empty()) {
@@ -100,8 +100,8 @@ fn arrival(event: &Event) -> String {
 pub fn origin(event: &Event) -> String {
     let mut text = String::new();
     if !event.client.is_empty() {
-        let name = if event.client_name.is_empty() { "" } else { " " };
-        text += &format!(" from {}{name}[{}]", event.client_name, event.client);
+        let space = if event.client_name.is_empty() { "" } else { " " };
+        text += &format!(" from {}{space}[{}]", event.client_name, event.client);
     }
     if !event.authenticated.is_empty() {
         text += &format!(", user {},", event.authenticated);
@@ -117,9 +117,10 @@ pub fn answer(host: &str, reply: &str) -> String {
 }
 
 /// Returns a phrase such as ` for A, B`, which only counts the recipients after the first few.
-pub fn addresses(all: &[String]) -> String {
-    let shown = all.iter().take(ADDRESSES_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match all.len() {
+pub fn addresses(recipients: &[String]) -> String {
+    let shown =
+        recipients.iter().take(ADDRESSES_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
+    match recipients.len() {
         0 => String::new(),
         count if count > ADDRESSES_MAX => {
             format!(" for {shown} and {} more", count - ADDRESSES_MAX)

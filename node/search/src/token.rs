@@ -52,35 +52,39 @@ impl Token {
     /// Returns the token of the lines about a user who has logged in.
     #[must_use]
     pub fn user(name: &str) -> Self {
-        Self::hash(WordKind::User, &[plain_start(name.as_bytes())])
+        Self::hash(WordKind::User, &[leading_word(name.as_bytes())])
     }
 
     /// Returns the token of a Message-ID, with or without its angle brackets.
     #[must_use]
     pub fn message_id(text: &str) -> Self {
-        Self::of_message_id(text.as_bytes())
+        Self::from_message_id_bytes(text.as_bytes())
     }
 
-    fn of_message_id(text: &[u8]) -> Self {
+    fn from_message_id_bytes(text: &[u8]) -> Self {
         let start = text.iter().position(|byte| !b"< ".contains(byte)).unwrap_or(0);
-        Self::hash(WordKind::MessageId, &[plain_start(&text[start..])])
+        Self::hash(WordKind::MessageId, &[leading_word(&text[start..])])
     }
 
-    /// Returns the token of the arrival of a message, or `None` if the text cannot be an id.
+    /// Returns the token of the arrival of a message, or `None` if the text cannot be a queue id.
     #[must_use]
     pub fn of_message(id: &str) -> Option<Self> {
-        Some(Self::message(Id::new(id)?, false))
+        Some(Self::queue_id(Id::new(id)?))
     }
 
-    /// Returns the token of the deliveries and deferrals of a message, or of its other lines. A
-    /// post to a list has thousands of the former.
-    pub(crate) fn message(id: Id, is_attempt: bool) -> Self {
-        let kind = if is_attempt { WordKind::AttemptId } else { WordKind::QueueId };
-        Self::hash(kind, &[id.as_str().as_bytes()])
+    /// Returns the token of a message's lines other than its deliveries and deferrals.
+    pub(crate) fn queue_id(id: Id) -> Self {
+        Self::hash(WordKind::QueueId, &[id.as_str().as_bytes()])
     }
 
-    /// Hashes a word with FNV-1a, ignoring case. Bytes beyond ASCII are left out, because their case
-    /// is not folded here. `kind` keeps equal words of different fields apart.
+    /// Returns the token of a message's deliveries and deferrals. They have their own token,
+    /// because a post to a list has thousands of them.
+    pub(crate) fn attempt_id(id: Id) -> Self {
+        Self::hash(WordKind::AttemptId, &[id.as_str().as_bytes()])
+    }
+
+    /// Hashes a word with FNV-1a, ignoring case. Bytes beyond ASCII are left out, because their
+    /// case is not folded here. `kind` keeps equal words of different fields apart.
     fn hash(kind: WordKind, parts: &[&[u8]]) -> Self {
         let mut hash = FNV_OFFSET_BASIS ^ kind as u32;
         for part in parts {
@@ -123,16 +127,18 @@ impl Tokenizer {
             tokens.extend(address_tokens(line, at));
         }
         let is_attempt = self.is_attempt(line);
-        tokens.extend(Id::find_in_line(line).map(|id| Token::message(id, is_attempt)));
+        if let Some(id) = Id::find_in_line(line) {
+            tokens.push(if is_attempt { Token::attempt_id(id) } else { Token::queue_id(id) });
+        }
         if is_attempt {
             return;
         }
 
         if let Some(name) = text_after(&self.user, line) {
-            tokens.push(Token::hash(WordKind::User, &[plain_start(name)]));
+            tokens.push(Token::hash(WordKind::User, &[leading_word(name)]));
         }
         if let Some(message_id) = text_after(&self.message_id, line) {
-            tokens.push(Token::of_message_id(message_id));
+            tokens.push(Token::from_message_id_bytes(message_id));
         }
     }
 }
@@ -147,34 +153,34 @@ fn text_after<'a>(name: &memmem::Finder<'_>, line: &'a [u8]) -> Option<&'a [u8]>
 pub(crate) struct TokenFilter<'a> {
     wanted: &'a [Token],
     tokenizer: Tokenizer,
-    found: Vec<Token>,
+    line_tokens: Vec<Token>,
 }
 
 impl<'a> TokenFilter<'a> {
     pub(crate) fn new(wanted: &'a [Token]) -> Self {
-        Self { wanted, tokenizer: Tokenizer::new(), found: Vec::new() }
+        Self { wanted, tokenizer: Tokenizer::new(), line_tokens: Vec::new() }
     }
 
     pub(crate) fn passes(&mut self, line: &[u8]) -> bool {
-        self.found.clear();
-        self.tokenizer.add(line, &mut self.found);
-        self.wanted.iter().any(|token| self.found.contains(token))
+        self.line_tokens.clear();
+        self.tokenizer.add(line, &mut self.line_tokens);
+        self.wanted.iter().any(|token| self.line_tokens.contains(token))
     }
 
     /// Whether a line is a delivery or a deferral that has none of the tokens.
-    pub(crate) fn is_other_attempt(&mut self, line: &[u8]) -> bool {
+    pub(crate) fn is_unmatched_attempt(&mut self, line: &[u8]) -> bool {
         self.tokenizer.is_attempt(line) && !self.passes(line)
     }
 }
 
 /// Whether a byte can neither end a word, nor be written differently in JSON.
-const fn is_plain(byte: u8) -> bool {
+const fn is_word_byte(byte: u8) -> bool {
     byte > b' ' && !matches!(byte, b'"' | b'\\' | b'<' | b'>')
 }
 
-/// Returns a text up to its first byte that is not [plain](is_plain).
-fn plain_start(text: &[u8]) -> &[u8] {
-    &text[..text.iter().position(|byte| !is_plain(*byte)).unwrap_or(text.len())]
+/// Returns a text up to its first byte that fails [`is_word_byte`].
+fn leading_word(text: &[u8]) -> &[u8] {
+    &text[..text.iter().position(|byte| !is_word_byte(*byte)).unwrap_or(text.len())]
 }
 
 fn is_punycode(label: &[u8]) -> bool {
@@ -184,13 +190,13 @@ fn is_punycode(label: &[u8]) -> bool {
 
 /// Returns the tokens of the address and of the domain whose `@` is at a position.
 fn address_tokens(text: &[u8], at: usize) -> [Token; 2] {
-    let start = text[..at].iter().rposition(|byte| !is_plain(*byte) || *byte == b'@');
+    let start = text[..at].iter().rposition(|byte| !is_word_byte(*byte) || *byte == b'@');
     let local = &text[start.map_or(0, |start| start + 1)..at];
     let local = &local[..memchr3(b'+', b'-', b'_', local).unwrap_or(local.len())];
 
     let rest = &text[at + 1..];
     // In an account id, `/` and a time may follow the address.
-    let end = rest.iter().position(|byte| !is_plain(*byte) || matches!(byte, b'@' | b'/'));
+    let end = rest.iter().position(|byte| !is_word_byte(*byte) || matches!(byte, b'@' | b'/'));
     let domain = &rest[..end.unwrap_or(rest.len())];
     let domain = domain.strip_suffix(b".").unwrap_or(domain);
 

@@ -20,10 +20,10 @@ use crate::{
 };
 
 /// How long mail can take to bounce. Most servers give up after five days, some after two weeks.
-const BOUNCES_FOR: Duration = Duration::from_secs(30 * 86_400);
+const BOUNCE_WINDOW: Duration = Duration::from_secs(30 * 86_400);
 
-/// How exactly the time of the last mail without a tag is known, so that nodes need not tell each other
-/// about every message.
+/// How exactly the time of the last mail without a tag is known, so that nodes need not tell each
+/// other about every message.
 const PRECISION: Duration = Duration::from_secs(86_400);
 
 /// Interval between broadcasts. A bounce can arrive within a second.
@@ -32,7 +32,7 @@ const BROADCAST_PERIOD: Duration = Duration::from_millis(250);
 /// The most senders that are remembered. Bounces to further senders never count as forged.
 const SENDERS_MAX: usize = 200_000;
 
-/// Senders with tags. Clones share them.
+/// The senders who tag their return paths. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct BatvSenders(Arc<Mutex<State>>);
 
@@ -41,7 +41,7 @@ struct State {
     /// By address in lower case.
     senders: HashMap<String, Sender>,
     /// The addresses whose entries have changed, and have yet to be broadcast.
-    update: BTreeSet<String>,
+    unsent: BTreeSet<String>,
     /// Until when this node is known to be up to date. At any other time, another node may know of
     /// untagged mail that this one has missed.
     current_until: Option<UnixMs>,
@@ -52,7 +52,7 @@ struct Sender {
     /// Key of the sender in `users/settings`.
     user: String,
     /// When mail was last sent without a tag, or the first time that this sender was noticed.
-    untagged: UnixMs,
+    last_untagged: UnixMs,
 }
 
 impl BatvSenders {
@@ -66,15 +66,15 @@ impl BatvSenders {
 
         let address = AddrSpec::new(sender).without_needless_quotes().to_lowercase();
         let is_full = state.senders.len() >= SENDERS_MAX;
-        if let Some(known) = state.senders.get_mut(&address) {
-            if !tagged && known.untagged.plus(PRECISION) <= now {
-                known.untagged = now;
-                state.update.insert(address);
+        if let Some(entry) = state.senders.get_mut(&address) {
+            if !tagged && entry.last_untagged.plus(PRECISION) <= now {
+                entry.last_untagged = now;
+                state.unsent.insert(address);
             }
         } else if !is_full && let Some(user) = user {
-            let sender = Sender { user: user.to_owned(), untagged: now };
+            let sender = Sender { user: user.to_owned(), last_untagged: now };
             state.senders.insert(address.clone(), sender);
-            state.update.insert(address);
+            state.unsent.insert(address);
         }
     }
 
@@ -85,7 +85,7 @@ impl BatvSenders {
         let state = self.0.locked();
         let sender = state.senders.get(&address)?;
         let is_up_to_date = now < state.current_until?;
-        let may_still_bounce = now <= sender.untagged.plus(BOUNCES_FOR);
+        let may_still_bounce = now <= sender.last_untagged.plus(BOUNCE_WINDOW);
         if !is_up_to_date || may_still_bounce {
             return None;
         }
@@ -94,28 +94,31 @@ impl BatvSenders {
 }
 
 impl State {
-    /// Merges what another node knows, or what was known before a restart. Returns whether it is new.
+    /// Merges what another node knows, or what was known before a restart. Returns whether it is
+    /// new.
     fn merge(&mut self, received: pb::TaggedSender) -> bool {
         let pb::TaggedSender { address, user, untagged_ms } = received;
-        let untagged = UnixMs(untagged_ms);
+        let last_untagged = UnixMs(untagged_ms);
         let has_room = self.senders.len() < SENDERS_MAX;
         match self.senders.get_mut(&address) {
-            Some(known) if known.untagged < untagged => known.untagged = untagged,
+            Some(entry) if entry.last_untagged < last_untagged => {
+                entry.last_untagged = last_untagged;
+            }
             None if has_room => {
-                self.senders.insert(address, Sender { user, untagged });
+                self.senders.insert(address, Sender { user, last_untagged });
             }
             _ => return false,
         }
         true
     }
 
-    fn all(&self) -> Vec<pb::TaggedSender> {
+    fn all_to_proto(&self) -> Vec<pb::TaggedSender> {
         self.senders.keys().filter_map(|address| self.to_proto(address)).collect()
     }
 
     fn to_proto(&self, address: &str) -> Option<pb::TaggedSender> {
-        let Sender { user, untagged } = self.senders.get(address)?.clone();
-        Some(pb::TaggedSender { address: address.to_owned(), user, untagged_ms: untagged.0 })
+        let Sender { user, last_untagged } = self.senders.get(address)?.clone();
+        Some(pb::TaggedSender { address: address.to_owned(), user, untagged_ms: last_untagged.0 })
     }
 }
 
@@ -130,9 +133,9 @@ impl Topic for BatvSenders {
 
     fn take_update(&self) -> pb::ClientNews {
         let mut state = self.0.locked();
-        let update: Vec<_> =
-            std::iter::from_fn(|| state.update.pop_first()).take(PAGE_RECORDS).collect();
-        let tagged = update.iter().filter_map(|address| state.to_proto(address)).collect();
+        let addresses: Vec<_> =
+            std::iter::from_fn(|| state.unsent.pop_first()).take(PAGE_RECORDS).collect();
+        let tagged = addresses.iter().filter_map(|address| state.to_proto(address)).collect();
         pb::ClientNews { tagged, ..pb::ClientNews::default() }
     }
 
@@ -141,14 +144,15 @@ impl Topic for BatvSenders {
         for sender in std::mem::take(&mut update.tagged) {
             let address = sender.address.clone();
             // It is passed on, because its origin may fail before a third node has heard of it.
-            if state.merge(sender) {
-                state.update.insert(address);
+            let is_new = state.merge(sender);
+            if is_new {
+                state.unsent.insert(address);
             }
         }
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let senders = self.0.locked().all();
+        let senders = self.0.locked().all_to_proto();
         let pages = senders.chunks(PAGE_RECORDS);
         pages.map(|page| pb::ClientNews { tagged: page.to_vec(), ..Default::default() }).collect()
     }
@@ -168,7 +172,7 @@ impl Persistent for BatvSenders {
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        let senders = self.0.locked().all();
+        let senders = self.0.locked().all_to_proto();
         senders
             .into_iter()
             .map(|sender| (sender.address.clone().into_bytes(), sender.encode_to_vec()))

@@ -13,7 +13,7 @@ impl Persistent for FlowRecords {
         "flow"
     }
 
-    /// Each value begins with the time from which its ages count.
+    /// A report holds ages instead of times, so each value begins with the time of saving.
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
         let now = clock.now();
         let mut records = Vec::new();
@@ -26,9 +26,9 @@ impl Persistent for FlowRecords {
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
         for (_, value) in &records {
-            let Some((then, encoded)) = value.split_first_chunk() else { continue };
+            let Some((saved_at, encoded)) = value.split_first_chunk() else { continue };
             let Ok(report) = pb::StepReport::decode(encoded) else { continue };
-            self.restore(&report, UnixMs(u64::from_be_bytes(*then)));
+            self.restore(&report, UnixMs(u64::from_be_bytes(*saved_at)));
         }
     }
 }

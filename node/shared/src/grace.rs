@@ -15,16 +15,17 @@ use ppsw_mail::AddrSpec;
 use ppsw_policy::Configuration;
 
 /// Refusals for this many different people suggest a mistake. One person may simply have left.
-const ALARMING_ADDRESSES: usize = 2;
+const ALARMING_PEOPLE_COUNT: usize = 2;
 
 /// A time in which the failures that a push has caused are temporary.
 #[derive(Debug)]
 pub struct Grace {
+    /// The explanation for the deferred mail, and the time at which the grace period ends.
     pub suspension: Suspension,
     /// The configuration before the push, if this node has it.
     pub baseline: Option<Arc<Configuration>>,
     /// The first few people whose mail the new version refuses.
-    refused: Mutex<BTreeSet<String>>,
+    refused_people: Mutex<BTreeSet<String>>,
     /// Mail has failed on a route that the new version has given it.
     has_bad_route: AtomicBool,
 }
@@ -32,9 +33,9 @@ pub struct Grace {
 impl Grace {
     /// Notes that mail for an address, or from a sender, would have been refused.
     pub fn note_refusal(&self, address: &str) {
-        let mut refused = self.refused.locked();
-        if refused.len() < ALARMING_ADDRESSES {
-            refused.insert(person_of(address));
+        let mut refused_people = self.refused_people.locked();
+        if refused_people.len() < ALARMING_PEOPLE_COUNT {
+            refused_people.insert(person_of(address));
         }
     }
 
@@ -45,7 +46,7 @@ impl Grace {
     /// Whether the deferred failures are more than the departure of one person would cause.
     pub fn has_deferred(&self) -> bool {
         self.has_bad_route.load(Ordering::Relaxed)
-            || self.refused.locked().len() >= ALARMING_ADDRESSES
+            || self.refused_people.locked().len() >= ALARMING_PEOPLE_COUNT
     }
 }
 
@@ -65,7 +66,7 @@ impl CurrentGrace {
         let grace = Grace {
             suspension,
             baseline,
-            refused: Mutex::default(),
+            refused_people: Mutex::default(),
             has_bad_route: AtomicBool::new(false),
         };
         self.replace(Some(Arc::new(grace)));
@@ -75,6 +76,7 @@ impl CurrentGrace {
         self.replace(None);
     }
 
+    /// Returns the grace period, unless there is none or it has expired.
     pub fn get(&self) -> Option<Arc<Grace>> {
         let grace = self.0.locked().clone();
         grace.filter(|grace| SystemClock.now() < grace.suspension.until)
@@ -82,7 +84,7 @@ impl CurrentGrace {
 
     fn replace(&self, grace: Option<Arc<Grace>>) {
         let old = std::mem::replace(&mut *self.0.locked(), grace);
-        // Outside the lock, because freeing large tables takes a while.
+        // It is dropped outside the lock, because freeing large tables takes a while.
         drop(old);
     }
 }

@@ -8,23 +8,24 @@ use tokio::time::sleep;
 /// How often a node checks whether it has become the leader, while work is due.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
-/// The turns of one periodic job.
+/// The schedule of a periodic job. A *turn* is one occasion on which this node should run it.
 pub struct OnLeader<L> {
     /// Tells whether this node is the leader now.
-    leads: L,
+    is_leader: L,
     period: Duration,
-    is_due: bool,
+    /// Whether the next turn comes without waiting for a period.
+    starts_now: bool,
 }
 
 impl<L: Fn() -> bool> OnLeader<L> {
     /// Schedules a job whose first turn comes after one period.
-    pub const fn every(period: Duration, leads: L) -> Self {
-        Self { leads, period, is_due: false }
+    pub const fn every(period: Duration, is_leader: L) -> Self {
+        Self { is_leader, period, starts_now: false }
     }
 
     /// Lets the first turn come as soon as this node leads.
     pub fn starting_now(self) -> Self {
-        Self { is_due: true, ..self }
+        Self { starts_now: true, ..self }
     }
 
     /// Waits until a period has passed since the previous turn ended, and this node leads.
@@ -32,13 +33,14 @@ impl<L: Fn() -> bool> OnLeader<L> {
         self.turn_or(|| {}).await;
     }
 
-    /// Like [`Self::turn`], but calls `follow` whenever work is due while another node leads.
-    pub async fn turn_or(&mut self, mut follow: impl FnMut()) {
-        if !std::mem::take(&mut self.is_due) {
+    /// Like [`Self::turn`], but calls `on_follower` whenever work is due while another node leads.
+    pub async fn turn_or(&mut self, mut on_follower: impl FnMut()) {
+        let starts_now = std::mem::take(&mut self.starts_now);
+        if !starts_now {
             sleep(self.period).await;
         }
-        while !(self.leads)() {
-            follow();
+        while !(self.is_leader)() {
+            on_follower();
             ticks::pause(POLL_PERIOD).await;
         }
     }
@@ -54,8 +56,8 @@ mod tests {
     async fn turns_come_only_while_this_node_leads() {
         let start = Instant::now();
         let seconds = || start.elapsed().as_secs();
-        let leads = || !(15..45).contains(&seconds());
-        let mut job = OnLeader::every(Duration::from_secs(10), leads).starting_now();
+        let is_leader = || !(15..45).contains(&seconds());
+        let mut job = OnLeader::every(Duration::from_secs(10), is_leader).starting_now();
         let (mut turns, mut followed) = (Vec::new(), 0);
         for _ in 0..4 {
             job.turn_or(|| followed += 1).await;
@@ -63,7 +65,7 @@ mod tests {
         }
         assert_eq!(turns, [0, 10, 45, 55]);
         assert!((25..=26).contains(&followed), "{followed}");
-        OnLeader::every(Duration::from_secs(10), leads).turn().await;
+        OnLeader::every(Duration::from_secs(10), is_leader).turn().await;
         assert_eq!(seconds(), 65);
     }
 }

@@ -22,7 +22,7 @@ const PRECISION: Duration = Duration::from_secs(60);
 /// A use is forgotten after this time, which also clears out the entries of revoked passwords.
 const RETENTION: Duration = Duration::from_secs(400 * 86_400);
 
-/// Passwords whose use is remembered.
+/// The most passwords whose last use is remembered.
 const PASSWORDS_MAX: usize = 400_000;
 
 /// The last use of each password, by its id. Clones share them.
@@ -31,38 +31,41 @@ pub struct PasswordUses(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    last: HashMap<String, UnixMs>,
+    last_uses: HashMap<String, UnixMs>,
     /// Passwords whose last use the other nodes do not know yet.
-    update: BTreeSet<String>,
+    unsent: BTreeSet<String>,
 }
 
 impl PasswordUses {
     /// Records a login with the password `id`, and queues it for the next broadcast.
     pub fn note(&self, id: &str, now: UnixMs) {
         if self.last(id).is_none_or(|last| last.plus(PRECISION) <= now) {
-            self.add([pb::PasswordUse { id: id.to_owned(), at_ms: now.0 }]);
-            self.0.locked().update.insert(id.to_owned());
+            self.merge_uses([pb::PasswordUse { id: id.to_owned(), at_ms: now.0 }]);
+            self.0.locked().unsent.insert(id.to_owned());
         }
     }
 
     pub fn last(&self, id: &str) -> Option<UnixMs> {
-        self.0.locked().last.get(id).copied()
+        self.0.locked().last_uses.get(id).copied()
     }
 
     /// Merges uses, keeping the latest of each password.
-    fn add(&self, uses: impl IntoIterator<Item = pb::PasswordUse>) {
-        let known = &mut self.0.locked().last;
+    fn merge_uses(&self, uses: impl IntoIterator<Item = pb::PasswordUse>) {
+        let last_uses = &mut self.0.locked().last_uses;
         for pb::PasswordUse { id, at_ms } in uses {
-            if known.len() < PASSWORDS_MAX || known.contains_key(&id) {
-                let last = known.entry(id).or_insert(UnixMs(at_ms));
+            if last_uses.len() < PASSWORDS_MAX || last_uses.contains_key(&id) {
+                let last = last_uses.entry(id).or_insert(UnixMs(at_ms));
                 *last = UnixMs(at_ms).max(*last);
             }
         }
     }
 
-    fn all(&self) -> Vec<pb::PasswordUse> {
-        let known = &self.0.locked().last;
-        known.iter().map(|(id, last)| pb::PasswordUse { id: id.clone(), at_ms: last.0 }).collect()
+    fn all_to_proto(&self) -> Vec<pb::PasswordUse> {
+        let last_uses = &self.0.locked().last_uses;
+        last_uses
+            .iter()
+            .map(|(id, last)| pb::PasswordUse { id: id.clone(), at_ms: last.0 })
+            .collect()
     }
 }
 
@@ -76,28 +79,29 @@ impl Topic for PasswordUses {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let State { last, update } = &mut *self.0.locked();
-        let ids = std::iter::from_fn(|| update.pop_first()).take(PAGE_RECORDS);
-        let uses = ids.filter_map(|id| Some(pb::PasswordUse { at_ms: last.get(&id)?.0, id }));
+        let State { last_uses, unsent } = &mut *self.0.locked();
+        let ids = std::iter::from_fn(|| unsent.pop_first()).take(PAGE_RECORDS);
+        let uses = ids.filter_map(|id| Some(pb::PasswordUse { at_ms: last_uses.get(&id)?.0, id }));
         pb::ClientNews { password_uses: uses.collect(), ..pb::ClientNews::default() }
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
-        self.add(std::mem::take(&mut update.password_uses));
+        self.merge_uses(std::mem::take(&mut update.password_uses));
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let mut pages = Vec::new();
-        for uses in self.all().chunks(PAGE_RECORDS) {
+        for uses in self.all_to_proto().chunks(PAGE_RECORDS) {
             pages.push(pb::ClientNews { password_uses: uses.to_vec(), ..Default::default() });
         }
         pages
     }
 
     fn merge(&self, page: pb::ClientNews, _: UnixMs) {
-        self.add(page.password_uses);
+        self.merge_uses(page.password_uses);
     }
 
+    /// Every node knows nearly all uses. A second snapshot helps if the first node was down too.
     fn snapshots_needed(&self) -> usize {
         2
     }
@@ -110,14 +114,16 @@ impl Persistent for PasswordUses {
 
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
         let now = clock.now();
-        self.0.locked().last.retain(|_, last| now < last.plus(RETENTION));
-        self.all()
+        self.0.locked().last_uses.retain(|_, last| now < last.plus(RETENTION));
+        self.all_to_proto()
             .iter()
             .map(|entry| (entry.id.clone().into_bytes(), entry.encode_to_vec()))
             .collect()
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        self.add(records.iter().filter_map(|(_, value)| pb::PasswordUse::decode(&**value).ok()));
+        self.merge_uses(
+            records.iter().filter_map(|(_, value)| pb::PasswordUse::decode(&**value).ok()),
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the counters of rate limits over a restart or a crash.
 //!
-//! The state cache is saved too seldom for that. So the counters that have changed are appended to a
-//! file every second, and the file is replaced when most of its records are outdated. It is never
+//! The state cache is saved too seldom for that. So the counters that have changed are appended to
+//! a file every second, and the file is replaced when most of its records are outdated. It is never
 //! synced, because it must not compete with mail for the disk.
 
 use std::{
@@ -27,7 +27,8 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 
 const HEADER: &[u8] = b"ppswitch rates 1\n";
 
-/// The id, the rate's count and time, the time of the balance, and its four numbers.
+/// The size of a saved counter: its id, the rate's count (`u32`) and period (`u64`), the time of
+/// its [`Balance`] (`u64`), and the four `f64` fields of that balance.
 const RECORD_BYTES: usize = size_of::<CounterId>() + 4 + 8 + 8 + 4 * 8;
 
 /// A file may grow to twice its first size, plus this.
@@ -48,13 +49,13 @@ struct Writer {
     rates: Arc<Rates>,
     clock: Arc<dyn Clock>,
     /// How many bytes may still be appended, or `None` if the file must be replaced first.
-    room: Option<usize>,
+    appendable_bytes: Option<usize>,
 }
 
 impl RateFile {
     /// Restores the counters. Call this before anything is counted.
     pub fn open(path: PathBuf, rates: Arc<Rates>, clock: Arc<dyn Clock>) -> Self {
-        let writer = Writer { path, rates, clock, room: None };
+        let writer = Writer { path, rates, clock, appendable_bytes: None };
         if let Err(error) = writer.restore() {
             let path = writer.path.display();
             tracing::warn!(%path, %error, "cannot read the counters of rates, so they begin anew");
@@ -75,11 +76,12 @@ impl RateFile {
     /// Saves the counters that have changed, and returns whether that has worked.
     pub async fn save(&self) -> bool {
         let writer = Arc::clone(&self.writer);
-        let (answer, answered) = oneshot::channel();
-        self.worker.spawn(move || drop(answer.send(writer.locked().save())));
+        let (result_sender, result_receiver) = oneshot::channel();
+        self.worker.spawn(move || drop(result_sender.send(writer.locked().save())));
 
-        let result =
-            answered.await.unwrap_or_else(|_| Err(io::Error::other("its thread is not running")));
+        let result = result_receiver
+            .await
+            .unwrap_or_else(|_| Err(io::Error::other("its thread is not running")));
         if let Err(error) = &result {
             tracing::warn!(%error, "cannot save the counters of rates");
         }
@@ -97,30 +99,30 @@ impl Writer {
         let records = records.ok_or_else(|| io::Error::other("its format is not known"))?;
         let now = self.clock.now();
         // A crash may have cut the last record.
-        let whole = records.chunks_exact(RECORD_BYTES);
-        self.rates.restore(whole.filter_map(|record| decode(record, now)));
+        let complete_records = records.chunks_exact(RECORD_BYTES);
+        self.rates.restore(complete_records.filter_map(|record| decode(record, now)));
         Ok(())
     }
 
     /// Appends the changed counters (`Rates::save(true)`) if there is room for them. Otherwise,
     /// replaces the file with all counters (`Rates::save(false)`).
     fn save(&mut self) -> io::Result<()> {
-        // A failure leaves `room` empty, so that the next save replaces the file: changes may be
-        // missing from it, or a record may be cut.
-        if let Some(room) = self.room.take() {
+        // A failure leaves `appendable_bytes` empty, so that the next save replaces the file:
+        // changes may be missing from it, or a record may be cut.
+        if let Some(appendable_bytes) = self.appendable_bytes.take() {
             let changes = self.encode(&self.rates.save(true));
-            if let Some(rest) = room.checked_sub(changes.len()) {
+            if let Some(bytes_left) = appendable_bytes.checked_sub(changes.len()) {
                 if !changes.is_empty() {
                     files::append(&self.path, &changes)?;
                 }
-                self.room = Some(rest);
+                self.appendable_bytes = Some(bytes_left);
                 return Ok(());
             }
         }
 
-        let all = self.encode(&self.rates.save(false));
-        files::replace(&self.path, &[HEADER, &all].concat())?;
-        self.room = Some(all.len() + SLACK_BYTES);
+        let all_records = self.encode(&self.rates.save(false));
+        files::replace(&self.path, &[HEADER, &all_records].concat())?;
+        self.appendable_bytes = Some(all_records.len() + SLACK_BYTES);
         Ok(())
     }
 

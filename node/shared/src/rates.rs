@@ -1,5 +1,8 @@
 //! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]). Each node has a
 //! share of every limit, and borrows from the others when its clients need more.
+//!
+//! A limit allows a number of events, such as messages, in a period. The nodes lend each other
+//! *tokens*, each of which allows one event.
 
 use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
 
@@ -16,15 +19,15 @@ use tokio::{
 /// clients. A client that begins a burst spends this time waiting for SMTP replies anyway.
 const BATCH_PAUSE: Duration = Duration::from_millis(5);
 
-/// How often borrowed shares are given back, if nothing is wanted.
+/// How often unused tokens are given back while this node has no need to borrow any.
 const GIVE_BACK_PERIOD: Duration = Duration::from_millis(500);
 
 /// A node with this many unanswered requests is taken to hang, and gets no more.
-const PENDING_MAX: usize = 64;
+const PENDING_REQUESTS_MAX: usize = 64;
 
-/// Asks other nodes for what the sessions of this one need. Never returns.
+/// Keeps borrowing the tokens that this node's SMTP sessions need. Never returns.
 pub async fn share(rates: Arc<Rates>, plane: Plane) {
-    let mut pending: BTreeMap<NodeId, Arc<Semaphore>> = BTreeMap::new();
+    let mut permits_by_node: BTreeMap<NodeId, Arc<Semaphore>> = BTreeMap::new();
     loop {
         let state = plane.state();
         let mut nodes = plane.sharing();
@@ -33,21 +36,23 @@ pub async fn share(rates: Arc<Rates>, plane: Plane) {
         rates.share_among(&nodes, plane.node());
 
         for (node, request) in rates.requests() {
-            let permits =
-                pending.entry(node).or_insert_with(|| Arc::new(Semaphore::new(PENDING_MAX)));
+            let permits = permits_by_node
+                .entry(node)
+                .or_insert_with(|| Arc::new(Semaphore::new(PENDING_REQUESTS_MAX)));
             let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { continue };
             let rates = Arc::clone(&rates);
             let plane = plane.clone();
             tokio::spawn(async move {
                 let shares = request.shares.iter().map(to_proto).collect();
                 if let Some(reply) = plane.borrow_shares(node, shares).await {
-                    rates.borrow(node, &request, &answers(&reply));
+                    rates.borrow(node, &request, &answers_from_proto(&reply));
                 }
                 drop(permit);
             });
         }
 
         sleep(BATCH_PAUSE).await;
+        // The next round begins when tokens are needed. A timeout begins it as well.
         let _ = timeout(GIVE_BACK_PERIOD, rates.wanted()).await;
     }
 }
@@ -63,7 +68,7 @@ pub fn lend(rates: &Rates, shares: &[pb::RateShare]) -> pb::BorrowReply {
     pb::BorrowReply { lent, recent }
 }
 
-fn answers(reply: &pb::BorrowReply) -> Vec<Answer> {
+fn answers_from_proto(reply: &pb::BorrowReply) -> Vec<Answer> {
     // An older node does not report its events, and may keep loans unused. So only the events of
     // newer nodes can show that a rate is exceeded.
     let recent = reply.recent.iter().copied().chain(iter::repeat(0.0));
@@ -101,9 +106,9 @@ mod tests {
         assert_eq!(from_proto(&pb::RateShare::default()), None);
         let rates = Rates::default();
         let half = Answer { lent: 30, recent: 0.0 };
-        assert_eq!(answers(&lend(&rates, &[to_proto(&share)])), [half]);
-        assert!(answers(&lend(&rates, &[pb::RateShare::default()])).is_empty());
+        assert_eq!(answers_from_proto(&lend(&rates, &[to_proto(&share)])), [half]);
+        assert!(answers_from_proto(&lend(&rates, &[pb::RateShare::default()])).is_empty());
         let old = pb::BorrowReply { lent: vec![2], recent: Vec::new() };
-        assert_eq!(answers(&old), [Answer { lent: 2, recent: 0.0 }]);
+        assert_eq!(answers_from_proto(&old), [Answer { lent: 2, recent: 0.0 }]);
     }
 }

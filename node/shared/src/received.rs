@@ -25,7 +25,7 @@ use super::{
 
 const RETENTION: Duration = Duration::from_secs(30 * 86_400);
 
-/// Sources in all reports together, about 200 bytes each.
+/// The limit on the total [`weight`] of all reports. A source takes about 200 bytes.
 const SOURCES_MAX: usize = 100_000;
 
 /// Sources of each kind in a summary, which must fit into one reply.
@@ -39,15 +39,15 @@ const MISSING: &str = "missing reports";
 
 /// The id of an empty report that marks the loss of others, and expires when they would have. The
 /// ids of real reports begin with their kind.
-const OVERFLOW: &str = "overflow";
+const OVERFLOW_ID: &str = "overflow";
 
-/// Different problems and reporters that are named for a source.
-const NAMED_MAX: usize = 5;
+/// The most problems, and the most reporters, that one row names.
+const NAMES_MAX: usize = 5;
 
 /// Reports in one update or one page of a snapshot.
 const PAGE_REPORTS: usize = 100;
 
-/// Clones share the reports.
+/// The reports that the cluster has received. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct ReceivedReports(Arc<Mutex<State>>);
 
@@ -78,16 +78,16 @@ pub fn add_up(sum: &mut pb::ReportedSource, row: &pb::ReportedSource) {
 /// Adds those of the `new` names that are missing, as far as there is room.
 fn add_names(names: &mut Vec<String>, new: &[String]) {
     for name in new {
-        if names.len() < NAMED_MAX && !name.is_empty() && !names.contains(name) {
+        if names.len() < NAMES_MAX && !name.is_empty() && !names.contains(name) {
             names.push(name.clone());
         }
     }
 }
 
-/// Keeps `count` sources of each kind, and adds up the rest in one row, so that the sums stay the
-/// same. Half of the places go to the most failures, and the others to the most passes, so that
+/// Keeps `sources_max` sources of each kind, and adds up the rest in one row, so that the sums stay
+/// the same. Half of the places go to the most failures, and the others to the most passes, so that
 /// forgers do not displace the domain's own servers.
-pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedSource> {
+pub fn condense(all: Vec<pb::ReportedSource>, sources_max: usize) -> Vec<pb::ReportedSource> {
     let mut rows = Vec::new();
     let mut by_kind: BTreeMap<String, Vec<pb::ReportedSource>> = BTreeMap::new();
     for row in all {
@@ -99,7 +99,7 @@ pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedS
     }
 
     for of_kind in by_kind.into_values() {
-        condense_kind(of_kind, count, &mut rows);
+        condense_kind(of_kind, sources_max, &mut rows);
     }
 
     // Notes on missing reports come first, and the sums of other sources last.
@@ -110,18 +110,18 @@ pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedS
     rows
 }
 
-/// Appends at most `count` named sources of one kind to `rows`, and then the sum of the rest.
+/// Appends at most `sources_max` named sources of one kind to `rows`, and then the sum of the rest.
 fn condense_kind(
     of_kind: Vec<pb::ReportedSource>,
-    count: usize,
+    sources_max: usize,
     rows: &mut Vec<pb::ReportedSource>,
 ) {
     let (mut rest, mut named): (Vec<_>, Vec<_>) =
         of_kind.into_iter().partition(|row| row.source == OTHERS);
-    if named.len() > count {
+    if named.len() > sources_max {
         named.sort_by_key(|row| Reverse((row.failed, row.passed)));
-        named[count / 2..].sort_by_key(|row| Reverse((row.passed, row.failed)));
-        rest.extend(named.drain(count..));
+        named[sources_max / 2..].sort_by_key(|row| Reverse((row.passed, row.failed)));
+        rest.extend(named.drain(sources_max..));
     }
     rows.append(&mut named);
 
@@ -166,19 +166,19 @@ impl State {
     /// whichever take more. The oldest are reduced to their sums, and dropped only as a last
     /// resort.
     fn make_room(&mut self) {
-        const TARGET: usize = SOURCES_MAX / 10 * 9;
-        let verified: usize =
+        const TARGET_WEIGHT: usize = SOURCES_MAX / 10 * 9;
+        let verified_weight: usize =
             self.reports.values().filter(|report| report.is_verified).map(weight).sum();
-        let is_verified = verified > self.total_weight / 2;
+        let evicts_verified = verified_weight > self.total_weight / 2;
         let mut oldest: Vec<_> = self
             .reports
             .iter_mut()
-            .filter(|(_, report)| report.is_verified == is_verified)
+            .filter(|(_, report)| report.is_verified == evicts_verified)
             .collect();
         oldest.sort_by_key(|(_, report)| report.arrived_ms);
 
         for (_, report) in &mut oldest {
-            if self.total_weight > TARGET && report.sources.len() > 1 {
+            if self.total_weight > TARGET_WEIGHT && report.sources.len() > 1 {
                 self.total_weight -= weight(report);
                 report.sources = condense(std::mem::take(&mut report.sources), 0);
                 self.total_weight += weight(report);
@@ -186,17 +186,27 @@ impl State {
         }
 
         // If that was not enough, drop the oldest, and leave a marker of the loss.
-        let mut dropped = Vec::new();
+        let mut dropped_keys = Vec::new();
         for (key, report) in oldest {
-            if self.total_weight > TARGET {
+            if self.total_weight > TARGET_WEIGHT {
                 self.total_weight -= weight(report);
-                dropped.push(key.clone());
+                dropped_keys.push(key.clone());
             }
         }
-        let dropped = dropped.iter().filter_map(|key| self.reports.remove(key));
-        if let Some(arrived_ms) = dropped.map(|report| report.arrived_ms).max() {
-            let id = OVERFLOW.to_owned();
-            self.insert(pb::ReceivedReport { id, is_verified, arrived_ms, ..Default::default() });
+        let mut latest_arrival_ms: Option<u64> = None;
+        for key in &dropped_keys {
+            if let Some(report) = self.reports.remove(key) {
+                latest_arrival_ms = latest_arrival_ms.max(Some(report.arrived_ms));
+            }
+        }
+        if let Some(arrived_ms) = latest_arrival_ms {
+            let id = OVERFLOW_ID.to_owned();
+            self.insert(pb::ReceivedReport {
+                id,
+                is_verified: evicts_verified,
+                arrived_ms,
+                ..Default::default()
+            });
         }
     }
 
@@ -234,9 +244,9 @@ impl ReceivedReports {
             }
         }
 
-        for overflow in state.reports.values().filter(|report| report.id == OVERFLOW) {
-            let which = if overflow.is_verified { "verified" } else { "unverified" };
-            let why = format!("the cluster had no room for its oldest {which} reports");
+        for overflow in state.reports.values().filter(|report| report.id == OVERFLOW_ID) {
+            let category = if overflow.is_verified { "verified" } else { "unverified" };
+            let why = format!("the cluster had no room for its oldest {category} reports");
             for kind in ["dmarc", "tls"] {
                 add_up(sums.entry((kind, MISSING)).or_default(), &missing(kind, &why));
             }

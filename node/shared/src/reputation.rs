@@ -30,7 +30,7 @@ use crate::{
 /// minutes.
 const BROADCAST_PERIOD: Duration = Duration::from_secs(5);
 
-/// Records in one answer, some hundred kilobytes.
+/// The most records in one reply, which then takes some hundred kilobytes.
 const LISTED_MAX: usize = 5_000;
 
 const DAY_MS: u64 = 86_400_000;
@@ -45,18 +45,19 @@ impl Topic for Clients {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        to_proto(self.take_pending())
+        update_to_proto(self.take_pending())
     }
 
     fn learn(&self, update: &mut pb::ClientNews, now: UnixMs) {
-        Self::learn(self, from_proto(update, now), now);
+        Self::learn(self, take_update_from_proto(update, now), now);
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let Records { histories, tries, resets } = Self::snapshot(self);
         let resets: Vec<_> = resets.iter().map(reset_to_proto).collect();
 
-        // The first page carries the resets even if there are no histories.
+        // Each page of histories repeats the resets, because the receiver ignores histories whose
+        // sender has missed a reset. The first page carries them even if there are no histories.
         let mut pages = vec![pb::ClientNews { resets: resets.clone(), ..Default::default() }];
         for page in histories.chunks(PAGE_RECORDS) {
             let histories = page.iter().map(history_to_proto).collect();
@@ -78,7 +79,7 @@ impl Topic for Clients {
         self.restore(records, now);
     }
 
-    /// Every node has heard nearly everything. The second one makes up for a node that was down too.
+    /// Every node has nearly all records. A second snapshot helps if the first node was down too.
     fn snapshots_needed(&self) -> usize {
         2
     }
@@ -94,7 +95,7 @@ pub fn list(
     now: UnixMs,
 ) -> Result<pb::ListClientsReply, String> {
     let pb::ListClientsRequest { network: client, domain, limit, .. } = request;
-    let wanted = RecordFilter {
+    let filter = RecordFilter {
         network: if client.is_empty() { None } else { Some(network("--client", client)?) },
         domain: if domain.is_empty() { None } else { Some(domain.clone()) },
     };
@@ -108,12 +109,12 @@ pub fn list(
         limit => limit.min(LISTED_MAX),
     };
 
-    let (found, number) = clients.list(&wanted, period, limit, now);
+    let (found, match_count) = clients.list(&filter, period, limit, now);
     let clients = found.into_iter().map(|ClientRecord { subject, counts, reputation }| {
         let reputation = reputation.word().to_owned();
         pb::ClientRecord { acts: Some(acts_to_proto(subject, counts)), reputation }
     });
-    Ok(pb::ListClientsReply { clients: clients.collect(), found: number as u64 })
+    Ok(pb::ListClientsReply { clients: clients.collect(), found: match_count as u64 })
 }
 
 /// Resets the reputation of the clients in a network.
@@ -129,7 +130,7 @@ pub fn forget(
     Ok(pb::ForgetClientsReply { network: network.to_string() })
 }
 
-fn to_proto(update: StateUpdate) -> pb::ClientNews {
+fn update_to_proto(update: StateUpdate) -> pb::ClientNews {
     let StateUpdate { acts, tries, forgotten } = update;
     pb::ClientNews {
         acts: acts.into_iter().map(|(subject, counts)| acts_to_proto(subject, counts)).collect(),
@@ -158,11 +159,11 @@ fn optional_time(ms: u64) -> Option<UnixMs> {
     if ms == 0 { None } else { Some(UnixMs(ms)) }
 }
 
-fn greylist_to_proto((id, known): &(TryId, GreylistEntry)) -> pb::GreylistTry {
+fn greylist_to_proto((id, entry): &(TryId, GreylistEntry)) -> pb::GreylistTry {
     pb::GreylistTry {
         id: id.to_vec().into(),
-        first_ms: known.first.0,
-        passed_ms: known.passed.unwrap_or_default().0,
+        first_ms: entry.first.0,
+        passed_ms: entry.passed.unwrap_or_default().0,
     }
 }
 
@@ -197,7 +198,7 @@ fn acts_from_proto(acts: pb::ClientActs) -> Option<(ReputationKey, Counts)> {
 
 /// Takes this topic's fields out of an update. Entries that cannot be read come from a newer
 /// version, and are skipped.
-fn from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
+fn take_update_from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
     let acts = std::mem::take(&mut update.acts).into_iter().filter_map(acts_from_proto).collect();
     let tries = std::mem::take(&mut update.tries).iter().filter_map(greylist_from_proto).collect();
     let resets = std::mem::take(&mut update.resets);
@@ -226,32 +227,34 @@ impl Persistent for Clients {
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let Records { histories, tries, resets } = self.records();
-        let histories = histories.into_iter().map(history_record);
-        let tries = tries.into_iter().map(greylist_record);
-        let resets = resets.iter().map(reset_record);
+        let histories = histories.into_iter().map(history_to_record);
+        let tries = tries.into_iter().map(greylist_to_record);
+        let resets = resets.iter().map(reset_to_record);
         histories.chain(tries).chain(resets).collect()
     }
 
     fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
-        let mut known = Records::default();
+        let mut restored = Records::default();
         for (key, value) in &records {
             match key.split_first() {
                 Some((&HISTORY_PREFIX, subject)) => {
-                    known.histories.extend(read_history(subject, value))
+                    restored.histories.extend(history_from_record(subject, value));
                 }
-                Some((&GREYLIST_PREFIX, id)) => known.tries.extend(read_greylist(id, value)),
+                Some((&GREYLIST_PREFIX, id)) => {
+                    restored.tries.extend(greylist_from_record(id, value));
+                }
                 Some((&RESET_PREFIX, reset)) => {
                     let reset = pb::ReputationReset::decode(reset).ok();
-                    known.resets.extend(reset.as_ref().and_then(reset_from_proto));
+                    restored.resets.extend(reset.as_ref().and_then(reset_from_proto));
                 }
                 _ => {}
             }
         }
-        self.restore(known, clock.now());
+        self.restore(restored, clock.now());
     }
 }
 
-fn history_record((subject, history): (ReputationKey, History)) -> Record {
+fn history_to_record((subject, history): (ReputationKey, History)) -> Record {
     // A blank separates the domain, if there is one.
     let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
     let key = format!("{}{}{domain}", char::from(HISTORY_PREFIX), subject.network).into_bytes();
@@ -259,18 +262,18 @@ fn history_record((subject, history): (ReputationKey, History)) -> Record {
     (key, numbers.collect())
 }
 
-fn greylist_record((id, attempt): (TryId, GreylistEntry)) -> Record {
-    let times = [attempt.first, attempt.passed.unwrap_or_default()];
+fn greylist_to_record((id, entry): (TryId, GreylistEntry)) -> Record {
+    let times = [entry.first, entry.passed.unwrap_or_default()];
     let key = [&[GREYLIST_PREFIX], id.as_slice()].concat();
     (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
 }
 
-fn reset_record(reset: &Reset) -> Record {
+fn reset_to_record(reset: &Reset) -> Record {
     let key = [vec![RESET_PREFIX], reset_to_proto(reset).encode_to_vec()].concat();
     (key, Vec::new())
 }
 
-fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)> {
+fn history_from_record(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)> {
     let subject = std::str::from_utf8(subject).ok()?;
     let (network, domain) = match subject.split_once(' ') {
         Some((network, domain)) => (network, Some(domain.to_owned())),
@@ -284,7 +287,7 @@ fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)
     ))
 }
 
-fn read_greylist(id: &[u8], value: &[u8]) -> Option<(TryId, GreylistEntry)> {
+fn greylist_from_record(id: &[u8], value: &[u8]) -> Option<(TryId, GreylistEntry)> {
     let ([first, passed], []) = value.as_chunks::<8>() else { return None };
     let first = UnixMs(u64::from_be_bytes(*first));
     let passed = optional_time(u64::from_be_bytes(*passed));
@@ -316,14 +319,14 @@ mod tests {
         clients.forget("198.51.100.0/24".parse().unwrap(), now);
         let update = clients.take_pending();
         assert_eq!((update.acts.len(), update.tries.len(), update.forgotten.len()), (4, 1, 1));
-        assert_eq!(from_proto(&mut to_proto(update.clone()), now), update);
-        let mut released = pb::ClientNews { resets: Vec::new(), ..to_proto(update.clone()) };
+        assert_eq!(take_update_from_proto(&mut update_to_proto(update.clone()), now), update);
+        let mut released = pb::ClientNews { resets: Vec::new(), ..update_to_proto(update.clone()) };
         assert_eq!(
-            from_proto(&mut released, now).forgotten[0].network,
+            take_update_from_proto(&mut released, now).forgotten[0].network,
             update.forgotten[0].network
         );
         let other = Clients::default();
-        Topic::learn(&other, &mut to_proto(update), now);
+        Topic::learn(&other, &mut update_to_proto(update), now);
         assert_eq!(other.reputation(client, "", now).0, Reputation::Bad);
         let mut damaged = pb::ClientNews { acts: vec![<_>::default()], ..Default::default() };
         Topic::learn(&other, &mut damaged, now);

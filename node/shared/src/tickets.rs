@@ -22,7 +22,7 @@ pub struct Original {
     pub sender_owner: Owner,
     pub label: String,
     sender: String,
-    /// Each with the address that the sender has used for it.
+    /// The recipients that go to the filter, each with the address that the sender has used.
     recipients: Vec<Recipient>,
 }
 
@@ -70,7 +70,8 @@ impl Tickets {
         Ticket { tickets: self, number }
     }
 
-    /// Looks up the value of a field that has arrived at `node`. `None` if it is not valid now.
+    /// Returns the message for the `value` of a ticket's header field, or `None` if the ticket is
+    /// not valid now. Fails if its issuer is not `node`, which is the name of this node.
     pub fn find(&self, value: &str, node: &str) -> Result<Option<Arc<Original>>, OtherNode> {
         let mut words = value.split_whitespace();
         let number = words.next().and_then(|word| u128::from_str_radix(word, 16).ok());

@@ -10,17 +10,20 @@ const EXAMPLE_CHARS_MAX: usize = 300;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Skipped {
     pub(super) count: usize,
-    /// The first ones, each with its entry and the reason.
+    /// Descriptions of the first few skipped items, each with its entry and the reason.
     pub(super) examples: Vec<String>,
-    /// The keys that have lost a value. They were not withdrawn, so they must not vanish.
+    /// The keys of which a value was skipped. The source still lists them, so a key that is left
+    /// without any value keeps its entry from the previous table.
     pub(super) keys: BTreeSet<String>,
 }
 
 impl Skipped {
+    /// Records that a value of `entry` was skipped because it did not have the `expected` form.
     pub(super) fn add(&mut self, entry: &str, expected: &str, found: &str) {
         self.note(&format!("{entry}: expected {expected}, found {found:?}"));
     }
 
+    /// Counts one skipped item, and keeps its description as an example if there is room.
     pub(super) fn note(&mut self, text: &str) {
         self.count += 1;
         if self.examples.len() < EXAMPLES_MAX {

@@ -17,7 +17,7 @@ use crate::command::OUTPUT_BYTES_MAX;
 const NULLS: [&str; 3] = ["", "\\N", "NULL"];
 
 /// Approximate memory of a text, apart from its characters.
-const TEXT_BYTES: usize = 32;
+const STRING_OVERHEAD_BYTES: usize = 32;
 
 /// A template split at its braces, so that literal text and field names alternate.
 /// For example, `{uid}@store` becomes `["", "uid", "@store"]`.
@@ -32,14 +32,15 @@ struct Builder<'a> {
     templates: Vec<(Template<'a>, Template<'a>)>,
     /// If this is set, only addresses in these domains become keys.
     domains: Option<&'a [String]>,
-    /// Sorted, because servers give records in any order.
+    /// The values of each key. They are sorted, because servers return records in any order.
     table: BTreeMap<String, BTreeSet<String>>,
     skipped: Skipped,
     /// The estimated memory of the table so far.
-    bytes: usize,
+    memory_bytes: usize,
 }
 
-/// Returns the table. As in Postfix, all values for one key are joined by commas.
+/// Returns the text of the table, and the items that were skipped. As in Postfix, all values for
+/// one key are joined by commas.
 ///
 /// # Errors
 /// A template is malformed, the answer is incomplete, or the table would be too large.
@@ -52,7 +53,7 @@ pub(super) fn table(
     let mut fields = BTreeSet::new();
     for entry in entries {
         let (key, value) = entry.split_once(' ').unwrap_or((entry, "OK"));
-        fields.extend(fields_of(&parse_template(entry)?));
+        fields.extend(field_names(&parse_template(entry)?));
         builder.templates.push((parse_template(key)?, parse_template(value)?));
     }
 
@@ -78,7 +79,7 @@ fn parse_template(text: &str) -> Result<Template<'_>, OutputError> {
     Ok(text.split(['{', '}']).collect())
 }
 
-fn fields_of<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
+fn field_names<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
     template.iter().copied().skip(1).step_by(2)
 }
 
@@ -86,36 +87,37 @@ impl Builder<'_> {
     /// Adds a record for each LDIF entry. An incomplete attribute fails the whole update only if
     /// keys are made from it.
     fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
-        let in_keys = self.templates.iter().flat_map(|(key, _)| fields_of(key));
-        let in_keys: BTreeSet<&str> = in_keys.collect();
-        let mut missing = fields.clone();
+        let key_fields = self.templates.iter().flat_map(|(key, _)| field_names(key));
+        let key_fields: BTreeSet<&str> = key_fields.collect();
+        let mut unseen_fields = fields.clone();
         let mut has_entries = false;
         ldif::for_each_entry(text, |name, attributes| {
             let Some(name) = name else { return Ok(()) };
             has_entries = true;
-            let mut damaged = BTreeSet::new();
+            let mut damaged_fields = BTreeSet::new();
             let mut record = Record::new();
             for field in fields {
                 let skipped_before = self.skipped.count;
-                let values = if in_keys.contains(field) {
+                let values = if key_fields.contains(field) {
                     ldif::values_of(attributes, field, name, &mut self.skipped)?
                 } else {
                     ldif::usable_values(attributes, field, name, &mut self.skipped)
                 };
                 if self.skipped.count > skipped_before {
-                    damaged.insert(*field);
+                    damaged_fields.insert(*field);
                 }
                 if !values.is_empty() {
-                    missing.remove(field);
+                    unseen_fields.remove(field);
                 }
                 record.insert(field, values);
             }
-            self.add(name, &record, &damaged)
+            self.add_record(name, &record, &damaged_fields)
         })?;
 
+        // If no entry has yielded anything, a field that never had a value is the likely cause.
         if has_entries
             && self.table.is_empty()
-            && let Some(field) = missing.first()
+            && let Some(field) = unseen_fields.first()
         {
             return Err(OutputError::MissingField {
                 field: (*field).to_owned(),
@@ -130,7 +132,7 @@ impl Builder<'_> {
     fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
         for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
             let name = format!("row {}", index + 1);
-            let mut damaged = BTreeSet::new();
+            let mut damaged_fields = BTreeSet::new();
             let mut record = Record::new();
             for field in fields {
                 let position = field.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
@@ -139,7 +141,7 @@ impl Builder<'_> {
                     self.skipped.note(&format!(
                         "{name}: expected a column {field}, found none; separate the columns by tabs"
                     ));
-                    damaged.insert(*field);
+                    damaged_fields.insert(*field);
                     continue;
                 };
                 let value = value.trim();
@@ -149,27 +151,29 @@ impl Builder<'_> {
                 // Both databases print line breaks and tabs with a backslash.
                 if value.contains(|c: char| c == '\\' || c.is_control()) {
                     self.skipped.add(&name, "one line of text without a backslash", value);
-                    damaged.insert(*field);
+                    damaged_fields.insert(*field);
                 } else {
                     record.insert(field, vec![value.to_owned()]);
                 }
             }
-            self.add(&name, &record, &damaged)?;
+            self.add_record(&name, &record, &damaged_fields)?;
         }
         Ok(())
     }
 
-    /// Adds the entries of a record. A value of each `damaged` field was skipped.
-    fn add(
+    /// Adds the table entries that the templates yield for a record. `name` identifies the record
+    /// in messages, and `damaged_fields` are those of which a value was skipped.
+    fn add_record(
         &mut self,
         name: &str,
         record: &Record<'_>,
-        damaged: &BTreeSet<&str>,
+        damaged_fields: &BTreeSet<&str>,
     ) -> Result<(), OutputError> {
         for (key_template, value_template) in &self.templates {
-            let values = fill(value_template, record)?;
-            let has_lost_values = fields_of(value_template).any(|field| damaged.contains(field));
-            for key in fill(key_template, record)? {
+            let values = expand_template(value_template, record)?;
+            let has_lost_values =
+                field_names(value_template).any(|field| damaged_fields.contains(field));
+            for key in expand_template(key_template, record)? {
                 if self.domains.is_some_and(|domains| !is_address_in(&key, domains)) {
                     continue;
                 }
@@ -178,11 +182,11 @@ impl Builder<'_> {
                     continue;
                 }
                 if has_lost_values {
-                    count_memory(&mut self.bytes, key.len())?;
+                    count_memory(&mut self.memory_bytes, key.len())?;
                     self.skipped.keys.insert(key.to_lowercase());
                 }
                 for value in &values {
-                    count_memory(&mut self.bytes, key.len() + value.len())?;
+                    count_memory(&mut self.memory_bytes, key.len() + value.len())?;
                     self.table.entry(key.to_lowercase()).or_default().insert(value.clone());
                 }
             }
@@ -205,7 +209,7 @@ fn is_address_in(key: &str, domains: &[String]) -> bool {
 }
 
 /// Returns a text for each combination of the values of the template's fields.
-fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, OutputError> {
+fn expand_template(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, OutputError> {
     let mut texts = vec![String::new()];
     for (index, piece) in template.iter().enumerate() {
         if index.is_multiple_of(2) {
@@ -213,10 +217,10 @@ fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, OutputErr
             texts.iter_mut().for_each(|text| text.push_str(piece));
             continue;
         }
-        let mut bytes = 0;
+        let mut memory_bytes = 0;
         for text in std::mem::take(&mut texts) {
             for value in record.get(piece).into_iter().flatten() {
-                count_memory(&mut bytes, text.len() + value.len())?;
+                count_memory(&mut memory_bytes, text.len() + value.len())?;
                 texts.push(format!("{text}{value}"));
             }
         }
@@ -226,9 +230,9 @@ fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, OutputErr
 
 /// Adds a text to the memory in use, and fails above the limit. Limiting the command's output is
 /// not enough, because fields with many values multiply.
-fn count_memory(bytes: &mut usize, length: usize) -> Result<(), OutputError> {
-    *bytes += TEXT_BYTES + length;
-    if *bytes as u64 > OUTPUT_BYTES_MAX {
+fn count_memory(memory_bytes: &mut usize, length: usize) -> Result<(), OutputError> {
+    *memory_bytes += STRING_OVERHEAD_BYTES + length;
+    if *memory_bytes as u64 > OUTPUT_BYTES_MAX {
         return Err(OutputError::TooLarge);
     }
     Ok(())

@@ -33,16 +33,16 @@ const FAILURE_DELAY: Duration = Duration::from_secs(2);
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Precedes the name of a change's author in the cluster's audit trail.
-const MANAGER: &str = "manager";
+const AUTHOR_PREFIX: &str = "manager";
 
-/// Held messages that are listed, for one list or for the start page.
+/// The limit on the number of held messages in one query of the queue.
 const HELD_MAX: usize = 10_000;
 
-/// Time to count held messages. The start page is useful without their number.
+/// The time limit for counting held messages. The start page is useful without their number.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest author name in the audit trail.
-const NAME_BYTES_MAX: usize = 200;
+const AUTHOR_BYTES_MAX: usize = 200;
 
 /// The parts of this node that the web pages use.
 pub(super) struct Node {
@@ -101,8 +101,8 @@ impl Cluster for Node {
     }
 
     async fn write(&self, new: NewLines) -> Result<(), WriteError> {
-        let mut by = format!("{MANAGER} {}", new.by);
-        by.truncate(by.floor_char_boundary(NAME_BYTES_MAX));
+        let mut by = format!("{AUTHOR_PREFIX} {}", new.by);
+        by.truncate(by.floor_char_boundary(AUTHOR_BYTES_MAX));
         self.plane.edit(NewLines { by, ..new }).await.map_err(to_write_error)
     }
 
@@ -137,7 +137,7 @@ impl Cluster for Node {
     ) -> Result<(), SignInError> {
         let password = Zeroizing::new(password.as_bytes().to_vec());
         let login = check_password(&self.front, "manage", client, user.to_owned(), password).await;
-        super::count("manage", login);
+        super::count_login("manage", login);
         match login {
             Login::Right => Ok(()),
             Login::Blocked => Err(SignInError::Blocked),
@@ -154,7 +154,7 @@ impl Cluster for Node {
     }
 
     fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
-        /// Sources in a table. `ppswctl dns reports` shows more.
+        /// The most sources of each kind that the page names. `ppswctl dns reports` shows more.
         const SOURCES_MAX: usize = 100;
         ppsw_shared::received::condense(self.plane.reports(domain), SOURCES_MAX)
     }
@@ -163,6 +163,7 @@ impl Cluster for Node {
         (self.front.is_locked)(&canonical_user(user))
     }
 
+    /// Returns why an address is undeliverable, or `None` if routing does not reject it in time.
     async fn fault(&self, address: &str) -> Option<String> {
         let configuration = self.configuration();
         let context = MessageContext::default();
@@ -178,6 +179,7 @@ impl Cluster for Node {
         domains.get(domain).map(|domain| domain.url.clone())
     }
 
+    /// Lists the messages that a mailing list holds for moderation.
     async fn held(&self, list: &List<'_>) -> Waiting {
         // A partition may lose its leader, or get one, while the queue is listed.
         let was_complete = self.plane.are_all_partitions_led().await;
@@ -196,6 +198,7 @@ impl Cluster for Node {
         Waiting { messages, is_complete, has_more }
     }
 
+    /// Counts the held messages of each mailing list in a domain, by the name of the list.
     async fn held_counts(&self, domain: &str) -> BTreeMap<String, usize> {
         let items = timeout(COUNT_TIMEOUT, self.plane.held(format!("*@{domain}"), HELD_MAX)).await;
         let mut counts = BTreeMap::new();
@@ -227,6 +230,7 @@ impl Cluster for Node {
 
     async fn ask_to_subscribe(&self, list: &List<'_>, address: &str) -> Result<(), String> {
         match self.lists.ask_to_subscribe(list, address).await? {
+            // The page must not reveal that the confirmation mail was withheld.
             Asked::Sent | Asked::Withheld => Ok(()),
             Asked::InvalidAddress => Err(format!(
                 "{address} cannot confirm by mail. Ask {} to add it.",

@@ -70,8 +70,8 @@ impl Pages {
             });
             loop {
                 job.turn().await;
-                let sender = site.clone();
-                blocking::drive(async move { ppsw_manage::send_digests(&sender).await }).await;
+                let digest_site = site.clone();
+                blocking::drive(async move { ppsw_manage::send_digests(&digest_site).await }).await;
                 let site = site.clone();
                 blocking::drive(async move { ppsw_manage::remove_expired(&site).await }).await;
             }
@@ -83,12 +83,12 @@ impl Pages {
 ///
 /// # Errors
 /// A file with a secret cannot be read.
-pub fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
+pub fn pages(config: &NodeConfig, deps: WebDeps) -> io::Result<Pages> {
     let manage = &config.manage;
     let WebDeps { plane, front, configuration, configuration_of, keys, lists, own_mail, web } =
-        parts;
+        deps;
     let dns = Arc::clone(&front.eval_context.dns);
-    let provider = provider(manage, &web)?;
+    let provider = openid_provider(manage, &web)?;
     let reverse_proxy = reverse_proxy(manage)?;
 
     let stores = Stores {
@@ -97,6 +97,7 @@ pub fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
         dns: Arc::clone(&dns),
         user_domains: manage.user_domains.clone(),
         key: manage.auth_key_file.as_deref().map(read_secret).transpose()?,
+        // `/auth` works without a key only if the pages share the node's own HTTP address.
         needs_key: manage.address != Some(config.http),
         ports: Ports { imap: manage.imap_port, pop: manage.pop_port },
     };
@@ -136,8 +137,8 @@ fn user_domains(settings: &[String], configuration: &Configuration) -> Vec<Strin
         return settings.to_vec();
     }
     let options = configuration.options();
-    let named = options.own_user_domains.iter().cloned();
-    named
+    let own_domains = options.own_user_domains.iter().cloned();
+    own_domains
         .chain(configuration.submission_domains())
         .chain([options.qualify_domain.clone()])
         .collect()
@@ -173,13 +174,13 @@ fn reverse_proxy(manage: &ManageConfig) -> io::Result<Option<ReverseProxy>> {
 }
 
 /// Sets up the OpenID provider, if the settings name one.
-fn provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Provider>> {
+fn openid_provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Provider>> {
     let Some(issuer) = &manage.oidc_issuer else { return Ok(None) };
     let Some(client) = &manage.oidc_client_id else { return Ok(None) };
     let Some(file) = &manage.oidc_secret_file else { return Ok(None) };
 
     let ca_pem = match &manage.oidc_ca_file {
-        Some(file) => String::from_utf8_lossy(&read(file, CA_BYTES_MAX)?).into_owned(),
+        Some(file) => String::from_utf8_lossy(&read_file(file, CA_BYTES_MAX)?).into_owned(),
         None => String::new(),
     };
     let web = Arc::new(ProviderWeb::new(web, ca_pem));
@@ -195,7 +196,7 @@ fn provider(manage: &ManageConfig, web: &HttpsFetcher) -> io::Result<Option<Prov
 
 /// Reads the first line of a file.
 fn read_secret(file: &Path) -> io::Result<Zeroizing<String>> {
-    let content = Zeroizing::new(read(file, SECRET_BYTES_MAX)?);
+    let content = Zeroizing::new(read_file(file, SECRET_BYTES_MAX)?);
     let text = std::str::from_utf8(&content).ok().and_then(|text| text.lines().next());
     match text.map(str::trim).filter(|text| !text.is_empty()) {
         Some(text) => Ok(Zeroizing::new(text.to_owned())),
@@ -203,13 +204,13 @@ fn read_secret(file: &Path) -> io::Result<Zeroizing<String>> {
     }
 }
 
-fn read(file: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+fn read_file(file: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     files::read(file, bytes_max)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
 }
 
 /// Counts a login at a service other than SMTP.
-fn count(service: &'static str, login: Login) {
+fn count_login(service: &'static str, login: Login) {
     let result = match login {
         Login::Right => "right",
         Login::Wrong => "wrong",

@@ -16,8 +16,10 @@ const FETCH_LIMITS: FetchLimits = FetchLimits {
     bytes_max: 1 << 20,
 };
 
+/// An HTTPS client for the requests to the OpenID provider.
 pub(super) struct ProviderWeb {
     fetcher: HttpsFetcher,
+    /// The certificates from `oidc_ca_file`, or an empty string if that is not set.
     ca_pem: String,
 }
 
@@ -30,11 +32,11 @@ impl ProviderWeb {
         &self,
         method: Method,
         url: &str,
-        fields: &[(HeaderName, &str)],
+        headers: &[(HeaderName, &str)],
         content: Bytes,
     ) -> Result<Response<Vec<u8>>, String> {
         let url = Url::parse(url)?;
-        let response = self.fetcher.call(method, &url, fields, content, &self.ca_pem).await;
+        let response = self.fetcher.call(method, &url, headers, content, &self.ca_pem).await;
         response.map_err(|error| format!("{url}: {error}"))
     }
 }
@@ -48,8 +50,8 @@ impl Web for ProviderWeb {
     ) -> Result<Response<Vec<u8>>, String> {
         // A request with a token follows no redirects, which could leak it to another host.
         if let Some(authorization) = authorization {
-            let fields = [(header::AUTHORIZATION, authorization)];
-            return self.call(Method::GET, url, &fields, Bytes::new()).await;
+            let headers = [(header::AUTHORIZATION, authorization)];
+            return self.call(Method::GET, url, &headers, Bytes::new()).await;
         }
 
         let source = Source {
@@ -71,9 +73,9 @@ impl Web for ProviderWeb {
         form: &str,
         authorization: Option<&str>,
     ) -> Result<Response<Vec<u8>>, String> {
-        let mut fields = vec![(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
-        fields.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
+        let mut headers = vec![(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
+        headers.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
         let form = Bytes::copy_from_slice(form.as_bytes());
-        self.call(Method::POST, url, &fields, form).await
+        self.call(Method::POST, url, &headers, form).await
     }
 }

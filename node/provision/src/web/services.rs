@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::cluster::Node;
 
 /// The time limit for a search of the mail log, which is slow without the index or if a node hangs.
-const SEARCH_TIME: Duration = Duration::from_secs(60);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn unavailable(error: PlaneError) -> Unavailable {
     Unavailable(error.to_string())
@@ -33,7 +33,7 @@ impl Services for Node {
             }
             Ok(searched)
         };
-        match timeout(SEARCH_TIME, search).await {
+        match timeout(SEARCH_TIMEOUT, search).await {
             Ok(result) => result,
             Err(_) => {
                 Err(Unavailable("The search took too long. Try a shorter period.".to_owned()))
@@ -41,17 +41,19 @@ impl Services for Node {
         }
     }
 
+    /// Finds held spam. Also returns whether the whole queue was searched.
     async fn quarantine(&self, request: pb::QuarantineRequest) -> (pb::QuarantineReply, bool) {
         self.plane.quarantine(&request).await
     }
 
+    /// Applies an action to a message or one of its recipients. Returns false if it is not queued.
     async fn operate(
         &self,
         id: &str,
         recipient: Option<&str>,
-        wanted: &QueueAction,
+        action: &QueueAction,
     ) -> Result<bool, Unavailable> {
-        let operated = self.plane.operate(id.to_owned(), recipient.map(str::to_owned), wanted);
+        let operated = self.plane.operate(id.to_owned(), recipient.map(str::to_owned), action);
         operated.await.map_err(unavailable)
     }
 
@@ -104,8 +106,8 @@ impl Services for Node {
         !self.front.eval_context.rates.is_over(rate, &format!("\0pages {key}")).await
     }
 
-    fn last_use(&self, password: &str) -> Option<u64> {
-        self.front.activity.password_uses.last(password).map(|time| time.0)
+    fn last_use(&self, password_id: &str) -> Option<u64> {
+        self.front.activity.password_uses.last(password_id).map(|time| time.0)
     }
 
     fn audit(&self, actor: Actor<'_>, text: &str) {

@@ -30,16 +30,16 @@ use tokio::{sync::watch, time::timeout};
 use zeroize::Zeroizing;
 
 /// The time limit for finding a mail store. It must be below the minute that nginx waits.
-const ROUTE_TIME: Duration = Duration::from_secs(20);
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Tries over one connection, after which nginx closes it.
-const TRIES_MAX: u32 = 5;
+const LOGIN_ATTEMPTS_MAX: u32 = 5;
 
 /// How long nginx makes a client wait after a wrong password.
 const RETRY_DELAY_SECONDS: u32 = 3;
 
 /// The table with the passwords of all users.
-const USERS: &str = "users/passwd";
+const PASSWORD_TABLE: &str = "users/passwd";
 
 /// Ports of the mail stores.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ pub(super) struct Stores {
     pub(super) front: Arc<FrontEnd>,
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
     pub(super) dns: Arc<dyn Dns>,
-    /// See [`super::user_domains`]. The first one counts here.
+    /// See [`super::user_domains`]. The first domain is appended to a name without one.
     pub(super) user_domains: Vec<String>,
     /// Shared secret that authenticates nginx and Dovecot's administrator.
     pub(super) key: Option<Zeroizing<String>>,
@@ -82,42 +82,48 @@ enum NoStore {
 
 pub(super) fn router(stores: Stores) -> Router {
     Router::new()
-        .route("/auth", get(nginx))
-        .route("/auth/dovecot", get(dovecot))
+        .route("/auth", get(serve_nginx))
+        .route("/auth/dovecot", get(serve_dovecot))
         .with_state(Arc::new(stores))
 }
 
 impl Stores {
-    fn trusts(&self, headers: &HeaderMap) -> bool {
+    fn is_authorized(&self, headers: &HeaderMap) -> bool {
         match (&self.key, headers.get("x-auth-key")) {
             // Comparing digests keeps the timing from revealing the key.
-            (Some(key), Some(shown)) => Sha256::digest(shown) == Sha256::digest(key.as_bytes()),
+            (Some(key), Some(presented_key)) => {
+                Sha256::digest(presented_key) == Sha256::digest(key.as_bytes())
+            }
             (Some(_), None) => false,
             (None, _) => !self.needs_key,
         }
     }
 
     /// Finds the mail store of a user: where mail to this user is delivered by LMTP.
-    async fn find(&self, configuration: &Configuration, user: &str) -> Result<IpAddr, NoStore> {
+    async fn store_for_user(
+        &self,
+        configuration: &Configuration,
+        user: &str,
+    ) -> Result<IpAddr, NoStore> {
         let address = if user.contains('@') {
             user.to_owned()
         } else {
             let domains = super::user_domains(&self.user_domains, configuration);
             format!("{user}@{}", domains.first().map_or("", String::as_str))
         };
-        store_of(configuration, &*self.dns, &address).await
+        store_for_address(configuration, &*self.dns, &address).await
     }
 }
 
 /// Finds the LMTP server that has the mailbox of an address.
-async fn store_of(
+async fn store_for_address(
     configuration: &Configuration,
     dns: &dyn Dns,
     address: &str,
 ) -> Result<IpAddr, NoStore> {
     let context = MessageContext::default();
     let targets = route::route_to_mailboxes(configuration.routes(), dns, &context, address);
-    let Ok(mut targets) = timeout(ROUTE_TIME, targets).await else {
+    let Ok(mut targets) = timeout(ROUTE_TIMEOUT, targets).await else {
         return Err(NoStore::Temporary);
     };
 
@@ -161,8 +167,8 @@ fn field_text(headers: &HeaderMap, name: &str) -> String {
 }
 
 /// Answers nginx. The status is always 200: only the fields count.
-async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Response {
-    if !stores.trusts(&headers) {
+async fn serve_nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Response {
+    if !stores.is_authorized(&headers) {
         return forbidden();
     }
 
@@ -182,7 +188,7 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
     let password = field_bytes(&headers, "auth-pass");
     let login =
         check_password(&stores.front, service, client.to_canonical(), user.clone(), password).await;
-    super::count(service, login);
+    super::count_login(service, login);
     match login {
         Login::Right => direct_to_store(&stores, &user, port).await,
         Login::Blocked => {
@@ -192,11 +198,11 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
             refuse_login("Passwords cannot be checked now, try again later", None)
         }
         Login::Wrong => {
-            let wait = match field_text(&headers, "auth-login-attempt").parse::<u32>() {
-                Ok(tries) if tries < TRIES_MAX => Some(RETRY_DELAY_SECONDS),
+            let retry_seconds = match field_text(&headers, "auth-login-attempt").parse::<u32>() {
+                Ok(tries) if tries < LOGIN_ATTEMPTS_MAX => Some(RETRY_DELAY_SECONDS),
                 _ => None,
             };
-            refuse_login("Wrong user name or password", wait)
+            refuse_login("Wrong user name or password", retry_seconds)
         }
     }
 }
@@ -204,10 +210,10 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
 /// Tells nginx where to connect for a user who has logged in.
 async fn direct_to_store(stores: &Stores, user: &str, port: u16) -> Response {
     let configuration = stores.configuration.borrow().clone();
-    match stores.find(&configuration, user).await {
+    match stores.store_for_user(&configuration, user).await {
         Ok(address) => {
             let to = SocketAddr::new(address, port);
-            answer(&[
+            nginx_response(&[
                 ("auth-status", "OK"),
                 ("auth-server", &to.ip().to_string()),
                 ("auth-port", &port.to_string()),
@@ -222,8 +228,12 @@ async fn direct_to_store(stores: &Stores, user: &str, port: u16) -> Response {
 
 /// Lists the mail stores as a passwd-file for Dovecot's proxy, which passes the passwords on. With
 /// the parameter `protocol`, the file also has the port and the other login names of each user.
-async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri) -> Response {
-    if !stores.trusts(&headers) {
+async fn serve_dovecot(
+    State(stores): State<Arc<Stores>>,
+    headers: HeaderMap,
+    uri: Uri,
+) -> Response {
+    if !stores.is_authorized(&headers) {
         return forbidden();
     }
     let mut parameters = uri.query().unwrap_or_default().split('&');
@@ -240,7 +250,7 @@ async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap, uri: Uri
         if (stores.front.is_locked)(user) {
             continue;
         }
-        match stores.find(&configuration, user).await {
+        match stores.store_for_user(&configuration, user).await {
             Ok(host) => text.push_str(&passwd_lines(&configuration, user, host, port)),
             Err(NoStore::Permanent(_)) => {}
             // An incomplete file would lock people out.
@@ -273,7 +283,7 @@ fn passwd_lines(
         return lines;
     };
     for name in configuration.login_names(&account) {
-        if name != user && configuration.tables().get(USERS, &name).is_none() {
+        if name != user && configuration.tables().get(PASSWORD_TABLE, &name).is_none() {
             // Writing to a string cannot fail.
             let _ = writeln!(lines, "{name}{fields} port={port} destuser={user}");
         }
@@ -285,16 +295,17 @@ fn passwd_lines(
 /// in `users/passwd`, but only in the other user tables.
 fn logins(configuration: &Configuration) -> Vec<&str> {
     let tables = configuration.tables();
-    let mut logins = Vec::from_iter(tables.entries(USERS).map(|(user, ..)| user));
+    let mut logins = Vec::from_iter(tables.entries(PASSWORD_TABLE).map(|(user, ..)| user));
     if !configuration.options().has_login_server() {
         return logins;
     }
-    let of_users = tables.names().filter(|table| table.starts_with("users/"));
-    let keys = of_users.flat_map(|table| tables.entries(table));
-    let mut others = BTreeSet::from_iter(keys.map(|(user, ..)| user));
-    others
-        .retain(|user| tables.get(USERS, user).is_none() && configuration.account(user).is_some());
-    logins.extend(others);
+    let user_tables = tables.names().filter(|table| table.starts_with("users/"));
+    let keys = user_tables.flat_map(|table| tables.entries(table));
+    let mut external_logins = BTreeSet::from_iter(keys.map(|(user, ..)| user));
+    external_logins.retain(|user| {
+        tables.get(PASSWORD_TABLE, user).is_none() && configuration.account(user).is_some()
+    });
+    logins.extend(external_logins);
     logins
 }
 
@@ -303,22 +314,24 @@ fn forbidden() -> Response {
     (StatusCode::FORBIDDEN, text).into_response()
 }
 
-/// Refuses a login. With `wait`, the user may try again after that many seconds. Without it, nginx
-/// closes the connection.
-fn refuse_login(why: &str, wait: Option<u32>) -> Response {
-    match wait {
-        Some(seconds) => answer(&[("auth-status", why), ("auth-wait", &seconds.to_string())]),
-        None => answer(&[("auth-status", why)]),
+/// Refuses a login. With `retry_seconds`, the user may try again after that many seconds. Without
+/// it, nginx closes the connection.
+fn refuse_login(why: &str, retry_seconds: Option<u32>) -> Response {
+    match retry_seconds {
+        Some(seconds) => {
+            nginx_response(&[("auth-status", why), ("auth-wait", &seconds.to_string())])
+        }
+        None => nginx_response(&[("auth-status", why)]),
     }
 }
 
 /// Builds a response for nginx. Characters other than printable ASCII become spaces in its fields.
-fn answer(fields: &[(&'static str, &str)]) -> Response {
+fn nginx_response(fields: &[(&'static str, &str)]) -> Response {
     let mut response = StatusCode::OK.into_response();
     for (name, value) in fields {
-        let plain: String =
+        let printable: String =
             value.chars().map(|c| if c.is_ascii() && !c.is_control() { c } else { ' ' }).collect();
-        if let Ok(value) = HeaderValue::try_from(plain) {
+        if let Ok(value) = HeaderValue::try_from(printable) {
             response.headers_mut().insert(HeaderName::from_static(name), value);
         }
     }
@@ -356,7 +369,7 @@ mod tests {
 
     #[tokio::test]
     async fn own_store_comes_before_that_of_a_colleague_who_gets_a_copy() {
-        let store = store_of(&site(), &FixedDns::default(), "anna@x.example").await;
+        let store = store_for_address(&site(), &FixedDns::default(), "anna@x.example").await;
         assert_eq!(store.ok(), Some([192, 0, 2, 1].into()));
     }
 

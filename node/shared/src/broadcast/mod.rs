@@ -1,4 +1,5 @@
-//! Shares soft state between nodes: state that each node has in memory, outside the replicated logs.
+//! Shares soft state between nodes: state that each node has in memory, outside the replicated
+//! logs.
 //!
 //! Each node broadcasts its changes to a [`Topic`] as numbered updates, and a heartbeat while there
 //! are none. Both carry a *stamp*: the node, the topic, the number, and a random *run* id that
@@ -32,7 +33,7 @@ use peers::{Peers, SILENCE_MAX};
 /// The number of records that a topic should put into one page of a snapshot.
 pub const PAGE_RECORDS: usize = 2_000;
 
-/// Pages of one snapshot. The largest topic has 200.
+/// The most pages that are accepted in one snapshot. The largest topic has 200.
 const PAGES_MAX: usize = 1_000;
 
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,7 +87,7 @@ pub struct Broadcast {
 struct Channel {
     topic: Arc<dyn Topic>,
     /// The number of the last update of this node.
-    number: AtomicU64,
+    last_number: AtomicU64,
     peers: Mutex<Peers>,
     /// The last time that this node served a snapshot.
     last_snapshot_at: Mutex<Option<Instant>>,
@@ -125,7 +126,7 @@ impl Broadcast {
         if let Some(stamp) = stamp
             && let Some(channel) = self.channel(&stamp.topic)
         {
-            channel.update_peers(now, |peers| peers.heard(&stamp, has_update, now));
+            channel.update_peers(now, |peers| peers.record_stamp(&stamp, has_update, now));
         }
     }
 
@@ -133,15 +134,19 @@ impl Broadcast {
     /// again later.
     pub async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
         let channel = self.channel(topic)?;
-        if !self.is_running.load(Ordering::Acquire) || !channel.claim_snapshot(&*self.clock) {
+        if !self.is_running.load(Ordering::Acquire) {
+            return None;
+        }
+        let is_claimed = channel.claim_snapshot(&*self.clock);
+        if !is_claimed {
             return None;
         }
 
         // The stamp is taken first, so that the pages contain all updates up to its number.
-        let first = self.with_stamp(channel, pb::ClientNews::default());
+        let stamp_page = self.with_stamp(channel, pb::ClientNews::default());
         let topic = Arc::clone(&channel.topic);
         let pages = self.worker.run(move || topic.snapshot()).await?;
-        Some([first].into_iter().chain(pages).collect())
+        Some([stamp_page].into_iter().chain(pages).collect())
     }
 
     /// Keeps broadcasting a topic's updates and heartbeats, and notes which nodes answer.
@@ -151,7 +156,8 @@ impl Broadcast {
             let update = channel.topic.take_update();
             let state = plane.state();
             let has_update = update != pb::ClientNews::default();
-            channel.number.fetch_add(has_update.into(), Ordering::AcqRel);
+            // An update gets the next number, whereas a heartbeat repeats the last one.
+            channel.last_number.fetch_add(has_update.into(), Ordering::AcqRel);
             let update = self.with_stamp(channel, update);
             channel.topic.stamped(&update);
 
@@ -162,7 +168,7 @@ impl Broadcast {
                 let others: Vec<NodeId> =
                     members.map(|member| member.id).filter(|id| *id != self.node).collect();
                 let now = self.clock.now();
-                channel.update_peers(now, |peers| peers.called(&others, &answered, now));
+                channel.update_peers(now, |peers| peers.record_broadcast(&others, &answered, now));
             }
             ticks::pause(channel.topic.period()).await;
         }
@@ -171,19 +177,19 @@ impl Broadcast {
     /// Keeps fetching snapshots from the nodes whose updates this one has missed.
     async fn catch_up(&self, channel: &Channel, plane: &Plane) {
         loop {
-            let mut ahead = channel.peers.locked().ahead(self.clock.now());
+            let mut nodes_ahead = channel.peers.locked().nodes_ahead(self.clock.now());
             // Nodes that all ask in the same order would wait for each other.
-            ahead.shuffle(&mut rand::rng());
+            nodes_ahead.shuffle(&mut rand::rng());
 
             let topic = channel.topic.name();
-            let mut needed = channel.topic.snapshots_needed();
-            for node in ahead {
-                if needed == 0 {
-                    channel.update_peers(self.clock.now(), |peers| peers.waive(node));
+            let mut snapshots_left = channel.topic.snapshots_needed();
+            for node in nodes_ahead {
+                if snapshots_left == 0 {
+                    channel.update_peers(self.clock.now(), |peers| peers.ignore_missing(node));
                     continue;
                 }
-                match timeout(SNAPSHOT_TIMEOUT, self.fetch(channel, plane, node)).await {
-                    Ok(Ok(())) => needed -= 1,
+                match timeout(SNAPSHOT_TIMEOUT, self.fetch_snapshot(channel, plane, node)).await {
+                    Ok(Ok(())) => snapshots_left -= 1,
                     // This is normal while the other node starts, or runs an older version.
                     Ok(Err(error)) => tracing::debug!(node, topic, %error, "no snapshot yet"),
                     Err(_) => tracing::warn!(node, topic, "a snapshot of shared state timed out"),
@@ -194,21 +200,21 @@ impl Broadcast {
     }
 
     /// Fetches the snapshot of another node, and merges it.
-    async fn fetch(
+    async fn fetch_snapshot(
         &self,
         channel: &Channel,
         plane: &Plane,
         node: NodeId,
     ) -> Result<(), PlaneError> {
         let mut pages = pin!(plane.snapshot(node, channel.topic.name()).await?);
-        let stamp = pages.try_next().await?.and_then(|first| first.stamp);
+        let stamp = pages.try_next().await?.and_then(|stamp_page| stamp_page.stamp);
         let stamp = stamp.ok_or_else(|| PlaneError::Peer("the snapshot has no stamp".into()))?;
         let now = self.clock.now();
-        channel.update_peers(now, |peers| peers.heard(&stamp, false, now));
+        channel.update_peers(now, |peers| peers.record_stamp(&stamp, false, now));
 
         for _ in 0..PAGES_MAX {
             let Some(page) = pages.try_next().await? else {
-                channel.update_peers(self.clock.now(), |peers| peers.merged(&stamp));
+                channel.update_peers(self.clock.now(), |peers| peers.record_snapshot(&stamp));
                 return Ok(());
             };
             channel.topic.merge(page, self.clock.now());
@@ -222,7 +228,7 @@ impl Broadcast {
             node: self.node,
             topic: channel.topic.name().to_owned(),
             run: self.run,
-            number: channel.number.load(Ordering::Acquire),
+            number: channel.last_number.load(Ordering::Acquire),
         };
         pb::ClientNews { stamp: Some(stamp), ..update }
     }
@@ -236,7 +242,7 @@ impl Channel {
     fn new(topic: Arc<dyn Topic>) -> Self {
         Self {
             topic,
-            number: AtomicU64::default(),
+            last_number: AtomicU64::default(),
             peers: Mutex::default(),
             last_snapshot_at: Mutex::default(),
         }

@@ -53,9 +53,9 @@ impl StateCache {
         Self { worker: Worker::new(SLED_THREADS), dir, store }
     }
 
-    /// Reads the copy.
+    /// Restores the state in memory from the copy on disk.
     pub async fn load(&self) {
-        self.run("read", Store::load).await;
+        self.run_job("read", Store::load).await;
     }
 
     /// Updates the copy periodically. Never returns.
@@ -68,17 +68,18 @@ impl StateCache {
 
     /// Saves everything. A failure only means a colder cache after the next start.
     pub async fn save(&self) {
-        self.run("save", Store::save).await;
+        self.run_job("save", Store::save).await;
     }
 
     /// Runs a job on the worker thread, and logs its result. `verb` names it in the log.
-    async fn run(&self, verb: &str, job: fn(&mut Store) -> io::Result<()>) {
+    async fn run_job(&self, verb: &str, job: fn(&mut Store) -> io::Result<()>) {
         let work = async {
             // Locking first keeps jobs from piling up behind one that hangs.
             let mut store = Arc::clone(&self.store).lock_owned().await;
-            let (answer, answered) = oneshot::channel();
-            self.worker.spawn(move || drop(answer.send(job(&mut store))));
-            answered.await.map_err(|_| io::Error::other("its thread is not running"))?
+            let (result_sender, result_receiver) = oneshot::channel();
+            // Sending fails only if the caller has stopped waiting.
+            self.worker.spawn(move || drop(result_sender.send(job(&mut store))));
+            result_receiver.await.map_err(|_| io::Error::other("its thread is not running"))?
         };
 
         let path = self.dir.display();
@@ -102,7 +103,7 @@ mod tests {
         let cache = StateCache::new(dir.path().to_owned(), Arc::new(SystemClock), Vec::new());
         let start = tokio::time::Instant::now();
         cache
-            .run("read", |_| {
+            .run_job("read", |_| {
                 loop {
                     std::thread::park()
                 }

@@ -1,4 +1,5 @@
-//! Reads the state cache of release 0.3.0, which had a file for each part.
+//! Reads the state cache of release 0.3.0, which had a file for each *part*, that is, each
+//! component of the node with persistent state.
 //!
 //! A file consists of [`MAGIC`], the keys and values, each after its length, and the SHA-256 of all
 //! that.
@@ -31,6 +32,7 @@ pub(super) fn remove(dir: &Path, part: &str) -> io::Result<()> {
     if files::exists(&path) { files::remove(&path) } else { Ok(()) }
 }
 
+/// Returns the records in a file, or `None` if its checksum or its header is wrong.
 fn decode(file: &[u8]) -> Option<Vec<Record>> {
     let (content, checksum) = file.split_last_chunk::<SHA256_OUTPUT_LEN>()?;
     if digest(&SHA256, content).as_ref() != checksum {

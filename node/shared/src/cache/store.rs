@@ -55,9 +55,9 @@ impl Store {
         if files::exists(&self.database.marker) {
             result = Err(io::Error::other("its last use did not finish, so it will be replaced"));
         } else if files::exists(&self.database.path) {
-            return self.database.with(|database| {
+            return self.database.with_marker(|database| {
                 for part in &self.parts {
-                    part.load(read(&database.open_tree(part.name())?)?, &*self.clock);
+                    part.load(read_records(&database.open_tree(part.name())?)?, &*self.clock);
                 }
                 Ok(())
             });
@@ -78,10 +78,10 @@ impl Store {
         if files::exists(&self.database.marker) {
             self.database.discard()?;
         }
-        let free = files::free_bytes(&self.dir)?;
-        if free < FREE_BYTES_MIN {
+        let free_bytes = files::free_bytes(&self.dir)?;
+        if free_bytes < FREE_BYTES_MIN {
             return Err(io::Error::other(format!(
-                "it needs {FREE_BYTES_MIN} free bytes, but the disk has {free}; make room there"
+                "it needs {FREE_BYTES_MIN} free bytes, but the disk has {free_bytes}; make room there"
             )));
         }
         let is_bloated = self.write()?;
@@ -94,15 +94,16 @@ impl Store {
 
     /// Updates all trees. Returns whether the database is too large for its records.
     fn write(&mut self) -> io::Result<bool> {
-        self.database.with(|database| {
-            let mut bytes = 0;
+        self.database.with_marker(|database| {
+            let mut record_bytes = 0;
             for part in &self.parts {
                 let records = part.dump(&*self.clock);
-                bytes += records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-                update(&database.open_tree(part.name())?, records)?;
+                record_bytes +=
+                    records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+                replace_records(&database.open_tree(part.name())?, records)?;
             }
             database.flush()?;
-            Ok(database.size_on_disk()? > AMPLIFICATION_MAX * bytes as u64 + SLACK_BYTES)
+            Ok(database.size_on_disk()? > AMPLIFICATION_MAX * record_bytes as u64 + SLACK_BYTES)
         })
     }
 }
@@ -116,7 +117,7 @@ struct Database {
 
 impl Database {
     /// Uses the database while the marker exists, and turns a panic into an error.
-    fn with<T>(&mut self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
+    fn with_marker<T>(&mut self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> io::Result<T> {
         files::create_marker(&self.marker)?;
         let caught = catch_unwind(AssertUnwindSafe(|| match &self.open {
             Some(database) => work(database),
@@ -153,12 +154,12 @@ impl Drop for Database {
     }
 }
 
-fn read(tree: &sled::Tree) -> sled::Result<Vec<Record>> {
+fn read_records(tree: &sled::Tree) -> sled::Result<Vec<Record>> {
     tree.iter().map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect()
 }
 
 /// Makes a tree contain exactly these records. Unchanged ones are not written.
-fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
+fn replace_records(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
     records.sort_unstable();
     debug_assert!(records.is_sorted_by(|a, b| a.0 < b.0), "the keys of a part must be unique");
 
@@ -167,7 +168,7 @@ fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
     for key in tree.iter().keys() {
         let key = key?;
         let mut is_kept = false;
-        while let Some(record) = records.next_if(|(other, _)| **other <= *key) {
+        while let Some(record) = records.next_if(|(record_key, _)| **record_key <= *key) {
             is_kept = *record.0 == *key;
             store_if_changed(tree, record)?;
         }
@@ -282,7 +283,7 @@ mod tests {
         let dir = tempdir().unwrap();
         let mut store = store(dir.path());
         save(&mut store, records(0..10));
-        assert!(store.database.with::<()>(|_| panic!("on purpose")).is_err());
+        assert!(store.database.with_marker::<()>(|_| panic!("on purpose")).is_err());
         assert!(after_crash(dir.path()).is_err());
         store.save().unwrap();
         assert_eq!(after_crash(dir.path()).unwrap(), records(0..10));

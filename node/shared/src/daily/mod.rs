@@ -7,6 +7,9 @@
 //! adds it to its [`Counts`]. Updates also name the last day that has been reported, so that all
 //! nodes forget it. TLS sessions and DMARC results have a [`DailyCounts`] each, but both are
 //! encoded as [`pb::TlsSessions`].
+//!
+//! A *stamp* names the process that has sent an update (its *run*) and the number of that update,
+//! so that no update is counted twice.
 
 mod counts;
 
@@ -30,7 +33,7 @@ use counts::{Counts, SUBJECTS_MAX, UNKNOWN_RUN, to_proto};
 const BROADCAST_PERIOD: Duration = Duration::from_secs(2);
 
 /// Begins the key of a saved count that has a stamp. No key of an older version begins with it.
-const STAMPED: &[u8] = b"\0";
+const STAMPED_KEY_PREFIX: &[u8] = b"\0";
 
 pub const DAY_MS: u64 = 86_400_000;
 
@@ -40,9 +43,9 @@ pub const SETTLED: Duration = Duration::from_secs(60);
 /// The subject of an event. Events with the same subject are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subject {
-    /// Since 1970.
+    /// The day of the event, counted from 1970.
     pub day: u64,
-    /// The domain that may want to know.
+    /// The domain that may receive a report about the event.
     pub domain: String,
     /// The other server. Empty if a failure concerns all servers of the domain.
     pub host: String,
@@ -85,22 +88,22 @@ impl Kind {
     }
 
     /// Builds an update from the last reported `day` and some counts.
-    fn news(self, day: u64, counted: Vec<pb::TlsSessions>) -> pb::ClientNews {
+    fn build_update(self, day: u64, counted: Vec<pb::TlsSessions>) -> pb::ClientNews {
         let mut news = pb::ClientNews::default();
-        let (reported, counts) = self.fields(&mut news);
+        let (reported, counts) = self.fields_mut(&mut news);
         *reported = day;
         *counts = counted;
         news
     }
 
     /// Takes the last reported day and the counts out of the news.
-    fn take(self, news: &mut pb::ClientNews) -> (u64, Vec<pb::TlsSessions>) {
-        let (reported, counts) = self.fields(news);
+    fn take_counts(self, news: &mut pb::ClientNews) -> (u64, Vec<pb::TlsSessions>) {
+        let (reported, counts) = self.fields_mut(news);
         (*reported, std::mem::take(counts))
     }
 
     /// Returns the fields in which this kind has its last reported day and its counts.
-    const fn fields(self, news: &mut pb::ClientNews) -> (&mut u64, &mut Vec<pb::TlsSessions>) {
+    const fn fields_mut(self, news: &mut pb::ClientNews) -> (&mut u64, &mut Vec<pb::TlsSessions>) {
         match self {
             Self::TlsSessions => (&mut news.tls_reported_day, &mut news.tls_sessions),
             Self::DmarcResults => (&mut news.dmarc_reported_day, &mut news.dmarc_results),
@@ -153,21 +156,23 @@ impl Topic for DailyCounts {
 
     fn take_update(&self) -> pb::ClientNews {
         let mut state = self.lock();
-        let reported = state.counts.reported;
+        let reported = state.counts.last_reported_day;
         let announced_day = std::mem::replace(&mut state.announced_day, reported);
         if state.unsent.is_empty() && announced_day == reported {
             return pb::ClientNews::default();
         }
-        self.kind.news(reported, state.unsent.drain().map(to_proto).collect())
+        self.kind.build_update(reported, state.unsent.drain().map(to_proto).collect())
     }
 
+    /// Adds this node's own update to the counts, now that it has a stamp.
     fn stamped(&self, update: &pb::ClientNews) {
-        let (_, counted) = self.kind.take(&mut update.clone());
+        // The update is cloned, because it still has to be broadcast with its counts.
+        let (_, counted) = self.kind.take_counts(&mut update.clone());
         self.lock().counts.add(update.stamp.as_ref(), counted);
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
-        let (reported, counted) = self.kind.take(update);
+        let (reported, counted) = self.kind.take_counts(update);
         let counts = &mut self.lock().counts;
         counts.forget(reported);
         counts.add(update.stamp.as_ref(), counted);
@@ -175,20 +180,20 @@ impl Topic for DailyCounts {
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let counts = &self.lock().counts;
-        let mut pages = vec![self.kind.news(counts.reported, Vec::new())];
+        let mut pages = vec![self.kind.build_update(counts.last_reported_day, Vec::new())];
         for (stamp, sessions) in
             counts.by_run().iter().filter(|(stamp, _)| stamp.run != UNKNOWN_RUN)
         {
             pages.extend(sessions.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
                 stamp: Some(stamp.clone()),
-                ..self.kind.news(0, page.to_vec())
+                ..self.kind.build_update(0, page.to_vec())
             }));
         }
         pages
     }
 
     fn merge(&self, mut page: pb::ClientNews, _: UnixMs) {
-        let (reported, counted) = self.kind.take(&mut page);
+        let (reported, counted) = self.kind.take_counts(&mut page);
         let counts = &mut self.lock().counts;
         counts.forget(reported);
         if let Some(stamp) = page.stamp {
@@ -205,14 +210,15 @@ impl Persistent for DailyCounts {
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let state = self.lock();
         // A record without a domain has the last day that was reported.
-        let reported = pb::TlsSessions { day: state.counts.reported, ..Default::default() };
+        let reported =
+            pb::TlsSessions { day: state.counts.last_reported_day, ..Default::default() };
         let mut records = vec![(b"reported".to_vec(), reported.encode_to_vec())];
 
         for unsent in state.unsent.clone() {
             records.push(to_record(&[], &to_proto(unsent)));
         }
         for (stamp, totals) in state.counts.by_run() {
-            let prefix = [STAMPED, &stamp.encode_length_delimited_to_vec()].concat();
+            let prefix = [STAMPED_KEY_PREFIX, &stamp.encode_length_delimited_to_vec()].concat();
             records.extend(totals.iter().map(|total| to_record(&prefix, total)));
         }
         records
@@ -223,13 +229,15 @@ impl Persistent for DailyCounts {
         let mut unstamped = Vec::new();
         for (key, value) in records {
             let Ok(sessions) = pb::TlsSessions::decode(&*value) else { continue };
-            let stamp = key.strip_prefix(STAMPED).map(pb::NewsStamp::decode_length_delimited);
+            let stamp =
+                key.strip_prefix(STAMPED_KEY_PREFIX).map(pb::NewsStamp::decode_length_delimited);
             match stamp.and_then(Result::ok).filter(|stamp| stamp.run != UNKNOWN_RUN) {
                 Some(stamp) => counts.merge(&stamp, vec![sessions]),
                 None if sessions.domain.is_empty() => counts.forget(sessions.day),
                 None => unstamped.push(sessions),
             }
         }
+        // These come last, because `merge` deducts from the counts that have no stamp.
         counts.add(None, unstamped);
     }
 }
