@@ -29,7 +29,7 @@ const AUTHOR: compose::Author<'static> = compose::Author {
     sender: "root@x.example",
     name: "Root",
     domain: "x.example",
-    relays: false,
+    is_relaying: false,
     now: UnixMs(0),
 };
 
@@ -51,7 +51,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
             send(&content);
             format!("250 {sender} {}", recipients.len())
         };
-        let _ = dialogue::speak(&input[..], io::sink(), "x.example", 4 << 10, accept);
+        let _ = dialogue::serve(&input[..], io::sink(), "x.example", 4 << 10, accept);
     });
 });
 
@@ -64,5 +64,5 @@ fn send(text: &[u8]) {
     let sender = AUTHOR.sender.to_owned();
     let message = compose::Message { sender, recipients, content, ..Default::default() };
     let refused = [report::Refusal { address: "b@x.example".into(), why: "550 no".into() }];
-    let _ = report::bounce(&message, &refused, AUTHOR.domain, UnixMs(0), UnixMs(0));
+    let _ = report::compose_bounce(&message, &refused, AUTHOR.domain, UnixMs(0), UnixMs(0));
 }

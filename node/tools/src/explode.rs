@@ -54,8 +54,9 @@ pub struct Posting {
 /// Result of the program, for the transport that started it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ended {
+    /// The exit code.
     pub code: u8,
-    /// Empty on success.
+    /// The error message, which is empty on success.
     pub text: String,
 }
 
@@ -117,7 +118,7 @@ impl Posting {
         let field = format!("{LOOP_FIELD}: {}\n", self.address());
         let prefix = [field.as_bytes(), &head].concat();
         let eight_bit = !prefix.is_ascii();
-        let mut body = Body { input, prefix: Some(prefix), after_cr: false };
+        let mut body = CrlfBody { input, prefix: Some(prefix), after_cr: false };
         self.submit(smtp, &mut body, eight_bit).await
     }
 
@@ -125,7 +126,7 @@ impl Posting {
     async fn submit<R: AsyncRead + Send + Unpin>(
         &self,
         smtp: SocketAddr,
-        body: &mut Body<R>,
+        body: &mut CrlfBody<R>,
         eight_bit: bool,
     ) -> Ended {
         // The node accepts mail for `-outgoing` only from itself, so connect from the address that
@@ -198,8 +199,8 @@ fn has_field(head: &[u8], name: &str, value: &str) -> bool {
     values.any(|found| AddrSpec::new(&found).is_same(value))
 }
 
-/// Message with the line ends of this machine. Converts them to CRLF, as SMTP requires.
-struct Body<R> {
+/// Streams a message, and converts its line ends from LF to CRLF, as SMTP requires.
+struct CrlfBody<R> {
     input: R,
     /// Bytes to send first: the new header field, and the part that has been read already.
     prefix: Option<Vec<u8>>,
@@ -208,7 +209,7 @@ struct Body<R> {
 }
 
 #[async_trait]
-impl<R: AsyncRead + Send + Unpin> BodySource for Body<R> {
+impl<R: AsyncRead + Send + Unpin> BodySource for CrlfBody<R> {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         let chunk = match self.prefix.take() {
             Some(prefix) => prefix,
@@ -267,7 +268,7 @@ mod tests {
     #[tokio::test]
     async fn line_ends_are_converted_to_crlf() {
         let (mut body, mut out) = (
-            Body { input: &b"c\r"[..], prefix: Some(b"a\nb\r".to_vec()), after_cr: false },
+            CrlfBody { input: &b"c\r"[..], prefix: Some(b"a\nb\r".to_vec()), after_cr: false },
             vec![],
         );
         while let Some(chunk) = body.next().await.unwrap() {

@@ -85,7 +85,7 @@ enum RunError {
 /// Standard input is not a socket, or the result cannot be sent to the node.
 pub fn serve(settings: &Path) -> io::Result<()> {
     let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let node = socket_peercred(&stream).map_err(|error| {
+    let caller = socket_peercred(&stream).map_err(|error| {
         io::Error::other(format!("expected a connection of ppswd-runner.socket as input: {error}"))
     })?;
     stream.set_nonblocking(true)?;
@@ -94,7 +94,7 @@ pub fn serve(settings: &Path) -> io::Result<()> {
     runtime.block_on(async {
         let mut connection = Connection::new(stream.try_into()?);
         let launch = connection.receive().await?;
-        let reply = match run(&mut connection, &launch, settings, node).await {
+        let reply = match run(&mut connection, &launch, settings, caller).await {
             Ok(Some(status)) => Reply::Ended(status.into_raw()),
             Ok(None) => return Ok(()),
             Err(error) => Reply::Refused(error.to_string()),
@@ -112,27 +112,27 @@ async fn run(
     connection: &mut Connection,
     launch: &Launch,
     settings: &Path,
-    node: UCred,
+    caller: UCred,
 ) -> Result<Option<ExitStatus>, RunError> {
     let config = NodeConfig::read(settings)?;
-    check_caller(&config, settings, node)?;
-    let account = choose_account(launch, &config, node)?;
-    if account.user.uid == node.uid.as_raw() {
+    check_caller(&config, settings, caller)?;
+    let account = choose_account(launch, &config, caller)?;
+    if account.user.uid == caller.uid.as_raw() {
         hide_private_data(&config.data).map_err(RunError::CannotHide)?;
     }
-    Ok(supervise(connection, launch, node, &account).await?)
+    Ok(supervise(connection, launch, caller, &account).await?)
 }
 
 /// Receives the program's streams, gives up root, starts the program, and waits for its end.
 async fn supervise(
     connection: &mut Connection,
     launch: &Launch,
-    node: UCred,
+    caller: UCred,
     account: &Account,
 ) -> io::Result<Option<ExitStatus>> {
     connection.send(&Reply::Ready).await?;
     let Some(streams) = connection.streams().await? else { return Ok(None) };
-    chown_streams(&streams, node, &account.user)?;
+    chown_streams(&streams, caller, &account.user)?;
     drop_privileges(account)?;
 
     let user = match launch.purpose {
@@ -151,29 +151,33 @@ async fn supervise(
 
 /// Checks that the caller is the node: a user other than root who owns the identity directory.
 /// Other members of the socket's group, such as readers of the mail log, may not start programs.
-fn check_caller(config: &NodeConfig, settings: &Path, node: UCred) -> Result<(), RunError> {
-    let owner = identity::dir(&config.data).metadata().map(|found| found.uid());
-    if owner.is_ok_and(|owner| owner == node.uid.as_raw()) && !node.uid.is_root() {
+fn check_caller(config: &NodeConfig, settings: &Path, caller: UCred) -> Result<(), RunError> {
+    let owner = identity::dir(&config.data).metadata().map(|metadata| metadata.uid());
+    if owner.is_ok_and(|owner| owner == caller.uid.as_raw()) && !caller.uid.is_root() {
         return Ok(());
     }
-    Err(RunError::WrongCaller { settings: settings.to_owned(), uid: node.uid.as_raw() })
+    Err(RunError::WrongCaller { settings: settings.to_owned(), uid: caller.uid.as_raw() })
 }
 
 /// Chooses the user and groups of a program. A user other than the node's must be in `pipe_users`.
-fn choose_account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account, RunError> {
-    let wanted = match &launch.purpose {
+fn choose_account(
+    launch: &Launch,
+    config: &NodeConfig,
+    caller: UCred,
+) -> Result<Account, RunError> {
+    let requested_user = match &launch.purpose {
         Purpose::Command => None,
         Purpose::Pipe { user } => user.as_deref(),
     };
-    let user = User::find(wanted, node.uid.as_raw()).map_err(RunError::User)?;
-    if user.uid != node.uid.as_raw() {
-        config.permit_pipe_user(wanted.unwrap_or_default()).map_err(RunError::User)?;
+    let user = User::find(requested_user, caller.uid.as_raw()).map_err(RunError::User)?;
+    if user.uid != caller.uid.as_raw() {
+        config.permit_pipe_user(requested_user.unwrap_or_default()).map_err(RunError::User)?;
         return Ok(Account { user, groups: Vec::new() });
     }
 
     // The program may need the node's groups, for example to read a password file.
-    let user = User { gid: node.gid.as_raw(), ..user };
-    let status = files::read_proc(&format!("{}/status", node.pid.as_raw_pid()));
+    let user = User { gid: caller.gid.as_raw(), ..user };
+    let status = files::read_proc(&format!("{}/status", caller.pid.as_raw_pid()));
     let status = status.ok_or(RunError::UnknownGroups)?;
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
     let groups = groups.split_whitespace().filter_map(|id| id.parse().ok());
@@ -196,14 +200,14 @@ fn hide_private_data(data: &Path) -> io::Result<()> {
         if !is_private {
             continue;
         }
-        let covered = if path.is_dir() {
+        let mount_result = if path.is_dir() {
             mount("hidden", &path, "tmpfs", MountFlags::RDONLY, c"mode=0")
         } else {
             mount_bind("/dev/null", &path)
         };
         // The node may just have renamed a temporary file.
-        if covered != Err(Errno::NOENT) {
-            covered?;
+        if mount_result != Err(Errno::NOENT) {
+            mount_result?;
         }
     }
     // Otherwise the program could use crontab(1) to run outside this namespace.
@@ -211,13 +215,13 @@ fn hide_private_data(data: &Path) -> io::Result<()> {
 }
 
 /// Lets the program open its streams again, as `/dev/stdin` or `/dev/stderr`.
-fn chown_streams(streams: &Streams, node: UCred, user: &User) -> io::Result<()> {
+fn chown_streams(streams: &Streams, caller: UCred, user: &User) -> io::Result<()> {
     for stream in streams {
-        let found = fstat(stream)?;
-        let is_pipe = FileType::from_raw_mode(found.st_mode) == FileType::Fifo;
+        let metadata = fstat(stream)?;
+        let is_pipe = FileType::from_raw_mode(metadata.st_mode) == FileType::Fifo;
         // Change only the node's own pipes and anonymous files (those without a link).
         // The node must not be able to give away a file that it has merely opened.
-        if found.st_uid == node.uid.as_raw() && (is_pipe || found.st_nlink == 0) {
+        if metadata.st_uid == caller.uid.as_raw() && (is_pipe || metadata.st_nlink == 0) {
             fchown(stream, Some(Uid::from_raw(user.uid)), None)?;
         }
     }

@@ -16,12 +16,13 @@ use serde::{Deserialize, Serialize};
 use super::{DevError, accounts};
 
 /// The client on the Internet, as in the guides.
-const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 5));
+const INTERNET_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 5));
 
 /// The correspondent outside the site.
-const OUTSIDER: &str = "you@elsewhere.example";
+const EXTERNAL_ADDRESS: &str = "you@elsewhere.example";
 
-const PASSWORDS: &str = "users/passwd";
+/// The table of users and their password hashes. A user without a password has `*`.
+const PASSWORD_TABLE: &str = "users/passwd";
 
 /// The facts about a policy that `dev.json` keeps.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -98,7 +99,7 @@ impl Policy {
 
     /// Returns the first users who have no password, and so get one for the demo.
     pub(super) fn example_users(&self) -> Vec<String> {
-        let entries = self.configuration.tables().entries(PASSWORDS);
+        let entries = self.configuration.tables().entries(PASSWORD_TABLE);
         let users = entries.filter(|(_, hash, _)| *hash == "*").map(|(user, ..)| user.to_owned());
         users.take(accounts::USERS.into()).collect()
     }
@@ -118,46 +119,46 @@ impl Policy {
         }
 
         // In the copy, replace the `*` on the line of each example user. Line numbers start at 1.
-        let Some(table) = self.files.get(PASSWORDS) else { return Ok(()) };
+        let Some(table) = self.files.get(PASSWORD_TABLE) else { return Ok(()) };
         let table = String::from_utf8_lossy(table);
         let mut lines: Vec<String> = table.split_inclusive('\n').map(str::to_owned).collect();
-        for (user, _, number) in self.configuration.tables().entries(PASSWORDS) {
+        for (user, _, line_number) in self.configuration.tables().entries(PASSWORD_TABLE) {
             if let Some((_, hash)) = hashes.iter().find(|(name, _)| name == user)
-                && let Some(line) = lines.get_mut(number.saturating_sub(1))
+                && let Some(line) = lines.get_mut(line_number.saturating_sub(1))
             {
                 *line = line.replacen('*', hash, 1);
             }
         }
-        files::write(&dir.join(PASSWORDS), lines.concat().as_bytes())
+        files::write(&dir.join(PASSWORD_TABLE), lines.concat().as_bytes())
     }
 
     /// Simulates sessions to find the clients and the mail that the policy accepts.
     pub(super) async fn site(&self) -> Site {
         let policy = &self.configuration;
-        let mx = policy.example_connection(STRANGER, Service::Smtp);
+        let mx = policy.example_connection(INTERNET_CLIENT, Service::Smtp);
         let addresses = self.own_addresses();
 
         // Find one example for each direction, with the first local address that works.
         let mut examples = Vec::new();
         let mut smart = None;
         for address in &addresses {
-            smart = policy.example_relay(address, OUTSIDER).await;
+            smart = policy.example_relay(address, EXTERNAL_ADDRESS).await;
             if smart.is_some() {
-                examples.push(ExampleMail::new(Direction::Outgoing, address, OUTSIDER));
+                examples.push(ExampleMail::new(Direction::Outgoing, address, EXTERNAL_ADDRESS));
                 break;
             }
         }
         for address in &addresses {
             if let Some(mx) = &mx
-                && policy.would_accept(mx.clone(), OUTSIDER, address).await
+                && policy.would_accept(mx.clone(), EXTERNAL_ADDRESS, address).await
             {
-                examples.push(ExampleMail::new(Direction::Incoming, OUTSIDER, address));
+                examples.push(ExampleMail::new(Direction::Incoming, EXTERNAL_ADDRESS, address));
                 break;
             }
         }
 
-        let submission = policy.example_connection(STRANGER, Service::Submission);
-        let submissions = policy.example_connection(STRANGER, Service::Submissions);
+        let submission = policy.example_connection(INTERNET_CLIENT, Service::Submission);
+        let submissions = policy.example_connection(INTERNET_CLIENT, Service::Submissions);
         Site {
             domain: policy.options().qualify_domain.clone(),
             mx: mx.as_ref().map(Endpoints::new),
@@ -189,7 +190,9 @@ impl Policy {
             gaps.push(format!("No programs run, so mail for these transports waits: {names}."));
         }
         if self.configuration.options().has_login_server() {
-            gaps.push(format!("Dovecot and saslauthd are not asked: logins need {PASSWORDS}."));
+            gaps.push(format!(
+                "Dovecot and saslauthd are not asked: logins need {PASSWORD_TABLE}."
+            ));
         }
         gaps
     }
@@ -244,7 +247,7 @@ mod tests {
         assert_eq!(copy.configuration.password_hash("ben"), Some(hashes[0].1.as_str()));
         assert_eq!(copy.example_users(), ["anna"]);
         for (name, content) in &policy.files {
-            assert_eq!(copy.files[name] == *content, name != PASSWORDS, "{name}");
+            assert_eq!(copy.files[name] == *content, name != PASSWORD_TABLE, "{name}");
         }
     }
 }

@@ -16,11 +16,11 @@ use ppsw_spool::queue::{Damage, QueuedMessage};
 pub(super) struct Maildir {
     dir: PathBuf,
     /// The names of the messages in `new` and `cur`, without their flags.
-    known: BTreeSet<String>,
+    existing_names: BTreeSet<String>,
 }
 
 /// The envelope, as header fields: the sender, and the recipients that are left to deliver.
-pub(super) fn head(message: &QueuedMessage) -> String {
+pub(super) fn envelope_fields(message: &QueuedMessage) -> String {
     let mut head = HeaderBuilder::default();
     head.mailbox("Return-Path", "", &message.envelope.sender);
     for attempt in message.recipients.iter().filter(|attempt| attempt.is_open()) {
@@ -32,7 +32,7 @@ pub(super) fn head(message: &QueuedMessage) -> String {
 impl Maildir {
     /// Creates the folders that are missing, and reads the names in them.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
-        let mut known = BTreeSet::new();
+        let mut existing_names = BTreeSet::new();
         for folder in ["tmp", "new", "cur"] {
             let path = dir.join(folder);
             DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
@@ -41,15 +41,15 @@ impl Maildir {
                 // A message that was seen has flags behind a colon.
                 let name = name.split(':').next().unwrap_or_default().to_owned();
                 if folder != "tmp" {
-                    known.insert(name);
+                    existing_names.insert(name);
                 }
             }
         }
-        Ok(Self { dir: dir.to_owned(), known })
+        Ok(Self { dir: dir.to_owned(), existing_names })
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.known.contains(name)
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.existing_names.contains(name)
     }
 
     /// Writes a message durably. If a chunk is damaged, the partial file is removed, and the damage

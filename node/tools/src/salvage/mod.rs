@@ -67,6 +67,7 @@ struct LogSource {
     owner: Option<(String, NodeId)>,
     /// Whether its entries may contradict those of the other logs.
     diverged: bool,
+    /// The lock on the data directory, which is held for as long as its log is in use.
     _lock: Option<File>,
 }
 
@@ -82,7 +83,7 @@ struct LogSet {
 /// # Errors
 /// A directory cannot be read, or the messages cannot be written.
 pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
-    // Reads the whole logs, which blocks.
+    // Reading the logs blocks. The sources are returned too, because they hold the locks.
     let (_locks, logs) = tokio::task::spawn_blocking(move || {
         let mut sources = Vec::new();
         for data in &args.data {
@@ -109,7 +110,7 @@ fn read_logs(sources: &[LogSource]) -> Result<Vec<LogSet>, Failure> {
     let (diverged, shared): (Vec<&LogSource>, Vec<&LogSource>) =
         sources.iter().partition(|source| source.diverged);
     let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
-    let mut all = Vec::new();
+    let mut log_sets = Vec::new();
     for set in sets.filter(|set| !set.is_empty()) {
         let logs: Vec<PathBuf> = set.iter().map(|source| source.log.clone()).collect();
         let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
@@ -121,36 +122,39 @@ fn read_logs(sources: &[LogSource]) -> Result<Vec<LogSet>, Failure> {
         };
         let nodes =
             set.iter().map(|source| source.owner.as_ref().map_or(0, |(_, node)| *node)).collect();
-        all.push(LogSet { history, nodes });
+        log_sets.push(LogSet { history, nodes });
     }
-    Ok(all)
+    Ok(log_sets)
 }
 
 /// Returns each waiting message once, with the logs that contain it.
-fn messages(all: &[LogSet]) -> impl Iterator<Item = (&LogSet, Salvaged)> {
+fn messages(log_sets: &[LogSet]) -> impl Iterator<Item = (&LogSet, Salvaged)> {
     let mut seen = HashSet::new();
-    all.iter()
+    log_sets
+        .iter()
         .flat_map(|logs| logs.history.salvage.messages().map(move |salvaged| (logs, salvaged)))
         .filter(move |(_, salvaged)| seen.insert(salvaged.message.id))
 }
 
 /// Adds the waiting messages to the queue of the cluster at `address`.
-async fn requeue(all: &[LogSet], address: &str, credentials: &Path) -> Result<(), Failure> {
+async fn requeue(log_sets: &[LogSet], address: &str, credentials: &Path) -> Result<(), Failure> {
     let admin = Operator::connect(address, &Credentials::load(credentials)?).await?.admin();
     let mut tally = Tally::default();
-    for logs in all {
+    for logs in log_sets {
         let added = tally.add(&logs.history, &admin, report_loss).await;
         added.map_err(|status| status.message().to_owned())?;
     }
 
     let added = tally.added();
-    let known = tally.known();
+    let already_present = tally.known();
     let refused = tally.refused;
-    say(&format!("{added} messages added, {known} were there already"));
-    for partition in tally.silent.iter().filter(|_| added > 0) {
-        report_loss(&format!(
-            "partition {partition} has no leader. If it has some of these messages too, they will be delivered twice"
-        ));
+    say(&format!("{added} messages added, {already_present} were there already"));
+    if added > 0 {
+        for partition in &tally.silent {
+            report_loss(&format!(
+                "partition {partition} has no leader. If it has some of these messages too, they will be delivered twice"
+            ));
+        }
     }
     if refused > 0 {
         return Err(format!(
@@ -162,23 +166,23 @@ async fn requeue(all: &[LogSet], address: &str, credentials: &Path) -> Result<()
 }
 
 /// Returns the log of a data directory, and the kept copies in it that still have mail.
-fn find_sources(given: &Path) -> Result<Vec<LogSource>, Failure> {
-    given.metadata().map_err(|error| {
-        format!("{}: expected a node's data directory: {error}", given.display())
+fn find_sources(given_dir: &Path) -> Result<Vec<LogSource>, Failure> {
+    given_dir.metadata().map_err(|error| {
+        format!("{}: expected a node's data directory: {error}", given_dir.display())
     })?;
 
-    let is_data_dir = given.join("log").is_dir();
-    let log = if is_data_dir { given.join("log") } else { given.to_owned() };
+    let is_data_dir = given_dir.join("log").is_dir();
+    let log = if is_data_dir { given_dir.join("log") } else { given_dir.to_owned() };
     // The operator may also name a log directly, including a copy that was moved aside or kept.
-    let is_log_dir = given.ends_with("log") || kept::is_copy(given);
-    let data = given.parent().filter(|_| !is_data_dir && is_log_dir).unwrap_or(given);
+    let is_log_dir = given_dir.ends_with("log") || kept::is_copy(given_dir);
+    let data = given_dir.parent().filter(|_| !is_data_dir && is_log_dir).unwrap_or(given_dir);
     let owner = identity::of_data(data);
     let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
     // A node does not change a kept copy.
     let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
 
     let mut sources = vec![LogSource { log, owner: owner.clone(), diverged, _lock: lock }];
-    for copy in kept::list(given)?.into_iter().filter(|copy| copy.has_mail) {
+    for copy in kept::list(given_dir)?.into_iter().filter(|copy| copy.has_mail) {
         let log = PathBuf::from(copy.path);
         sources.push(LogSource { log, owner: owner.clone(), diverged: true, _lock: None });
     }
@@ -217,11 +221,11 @@ fn say(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-fn list(all: &[LogSet], json: bool) -> io::Result<()> {
+fn list(log_sets: &[LogSet], json: bool) -> io::Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let now_ms = SystemClock.now().0;
     let mut separator = "[";
-    for (logs, salvaged) in messages(all) {
+    for (logs, salvaged) in messages(log_sets) {
         let node = logs.nodes.get(salvaged.log).copied().unwrap_or_default();
         let item = listing::item(&salvaged.message, salvaged.partition, node, None);
         if json {
@@ -232,25 +236,26 @@ fn list(all: &[LogSet], json: bool) -> io::Result<()> {
         }
     }
     if json {
+        // If there was no message, the opening bracket has not been written yet.
         writeln!(out, "{}]", if separator == "[" { "[" } else { "" })?;
     }
     out.flush()
 }
 
 /// Writes the waiting messages into a Maildir, except those that are there already.
-fn export(all: &[LogSet], dir: &Path) -> Result<(), Failure> {
+fn export(log_sets: &[LogSet], dir: &Path) -> Result<(), Failure> {
     let maildir = Maildir::open(dir)?;
     let mut written = 0;
-    let mut known = 0;
-    for (logs, salvaged) in messages(all) {
+    let mut already_present = 0;
+    for (logs, salvaged) in messages(log_sets) {
         let History { salvage, cluster, .. } = &logs.history;
         let message = &salvaged.message;
         let name = format!("{}.{}.{cluster}", message.id.second, message.id);
-        if maildir.has(&name) {
-            known += 1;
+        if maildir.contains(&name) {
+            already_present += 1;
             continue;
         }
-        let head = maildir::head(message);
+        let head = maildir::envelope_fields(message);
         let prepend = std::iter::once_with(|| salvage.prepend(&salvaged));
         match maildir.store(&name, &head, prepend.chain(salvage.body(&salvaged)))? {
             Ok(()) => written += 1,
@@ -258,6 +263,9 @@ fn export(all: &[LogSet], dir: &Path) -> Result<(), Failure> {
         }
     }
     maildir.finish()?;
-    say(&format!("{written} messages written to {}, {known} were there already", dir.display()));
+    say(&format!(
+        "{written} messages written to {}, {already_present} were there already",
+        dir.display()
+    ));
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(super) type Include<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 impl Aliases {
     pub(super) fn parse(text: &str, include: Include<'_>) -> Self {
         let mut aliases = Self::default();
-        let mut reader = TargetReader { include, includes: 0, faults: Vec::new() };
+        let mut reader = TargetReader { include, include_count: 0, faults: Vec::new() };
         for (number, line) in logical_lines(text) {
             let (name, value) = name_and_value(&line);
             let name = name.to_lowercase();
@@ -66,6 +66,7 @@ impl Aliases {
                     aliases.entries.insert(name.clone(), reader.targets(value, 0));
                 }
             }
+            // Errors are looked up by local part, so remove any domain from the name.
             let name = AddrSpec::new(&name).parts_or("").0;
             for why in reader.faults.drain(..) {
                 aliases.faults.push(AliasError { line: number, name: name.to_owned(), why });
@@ -92,12 +93,12 @@ fn name_and_value(line: &str) -> (&str, Option<&str>) {
 /// Each result comes with the number of its first line.
 fn logical_lines(text: &str) -> Vec<(usize, String)> {
     let mut lines: Vec<(usize, String)> = Vec::new();
-    for (at, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
+    for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         let line = without_comment(line);
         match lines.last_mut() {
             _ if line.trim().is_empty() => {}
             Some((_, last)) if line.starts_with([' ', '\t']) => last.push_str(line),
-            _ => lines.push((at + 1, line.to_owned())),
+            _ => lines.push((index + 1, line.to_owned())),
         }
     }
     lines
@@ -128,7 +129,7 @@ fn split_items(value: &str) -> Vec<&str> {
 struct TargetReader<'a> {
     include: Include<'a>,
     /// The number of includes so far.
-    includes: usize,
+    include_count: usize,
     faults: Vec<String>,
 }
 
@@ -137,20 +138,20 @@ impl TargetReader<'_> {
     fn targets(&mut self, value: &str, depth: usize) -> Vec<Target> {
         let mut targets = Vec::new();
         for item in split_items(value) {
-            let bare = item.trim_matches('"');
-            if let Some(path) = bare.strip_prefix(":include:") {
+            let unquoted = item.trim_matches('"');
+            if let Some(path) = unquoted.strip_prefix(":include:") {
                 targets.extend(self.read_include(path.trim(), depth));
-            } else if !bare.starts_with(['|', '/', ':']) {
+            } else if !unquoted.starts_with(['|', '/', ':']) {
                 // In Sendmail, `\name` stops further aliasing. It is not needed here, because an
                 // alias that names itself is not expanded again.
                 let addresses = listed_addresses(item.trim_start_matches('\\').as_bytes());
                 self.faults.extend(addresses.iter().filter_map(|address| address_fault(address)));
                 targets.extend(addresses.into_iter().map(Target::Address));
-            } else if bare != "/dev/null" {
+            } else if unquoted != "/dev/null" {
                 self.faults.push(format!(
-                    "expected an address, found {bare:?}: mail cannot be delivered to programs or files"
+                    "expected an address, found {unquoted:?}: mail cannot be delivered to programs or files"
                 ));
-                targets.push(Target::Undeliverable(bare.to_owned()));
+                targets.push(Target::Undeliverable(unquoted.to_owned()));
             }
         }
         targets
@@ -158,8 +159,8 @@ impl TargetReader<'_> {
 
     /// Reads the targets in an included file. After an error, one target stands for all of them.
     fn read_include(&mut self, path: &str, depth: usize) -> Vec<Target> {
-        self.includes += 1;
-        let is_allowed = depth < INCLUDE_DEPTH_MAX && self.includes <= INCLUDES_MAX;
+        self.include_count += 1;
+        let is_allowed = depth < INCLUDE_DEPTH_MAX && self.include_count <= INCLUDES_MAX;
         let text = if is_allowed {
             (self.include)(path)
         } else {

@@ -40,20 +40,20 @@ pub(super) struct Author<'a> {
     /// Added to addresses without a domain.
     pub(super) domain: &'a str,
     /// The user only passes on the message of somebody else.
-    pub(super) relays: bool,
+    pub(super) is_relaying: bool,
     pub(super) now: UnixMs,
 }
 
 impl Author<'_> {
     /// Completes a message whose lines end with CRLF.
     pub(super) fn compose(&self, text: &[u8]) -> Vec<u8> {
-        let (header, body) = header_and_body(without_separator(text));
+        let (header, body) = header_and_body(without_mbox_separator(text));
         let mut header = Header::new(header.to_vec());
         for name in UNSENT_FIELDS {
             header.remove(name, |_| true);
         }
         let header = header.into_bytes();
-        let header = if self.relays { header } else { self.complete(header) };
+        let header = if self.is_relaying { header } else { self.complete(header) };
         [&header[..], b"\r\n", body].concat()
     }
 
@@ -73,7 +73,7 @@ impl Author<'_> {
                 field.trim_start_matches("From:").replace("\r\n", "").trim().to_owned()
             }
         };
-        let by = Submitter {
+        let submitter = Submitter {
             authenticated: None,
             own_addresses: &[],
             envelope_sender: &from,
@@ -82,8 +82,8 @@ impl Author<'_> {
             host_name: self.domain,
             date: &rfc5322_date(self.now),
         };
-        let added = fix_up(&mut header, &by);
-        [added.as_bytes(), &header].concat()
+        let added_fields = fix_up(&mut header, &submitter);
+        [added_fields.as_bytes(), &header].concat()
     }
 }
 
@@ -129,7 +129,7 @@ pub(super) fn read_message(
 }
 
 /// Skips the `From ` line with which a message begins in a mailbox file, also if it is quoted.
-fn without_separator(mut text: &[u8]) -> &[u8] {
+fn without_mbox_separator(mut text: &[u8]) -> &[u8] {
     while let Some(line) = text.split_inclusive(|byte| *byte == b'\n').next() {
         let quotes = line.iter().take_while(|byte| **byte == b'>').count();
         match line[quotes..].strip_prefix(b"From ") {
@@ -143,7 +143,7 @@ fn without_separator(mut text: &[u8]) -> &[u8] {
 
 /// Returns the header of a text that a program has written.
 pub(super) fn header_of(text: &[u8]) -> &[u8] {
-    header_and_body(without_separator(text)).0
+    header_and_body(without_mbox_separator(text)).0
 }
 
 /// Returns the recipients in a header: those in the `Resent-*` fields, if there are any.
@@ -167,7 +167,7 @@ mod tests {
         sender: "anna@host.example",
         name: "Anna \"A\"",
         domain: "host.example",
-        relays: false,
+        is_relaying: false,
         now: UnixMs(1_795_464_000_000),
     };
 
@@ -187,7 +187,10 @@ mod tests {
     fn signed_and_relayed_headers_keep_their_addresses() {
         let text = "To: root\r\nBcc: b\r\n\r\nx\r\n";
         assert!(composed(&AUTHOR, text).ends_with("To: root@host.example\r\n\r\nx\r\n"));
-        assert_eq!(composed(&Author { relays: true, ..AUTHOR }, text), "To: root\r\n\r\nx\r\n");
+        assert_eq!(
+            composed(&Author { is_relaying: true, ..AUTHOR }, text),
+            "To: root\r\n\r\nx\r\n"
+        );
         let signed = composed(&AUTHOR, &format!("DKIM-Signature: v=1\r\n{text}"));
         assert!(signed.ends_with("To: root\r\n\r\nx\r\n"), "{signed}");
     }

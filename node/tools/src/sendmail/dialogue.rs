@@ -21,22 +21,22 @@ const COMMAND_BYTES_MAX: u64 = 1 << 20;
 ///
 /// # Errors
 /// Input or output failed.
-pub(super) fn speak(
+pub(super) fn serve(
     mut input: impl BufRead,
     mut output: impl Write,
-    name: &str,
+    host_name: &str,
     bytes_max: usize,
     mut accept: impl FnMut(SubmittedMessage) -> String,
 ) -> io::Result<()> {
-    write_reply(&mut output, &format!("220 {name} ESMTP"))?;
+    write_reply(&mut output, &format!("220 {host_name} ESMTP"))?;
 
     let mut sender = None;
     let mut recipients = Vec::new();
     while let Some(line) = read_command(&mut input)? {
-        // This domain stands for the users of this machine.
+        // Parse leniently. An address without a domain gets `localhost`, which marks a local user.
         let reply = match parse_qualifying(&line, true, Some("localhost")) {
-            Ok(Command::Ehlo(_)) => format!("250-{name}\r\n250-8BITMIME\r\n250 PIPELINING"),
-            Ok(Command::Helo(_)) => format!("250 {name}"),
+            Ok(Command::Ehlo(_)) => format!("250-{host_name}\r\n250-8BITMIME\r\n250 PIPELINING"),
+            Ok(Command::Helo(_)) => format!("250 {host_name}"),
             Ok(Command::Mail { sender: path, .. }) => {
                 recipients.clear();
                 sender = Some(address(path));
@@ -165,7 +165,7 @@ mod tests {
             got.push(message);
             "250 done".to_owned()
         };
-        speak(&input[..], &mut output, "here", 1_000, accept).unwrap();
+        serve(&input[..], &mut output, "here", 1_000, accept).unwrap();
         let replies = String::from_utf8(output).unwrap();
         let codes: Vec<&str> = replies.lines().map(|line| &line[..4]).collect();
         let expected = [

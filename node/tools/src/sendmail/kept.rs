@@ -2,6 +2,9 @@
 //!
 //! Everybody may put files into the directory, but only its owner can list it. Each file belongs to
 //! the user who sent the message. A process locks a file while it is sending it.
+//!
+//! A message is either *waiting*, and retried in the background by the *queue runner*, or *held*
+//! until somebody runs `sendmail -q`.
 #![allow(clippy::disallowed_methods, reason = "owns the files of this program")]
 
 use std::{
@@ -46,6 +49,7 @@ struct Envelope {
     since: u64,
     #[serde(default)]
     notify: String,
+    /// `RET=HDRS` was given.
     #[serde(default)]
     headers_only: bool,
     /// `RET=FULL` was given.
@@ -55,6 +59,7 @@ struct Envelope {
     envelope_id: String,
     /// The reason why the message is held.
     held: Option<String>,
+    /// The reason why an attempt has failed.
     #[serde(default)]
     deferred: String,
 }
@@ -89,10 +94,12 @@ pub(super) enum State {
 }
 
 /// The content of a file.
-pub(super) struct Stored {
+pub(super) struct StoredMessage {
     pub(super) message: Message,
+    /// When the message was queued, in milliseconds since 1970.
     pub(super) since: u64,
     pub(super) state: State,
+    /// The reason why an attempt has failed, or empty before the first.
     pub(super) deferred: String,
 }
 
@@ -101,6 +108,7 @@ pub(super) struct Stored {
 pub(super) struct LockedMessage {
     pub(super) path: PathBuf,
     pub(super) message: Message,
+    /// When the message was queued, in milliseconds since 1970.
     pub(super) since: u64,
     pub(super) state: State,
     /// The reason why an attempt has failed, or empty before the first.
@@ -167,7 +175,7 @@ impl LockedMessage {
         if !is_still_at(&file, path) {
             return Ok(None);
         }
-        let Stored { message, since, state, deferred } = Stored::read(&file)?;
+        let StoredMessage { message, since, state, deferred } = StoredMessage::read(&file)?;
         Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, file }))
     }
 
@@ -178,13 +186,15 @@ impl LockedMessage {
             self.file = write_atomically(&self.path, &self.message, self.since, &self.state, why)?;
             return self.sync_dir_entry();
         }
+
+        let is_first_deferral = self.deferred.is_empty();
         let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
-        if why != self.deferred && (is_small || self.deferred.is_empty()) {
+        if why != self.deferred && (is_small || is_first_deferral) {
             // If this fails or is lost in a power failure, the message is still queued, and `mailq`
             // shows the earlier reason.
             _ = write_atomically(&self.path, &self.message, self.since, &self.state, why);
         }
-        let is_first_deferral = self.deferred.is_empty();
+        // A message from `create_unsynced` is not durable yet.
         if is_first_deferral {
             self.sync_dir_entry()?;
         }
@@ -196,7 +206,7 @@ impl LockedMessage {
     }
 }
 
-impl Stored {
+impl StoredMessage {
     /// Reads a message, even while another process is sending it. That needs no lock, because a
     /// file is only ever replaced as a whole. Returns `None` if the message is gone.
     pub(super) fn read_unlocked(path: &Path) -> io::Result<Option<Self>> {
@@ -255,14 +265,14 @@ fn write_atomically(
     state: &State,
     deferred: &str,
 ) -> io::Result<File> {
-    let new = path.with_extension(format!("{}.new", std::process::id()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
     let envelope = Envelope::new(message, since, state, deferred);
-    let written =
-        lock_and_fill(&mut file, &envelope, &message.content).and_then(|()| fs::rename(&new, path));
+    let written = lock_and_fill(&mut file, &envelope, &message.content)
+        .and_then(|()| fs::rename(&temporary, path));
     if let Err(error) = written {
         // If the clean-up fails too, the first error is the more useful one.
-        _ = fs::remove_file(&new);
+        _ = fs::remove_file(&temporary);
         return Err(error);
     }
     Ok(file)
@@ -278,16 +288,16 @@ fn lock_and_fill(file: &mut File, envelope: &Envelope, content: &[u8]) -> io::Re
 }
 
 /// Returns the files of the waiting messages, oldest first.
-pub(super) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    files_with(dir, WAITING_EXTENSION)
+pub(super) fn list_waiting(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    files_with_extension(dir, WAITING_EXTENSION)
 }
 
 /// Returns the files of the held messages, oldest first.
 pub(super) fn list_held(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    files_with(dir, HELD_EXTENSION)
+    files_with_extension(dir, HELD_EXTENSION)
 }
 
-fn files_with(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
+fn files_with_extension(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
     let mut all = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -300,7 +310,7 @@ fn files_with(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>> {
 }
 
 /// Creates the directory. It is world-writable with the sticky bit.
-pub(super) fn prepare(dir: &Path) -> io::Result<()> {
+pub(super) fn create_spool(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -314,7 +324,7 @@ pub(super) fn require_writable(dir: &Path) -> io::Result<()> {
 }
 
 /// Takes the lock of the queue runner. Returns `None` if another runner has it.
-pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
+pub(super) fn try_lock_runner(dir: &Path) -> io::Result<Option<File>> {
     let mut options = File::options();
     options.create(true).append(true).mode(0o644).custom_flags(SAFE_OPEN);
     let file = options.open(dir.join(RUNNER_LOCK))?;
@@ -325,7 +335,7 @@ pub(super) fn serve(dir: &Path) -> io::Result<Option<File>> {
 }
 
 /// Checks if a queue runner is running.
-pub(super) fn is_served(dir: &Path) -> bool {
+pub(super) fn has_active_runner(dir: &Path) -> bool {
     let file = File::open(dir.join(RUNNER_LOCK));
     file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)))
 }
@@ -340,7 +350,7 @@ mod tests {
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o300)).unwrap();
         let created = LockedMessage::create(dir.path(), Message::default(), 7, State::Waiting);
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
-        assert_eq!(list(dir.path()).unwrap(), [created.unwrap().path]);
+        assert_eq!(list_waiting(dir.path()).unwrap(), [created.unwrap().path]);
     }
 
     #[test]
@@ -378,17 +388,17 @@ mod tests {
         let again = LockedMessage::open(&path).unwrap().unwrap();
         assert_eq!((&again.message.content, again.since), (&message.content, 7));
         assert_eq!(again.message.recipients, ["c@d.example"]);
-        assert_eq!(list(dir.path()).unwrap(), std::slice::from_ref(&path));
+        assert_eq!(list_waiting(dir.path()).unwrap(), std::slice::from_ref(&path));
         assert_eq!(again.deferred, "second");
         again.remove().unwrap();
         assert!(LockedMessage::open(&path).unwrap().is_none());
         std::os::unix::fs::symlink("/etc/passwd", &path).unwrap();
         assert!(LockedMessage::open(&path).is_err(), "somebody else's file");
 
-        assert!(!is_served(dir.path()));
-        let service = serve(dir.path()).unwrap();
-        assert!(is_served(dir.path()) && serve(dir.path()).unwrap().is_none());
+        assert!(!has_active_runner(dir.path()));
+        let service = try_lock_runner(dir.path()).unwrap();
+        assert!(has_active_runner(dir.path()) && try_lock_runner(dir.path()).unwrap().is_none());
         drop(service);
-        assert!(!is_served(dir.path()));
+        assert!(!has_active_runner(dir.path()));
     }
 }

@@ -31,9 +31,9 @@ use ppsw_sys::journal::{self, Priority};
 use self::{
     compose::{Author, Message, header_of, named_recipients, read_message},
     dialogue::SubmittedMessage,
-    kept::{State, Stored},
+    kept::{State, StoredMessage},
     options::{Options, Task},
-    outbox::{Outbox, Remedy, Sent},
+    outbox::{AttemptOutcome, Outbox, RefusalHandling},
     runner::Runner,
     settings::{Settings, this_user},
     users::Unreadable,
@@ -78,17 +78,17 @@ pub fn run(name: &str, arguments: Vec<String>) -> u8 {
     match load_program(name, arguments).and_then(|program| program.run()) {
         Ok(()) => EX_OK,
         Err(Failure { exit_code, text }) => {
-            say(Priority::Error, &text);
+            log(Priority::Error, &text);
             exit_code
         }
     }
 }
 
 fn warn(text: &str) {
-    say(Priority::Warning, text);
+    log(Priority::Warning, text);
 }
 
-fn say(priority: Priority, text: &str) {
+fn log(priority: Priority, text: &str) {
     for line in text.lines() {
         journal::write(priority, &format!("sendmail: {line}"));
     }
@@ -112,20 +112,25 @@ impl Program {
     fn run(&self) -> Result<(), Failure> {
         match self.options.task {
             Task::Send => self.send_input(),
-            Task::Speak => self.serve_smtp(),
-            Task::List => {
+            Task::ServeSmtp => self.serve_smtp(),
+            Task::ListQueue => {
                 let text = self.queue_listing().map_err(|error| self.spool_failure(&error))?;
                 let written = io::stdout().write_all(text.as_bytes());
                 written.map_err(|error| Failure::new(EX_TEMPFAIL, error))
             }
-            Task::Flush(None) => {
+            Task::RunQueue(None) => {
                 Outbox::new(&self.settings).flush().map_err(|error| self.spool_failure(&error))
             }
-            Task::Flush(Some(every)) => {
+            Task::RunQueue(Some(interval)) => {
                 // In this mode, the arguments are not recipients but spool files to retry.
-                let named: Vec<_> = self.options.recipients.iter().map(PathBuf::from).collect();
-                let runner = Runner::new(self.settings.clone(), every);
-                let result = if named.is_empty() { runner.serve() } else { runner.finish(named) };
+                let spool_files: Vec<_> =
+                    self.options.recipients.iter().map(PathBuf::from).collect();
+                let runner = Runner::new(self.settings.clone(), interval);
+                let result = if spool_files.is_empty() {
+                    runner.serve()
+                } else {
+                    runner.run_until_empty(spool_files)
+                };
                 result.map_err(|error| self.spool_failure(&error))
             }
             Task::CheckAliases => {
@@ -168,8 +173,9 @@ impl Program {
     fn serve_smtp(&self) -> Result<(), Failure> {
         let input = io::stdin().lock();
         let output = io::stdout().lock();
-        dialogue::speak(input, output, &self.settings.domain, MESSAGE_BYTES_MAX, |message| {
-            smtp_reply(self.send(message, false))
+        dialogue::serve(input, output, &self.settings.domain, MESSAGE_BYTES_MAX, |message| {
+            let reads_recipients = false;
+            smtp_reply(self.send(message, reads_recipients))
         })
         .map_err(|error| Failure::new(EX_TEMPFAIL, error))
     }
@@ -191,7 +197,7 @@ impl Program {
         }
 
         let users = self.settings.users();
-        let expanded = users.recipients(&recipients).map_err(|Unreadable(why)| {
+        let expanded = users.expand_recipients(&recipients).map_err(|Unreadable(why)| {
             Failure::new(
                 EX_TEMPFAIL,
                 format!("the message is not sent, because its aliases are unknown: {why}"),
@@ -204,12 +210,12 @@ impl Program {
             }
         }
 
-        let sender = if sender.is_empty() { sender } else { users.complete(&sender) };
+        let sender = if sender.is_empty() { sender } else { users.qualify(&sender) };
         let author = Author {
             sender: &sender,
-            name: self.options.name.as_deref().unwrap_or(&self.full_name),
+            name: self.options.full_name.as_deref().unwrap_or(&self.full_name),
             domain: &self.settings.domain,
-            relays: self.options.is_relayed,
+            is_relaying: self.options.is_relayed,
             now: SystemClock.now(),
         };
         let message = Message {
@@ -218,10 +224,10 @@ impl Program {
             notifications: self.options.notifications.clone(),
             sender,
         };
-        let sent = Outbox::new(&self.settings)
+        let outcome = Outbox::new(&self.settings)
             .send(&message)
             .map_err(|error| Failure::new(EX_TEMPFAIL, error))?;
-        self.report_refusals(&message, &sent)
+        self.report_refusals(&message, &outcome)
     }
 
     /// Tells the caller about refused recipients. This fails only if all were refused, or if the
@@ -230,7 +236,7 @@ impl Program {
     fn report_refusals(
         &self,
         message: &Message,
-        Sent { refused, remedy, .. }: &Sent,
+        AttemptOutcome { refused, handling, .. }: &AttemptOutcome,
     ) -> Result<(), Failure> {
         if refused.is_empty() {
             return Ok(());
@@ -239,13 +245,17 @@ impl Program {
         for refusal in refused {
             _ = writeln!(text, "{}: {}", plain(&refusal.address), plain(&refusal.why.text));
         }
-        _ = match remedy {
-            Remedy::Bounced => write!(text, "the message is returned to {}", message.sender),
-            Remedy::Held(path) => write!(text, "the message is held in {}", path.display()),
-            Remedy::None => write!(text, "the message can neither be returned nor held"),
+        _ = match handling {
+            RefusalHandling::Bounced => {
+                write!(text, "the message is returned to {}", message.sender)
+            }
+            RefusalHandling::Held(path) => {
+                write!(text, "the message is held in {}", path.display())
+            }
+            RefusalHandling::None => write!(text, "the message can neither be returned nor held"),
         };
 
-        if refused.len() == message.recipients.len() || *remedy == Remedy::None {
+        if refused.len() == message.recipients.len() || *handling == RefusalHandling::None {
             return Err(Failure::new(EX_UNAVAILABLE, text));
         }
         if self.options.task == Task::Send {
@@ -257,13 +267,13 @@ impl Program {
     /// Returns the output of `mailq`.
     fn queue_listing(&self) -> io::Result<String> {
         let dir = &self.settings.spool;
-        let all = match kept::list(dir) {
+        let paths = match kept::list_waiting(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             waiting => [waiting?, kept::list_held(dir)?].concat(),
         };
         let mut text = String::new();
-        for path in &all {
-            match Stored::read_unlocked(path) {
+        for path in &paths {
+            match StoredMessage::read_unlocked(path) {
                 Ok(Some(stored)) => write_queue_entry(&mut text, path, &stored),
                 Ok(None) => {}
                 Err(error) => {
@@ -279,7 +289,7 @@ impl Program {
     }
 }
 
-fn write_queue_entry(text: &mut String, path: &Path, stored: &Stored) {
+fn write_queue_entry(text: &mut String, path: &Path, stored: &StoredMessage) {
     let Message { sender, recipients, content, .. } = &stored.message;
     let since = rfc3339(UnixMs(stored.since));
     _ = writeln!(text, "{since} {} bytes from <{}>", content.len(), plain(sender));

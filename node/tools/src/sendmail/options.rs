@@ -10,7 +10,7 @@ use ppsw_base::{
 use super::compose::Notifications;
 
 /// Options that take a value, which is the rest of their argument or the next one.
-const WITH_VALUE: &str = "ABCFLNORVXbefhopr";
+const OPTIONS_WITH_VALUE: &str = "ABCFLNORVXbefhopr";
 
 /// Longest envelope identifier after its encoding (RFC 3461 §4.4).
 const ENVELOPE_ID_BYTES_MAX: usize = 100;
@@ -22,11 +22,11 @@ pub(super) enum Task {
     #[default]
     Send,
     /// Speak SMTP on standard input and output (`-bs`).
-    Speak,
+    ServeSmtp,
     /// List the queue (`-bp`, `mailq`).
-    List,
+    ListQueue,
     /// Run the queue, repeatedly if an interval is given (`-q10s`).
-    Flush(Option<Duration>),
+    RunQueue(Option<Duration>),
     /// Check the aliases file (`-bi`, `newaliases`).
     CheckAliases,
     /// Show or forget the status of hosts (`-bh`, `-bH`), which is not kept.
@@ -39,7 +39,7 @@ pub(super) struct Options {
     /// `-f`: the return path.
     pub(super) sender: Option<String>,
     /// `-F`: the full name in a new `From` field.
-    pub(super) name: Option<String>,
+    pub(super) full_name: Option<String>,
     /// `-t`: the header names recipients, too.
     pub(super) reads_recipients: bool,
     /// `-i` or `-oi`: a line with a single dot does not end the message.
@@ -49,9 +49,9 @@ pub(super) struct Options {
     /// `-oA`: another aliases file.
     pub(super) aliases: Option<PathBuf>,
     pub(super) notifications: Notifications,
-    /// Each is a list of addresses.
+    /// The arguments that are not options. Each may list several addresses.
     pub(super) recipients: Vec<String>,
-    /// Values that were ignored.
+    /// Warnings about invalid values, which were ignored.
     pub(super) warnings: Vec<String>,
 }
 
@@ -76,7 +76,7 @@ impl Options {
         arguments: impl IntoIterator<Item = String>,
     ) -> Result<Self, String> {
         let task = match program {
-            "mailq" => Task::List,
+            "mailq" => Task::ListQueue,
             "newaliases" => Task::CheckAliases,
             _ => Task::Send,
         };
@@ -111,7 +111,7 @@ impl Options {
                 'q' => return self.read_queue_run(letters.as_str()),
                 // Verbosity, and options that only the original Sendmail needs.
                 'c' | 'm' | 'n' | 'U' | 'v' | 'x' => {}
-                _ if WITH_VALUE.contains(letter) => {
+                _ if OPTIONS_WITH_VALUE.contains(letter) => {
                     let value = match letters.as_str() {
                         "" => arguments.next().ok_or(UsageError::MissingValue(letter))?,
                         rest => rest.to_owned(),
@@ -127,25 +127,25 @@ impl Options {
     fn read_queue_run(&mut self, value: &str) -> Result<(), UsageError> {
         // `-qRsite` and `-qIid` select messages, but trying all of them does no harm.
         if value.is_empty() || value.starts_with(['R', 'I']) {
-            self.task = Task::Flush(None);
+            self.task = Task::RunQueue(None);
             return Ok(());
         }
-        let time =
+        let interval =
             parse_duration(value).map_err(|_| UsageError::InvalidInterval(value.to_owned()))?;
         warn_of_months(value);
-        self.task = Task::Flush(Some(time.max(Duration::from_secs(1))));
+        self.task = Task::RunQueue(Some(interval.max(Duration::from_secs(1))));
         Ok(())
     }
 
     fn read_value(&mut self, letter: char, value: String) -> Result<(), UsageError> {
         match (letter, value.chars().next()) {
             ('f' | 'r', _) => self.sender = Some(value),
-            ('F', _) => self.name = Some(value),
+            ('F', _) => self.full_name = Some(value),
             ('o', Some('i')) => self.ignores_dots = true,
             ('o', Some('A')) if value.len() > 1 => self.aliases = Some(value[1..].into()),
             ('b', Some('m')) => self.task = Task::Send,
-            ('b', Some('s')) => self.task = Task::Speak,
-            ('b', Some('p')) => self.task = Task::List,
+            ('b', Some('s')) => self.task = Task::ServeSmtp,
+            ('b', Some('p')) => self.task = Task::ListQueue,
             ('b', Some('i')) => self.task = Task::CheckAliases,
             ('b', Some('h' | 'H')) => self.task = Task::Nothing,
             ('b', Some('v')) => return Err(UsageError::VerifyUnsupported),
@@ -217,15 +217,15 @@ mod tests {
     fn usual_command_lines_are_understood() {
         // Debian's cron.
         let cron = parse("-FCronDaemon -i -B8BITMIME -oem root").unwrap();
-        assert_eq!((cron.name.as_deref(), cron.ignores_dots), (Some("CronDaemon"), true));
+        assert_eq!((cron.full_name.as_deref(), cron.ignores_dots), (Some("CronDaemon"), true));
         assert_eq!(cron.recipients, ["root"]);
         // PHP, and mutt.
         let php = parse("-t -i -f www@example.org").unwrap();
         assert_eq!((php.reads_recipients, php.sender.as_deref()), (true, Some("www@example.org")));
         let mutt = parse("-oem -oi -fme@example.org -- -odd@example.org b@example.org").unwrap();
         assert_eq!(mutt.recipients, ["-odd@example.org", "b@example.org"]);
-        assert_eq!(parse("-bp").unwrap().task, Task::List);
-        assert_eq!(parse("-q30m").unwrap().task, Task::Flush(Some(Duration::from_secs(1_800))));
+        assert_eq!(parse("-bp").unwrap().task, Task::ListQueue);
+        assert_eq!(parse("-q30m").unwrap().task, Task::RunQueue(Some(Duration::from_secs(1_800))));
         for wrong in ["-f", "-bd", "-z", "-qsoon", "-é", "-XV"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -20,28 +20,28 @@ use ppsw_sys::files;
 use super::{
     compose::Message,
     kept::{self, LockedMessage, State},
-    report::{Refusal, bounce},
+    report::{Refusal, compose_bounce},
     settings::Settings,
     submit::{Nodes, Patience, RecipientResults},
 };
 
 /// Retry interval of the queue runner.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a message waits for a node.
 const LIFETIME_MS: u64 = 5 * 86_400_000;
 
 /// The result of an attempt.
-pub(super) struct Sent {
+pub(super) struct AttemptOutcome {
     pub(super) refused: Vec<Refusal>,
     /// The way in which the refusals were handled.
-    pub(super) remedy: Remedy,
+    pub(super) handling: RefusalHandling,
     /// The reason why recipients still wait, if there are any.
     pub(super) deferred: Option<String>,
 }
 
 /// The result of a later attempt.
-pub(super) enum Retried {
+pub(super) enum RetryOutcome {
     /// The message has left the queue, or another process is sending it.
     Done,
     /// It has been waiting since this time, in milliseconds since 1970.
@@ -50,7 +50,7 @@ pub(super) enum Retried {
     Failed(String),
 }
 
-impl Retried {
+impl RetryOutcome {
     fn failed(path: &Path, what: &str, error: &io::Error, advice: &str) -> Self {
         Self::Failed(plain(&format!("{}: {what}: {error}; {advice}", path.display())))
     }
@@ -58,7 +58,7 @@ impl Retried {
 
 /// The action taken for the refused recipients of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Remedy {
+pub(super) enum RefusalHandling {
     /// None was needed, or none was possible because the spool cannot be written.
     None,
     Bounced,
@@ -82,35 +82,37 @@ impl<'a> Outbox<'a> {
     ///
     /// # Errors
     /// The message can neither be sent nor stored durably.
-    pub(super) fn send(&mut self, message: &Message) -> io::Result<Sent> {
+    pub(super) fn send(&mut self, message: &Message) -> io::Result<AttemptOutcome> {
         let dir = &self.settings.spool;
         let now = SystemClock.now();
-        _ = kept::prepare(dir);
+        // An unusable spool is handled below, when the message cannot be written.
+        _ = kept::create_spool(dir);
         let created = LockedMessage::create_unsynced(dir, message.clone(), now.0, State::Waiting);
-        let sent = match created {
+        let outcome = match created {
             Ok(queued) => self.attempt(queued, Patience::Brief),
             Err(error) => {
                 // Without a spool, the message is safe only if the nodes decide about it right now.
                 let RecipientResults { waiting, why, refused } =
-                    self.nodes.ask(message, Patience::Long);
+                    self.nodes.submit(message, Patience::Long);
                 if !waiting.is_empty() {
                     let dir = dir.display();
                     let why = format!("{why}; cannot queue the message in {dir}: {error}");
                     return Err(io::Error::other(why));
                 }
-                let is_bounced = self.bounce(message, &refused, now, Patience::Long);
-                let remedy = if is_bounced { Remedy::Bounced } else { Remedy::None };
-                Ok(Sent { refused, remedy, deferred: None })
+                let is_bounced = self.send_bounce(message, &refused, now, Patience::Long);
+                let handling =
+                    if is_bounced { RefusalHandling::Bounced } else { RefusalHandling::None };
+                Ok(AttemptOutcome { refused, handling, deferred: None })
             }
         };
         self.start_runner_if_needed();
-        sent
+        outcome
     }
 
     /// Tries to send a message that is on disk, and keeps it for the recipients that still wait.
-    fn attempt(&mut self, queued: LockedMessage, patience: Patience) -> io::Result<Sent> {
+    fn attempt(&mut self, queued: LockedMessage, patience: Patience) -> io::Result<AttemptOutcome> {
         let RecipientResults { mut waiting, why, mut refused } =
-            self.nodes.ask(&queued.message, patience);
+            self.nodes.submit(&queued.message, patience);
         if queued.since.saturating_add(LIFETIME_MS) < SystemClock.now().0 {
             let why = format!("No node has accepted the message in time: {why}");
             let why = Diagnostic::local(Status::EXPIRED, &why);
@@ -118,14 +120,15 @@ impl<'a> Outbox<'a> {
         }
         self.waiting_files.push(queued.path.clone());
 
-        let remedy = if refused.is_empty() {
-            Ok(Remedy::None)
-        } else if self.bounce(&queued.message, &refused, UnixMs(queued.since), patience) {
-            Ok(Remedy::Bounced)
+        let handling = if refused.is_empty() {
+            Ok(RefusalHandling::None)
+        } else if self.send_bounce(&queued.message, &refused, UnixMs(queued.since), patience) {
+            Ok(RefusalHandling::Bounced)
         } else {
-            self.hold(&queued, &refused).map(Remedy::Held)
+            self.hold(&queued, &refused).map(RefusalHandling::Held)
         };
-        if remedy.is_err() {
+        // Recipients that could be neither bounced nor held stay queued, so that none is lost.
+        if handling.is_err() {
             waiting.extend(refused.iter().map(|refusal| refusal.address.clone()));
         }
 
@@ -136,11 +139,11 @@ impl<'a> Outbox<'a> {
             queued.keep_for(waiting, &why)?;
             Some(why)
         };
-        Ok(Sent { refused, remedy: remedy?, deferred })
+        Ok(AttemptOutcome { refused, handling: handling?, deferred })
     }
 
     /// Tells the sender about refusals. Returns whether a node has the bounce, or it is queued.
-    fn bounce(
+    fn send_bounce(
         &mut self,
         message: &Message,
         refused: &[Refusal],
@@ -152,16 +155,19 @@ impl<'a> Outbox<'a> {
         if refused.is_empty() {
             return false;
         }
-        let Some(content) = bounce(message, refused, &settings.domain, since, now) else {
+        let Some(content) = compose_bounce(message, refused, &settings.domain, since, now) else {
             return false;
         };
         let sender = std::slice::from_ref(&message.sender);
-        let Ok(recipients) = settings.users().completed_recipients(sender) else { return false };
+        let Ok(recipients) = settings.users().expand_qualified_recipients(sender) else {
+            return false;
+        };
 
         let mut report = Message { recipients, content, ..Message::default() };
-        let RecipientResults { waiting, refused, .. } = self.nodes.ask(&report, patience);
+        let RecipientResults { waiting, refused, .. } = self.nodes.submit(&report, patience);
         if waiting.is_empty() {
-            return refused.len() < report.recipients.len();
+            let accepted_count = report.recipients.len().saturating_sub(refused.len());
+            return accepted_count > 0;
         }
         report.recipients = waiting;
         let Ok(queued) = LockedMessage::create(&settings.spool, report, now.0, State::Waiting)
@@ -177,8 +183,9 @@ impl<'a> Outbox<'a> {
         let recipients = refused.iter().map(|refusal| refusal.address.clone()).collect();
         let why = refused.first().map(|refusal| refusal.why.text.clone()).unwrap_or_default();
         let message = Message { recipients, ..queued.message.clone() };
-        Ok(LockedMessage::create(&self.settings.spool, message, queued.since, State::Held(why))?
-            .path)
+        let held =
+            LockedMessage::create(&self.settings.spool, message, queued.since, State::Held(why))?;
+        Ok(held.path)
     }
 
     /// Starts a queue runner for the files that still wait. It gets their names, because most users
@@ -186,13 +193,13 @@ impl<'a> Outbox<'a> {
     fn start_runner_if_needed(&mut self) {
         let mut waiting = std::mem::take(&mut self.waiting_files);
         waiting.retain(|path| files::exists(path));
-        if waiting.is_empty() || kept::is_served(&self.settings.spool) {
+        if waiting.is_empty() || kept::has_active_runner(&self.settings.spool) {
             return;
         }
 
         let Ok(program) = std::env::current_exe() else { return };
         let mut command = Command::new(program);
-        command.args(["sendmail", &format!("-q{}s", RETRY.as_secs())]);
+        command.args(["sendmail", &format!("-q{}s", RETRY_INTERVAL.as_secs())]);
         command.args(waiting).process_group(0);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         // If it cannot start, the next message or the service sends these, too.
@@ -206,7 +213,7 @@ impl<'a> Outbox<'a> {
         for path in kept::list_held(&settings.spool)? {
             let Ok(Some(held)) = LockedMessage::open(&path) else { continue };
             // It stays held as long as its aliases cannot be read.
-            let Ok(recipients) = users.completed_recipients(&held.message.recipients) else {
+            let Ok(recipients) = users.expand_qualified_recipients(&held.message.recipients) else {
                 continue;
             };
             let message = Message { recipients, ..held.message.clone() };
@@ -219,8 +226,8 @@ impl<'a> Outbox<'a> {
     /// Tries all messages once, including the held ones. These may have a new alias by now.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         self.release_held()?;
-        for path in kept::list(&self.settings.spool)? {
-            if let Retried::Failed(text) = self.retry(&path) {
+        for path in kept::list_waiting(&self.settings.spool)? {
+            if let RetryOutcome::Failed(text) = self.retry(&path) {
                 super::warn(&text);
             }
         }
@@ -229,44 +236,46 @@ impl<'a> Outbox<'a> {
     }
 
     /// Tries a waiting message again, and logs the recipients that are refused.
-    pub(super) fn retry(&mut self, path: &Path) -> Retried {
+    pub(super) fn retry(&mut self, path: &Path) -> RetryOutcome {
         let queued = match LockedMessage::open(path) {
             Ok(Some(queued)) => queued,
-            Ok(None) => return Retried::Done,
+            Ok(None) => return RetryOutcome::Done,
             Err(error) => {
                 let what = "expected a queued message, but cannot read it";
-                return Retried::failed(path, what, &error, "repair or delete the file");
+                return RetryOutcome::failed(path, what, &error, "repair or delete the file");
             }
         };
 
         let since = queued.since;
         let sender = queued.message.sender.clone();
-        let Sent { refused, remedy, deferred } = match self.attempt(queued, Patience::Long) {
-            Ok(sent) => sent,
-            Err(error) => {
-                let advice =
-                    "it may be sent again, so check the space and the permissions of the spool";
-                return Retried::failed(
-                    path,
-                    "cannot record the result of an attempt",
-                    &error,
-                    advice,
-                );
-            }
-        };
+        let AttemptOutcome { refused, handling, deferred } =
+            match self.attempt(queued, Patience::Long) {
+                Ok(outcome) => outcome,
+                Err(error) => {
+                    let advice =
+                        "it may be sent again, so check the space and the permissions of the spool";
+                    return RetryOutcome::failed(
+                        path,
+                        "cannot record the result of an attempt",
+                        &error,
+                        advice,
+                    );
+                }
+            };
 
         if let Some(Refusal { address, why }) = refused.first() {
-            let end = match remedy {
-                Remedy::Held(path) => format!("held in {}", path.display()),
+            let disposition = match handling {
+                RefusalHandling::Held(path) => format!("held in {}", path.display()),
                 _ => "returned".to_owned(),
             };
             let others = if refused.len() > 1 { " and others" } else { "" };
             super::warn(&plain(&format!(
-                "a message from <{sender}> to {address}{others} is {end}: {}",
+                "a message from <{sender}> to {address}{others} is {disposition}: {}",
                 why.text
             )));
         }
-        deferred.map_or(Retried::Done, |why| Retried::Deferred { since, why: plain(&why) })
+        deferred
+            .map_or(RetryOutcome::Done, |why| RetryOutcome::Deferred { since, why: plain(&why) })
     }
 
     /// Returns the files that this process may have left waiting.

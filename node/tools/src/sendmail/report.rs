@@ -38,7 +38,7 @@ impl Refusal {
 
 /// Returns the content of a bounce, unless the sender cannot get one or wants none. `since` is the
 /// time at which the message was sent.
-pub(super) fn bounce(
+pub(super) fn compose_bounce(
     message: &Message,
     refused: &[Refusal],
     domain: &str,
@@ -60,9 +60,11 @@ pub(super) fn bounce(
         message_id_field: String::from_utf8_lossy(message_id).into_owned(),
         ..Envelope::default()
     };
+    // Decide how much of the message to return. An empty sender gets no bounce at all.
     let extent = entitlement(Event::Failure, &envelope, ReturnPath::Plausible)?;
 
     let id = new_id(now);
+    let is_whole = true;
     let report = Report {
         kind: Kind::Failed,
         id,
@@ -74,7 +76,7 @@ pub(super) fn bounce(
         about: id,
         envelope: &envelope,
         recipients: &refused.iter().map(Refusal::to_reported).collect::<Vec<_>>(),
-        returned: &Returned::of(&message.content, true, extent, RETURNED_BYTES_MAX),
+        returned: &Returned::of(&message.content, is_whole, extent, RETURNED_BYTES_MAX),
         now,
     };
     let (_, content) = report.to_message();
@@ -92,7 +94,7 @@ mod tests {
             why: Diagnostic::from_coded_text("550 5.1.1 unknown"),
         }];
         let text = |message: &Message| {
-            let content = bounce(message, &refused, "d", UnixMs(0), UnixMs(0));
+            let content = compose_bounce(message, &refused, "d", UnixMs(0), UnixMs(0));
             content.map(|content| String::from_utf8(content).unwrap())
         };
         let content = b"Subject: s\r\n\r\noutput\r\n".to_vec();

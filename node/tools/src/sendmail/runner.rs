@@ -1,8 +1,8 @@
 //! The queue runner (`sendmail -q10s`), which retries the waiting messages at intervals.
 //!
 //! It runs either as a service for all users ([`Runner::serve`]), or in the background for one user
-//! until that user's mail is gone ([`Runner::finish`]). A lock file in the spool, which
-//! [`kept::serve`] takes, tells senders that a runner is active.
+//! until that user's mail is gone ([`Runner::run_until_empty`]). A lock file in the spool, which
+//! [`kept::try_lock_runner`] takes, tells senders that a runner is active.
 //!
 //! It reloads its settings in each run, because the package starts it before the administrator has
 //! configured the addresses of the nodes.
@@ -20,26 +20,26 @@ use ppsw_sys::{files, journal::Priority};
 
 use super::{
     kept,
-    outbox::{Outbox, Retried},
+    outbox::{Outbox, RetryOutcome},
     settings::Settings,
-    troubles::Troubles,
+    troubles::FailureLog,
 };
 
 /// Age from which a deferred message is reported. A restart of a node takes less.
-const LASTING_MS: u64 = 60_000;
+const OVERDUE_AGE_MS: u64 = 60_000;
 
 pub(super) struct Runner {
     settings: Settings,
-    every: Duration,
+    interval: Duration,
     /// Recently logged failures, which are not logged again in every run.
-    troubles: Troubles,
+    failure_log: FailureLog,
     /// Whether the log has said that mail waits, and not yet that this is over.
-    is_behind: bool,
+    has_reported_backlog: bool,
 }
 
 impl Runner {
-    pub(super) fn new(settings: Settings, every: Duration) -> Self {
-        Self { settings, every, troubles: Troubles::default(), is_behind: false }
+    pub(super) fn new(settings: Settings, interval: Duration) -> Self {
+        Self { settings, interval, failure_log: FailureLog::default(), has_reported_backlog: false }
     }
 
     /// Runs the queue for ever, as the service.
@@ -47,35 +47,38 @@ impl Runner {
     /// # Errors
     /// The spool cannot be listed at the start.
     pub(super) fn serve(mut self) -> io::Result<()> {
-        kept::list(&self.settings.spool)?;
+        kept::list_waiting(&self.settings.spool)?;
         let mut dir = self.settings.spool.clone();
-        let mut former = Vec::new();
+        let mut former_spools = Vec::new();
         let mut lock: Option<File> = None;
         loop {
-            self.follow_settings();
+            self.reload_settings();
             if self.settings.spool != dir {
                 // Mail that waits in the old directory must not stay behind.
-                former.push(std::mem::replace(&mut dir, self.settings.spool.clone()));
-                former.retain(|old| *old != dir);
+                former_spools.push(std::mem::replace(&mut dir, self.settings.spool.clone()));
+                former_spools.retain(|old| *old != dir);
                 lock = None;
                 // If this fails, so does the listing, which is reported.
-                _ = kept::prepare(&dir);
+                _ = kept::create_spool(&dir);
             }
 
-            // The service also runs without the lock, so that nobody can block it by taking that.
+            // The service also runs without the lock, so that a user who holds it cannot stop us.
             // Two runners do no harm, because each message has a lock of its own.
-            lock = lock.or_else(|| kept::serve(&dir).ok().flatten());
+            lock = lock.or_else(|| kept::try_lock_runner(&dir).ok().flatten());
 
             // Retry the mail in the current spool, and in former spools until they are empty.
-            former.retain(|old| match kept::list(old) {
+            former_spools.retain(|old| match kept::list_waiting(old) {
                 Ok(paths) => !paths.is_empty(),
                 // It may still have mail, and the error is reported below.
                 Err(_) => files::exists(old),
             });
-            let paths: Vec<_> =
-                former.iter().chain([&dir]).flat_map(|dir| self.waiting_in(dir)).collect();
+            let paths: Vec<_> = former_spools
+                .iter()
+                .chain([&dir])
+                .flat_map(|dir| self.list_waiting_or_report(dir))
+                .collect();
             self.attempt_all(&paths);
-            sleep(self.every);
+            sleep(self.interval);
         }
     }
 
@@ -83,52 +86,52 @@ impl Runner {
     ///
     /// # Errors
     /// The spool can no longer be listed.
-    pub(super) fn finish(mut self, mut named: Vec<PathBuf>) -> io::Result<()> {
+    pub(super) fn run_until_empty(mut self, mut spool_files: Vec<PathBuf>) -> io::Result<()> {
         let dir = self.settings.spool.clone();
-        if kept::list(&dir).is_err() {
+        if kept::list_waiting(&dir).is_err() {
             // Most users cannot list the spool, so they retry only the files that were named.
-            while !named.is_empty() {
-                self.follow_settings_in(&dir);
+            while !spool_files.is_empty() {
+                self.reload_settings_except_spool(&dir);
                 // An attempt may have queued a bounce.
-                let left = self.attempt_all(&named);
-                named.extend(left);
-                named.sort();
-                named.dedup();
-                named.retain(|path| files::exists(path));
-                sleep(self.every);
+                let still_waiting = self.attempt_all(&spool_files);
+                spool_files.extend(still_waiting);
+                spool_files.sort();
+                spool_files.dedup();
+                spool_files.retain(|path| files::exists(path));
+                sleep(self.interval);
             }
             return Ok(());
         }
 
         // A sender that sees our lock starts no runner of its own. So after releasing the lock,
         // check again for a message that has arrived in the meantime.
-        while !kept::list(&dir)?.is_empty() {
-            let Ok(Some(_lock)) = kept::serve(&dir) else { break };
+        while !kept::list_waiting(&dir)?.is_empty() {
+            let Ok(Some(_lock)) = kept::try_lock_runner(&dir) else { break };
             loop {
-                self.follow_settings_in(&dir);
-                self.attempt_all(&kept::list(&dir)?);
-                if kept::list(&dir)?.is_empty() {
+                self.reload_settings_except_spool(&dir);
+                self.attempt_all(&kept::list_waiting(&dir)?);
+                if kept::list_waiting(&dir)?.is_empty() {
                     break;
                 }
-                sleep(self.every);
+                sleep(self.interval);
             }
         }
         Ok(())
     }
 
     /// Reloads the settings. If they are invalid, the previous ones stay in use.
-    fn follow_settings(&mut self) {
+    fn reload_settings(&mut self) {
         match Settings::load() {
             Ok(settings) if settings == self.settings => {}
             Ok(settings) => {
                 let nodes = settings.nodes.join(", ");
-                super::say(
+                super::log(
                     Priority::Info,
                     &format!("the settings have changed; the nodes are {nodes}"),
                 );
                 self.settings = settings;
                 // Whoever has changed them wants to know at once if that has not helped.
-                self.troubles = Troubles::default();
+                self.failure_log = FailureLog::default();
             }
             Err(error) => {
                 let why = error.to_string();
@@ -137,13 +140,13 @@ impl Runner {
                      correct the file",
                     why.trim_end()
                 );
-                self.troubles.report(&why, Priority::Error, &text);
+                self.failure_log.report(&why, Priority::Error, &text);
             }
         }
     }
 
-    /// Follows the settings, but stays with the spool for which this process was started.
-    fn follow_settings_in(&mut self, dir: &Path) {
+    /// Reloads the settings, but stays with the spool for which this process was started.
+    fn reload_settings_except_spool(&mut self, dir: &Path) {
         if let Ok(mut settings) = Settings::load() {
             dir.clone_into(&mut settings.spool);
             self.settings = settings;
@@ -151,15 +154,15 @@ impl Runner {
     }
 
     /// Lists the waiting messages in `dir`. If the spool is unusable, logs why and returns none.
-    fn waiting_in(&mut self, dir: &Path) -> Vec<PathBuf> {
+    fn list_waiting_or_report(&mut self, dir: &Path) -> Vec<PathBuf> {
         // A message that cannot be removed after its delivery would be sent again in each run.
-        kept::require_writable(dir).and_then(|()| kept::list(dir)).unwrap_or_else(|error| {
+        kept::require_writable(dir).and_then(|()| kept::list_waiting(dir)).unwrap_or_else(|error| {
             let text = format!(
                 "{}: expected a spool that the queue runner can read and write, found: {error}; no mail is sent from \
                  it until you correct its permissions, or add it to ReadWritePaths= of ppswitch-sendmail.service",
                 dir.display()
             );
-            self.troubles.report(&text, Priority::Error, &text);
+            self.failure_log.report(&text, Priority::Error, &text);
             Vec::new()
         })
     }
@@ -167,38 +170,41 @@ impl Runner {
     /// Tries each message once, and reports what fails. Returns the files that may still wait.
     fn attempt_all(&mut self, paths: &[PathBuf]) -> Vec<PathBuf> {
         let mut outbox = Outbox::new(&self.settings);
-        let mut overdue = Vec::new();
+        let mut overdue_reasons = Vec::new();
         for path in paths {
             // A node that does not answer costs minutes per message, so start over as soon as the
             // operator has changed the addresses.
-            if Settings::load().is_ok_and(|now| now.nodes != self.settings.nodes) {
+            if Settings::load().is_ok_and(|latest| latest.nodes != self.settings.nodes) {
                 return outbox.into_waiting();
             }
             match outbox.retry(path) {
-                Retried::Deferred { since, why } => {
-                    if since.saturating_add(LASTING_MS) <= SystemClock.now().0 {
-                        overdue.push(why);
+                RetryOutcome::Deferred { since, why } => {
+                    if since.saturating_add(OVERDUE_AGE_MS) <= SystemClock.now().0 {
+                        overdue_reasons.push(why);
                     }
                 }
-                Retried::Failed(text) => self.troubles.report(&text, Priority::Error, &text),
-                Retried::Done => {}
+                RetryOutcome::Failed(text) => {
+                    self.failure_log.report(&text, Priority::Error, &text);
+                }
+                RetryOutcome::Done => {}
             }
         }
 
-        if let Some(why) = overdue.first() {
+        if let Some(why) = overdue_reasons.first() {
             let text = format!(
                 "no node has accepted {} of the waiting messages for a minute or more: {why}; check `address` in {} \
                  and the nodes, and see the messages with mailq",
-                overdue.len(),
+                overdue_reasons.len(),
                 Settings::path().display()
             );
             // The subject is fixed, because the text of the reason may differ in every run.
-            self.troubles.report("deferred", Priority::Warning, &text);
-            self.is_behind = true;
-        } else if paths.is_empty() && std::mem::take(&mut self.is_behind) {
-            super::say(Priority::Info, "no mail waits any longer");
+            self.failure_log.report("deferred", Priority::Warning, &text);
+            self.has_reported_backlog = true;
+        } else if paths.is_empty() && self.has_reported_backlog {
+            self.has_reported_backlog = false;
+            super::log(Priority::Info, "no mail waits any longer");
         }
-        self.troubles.end_run();
+        self.failure_log.end_run();
         outbox.into_waiting()
     }
 }

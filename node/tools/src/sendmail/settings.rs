@@ -17,7 +17,7 @@ use super::{
 };
 
 /// Environment variable with another configuration file.
-const CONFIG: &str = "PPSW_SENDMAIL";
+const CONFIG_PATH_VARIABLE: &str = "PPSW_SENDMAIL";
 const CONFIG_FILE: &str = "/etc/ppswd/sendmail.toml";
 const CONFIG_BYTES_MAX: u64 = 64 << 10;
 
@@ -37,7 +37,7 @@ pub(super) enum SettingsError {
 /// `sendmail.toml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct SettingsFile {
     address: Vec<String>,
     spool: PathBuf,
     domain: Option<String>,
@@ -54,12 +54,12 @@ pub(super) struct Settings {
     pub(super) domain: String,
     pub(super) aliases: PathBuf,
     /// Names of this machine.
-    machine: Vec<String>,
+    machine_names: Vec<String>,
 }
 
 impl Settings {
     pub(super) fn path() -> PathBuf {
-        std::env::var_os(CONFIG).map_or_else(|| CONFIG_FILE.into(), PathBuf::from)
+        std::env::var_os(CONFIG_PATH_VARIABLE).map_or_else(|| CONFIG_FILE.into(), PathBuf::from)
     }
 
     /// Reads the file, and fills in the defaults from the names of this machine.
@@ -67,18 +67,18 @@ impl Settings {
         let path = Self::path();
         let text = read(&path, CONFIG_BYTES_MAX)
             .map_err(|error| SettingsError::Read { path: path.clone(), error })?;
-        let file: File =
+        let file: SettingsFile =
             toml::from_str(&text).map_err(|error| SettingsError::Parse { path, error })?;
 
-        let names = ["/etc/mailname", "/proc/sys/kernel/hostname"];
-        let machine: Vec<String> = names.into_iter().filter_map(first_line).collect();
-        let domain = file.domain.or_else(|| machine.first().cloned());
+        let name_files = ["/etc/mailname", "/proc/sys/kernel/hostname"];
+        let machine_names: Vec<String> = name_files.into_iter().filter_map(first_line).collect();
+        let domain = file.domain.or_else(|| machine_names.first().cloned());
         Ok(Self {
             nodes: file.address,
             spool: file.spool,
             domain: domain.unwrap_or_else(|| LOCALHOST.to_owned()),
             aliases: file.aliases.unwrap_or_else(|| ALIASES_FILE.into()),
-            machine,
+            machine_names,
         })
     }
 
@@ -95,7 +95,7 @@ impl Settings {
             Err(error) => (String::new(), Some(format!("{}: {error}", self.aliases.display()))),
         };
         let aliases = Aliases::parse(&text, include);
-        Users { domain: &self.domain, machine: &self.machine, aliases, unreadable }
+        Users { domain: &self.domain, machine_names: &self.machine_names, aliases, unreadable }
     }
 
     /// Returns all faults of the aliases, including those that only other users would meet.
@@ -108,7 +108,7 @@ impl Settings {
         });
         let mut faults: Vec<String> = unreadable.into_iter().collect();
         faults.extend(aliases.faults.iter().map(|fault| self.describe(fault)));
-        faults.extend(paths.into_inner().iter().filter_map(|path| hidden_from_others(path)));
+        faults.extend(paths.into_inner().iter().filter_map(|path| permission_fault(path)));
         faults
     }
 
@@ -118,19 +118,19 @@ impl Settings {
 }
 
 /// Says why not all users can read a file. The program runs with the rights of whoever sends mail.
-fn hidden_from_others(path: &Path) -> Option<String> {
+fn permission_fault(path: &Path) -> Option<String> {
     let real = path.canonicalize().ok()?;
     for part in real.ancestors() {
         // Others must be able to read the file, and to enter each directory above it.
-        let (needed, right) = if part == real { (0o004, 'r') } else { (0o001, 'x') };
+        let (mode_bit, chmod_letter) = if part == real { (0o004, 'r') } else { (0o001, 'x') };
         let Ok(metadata) = part.metadata() else { continue };
         let mode = metadata.mode() & 0o777;
-        if mode & needed == 0 {
+        if mode & mode_bit == 0 {
             let file = path.display();
             let part = part.display();
             return Some(format!(
                 "{file}: expected a file that all users can read, found mode {mode:04o}: \
-                 run chmod o+{right} {part}"
+                 run chmod o+{chmod_letter} {part}"
             ));
         }
     }
@@ -180,8 +180,8 @@ mod tests {
         for (path, mode) in [(&*aliases, 0o644), (&*list, 0o600), (dir.path(), 0o700)] {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         }
-        let (nodes, machine, spool) = (Vec::new(), Vec::new(), PathBuf::new());
-        let mut settings = Settings { nodes, spool, domain: "d".into(), aliases, machine };
+        let (nodes, machine_names, spool) = (Vec::new(), Vec::new(), PathBuf::new());
+        let mut settings = Settings { nodes, spool, domain: "d".into(), aliases, machine_names };
         let faults = settings.check_aliases();
         assert_eq!(faults.len(), 2, "{faults:?}");
         assert!(faults[0].contains("0700: run chmod o+x"), "{faults:?}");
@@ -189,6 +189,6 @@ mod tests {
 
         // Not even root can read a directory as a file.
         settings.aliases = dir.path().to_owned();
-        assert!(settings.users().recipients(&["root".to_owned()]).is_err());
+        assert!(settings.users().expand_recipients(&["root".to_owned()]).is_err());
     }
 }

@@ -32,7 +32,8 @@ use super::{compose::Message, report::Refusal};
 /// the nodes are nearby.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same for a second attempt. A node may be busy, or need minutes to verify addresses.
+/// The time for the greeting and for the envelope in the second round. A node may be busy, or need
+/// minutes to verify addresses.
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The slowest upload that is tolerated. The time limit grows with the size of the message.
@@ -42,7 +43,7 @@ const BYTES_PER_SECOND: u64 = 100_000;
 /// then, so giving up can cause a duplicate.
 const CALLER_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same if nobody waits (RFC 5321 §4.5.3.2.6).
+/// The extra time for the reply to the content with [`Patience::Long`] (RFC 5321 §4.5.3.2.6).
 const RUNNER_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long a slow node is waited for.
@@ -96,12 +97,12 @@ enum NodeError {
 }
 
 impl Nodes<'_> {
-    /// Asks the nodes in their order, until no recipient is deferred.
-    pub(super) fn ask(&mut self, message: &Message, patience: Patience) -> RecipientResults {
+    /// Offers the message to the nodes in their order, until no recipient is deferred.
+    pub(super) fn submit(&mut self, message: &Message, patience: Patience) -> RecipientResults {
         let mut results = refuse_malformed(message);
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                runtime.block_on(self.ask_all(message, patience, &mut results));
+                runtime.block_on(self.run_rounds(message, patience, &mut results));
                 // A name lookup that has timed out may still be running.
                 runtime.shutdown_background();
             }
@@ -110,22 +111,29 @@ impl Nodes<'_> {
         results
     }
 
-    async fn ask_all(
+    async fn run_rounds(
         &mut self,
         message: &Message,
         patience: Patience,
         results: &mut RecipientResults,
     ) {
-        let last_reply =
+        let final_reply_timeout =
             if patience == Patience::Brief { CALLER_REPLY_TIMEOUT } else { RUNNER_REPLY_TIMEOUT };
         let content = Bytes::copy_from_slice(&message.content);
-        let brief =
-            Handover { name: self.name, message, content, limit: BRIEF_TIMEOUT, last_reply };
-        let silent = brief.try_nodes(&self.addresses, results).await;
+        let first_round = Handover {
+            name: self.name,
+            message,
+            content,
+            step_timeout: BRIEF_TIMEOUT,
+            final_reply_timeout,
+        };
+        let silent = first_round.try_nodes(&self.addresses, results).await;
         // Move the silent nodes to the end, so that further messages need not wait for them.
         self.addresses.sort_by_key(|node| silent.contains(node));
         if patience == Patience::Long {
-            Handover { limit: LONG_TIMEOUT, ..brief }.try_nodes(&silent, results).await;
+            Handover { step_timeout: LONG_TIMEOUT, ..first_round }
+                .try_nodes(&silent, results)
+                .await;
         }
     }
 }
@@ -162,9 +170,9 @@ struct Handover<'a> {
     message: &'a Message,
     content: Bytes,
     /// Time for each step before the end of the content.
-    limit: Duration,
+    step_timeout: Duration,
     /// Additional time for the reply to the content.
-    last_reply: Duration,
+    final_reply_timeout: Duration,
 }
 
 impl Handover<'_> {
@@ -175,27 +183,34 @@ impl Handover<'_> {
             if results.waiting.is_empty() {
                 break;
             }
-            let mut failures = Vec::new();
-            match timeout(self.limit, tokio::net::lookup_host(node)).await {
-                Ok(Ok(addresses)) => {
-                    for address in addresses {
-                        if !results.waiting.is_empty() {
-                            failures.extend(self.try_address(address, results).await.err());
-                        }
-                    }
-                }
-                Ok(Err(error)) => failures.push(NodeError::Other(error.to_string())),
-                Err(_) => failures.push(NodeError::Silent),
-            }
-
+            let failures = self.try_node(node, results).await;
             if failures.iter().any(|failure| matches!(failure, NodeError::Silent)) {
-                results.why = format!("{node}: no answer within {} s", self.limit.as_secs());
+                results.why = format!("{node}: no answer within {} s", self.step_timeout.as_secs());
                 silent.push(node.clone());
             } else if let Some(NodeError::Other(why)) = failures.last() {
                 results.why = format!("{node}: {why}");
             }
         }
         silent
+    }
+
+    /// Tries each IP address of a node while recipients wait. Returns the failures.
+    async fn try_node(&self, node: &str, results: &mut RecipientResults) -> Vec<NodeError> {
+        let addresses = match timeout(self.step_timeout, tokio::net::lookup_host(node)).await {
+            Ok(Ok(addresses)) => addresses,
+            Ok(Err(error)) => return vec![NodeError::Other(error.to_string())],
+            Err(_) => return vec![NodeError::Silent],
+        };
+        let mut failures = Vec::new();
+        for address in addresses {
+            if results.waiting.is_empty() {
+                break;
+            }
+            if let Err(failure) = self.try_address(address, results).await {
+                failures.push(failure);
+            }
+        }
+        failures
     }
 
     /// Runs one transaction for the waiting recipients, and records its results in `results`.
@@ -225,12 +240,14 @@ impl Handover<'_> {
 
         let mut body = InMemoryBody(Some(self.content.clone()));
         let client = ClientOptions::default();
-        let upload = Duration::from_secs(mail.size / BYTES_PER_SECOND);
-        let deadline = Instant::now() + self.limit + upload;
+        let upload_time = Duration::from_secs(mail.size / BYTES_PER_SECOND);
+        let deadline = Instant::now() + self.step_timeout + upload_time;
         let fence = Deadline(deadline);
-        let sent = transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
-        let outcome =
-            timeout_at(deadline + self.last_reply, sent).await.map_err(|_| NodeError::Silent)?;
+        let sending =
+            transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
+        let outcome = timeout_at(deadline + self.final_reply_timeout, sending)
+            .await
+            .map_err(|_| NodeError::Silent)?;
         if outcome.session_state == SessionState::Reusable {
             // The results count even if the node says nothing more.
             _ = timeout(Duration::from_secs(1), session.quit()).await;
@@ -253,7 +270,7 @@ impl Handover<'_> {
             RemoteServer { connection: &key, name: self.name, token: None, tracer: &tracer };
         // A node that is down must not cost a long wait in the second attempt.
         let opened = Session::open(&connector, remote, self.name, BRIEF_TIMEOUT);
-        let opened = timeout(self.limit, opened).await.map_err(|_| NodeError::Silent)?;
+        let opened = timeout(self.step_timeout, opened).await.map_err(|_| NodeError::Silent)?;
         opened.map_err(|error| match error.cause() {
             Cause::TimeoutConnect => NodeError::Silent,
             _ => NodeError::Other(error.to_string()),
@@ -263,6 +280,9 @@ impl Handover<'_> {
 
 /// Ends a transaction that has not reached the end of its content in time. The node cannot have
 /// accepted the message then, so the next one may be asked without a duplicate.
+///
+/// A [`Fence`] is how the SMTP client learns that it must stop before the final dot. Only the time
+/// matters here, so the other checks always pass.
 struct Deadline(Instant);
 
 #[async_trait]
@@ -306,9 +326,14 @@ mod tests {
         }
         let recipients = ["a@x.example", "a@x.example>\r\nQUIT"].map(str::to_owned).to_vec();
         let message = Message { recipients, ..Message::default() };
-        let (content, limit) = (Bytes::from_static(b"x\r\n"), Duration::from_millis(200));
-        let attempt =
-            Handover { name: "here", message: &message, content, limit, last_reply: LONG_TIMEOUT };
+        let (content, step_timeout) = (Bytes::from_static(b"x\r\n"), Duration::from_millis(200));
+        let attempt = Handover {
+            name: "here",
+            message: &message,
+            content,
+            step_timeout,
+            final_reply_timeout: LONG_TIMEOUT,
+        };
         let mut results = refuse_malformed(&message);
         assert_eq!(attempt.try_nodes(&nodes, &mut results).await, nodes);
         assert_eq!((results.waiting, results.refused.len()), (vec!["a@x.example".to_owned()], 1));

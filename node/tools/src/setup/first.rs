@@ -16,15 +16,15 @@ use serde_json::Value;
 use super::{
     args::{MachineArgs, PolicyArgs},
     local_mail,
-    operator::{self, ADMIN, ctl},
-    policy::{self, POLICY, PROVIDER_PASSWORD, RequestedPolicy},
+    operator::{self, ADMIN_DIR, run_ppswctl},
+    policy::{self, POLICY_DIR, PROVIDER_PASSWORD_FILE, RequestedPolicy},
     service,
     settings::Settings,
     shell::{ask, retry_during_start, say},
     survey,
 };
 
-const VIEWER: &str = "/etc/ppswd/viewer";
+const VIEWER_DIR: &str = "/etc/ppswd/viewer";
 
 /// Writes the settings and the policy, creates the cluster, and starts its first node. A repeated
 /// run skips the steps that are done.
@@ -88,30 +88,30 @@ async fn survey_site(
     let domain = canonical(requested.domain);
     let args = &mut requested.args;
     local_mail::mention_import();
-    let exchangers = survey::domain(config, &domain).await;
+    let exchangers = survey::report_domain_records(config, &domain).await;
     if args.provider.is_none() {
-        survey::machine(config).await;
-        survey::outbound_smtp(config, &exchangers).await;
+        survey::check_sending_addresses(config).await;
+        survey::check_outbound_smtp(config, &exchangers).await;
     }
 
-    let is_ours = exchangers.iter().any(|host| *host == canonical(requested.hostname));
+    let mx_points_here = exchangers.iter().any(|host| *host == canonical(requested.hostname));
     let is_decided = args.receive || args.relay_only || policy::exists();
-    if exchangers.is_empty() || is_ours || is_decided {
+    if exchangers.is_empty() || mx_points_here || is_decided {
         return Ok(());
     }
     let question = format!(
         "Should this cluster receive the mail of {domain}, or only relay for your machines? [receive/relay]"
     );
-    let answer = ask(&question, |answer| match answer {
+    let wants_relay_only = ask(&question, |answer| match answer {
         "receive" => Some(false),
         "relay" => Some(true),
         _ => None,
     })?;
-    match answer {
+    match wants_relay_only {
         Some(relay_only) => args.relay_only = relay_only,
         None => say(&format!(
             "Warning: this cluster is going to treat {domain} as its own, and refuse recipients that it does not know. If the \
-             mailboxes stay where they are, move {POLICY} away, repeat this command with --relay-only, and push \
+             mailboxes stay where they are, move {POLICY_DIR} away, repeat this command with --relay-only, and push \
              the new policy as it then says."
         )),
     }
@@ -120,7 +120,7 @@ async fn survey_site(
 
 /// Warns if mail for the postmaster cannot be routed, which suggests a mistyped domain or provider.
 fn check_route(config: &NodeConfig, domain: &str) {
-    if let Err(why) = ctl(config, &["route", &format!("postmaster@{domain}")]) {
+    if let Err(why) = run_ppswctl(config, &["route", &format!("postmaster@{domain}")]) {
         say(&format!("Warning: mail for {domain} cannot be routed, so check the names. {why}"));
     }
 }
@@ -132,18 +132,20 @@ fn print_next_steps(
 ) -> Result<(), Failure> {
     let config = &settings.config;
     let domain = &policy.options().qualify_domain;
-    let mut token = Token::parse(&ctl(config, &["token", "create"])?)?;
+    let mut token = Token::parse(&run_ppswctl(config, &["token", "create"])?)?;
     token.peer = Some(config.control);
 
     say("\n1. Within an hour, run this on each of the other machines:\n");
     say(&format!("ppswd join --token {}\n", token.to_line()));
-    say(&settings.firewall());
+    say(&settings.firewall_advice());
     if requested.args.provider_user.is_some() {
-        say(&format!("Each machine needs {PROVIDER_PASSWORD}, readable only by the user ppswd."));
+        say(&format!(
+            "Each machine needs {PROVIDER_PASSWORD_FILE}, readable only by the user ppswd."
+        ));
     }
 
     say(&format!(
-        "\n2. These files in {POLICY} say whom the cluster serves. Edit and push them.\n"
+        "\n2. These files in {POLICY_DIR} say whom the cluster serves. Edit and push them.\n"
     ));
     say("   tables/inside: the networks that may relay without a password");
     if policy::only_relays(policy) {
@@ -155,7 +157,7 @@ fn print_next_steps(
         ));
     }
     say(&format!(
-        "\nppswctl policy test {POLICY} && ppswctl policy push {POLICY} --reason \"our users\"\n\n\
+        "\nppswctl policy test {POLICY_DIR} && ppswctl policy push {POLICY_DIR} --reason \"our users\"\n\n\
          3. Publish these DNS records. Once the other machines have joined, `ppswctl dns records {domain}` includes them."
     ));
     if policy::only_relays(policy) {
@@ -167,7 +169,7 @@ fn print_next_steps(
             "   Your mail leaves from the provider's addresses, so the SPF record must also have the term that it gives you.",
         );
     }
-    say(&format!("\n{}", ctl(config, &["dns", "records", domain])?));
+    say(&format!("\n{}", run_ppswctl(config, &["dns", "records", domain])?));
     say("\n4. Get a certificate, and set up backups: /usr/share/doc/ppswitch/guides/install.md");
     Ok(())
 }
@@ -175,7 +177,7 @@ fn print_next_steps(
 /// Gives the credentials their final names. A repeated run also does this, in case an earlier one
 /// was interrupted after it had created the cluster.
 fn install_credentials() -> Result<(), Failure> {
-    for path in [VIEWER, ADMIN] {
+    for path in [VIEWER_DIR, ADMIN_DIR] {
         if !files::exists(Path::new(path)) && files::exists(&staging_path(path)) {
             fs::rename(staging_path(path), path)?;
         }
@@ -192,7 +194,7 @@ fn staging_path(path: &str) -> PathBuf {
 #[derive(Debug, thiserror::Error)]
 enum CredentialsError {
     #[error(
-        "this machine is already a node, and has no credential in {ADMIN}. `init` creates a new \
+        "this machine is already a node, and has no credential in {ADMIN_DIR}. `init` creates a new \
          cluster. To go on with the existing one, run `systemctl enable --now ppswd`; `ppswd credentials` \
          creates a credential. To start over, and lose its queue, stop ppswd and empty its data directory"
     )]
@@ -206,46 +208,48 @@ enum CredentialsError {
 
 /// Checks that a member has the administrator's credential, and that a new machine has none.
 fn check_credentials(is_member: bool) -> Result<(), CredentialsError> {
-    let has_admin = files::exists(Path::new(ADMIN));
-    if is_member && !has_admin && !files::exists(&staging_path(ADMIN)) {
+    let has_admin = files::exists(Path::new(ADMIN_DIR));
+    if is_member && !has_admin && !files::exists(&staging_path(ADMIN_DIR)) {
         return Err(CredentialsError::Missing);
     }
-    match [ADMIN, VIEWER].into_iter().find(|path| files::exists(Path::new(path))) {
+    match [ADMIN_DIR, VIEWER_DIR].into_iter().find(|path| files::exists(Path::new(path))) {
         Some(path) if !is_member => Err(CredentialsError::OfExistingCluster { path }),
         _ => Ok(()),
     }
 }
 
 async fn create_cluster(config: &NodeConfig) -> Result<(), Failure> {
-    let admin = staging_path(ADMIN);
-    let viewer = staging_path(VIEWER);
+    let admin = staging_path(ADMIN_DIR);
+    let viewer = staging_path(VIEWER_DIR);
     for_owner(&config.data, ppsw_control::init(&config.data, config.control, &admin, &viewer))
         .await?;
     say(&format!(
-        "Created the cluster. Its credentials are {ADMIN} (administrator) and {VIEWER} (read-only)."
+        "Created the cluster. Its credentials are {ADMIN_DIR} (administrator) and {VIEWER_DIR} (read-only)."
     ));
     Ok(())
 }
 
 /// Pushes the policy only if none is active yet, because the directory may have unfinished edits.
 fn activate_policy(config: &NodeConfig) -> Result<(), Failure> {
-    let versions: Value = serde_json::from_str(&ctl(config, &["--json", "tables", "versions"])?)?;
+    let versions: Value =
+        serde_json::from_str(&run_ppswctl(config, &["--json", "tables", "versions"])?)?;
     match versions["active"].as_u64().ok_or("ppswctl has not named the active version")? {
         0 => {
-            ctl(config, &["policy", "push", POLICY, "--reason", "starter policy"])?;
+            run_ppswctl(config, &["policy", "push", POLICY_DIR, "--reason", "starter policy"])?;
             say("Activated the policy.");
         }
         active => say(&format!(
-            "Version {active} of the policy stays active. Changes in {POLICY} take effect only when you push them."
+            "Version {active} of the policy stays active. Changes in {POLICY_DIR} take effect only when you push them."
         )),
     }
     Ok(())
 }
 
 fn ensure_dkim_key(config: &NodeConfig, domain: &str) -> Result<(), Failure> {
-    let keys: Vec<Value> = serde_json::from_str(&ctl(config, &["--json", "dkim", "list"])?)?;
+    let keys: Vec<Value> =
+        serde_json::from_str(&run_ppswctl(config, &["--json", "dkim", "list"])?)?;
     if !keys.iter().any(|key| key["domain"] == domain) {
-        ctl(config, &["dkim", "add", domain])?;
+        run_ppswctl(config, &["dkim", "add", domain])?;
         say(&format!("Created a DKIM key for {domain}, which signs once its record is published."));
     }
     Ok(())

@@ -34,7 +34,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     let node = match identity {
         Some(identity) => check_cluster(&identity, &token, &config.data)?,
         None => {
-            survey::machine(config).await;
+            survey::check_sending_addresses(config).await;
             let node = enrol_with_checks(config, args).await?;
             local_mail::disable_stopped_servers();
             node
@@ -55,7 +55,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     }
     operator::create_credential(config, node);
     operator::write_settings(config)?;
-    say(&settings.firewall());
+    say(&settings.firewall_advice());
 
     let verdict = match verdict {
         // Scripts repeat this command, also while other nodes are down.
@@ -128,7 +128,7 @@ async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<Strin
     };
 
     // `not_ready` lists the reasons that the node itself reports. It is null without a report.
-    if entry(&status, node)["not_ready"].is_null() {
+    if node_status(&status, node)["not_ready"].is_null() {
         return Err(format!(
             "this machine is node {node}, but the others cannot reach it at {}. Open that port between all nodes, and read \
              `journalctl -u ppswd`. To give up, stop ppswd and run `ppswctl node remove {node} --force --reason TEXT`",
@@ -143,9 +143,11 @@ async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<Strin
     Ok(verdict)
 }
 
+/// Returns the cluster's status if it shows this node as ready. A witness node takes no mail from
+/// clients, so any report from it is enough.
 fn status_if_ready(config: &NodeConfig, node: NodeId) -> Result<Value, Failure> {
     let status = status_from_others(config)?;
-    let entry = entry(&status, node);
+    let entry = node_status(&status, node);
     let is_ready =
         entry["not_ready"].as_array().is_some_and(|reasons| reasons.is_empty() || config.witness);
     if is_ready { Ok(status) } else { Err("the node is not ready".into()) }
@@ -157,14 +159,14 @@ fn status_from_others(config: &NodeConfig) -> Result<Value, Failure> {
     if others.is_empty() {
         others.push(config.control.to_string());
     }
-    let mut command = operator::ppswctl();
+    let mut command = operator::ppswctl_command();
     for address in others {
         command.arg("--address").arg(address);
     }
     command.arg("--credentials").arg(identity::dir(&config.data));
     // The exit code says nothing here, because it also reports a partition without a leader.
-    let done = command.args(["--json", "status"]).output()?;
-    let status: Value = serde_json::from_slice(&done.stdout)?;
+    let output = command.args(["--json", "status"]).output()?;
+    let status: Value = serde_json::from_slice(&output.stdout)?;
     match status["error"].as_str() {
         Some(why) => {
             Err(format!("this machine has joined, but cannot get the cluster's status: {why}")
@@ -174,7 +176,8 @@ fn status_from_others(config: &NodeConfig) -> Result<Value, Failure> {
     }
 }
 
-fn entry(status: &Value, node: NodeId) -> &Value {
+/// Returns the entry of a node in the cluster's status, or null if it has none.
+fn node_status(status: &Value, node: NodeId) -> &Value {
     let mut nodes = status["nodes"].as_array().into_iter().flatten();
     nodes.find(|entry| entry["id"] == node).unwrap_or(&Value::Null)
 }

@@ -14,7 +14,7 @@ use ppsw_sys::{Failure, net};
 use super::shell::{self, output};
 
 /// Installers append these when they know no domain.
-const PLACEHOLDERS: [&str; 3] = [".localdomain", ".local", ".localhost"];
+const PLACEHOLDER_DOMAINS: [&str; 3] = [".localdomain", ".local", ".localhost"];
 
 /// Returns the fully qualified name, because other mail servers refuse greetings with a short one.
 pub(super) fn name() -> Result<String, Failure> {
@@ -33,7 +33,7 @@ pub(super) fn name() -> Result<String, Failure> {
 
 pub(super) fn is_qualified(name: &str) -> bool {
     let name = name.trim_end_matches('.');
-    name.contains('.') && !PLACEHOLDERS.iter().any(|suffix| name.ends_with(suffix))
+    name.contains('.') && !PLACEHOLDER_DOMAINS.iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Returns this machine's address for mail, and asks if there are several. `peer` is a node that
@@ -58,18 +58,18 @@ pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
 
 /// Returns the addresses that other machines can reach. With a peer, only those of its family are
 /// kept. Otherwise IPv4 is preferred, because many senders have only that.
-fn candidates(mut all: Vec<IpAddr>, peer: Option<IpAddr>) -> Vec<IpAddr> {
-    all.retain(|address| match address {
+fn candidates(mut addresses: Vec<IpAddr>, peer: Option<IpAddr>) -> Vec<IpAddr> {
+    addresses.retain(|address| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
     });
     let wants_ipv4 = peer.is_none_or(|peer| peer.is_ipv4());
-    if peer.is_some() || all.iter().any(IpAddr::is_ipv4) {
-        all.retain(|address| address.is_ipv4() == wants_ipv4);
+    if peer.is_some() || addresses.iter().any(IpAddr::is_ipv4) {
+        addresses.retain(|address| address.is_ipv4() == wants_ipv4);
     }
-    all.sort();
-    all.dedup();
-    all
+    addresses.sort();
+    addresses.dedup();
+    addresses
 }
 
 /// Asks until the answer is acceptable. Without a terminal, fails and names the flag to use.
@@ -86,22 +86,23 @@ pub(super) fn needs_source(address: IpAddr) -> io::Result<bool> {
         IpAddr::V4(_) => Ipv4Addr::new(203, 0, 113, 1).into(),
         IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1).into(),
     };
-    let Some(usual) = net::source_towards(internet) else { return Ok(false) };
-    if usual == address || address.is_loopback() {
+    let Some(default_source) = net::source_towards(internet) else { return Ok(false) };
+    if default_source == address || address.is_loopback() {
         return Ok(false);
     }
     // A private address reaches the Internet only in the network that has the gateway.
-    Ok(!is_private(address) || network(address)?.is_some_and(|network| network.contains(&usual)))
+    Ok(!is_private(address)
+        || network(address)?.is_some_and(|network| network.contains(&default_source)))
 }
 
 /// Returns the subnet of the interface that has `address`.
 fn network(address: IpAddr) -> io::Result<Option<IpNet>> {
     let own = if_addrs::get_if_addrs()?.into_iter().find(|interface| interface.ip() == address);
-    let length = own.map(|interface| match interface.addr {
+    let prefix_length = own.map(|interface| match interface.addr {
         IfAddr::V4(v4) => v4.prefixlen,
         IfAddr::V6(v6) => v6.prefixlen,
     });
-    Ok(length.and_then(|length| IpNet::new(address, length).ok()))
+    Ok(prefix_length.and_then(|prefix_length| IpNet::new(address, prefix_length).ok()))
 }
 
 #[cfg(test)]
@@ -110,8 +111,9 @@ mod tests {
 
     #[test]
     fn only_reachable_addresses_are_candidates() {
-        let of = |all: &str| {
-            let found = candidates(all.split(' ').map(|it| it.parse().unwrap()).collect(), None);
+        let of = |addresses: &str| {
+            let found =
+                candidates(addresses.split(' ').map(|it| it.parse().unwrap()).collect(), None);
             Vec::from_iter(found.iter().map(IpAddr::to_string)).join(" ")
         };
         assert_eq!(of("127.0.0.1 ::1 fe80::1 169.254.0.7 2001:db8::1 192.0.2.1"), "192.0.2.1");

@@ -14,7 +14,7 @@ use super::shell::{say, systemctl};
 pub(super) const LOCALHOST: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 25);
 
 /// The units of other mail servers.
-const SERVERS: [&str; 7] =
+const MAIL_SERVER_UNITS: [&str; 7] =
     ["postfix", "exim4", "exim", "sendmail", "opensmtpd", "maddy", "stalwart"];
 
 const SENDMAIL: &str = "/usr/lib/ppswitch-sendmail/sendmail";
@@ -22,13 +22,14 @@ const SENDMAIL_SETTINGS: &str = "/etc/ppswd/sendmail.toml";
 
 /// Returns the other mail servers that are running.
 pub(super) fn running_servers() -> Vec<&'static str> {
-    SERVERS.into_iter().filter(|unit| systemctl(&["is-active", unit]).is_ok()).collect()
+    MAIL_SERVER_UNITS.into_iter().filter(|unit| systemctl(&["is-active", unit]).is_ok()).collect()
 }
 
-/// A server that was stopped to make room for the node would race it for port 25 at each boot.
+/// Disables the mail servers that are stopped but still enabled. Otherwise they would race the node
+/// for port 25 at each boot.
 pub(super) fn disable_stopped_servers() {
     let running = running_servers();
-    for unit in SERVERS {
+    for unit in MAIL_SERVER_UNITS {
         if running.contains(&unit) {
             say(&format!("{unit} is active too, and stays as it is."));
         } else if systemctl(&["is-enabled", unit]).is_ok_and(|state| state == "enabled") {
@@ -48,6 +49,7 @@ fn disable(unit: &str) {
     }
 }
 
+/// Tells the operator how to import the configuration of Postfix, if there is one.
 pub(super) fn mention_import() {
     if files::exists(Path::new("/etc/postfix/main.cf")) {
         say(
@@ -72,8 +74,8 @@ pub(super) fn connect_sendmail(config: &NodeConfig, domain: &str) -> Result<(), 
     }
 
     let path = Path::new(SENDMAIL_SETTINGS);
-    let found = files::read(path, NODE_CONFIG_BYTES_MAX).unwrap_or_default();
-    let settings: toml::Table = toml::from_slice(&found).unwrap_or_default();
+    let content = files::read(path, NODE_CONFIG_BYTES_MAX).unwrap_or_default();
+    let settings: toml::Table = toml::from_slice(&content).unwrap_or_default();
     if settings.get("address") != Some(&vec![LOCALHOST.to_string()].into()) {
         say(&format!("Kept {SENDMAIL_SETTINGS}, whose address is not {LOCALHOST}."));
     } else if !settings.contains_key("domain") {

@@ -9,21 +9,24 @@ use ppsw_sys::{Failure, files};
 
 use super::shell::{CommandError, output, say};
 
-pub(super) const ADMIN: &str = "/etc/ppswd/admin";
+/// The directory with the administrator's credential.
+pub(super) const ADMIN_DIR: &str = "/etc/ppswd/admin";
 
 /// Ten years, like the credentials that `init` creates.
-const LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
+const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
 
 /// Moves away a credential that the cluster refuses, such as that of an earlier installation.
 pub(super) fn set_aside_if_refused(config: &NodeConfig, node: NodeId) {
-    if !files::exists(Path::new(ADMIN)) || ctl(config, &["tables", "versions"]).is_ok() {
+    // The query only tests whether the cluster accepts the credential.
+    if !files::exists(Path::new(ADMIN_DIR)) || run_ppswctl(config, &["tables", "versions"]).is_ok()
+    {
         return;
     }
-    let aside = format!("{ADMIN}.before-node-{node}");
-    match fs::rename(ADMIN, &aside) {
-        Ok(()) => say(&format!("Moved {ADMIN} to {aside}, because it does not work here.")),
+    let aside = format!("{ADMIN_DIR}.before-node-{node}");
+    match fs::rename(ADMIN_DIR, &aside) {
+        Ok(()) => say(&format!("Moved {ADMIN_DIR} to {aside}, because it does not work here.")),
         Err(error) => {
-            say(&format!("Warning: {ADMIN} does not work, and cannot be moved: {error}."))
+            say(&format!("Warning: {ADMIN_DIR} does not work, and cannot be moved: {error}."))
         }
     }
 }
@@ -31,13 +34,13 @@ pub(super) fn set_aside_if_refused(config: &NodeConfig, node: NodeId) {
 /// Creates an administrator's credential, unless there is one. This gives root no new power,
 /// because root can read the key of the CA anyway.
 pub(super) fn create_credential(config: &NodeConfig, node: NodeId) {
-    let folder = Path::new(ADMIN);
+    let folder = Path::new(ADMIN_DIR);
     if files::exists(&folder.join("key.pem")) {
-        return say(&format!("Kept the credential in {ADMIN}."));
+        return say(&format!("Kept the credential in {ADMIN_DIR}."));
     }
     let name = format!("root@node-{node}");
-    match make_credential(&config.data, &name, Role::Admin, Some(LIFETIME), folder) {
-        Ok(()) => say(&format!("Created the administrator's credential {name} in {ADMIN}.")),
+    match make_credential(&config.data, &name, Role::Admin, Some(CREDENTIAL_LIFETIME), folder) {
+        Ok(()) => say(&format!("Created the administrator's credential {name} in {ADMIN_DIR}.")),
         Err(error) => say(&format!("Warning: root has no credential for ppswctl here: {error}.")),
     }
 }
@@ -53,12 +56,12 @@ pub(super) fn other_nodes(config: &NodeConfig) -> io::Result<Vec<String>> {
 pub(super) fn write_settings(config: &NodeConfig) -> Result<(), Failure> {
     let path = std::env::home_dir().unwrap_or_else(|| "/root".into()).join(".config/ppswctl.toml");
     let own = config.control.to_string();
-    let shown = path.display();
+    let path_text = path.display();
     if files::exists(&path) {
-        let found = files::read(&path, NODE_CONFIG_BYTES_MAX).unwrap_or_default();
-        if !String::from_utf8_lossy(&found).contains(&own) {
+        let content = files::read(&path, NODE_CONFIG_BYTES_MAX).unwrap_or_default();
+        if !String::from_utf8_lossy(&content).contains(&own) {
             say(&format!(
-                "Kept {shown}. If that is for another cluster, give ppswctl `--address {own} --credentials {ADMIN}`."
+                "Kept {path_text}. If that is for another cluster, give ppswctl `--address {own} --credentials {ADMIN_DIR}`."
             ));
         }
         return Ok(());
@@ -66,21 +69,24 @@ pub(super) fn write_settings(config: &NodeConfig) -> Result<(), Failure> {
 
     let mut addresses = vec![own];
     addresses.extend(other_nodes(config)?);
-    let text = format!("address = {}\ncredentials = \"{ADMIN}\"\n", toml::Value::from(addresses));
+    let text =
+        format!("address = {}\ncredentials = \"{ADMIN_DIR}\"\n", toml::Value::from(addresses));
     files::write(&path, text.as_bytes())
-        .map_err(|error| format!("cannot write {shown}: {error}"))?;
-    say(&format!("Wrote {shown}."));
+        .map_err(|error| format!("cannot write {path_text}: {error}"))?;
+    say(&format!("Wrote {path_text}."));
     Ok(())
 }
 
 /// Runs `ppswctl` against this node as the administrator, and returns its output.
-pub(super) fn ctl(config: &NodeConfig, arguments: &[&str]) -> Result<String, CommandError> {
+pub(super) fn run_ppswctl(config: &NodeConfig, arguments: &[&str]) -> Result<String, CommandError> {
     let address = config.control.to_string();
-    output(ppswctl().args(["--address", &address, "--credentials", ADMIN]).args(arguments))
+    output(
+        ppswctl_command().args(["--address", &address, "--credentials", ADMIN_DIR]).args(arguments),
+    )
 }
 
-/// Prefers the program beside this one, which has the same version.
-pub(super) fn ppswctl() -> Command {
+/// Returns a command for `ppswctl`. It prefers the one beside this program, whose version matches.
+pub(super) fn ppswctl_command() -> Command {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name("ppswctl"));
     Command::new(beside.filter(|path| files::exists(path)).unwrap_or_else(|| "ppswctl".into()))
 }

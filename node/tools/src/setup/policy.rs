@@ -16,17 +16,17 @@ use ppsw_sys::{Failure, files};
 
 use super::{
     args::PolicyArgs,
-    operator::ppswctl,
+    operator::ppswctl_command,
     shell::{output, say},
 };
 
-pub(super) const POLICY: &str = "/etc/ppswd/policy";
+pub(super) const POLICY_DIR: &str = "/etc/ppswd/policy";
 
-/// The directory is written here before it gets its name.
-const UNFINISHED: &str = "/etc/ppswd/policy.unfinished";
+/// A new policy is written and checked here, and then renamed to [`POLICY_DIR`].
+const STAGING_DIR: &str = "/etc/ppswd/policy.unfinished";
 
 /// The file that `ppswctl policy new --provider-user` names.
-pub(super) const PROVIDER_PASSWORD: &str = "/etc/ppswd/relay-password";
+pub(super) const PROVIDER_PASSWORD_FILE: &str = "/etc/ppswd/relay-password";
 
 /// The policy that the command line asks for.
 pub(super) struct RequestedPolicy<'a> {
@@ -42,16 +42,16 @@ impl RequestedPolicy<'_> {
             self.create()?;
         } else if !self.args.network.is_empty() || self.args.provider.is_some() {
             say(&format!(
-                "Kept {POLICY}. To change the networks or the provider, edit and push it."
+                "Kept {POLICY_DIR}. To change the networks or the provider, edit and push it."
             ));
         }
 
-        let policy = Configuration::load(Path::new(POLICY)).map_err(|_| {
-            format!("{POLICY} has errors, which `ppswctl policy check {POLICY}` shows")
+        let policy = Configuration::load(Path::new(POLICY_DIR)).map_err(|_| {
+            format!("{POLICY_DIR} has errors, which `ppswctl policy check {POLICY_DIR}` shows")
         })?;
-        let Some(found) = self.difference(&policy) else { return Ok(policy) };
+        let Some(description) = self.describe_if_different(&policy) else { return Ok(policy) };
         Err(format!(
-            "{POLICY} is a policy for {found}, and is not overwritten. Correct the command, or move the \
+            "{POLICY_DIR} is a policy for {description}, and is not overwritten. Correct the command, or move the \
              directory away to get a new one"
         )
         .into())
@@ -61,21 +61,23 @@ impl RequestedPolicy<'_> {
         if self.args.provider_user.is_some() {
             protect_password()?;
         }
-        let new = Path::new(UNFINISHED);
-        if files::exists(new) {
-            files::remove_dir(new)?;
+        let staging = Path::new(STAGING_DIR);
+        if files::exists(staging) {
+            files::remove_dir(staging)?;
         }
         // The directory is going to have password hashes.
-        DirBuilder::new().mode(0o700).create(new)?;
+        DirBuilder::new().mode(0o700).create(staging)?;
 
-        let written = output(ppswctl().args(["policy", "new", UNFINISHED]).args(self.flags()));
-        let checked = written.and_then(|_| output(ppswctl().args(["policy", "check", UNFINISHED])));
+        let written =
+            output(ppswctl_command().args(["policy", "new", STAGING_DIR]).args(self.flags()));
+        let checked =
+            written.and_then(|_| output(ppswctl_command().args(["policy", "check", STAGING_DIR])));
         if let Err(why) = checked {
-            files::remove_dir(new)?;
+            files::remove_dir(staging)?;
             return Err(why.into());
         }
-        fs::rename(new, POLICY)?;
-        say(&format!("Wrote the starter policy to {POLICY}."));
+        fs::rename(staging, POLICY_DIR)?;
+        say(&format!("Wrote the starter policy to {POLICY_DIR}."));
         Ok(())
     }
 
@@ -95,18 +97,21 @@ impl RequestedPolicy<'_> {
     /// Fails if the active policy differs from the requested one, because the DNS records that
     /// `init` prints are derived from it.
     pub(super) fn check_active(&self, config: &NodeConfig) -> Result<(), Failure> {
-        let Some(found) = active(config)?.and_then(|policy| self.difference(&policy)) else {
+        let Some(description) =
+            active(config)?.and_then(|policy| self.describe_if_different(&policy))
+        else {
             return Ok(());
         };
         Err(format!(
-            "the cluster runs a policy for {found}. To replace it, run `ppswctl policy push {POLICY} \
+            "the cluster runs a policy for {description}. To replace it, run `ppswctl policy push {POLICY_DIR} \
              --force --reason TEXT`, and repeat this command. `ppswctl dkim remove` deletes the key of a mistyped domain"
         )
         .into())
     }
 
-    /// Says what a policy is for, if that is not what was asked for.
-    fn difference(&self, policy: &Configuration) -> Option<String> {
+    /// Returns `None` if `policy` matches the request. Otherwise returns words that complete the
+    /// phrase "a policy for".
+    fn describe_if_different(&self, policy: &Configuration) -> Option<String> {
         let domain = &policy.options().qualify_domain;
         let hosts = policy.submission_names();
         if *domain != canonical(self.domain) || !hosts.contains(&*canonical(self.hostname)) {
@@ -125,7 +130,7 @@ impl RequestedPolicy<'_> {
 }
 
 pub(super) fn exists() -> bool {
-    files::exists(Path::new(POLICY))
+    files::exists(Path::new(POLICY_DIR))
 }
 
 pub(super) fn only_relays(policy: &Configuration) -> bool {
@@ -139,13 +144,13 @@ pub(super) fn active(config: &NodeConfig) -> Result<Option<Arc<Configuration>>, 
 
 /// Lets only the node read the provider's password.
 fn protect_password() -> Result<(), Failure> {
-    if !files::exists(Path::new(PROVIDER_PASSWORD)) {
+    if !files::exists(Path::new(PROVIDER_PASSWORD_FILE)) {
         return Err(format!(
-            "--provider-user: expected the password in {PROVIDER_PASSWORD}. Write it there, and repeat this command"
+            "--provider-user: expected the password in {PROVIDER_PASSWORD_FILE}. Write it there, and repeat this command"
         )
         .into());
     }
-    fs::set_permissions(PROVIDER_PASSWORD, Permissions::from_mode(0o600))?;
-    output(Command::new("chown").args(["ppswd:", PROVIDER_PASSWORD]))?;
+    fs::set_permissions(PROVIDER_PASSWORD_FILE, Permissions::from_mode(0o600))?;
+    output(Command::new("chown").args(["ppswd:", PROVIDER_PASSWORD_FILE]))?;
     Ok(())
 }

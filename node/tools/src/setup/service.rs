@@ -12,7 +12,7 @@ use super::{
     shell::{say, systemctl},
 };
 
-/// Checks what all steps need, before any of them changes something.
+/// Checks that we run as root and that the unit is installed, and sets the umask for later steps.
 pub(super) fn check_machine() -> Result<(), Failure> {
     const OTHERWISE: &str = "or write a ppswd.toml and name it with --config";
     if !rustix::process::geteuid().is_root() {
@@ -35,13 +35,13 @@ pub(super) fn is_running() -> bool {
 }
 
 pub(super) fn start() -> Result<(), Failure> {
-    let is_running = is_running();
+    let was_running = is_running();
     systemctl(&["enable", "--now", UNIT]).map_err(|error| {
         format!(
             "{error}\n`journalctl -u ppswd` has the reason. Correct that, and repeat this command"
         )
     })?;
-    if is_running {
+    if was_running {
         say(&format!("{UNIT} is already running. If you have changed its settings, restart it."));
     } else {
         say(&format!("Started {UNIT}, which also starts at boot."));

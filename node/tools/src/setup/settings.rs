@@ -21,7 +21,7 @@ use super::{
 /// The file that the unit of the package names.
 pub(super) const PATH: &str = "/etc/ppswd/ppswd.toml";
 
-const DATA: &str = "/var/lib/ppswd";
+const DEFAULT_DATA_DIR: &str = "/var/lib/ppswd";
 
 const CONTROL_PORT: u16 = 2590;
 const STATUS_PORT: u16 = 2580;
@@ -67,7 +67,7 @@ impl Settings {
         }
         // A member may be running, and use the ports itself.
         if self.identity()?.is_none() {
-            self.config.addresses().try_for_each(check_free)?;
+            self.config.addresses().try_for_each(check_port_free)?;
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Settings {
     }
 
     /// Says which ports must not be public.
-    pub(super) fn firewall(&self) -> String {
+    pub(super) fn firewall_advice(&self) -> String {
         let http = self.config.http.port();
         let control = self.config.control.port();
         format!(
@@ -99,7 +99,7 @@ impl Settings {
     }
 }
 
-fn check_free(address: SocketAddr) -> Result<(), Failure> {
+fn check_port_free(address: SocketAddr) -> Result<(), Failure> {
     let Err(error) = net::listen(address) else { return Ok(()) };
     let advice = match (error.source.kind(), local_mail::running_servers().first()) {
         (io::ErrorKind::AddrNotAvailable, _) => {
@@ -152,7 +152,7 @@ fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), Conflictin
     }
 }
 
-/// Returns the text of a new `ppswd.toml`. What the flags leave open is found out, or asked for.
+/// Returns the text of a new `ppswd.toml`. Values without a flag are detected or asked for.
 fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> {
     let name = match &args.name {
         Some(name) => name.clone(),
@@ -164,6 +164,7 @@ fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> 
 
     let address = match args.address {
         Some(address) => address,
+        // The peer uses the cluster address, so it does not restrict the address for mail.
         None if args.cluster_address.is_some() => host::address(None)?,
         None => host::address(peer)?,
     };
@@ -174,7 +175,8 @@ fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> 
         }
     }
 
-    let data = std::path::absolute(args.data.as_deref().unwrap_or_else(|| Path::new(DATA)))?;
+    let data =
+        std::path::absolute(args.data.as_deref().unwrap_or_else(|| Path::new(DEFAULT_DATA_DIR)))?;
     let machine = Machine {
         name: &canonical(&name),
         address,
@@ -202,6 +204,7 @@ struct Machine<'a> {
     data: &'a str,
     has_web_server: bool,
     has_local_mail_server: bool,
+    /// Whether a `[[source]]` section is needed to make mail leave from `address`.
     needs_source: bool,
 }
 
@@ -213,39 +216,39 @@ fn render_toml(args: &MachineArgs, machine: &Machine<'_>) -> String {
     let mut text =
         "# Settings of this node. `ppswd config` and ppswd.toml(5) describe all of them.\n"
             .to_owned();
-    text += &line("name", machine.name);
-    text.extend(args.site.as_deref().map(|site| line("site", site)));
-    text += &line("data", machine.data);
-    text += &line("log", "/var/log/ppswd");
-    text += &line("config", "/etc/ppswd/config");
-    text += &line("certificates", "/etc/ppswd/certs");
-    text += &line("control", SocketAddr::new(cluster, CONTROL_PORT));
-    text += &line("http", SocketAddr::new(status, STATUS_PORT));
+    text += &toml_line("name", machine.name);
+    text.extend(args.site.as_deref().map(|site| toml_line("site", site)));
+    text += &toml_line("data", machine.data);
+    text += &toml_line("log", "/var/log/ppswd");
+    text += &toml_line("config", "/etc/ppswd/config");
+    text += &toml_line("certificates", "/etc/ppswd/certs");
+    text += &toml_line("control", SocketAddr::new(cluster, CONTROL_PORT));
+    text += &toml_line("http", SocketAddr::new(status, STATUS_PORT));
     if !machine.has_web_server {
-        text += &line("acme_http", SocketAddr::new(mail, 80));
+        text += &toml_line("acme_http", SocketAddr::new(mail, 80));
     }
     text += "# Users that pipe transports may run programs as.\npipe_users = []\n";
 
     for (service, port) in [("smtp", 25), ("submission", 587), ("submissions", 465)] {
-        text += &listener(service, SocketAddr::new(mail, port));
+        text += &listener_section(service, SocketAddr::new(mail, port));
     }
     if !machine.has_local_mail_server && mail != LOCALHOST.ip() {
-        text += &listener("smtp", LOCALHOST);
+        text += &listener_section("smtp", LOCALHOST);
     }
     if machine.needs_source || args.public_address.is_some() {
         text += "\n[[source]]\n";
-        text += &line("personality", "*");
-        text += &line("address", mail);
-        text.extend(args.public_address.map(|public| line("public_address", public)));
+        text += &toml_line("personality", "*");
+        text += &toml_line("address", mail);
+        text.extend(args.public_address.map(|public| toml_line("public_address", public)));
     }
     text
 }
 
-fn listener(service: &str, address: SocketAddr) -> String {
-    format!("\n[[listener]]\n{}{}", line("service", service), line("address", address))
+fn listener_section(service: &str, address: SocketAddr) -> String {
+    format!("\n[[listener]]\n{}{}", toml_line("service", service), toml_line("address", address))
 }
 
-fn line(setting: &str, value: impl ToString) -> String {
+fn toml_line(setting: &str, value: impl ToString) -> String {
     format!("{setting} = {}\n", toml::Value::from(value.to_string()))
 }
 

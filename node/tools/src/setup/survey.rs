@@ -18,13 +18,13 @@ use tokio::time::timeout;
 
 use super::shell::say;
 
-const TIME_MAX: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Port 25 is tested against this domain's mail server if the site's domain has no external one.
 const WELL_KNOWN_DOMAIN: &str = "gmail.com";
 
 /// Reports the domain's MX and SPF records, and returns its MX hosts.
-pub(super) async fn domain(config: &NodeConfig, domain: &str) -> Vec<String> {
+pub(super) async fn report_domain_records(config: &NodeConfig, domain: &str) -> Vec<String> {
     let PresentRecords { mut mx, spf, .. } = match present_records(config, domain).await {
         Ok(present) => present,
         Err(error) => {
@@ -57,7 +57,7 @@ async fn present_records(config: &NodeConfig, domain: &str) -> Result<PresentRec
 }
 
 /// Reports how other servers see the addresses from which this machine sends.
-pub(super) async fn machine(config: &NodeConfig) {
+pub(super) async fn check_sending_addresses(config: &NodeConfig) {
     let name = &config.name;
     let mut addresses = Addresses::of(config).outgoing();
     // Keep the first address of each family. A configured one precedes the system's choice.
@@ -92,15 +92,16 @@ pub(super) async fn machine(config: &NodeConfig) {
 
 async fn reverse_names(config: &NodeConfig, address: IpAddr) -> Result<Vec<String>, Failure> {
     let dns = Resolver::configured(&config.dns)?;
-    match timeout(TIME_MAX, dns.names(address)).await.map_err(|_| "no answer came in time")? {
+    match timeout(CHECK_TIMEOUT, dns.names(address)).await.map_err(|_| "no answer came in time")? {
         Err(DnsError::NoName | DnsError::NoRecord) => Ok(Vec::new()),
         names => Ok(names?),
     }
 }
 
 /// Reports whether port 25 is open outwards. It only connects, and sends nothing.
-pub(super) async fn outbound_smtp(config: &NodeConfig, exchangers: &[String]) {
-    let Ok(Some((host, address))) = timeout(TIME_MAX, outside_server(config, exchangers)).await
+pub(super) async fn check_outbound_smtp(config: &NodeConfig, exchangers: &[String]) {
+    let Ok(Some((host, address))) =
+        timeout(CHECK_TIMEOUT, outside_server(config, exchangers)).await
     else {
         return say(
             "Warning: cannot check whether port 25 is open outwards, because no other mail server was found.",
@@ -108,7 +109,7 @@ pub(super) async fn outbound_smtp(config: &NodeConfig, exchangers: &[String]) {
     };
     let sources = config.sources();
     let from = sources.choose(None, "*", address).ok().flatten().map(|source| source.address);
-    match TcpConnector::open(from, SocketAddr::new(address, 25), TIME_MAX).await {
+    match TcpConnector::open(from, SocketAddr::new(address, 25), CHECK_TIMEOUT).await {
         Ok(_) => say(&format!("Port 25 is open outwards to {host}.")),
         Err(error) => say(&format!(
             "Warning: cannot connect to port 25 of {host}: {error}. If your network blocks that port, have it opened, or send \
@@ -130,7 +131,8 @@ async fn outside_server(config: &NodeConfig, exchangers: &[String]) -> Option<(S
     Some((printable(&host), address))
 }
 
-/// Prefers an address that this machine has a route to, and then IPv4.
+/// Returns a public address of `host` that is not our own. It prefers one that this machine has a
+/// route to, and then IPv4.
 async fn outside_address(dns: &Resolver, host: &str) -> Option<IpAddr> {
     let mut addresses = dns.addresses(host).await.ok()?;
     addresses.retain(|address| !is_private(*address) && !net::is_of_machine(*address));

@@ -38,8 +38,8 @@ impl Maildir {
         let count = self.count.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}.P{}Q{count:09}.sink", self.clock.now().0, std::process::id());
         Draft {
-            temporary: self.dir.join("tmp").join(&name),
-            filed: self.dir.join("new").join(name),
+            temporary_path: self.dir.join("tmp").join(&name),
+            final_path: self.dir.join("new").join(name),
             file: None,
             buffer: head,
         }
@@ -49,8 +49,9 @@ impl Maildir {
 /// A message that is being written to the Maildir. If it is dropped before [`Self::finish`],
 /// nothing remains of it.
 pub(super) struct Draft {
-    temporary: PathBuf,
-    filed: PathBuf,
+    temporary_path: PathBuf,
+    final_path: PathBuf,
+    /// The file in `tmp`. It is created by the first write.
     file: Option<File>,
     /// Bytes to write next. At most `SINK_BUFFER_BYTES` and the result of one read.
     pub(super) buffer: Vec<u8>,
@@ -58,14 +59,15 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Writes the buffer to the file if it is full.
-    pub(super) fn spill(&mut self) -> io::Result<()> {
+    pub(super) fn flush_if_full(&mut self) -> io::Result<()> {
         if self.buffer.len() < SINK_BUFFER_BYTES { Ok(()) } else { self.write() }
     }
 
     /// Writes the rest, and moves the message to `new`.
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.write()?;
-        fs::rename(&self.temporary, &self.filed)?;
+        fs::rename(&self.temporary_path, &self.final_path)?;
+        // This tells `drop` that there is no temporary file left to remove.
         self.file = None;
         Ok(())
     }
@@ -73,7 +75,7 @@ impl Draft {
     fn write(&mut self) -> io::Result<()> {
         let file = match &mut self.file {
             Some(file) => file,
-            none => none.insert(files::create_new(&self.temporary)?),
+            none => none.insert(files::create_new(&self.temporary_path)?),
         };
         file.write_all(&self.buffer)?;
         self.buffer.clear();
@@ -85,7 +87,7 @@ impl Drop for Draft {
     fn drop(&mut self) {
         if self.file.take().is_some() {
             // Ignore errors, because `tmp` may contain leftovers by the rules of Maildir.
-            let _ = fs::remove_file(&self.temporary);
+            let _ = fs::remove_file(&self.temporary_path);
         }
     }
 }

@@ -48,7 +48,7 @@ pub(super) struct Session {
     protocol: Protocol,
     maildir: Arc<Maildir>,
     /// Whether addresses in UTF-8 are accepted (RFC 6531).
-    smtputf8: bool,
+    offers_smtputf8: bool,
     sender: Option<String>,
     recipients: Vec<(String, Reaction)>,
     connection: Connection,
@@ -58,13 +58,13 @@ impl Session {
     pub(super) fn new(
         protocol: Protocol,
         maildir: Arc<Maildir>,
-        smtputf8: bool,
+        offers_smtputf8: bool,
         stream: TcpStream,
     ) -> Self {
         Self {
             protocol,
             maildir,
-            smtputf8,
+            offers_smtputf8,
             sender: None,
             recipients: Vec::new(),
             connection: Connection::new(stream, SINK_IDLE_MAX),
@@ -90,11 +90,11 @@ impl Session {
     fn command(&mut self, line: &str) -> Next {
         let (verb, argument) = line.split_once(' ').unwrap_or((line, ""));
         match (verb.to_ascii_uppercase().as_str(), self.protocol) {
-            ("HELO", Protocol::Smtp) => self.reset("250 sink.example.org"),
+            ("HELO", Protocol::Smtp) => self.reset_and_reply("250 sink.example.org"),
             ("EHLO", Protocol::Smtp) | ("LHLO", Protocol::Lmtp) => {
-                let smtputf8 = if self.smtputf8 { "250-SMTPUTF8\r\n" } else { "" };
-                self.reset(&format!(
-                    "250-sink.example.org\r\n250-PIPELINING\r\n250-8BITMIME\r\n{smtputf8}250-SIZE\r\n\
+                let utf8_line = if self.offers_smtputf8 { "250-SMTPUTF8\r\n" } else { "" };
+                self.reset_and_reply(&format!(
+                    "250-sink.example.org\r\n250-PIPELINING\r\n250-8BITMIME\r\n{utf8_line}250-SIZE\r\n\
                      250 ENHANCEDSTATUSCODES"
                 ));
             }
@@ -107,7 +107,7 @@ impl Session {
                 self.reply("354 end with <CRLF>.<CRLF>");
                 return Next::Data;
             }
-            ("RSET", _) => self.reset("250 2.0.0 forgotten"),
+            ("RSET", _) => self.reset_and_reply("250 2.0.0 forgotten"),
             ("NOOP", _) => self.reply("250 2.0.0 ok"),
             ("VRFY", _) => self.reply("252 2.0.0 try it"),
             ("QUIT", _) => {
@@ -122,7 +122,7 @@ impl Session {
     fn mail(&mut self, argument: &str) {
         let parameters = argument.rsplit('>').next().unwrap_or_default();
         let mut parameters = parameters.split_whitespace();
-        if !self.smtputf8 && parameters.any(|word| word.eq_ignore_ascii_case("SMTPUTF8")) {
+        if !self.offers_smtputf8 && parameters.any(|word| word.eq_ignore_ascii_case("SMTPUTF8")) {
             return self.reply("555 5.5.4 SMTPUTF8 is not offered");
         }
         match path(argument, "FROM:") {
@@ -161,38 +161,39 @@ impl Session {
     }
 
     fn supports_address(&self, address: &str) -> bool {
-        self.smtputf8 || address.is_ascii()
+        self.offers_smtputf8 || address.is_ascii()
     }
 
     /// Receives the content, stores it unless all recipients are over quota, and replies.
     async fn data(&mut self) -> io::Result<()> {
         let any_accepted = self.recipients.iter().any(|(_, reaction)| *reaction != Reaction::Quota);
         let mut draft = self.maildir.begin(self.envelope_fields());
+        // Each call appends to the buffer, and returns true once it has read the final dot.
         while !self.connection.content(&mut draft.buffer).await? {
-            draft.spill()?;
+            draft.flush_if_full()?;
         }
-        let filed = if any_accepted { draft.finish() } else { Ok(()) };
-        self.reply_to_content(filed).await;
+        let store_result = if any_accepted { draft.finish() } else { Ok(()) };
+        self.reply_to_content(store_result).await;
         self.clear_transaction();
         Ok(())
     }
 
     /// Replies to the final dot: once by SMTP, once for each recipient by LMTP.
-    async fn reply_to_content(&mut self, filed: io::Result<()>) {
+    async fn reply_to_content(&mut self, store_result: io::Result<()>) {
         if self.recipients.iter().any(|(_, reaction)| *reaction == Reaction::Slow) {
             tokio::time::sleep(SLOW_REPLY_DELAY).await;
         }
-        let result = match filed {
+        let reply = match store_result {
             Ok(()) => "250 2.0.0 filed".to_owned(),
             Err(error) => format!("452 4.3.1 not filed: {error}"),
         };
         match self.protocol {
-            Protocol::Smtp => self.reply(&result),
+            Protocol::Smtp => self.reply(&reply),
             Protocol::Lmtp => {
                 for (_, reaction) in std::mem::take(&mut self.recipients) {
                     match reaction {
                         Reaction::Quota => self.reply("452 4.2.2 over quota on request"),
-                        _ => self.reply(&result),
+                        _ => self.reply(&reply),
                     }
                 }
             }
@@ -211,7 +212,7 @@ impl Session {
         head.into_bytes()
     }
 
-    fn reset(&mut self, reply: &str) {
+    fn reset_and_reply(&mut self, reply: &str) {
         self.clear_transaction();
         self.reply(reply);
     }

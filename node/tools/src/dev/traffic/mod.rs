@@ -45,17 +45,17 @@ struct Traffic {
     journal: File,
     tally: Tally,
     /// Names of the sink's files that have been counted.
-    seen: HashSet<OsString>,
+    counted_files: HashSet<OsString>,
     /// The node that was tried last, or 0 before the first message. Nodes are numbered from 1.
     last_node: u16,
     /// The last message was not accepted. Only the first failure of a series is explained.
     is_failing: bool,
 }
 
-/// Sends and counts. Returns only with an error.
+/// Sends messages, and keeps their counts on the screen up to date. Returns only with an error.
 pub(super) async fn run(plan: Plan) -> io::Result<()> {
     let mut traffic = Traffic::open(plan)?;
-    let mut shown = String::new();
+    let mut shown_counts = String::new();
     for number in 0..usize::MAX {
         if number < MESSAGES_MAX {
             // The SMTP client blocks, so the state moves to a blocking thread and back.
@@ -68,9 +68,9 @@ pub(super) async fn run(plan: Plan) -> io::Result<()> {
 
         traffic.read_sink()?;
         let counts = traffic.tally.to_string();
-        if counts != shown {
+        if counts != shown_counts {
             screen::progress(&counts);
-            shown = counts;
+            shown_counts = counts;
         }
     }
     Ok(())
@@ -88,8 +88,8 @@ impl Traffic {
             tally.accepted.insert(id);
         }
         let examples = plan.examples();
-        let seen = HashSet::new();
-        Ok(Self { plan, examples, journal, tally, seen, last_node: 0, is_failing: false })
+        let counted_files = HashSet::new();
+        Ok(Self { plan, examples, journal, tally, counted_files, last_node: 0, is_failing: false })
     }
 
     fn send_next(&mut self) -> io::Result<()> {
@@ -119,7 +119,9 @@ impl Traffic {
         let mut reasons = Vec::new();
         for _ in 0..self.plan.nodes {
             self.last_node = self.last_node % self.plan.nodes + 1;
-            match greet(self.plan.entry(self.last_node, 0).address_for(mail.direction)) {
+            // Only the addresses of the node are needed, so its process id is given as 0.
+            let address = self.plan.entry(self.last_node, 0).address_for(mail.direction);
+            match connect_and_await_greeting(address) {
                 Ok(client) => return Ok(client),
                 Err(error) => reasons.push(format!("node {}: {error}", self.last_node)),
             }
@@ -131,7 +133,7 @@ impl Traffic {
     fn read_sink(&mut self) -> io::Result<()> {
         let dir = self.plan.path("sink/new");
         for name in files::names(&dir)? {
-            if self.seen.contains(&name) {
+            if self.counted_files.contains(&name) {
                 continue;
             }
             match files::read_start(&dir.join(&name), HEADER_BYTES_MAX) {
@@ -140,15 +142,16 @@ impl Traffic {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
-            self.seen.insert(name);
+            self.counted_files.insert(name);
         }
         Ok(())
     }
 }
 
-fn greet(address: SocketAddr) -> io::Result<Client> {
+fn connect_and_await_greeting(address: SocketAddr) -> io::Result<Client> {
     let stream = tcp(Ipv4Addr::LOCALHOST.into(), address)?;
     stream.set_read_timeout(Some(patient(GREETING_TIMEOUT)))?;
+    // This reads the greeting. We keep a handle to the socket to extend the timeout afterwards.
     let client = Client::over(stream.try_clone()?)?;
     stream.set_read_timeout(Some(patient(REPLY_TIMEOUT)))?;
     Ok(client)

@@ -11,6 +11,7 @@ pub(super) struct Tally {
     pub(super) accepted: HashSet<u64>,
     /// Number of messages that got another reply, or none.
     pub(super) failed: usize,
+    /// Ids of the messages that the sink has stored.
     arrived: HashSet<u64>,
     /// The pairs of id and recipient. An alias may lead to several recipients, whose copies are not
     /// duplicates.

@@ -12,7 +12,7 @@ pub(super) type Records = BTreeMap<RrKey, RecordSet>;
 
 /// Replaces underscores for the parser. Begins with a letter, because a label must not begin with a
 /// hyphen.
-const UNDERSCORE: &str = "u-5f-";
+const PLACEHOLDER: &str = "u-5f-";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ZoneError {
@@ -36,9 +36,9 @@ pub(super) fn parse(text: &str, origin: &Name) -> Result<Records, ZoneError> {
 }
 
 fn parse_with_placeholders(text: &str, origin: &Name) -> Result<Records, ZoneError> {
-    match parse_strictly(&text.replace('_', UNDERSCORE), origin) {
+    match parse_strictly(&text.replace('_', PLACEHOLDER), origin) {
         Ok(records) => Ok(with_underscores(records)),
-        Err(error) => Err(ZoneError::Syntax(error.to_string().replace(UNDERSCORE, "_"))),
+        Err(error) => Err(ZoneError::Syntax(error.to_string().replace(PLACEHOLDER, "_"))),
     }
 }
 
@@ -52,7 +52,7 @@ fn parse_strictly(text: &str, origin: &Name) -> Result<Records, ParseError> {
 fn unfold(text: &str) -> Result<String, ZoneError> {
     let mut unfolded = String::with_capacity(text.len());
     let mut is_quoted = false;
-    let mut is_open = false;
+    let mut in_parentheses = false;
     for line in text.lines() {
         let mut characters = line.chars();
         while let Some(character) = characters.next() {
@@ -67,15 +67,15 @@ fn unfold(text: &str) -> Result<String, ZoneError> {
                 }
                 ';' if !is_quoted => break,
                 '(' | ')' if !is_quoted => {
-                    is_open = character == '(';
+                    in_parentheses = character == '(';
                     unfolded.push(' ');
                 }
                 _ => unfolded.push(character),
             }
         }
-        unfolded.push(if is_open { ' ' } else { '\n' });
+        unfolded.push(if in_parentheses { ' ' } else { '\n' });
     }
-    if is_open { Err(ZoneError::UnclosedParenthesis) } else { Ok(unfolded) }
+    if in_parentheses { Err(ZoneError::UnclosedParenthesis) } else { Ok(unfolded) }
 }
 
 /// Turns the placeholders back into underscores, in owner names and in record data.
@@ -86,7 +86,7 @@ fn with_underscores(records: Records) -> Records {
         for record in set.records_without_rrsigs() {
             let mut record = record.clone();
             record.name = owner.clone();
-            restore(&mut record.data);
+            restore_record_data(&mut record.data);
             restored.insert(record, 0);
         }
         (RrKey::new(LowerName::new(&owner), record_type), restored)
@@ -95,7 +95,7 @@ fn with_underscores(records: Records) -> Records {
 }
 
 /// Restores the data of types that contain names or texts and matter for mail.
-fn restore(data: &mut RData) {
+fn restore_record_data(data: &mut RData) {
     match data {
         RData::CNAME(cname) => cname.0 = restore_name(&cname.0),
         RData::MX(mx) => mx.exchange = restore_name(&mx.exchange),
@@ -122,7 +122,7 @@ fn restore_octets(text: &[u8]) -> Vec<u8> {
     let mut restored = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&first, others)) = rest.split_first() {
-        let (octet, after) = match rest.strip_prefix(UNDERSCORE.as_bytes()) {
+        let (octet, after) = match rest.strip_prefix(PLACEHOLDER.as_bytes()) {
             Some(after) => (b'_', after),
             None => (first, others),
         };

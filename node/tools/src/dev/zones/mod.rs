@@ -32,9 +32,9 @@ const ZONE_FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 pub(super) const BROKEN: &str = "@ BROKEN";
 
 /// Domain of the generated names, such as `127-10-1-1.host.example`.
-const HOSTS: &str = "host.example.";
+const HOST_DOMAIN: &str = "host.example.";
 /// Domain in which the names of addresses are looked up (RFC 1035 §3.5).
-const REVERSE: &str = "in-addr.arpa.";
+const REVERSE_DOMAIN: &str = "in-addr.arpa.";
 /// Maximum number of aliases that are followed for a question.
 const CNAME_CHAIN_MAX: usize = 8;
 
@@ -138,7 +138,9 @@ impl Zones {
             match self.zones.get(&origin) {
                 Some(Some(zone)) => match zone.answer(&origin, name, kind) {
                     ZoneAnswer::NoName(soa) => {
-                        return self.generated(name, kind).unwrap_or(ZoneAnswer::NoName(soa));
+                        return self
+                            .generated_answer(name, kind)
+                            .unwrap_or(ZoneAnswer::NoName(soa));
                     }
                     answer => return answer,
                 },
@@ -146,10 +148,10 @@ impl Zones {
                 None => origin = origin.base_name(),
             }
         }
-        self.generated(name, kind).unwrap_or(ZoneAnswer::NoName(None))
+        self.generated_answer(name, kind).unwrap_or(ZoneAnswer::NoName(None))
     }
 
-    fn generated(&self, name: &LowerName, kind: RecordType) -> Option<ZoneAnswer> {
+    fn generated_answer(&self, name: &LowerName, kind: RecordType) -> Option<ZoneAnswer> {
         match self.others {
             OtherNames::Missing => answer_for_address(name, kind, has_name),
             OtherNames::Invented => {
@@ -163,7 +165,7 @@ impl Zone {
     fn answer(&self, origin: &LowerName, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         if self.names.contains(name) {
             return self
-                .records_of(name, name, kind)
+                .answer_from_owner(name, name, kind)
                 .unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)));
         }
         // The closest name that exists decides whether a wildcard applies (RFC 4592 §3.3.1).
@@ -180,12 +182,13 @@ impl Zone {
         if !self.names.contains(&wildcard) {
             return ZoneAnswer::NoName(self.soa(origin));
         }
-        self.records_of(&wildcard, name, kind)
+        self.answer_from_owner(&wildcard, name, kind)
             .unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)))
     }
 
-    /// Returns the records of `owner`, as records of `name`.
-    fn records_of(
+    /// Answers with the records of `owner`, or else its CNAME, renamed to `name`. The two names
+    /// differ if `owner` is a wildcard.
+    fn answer_from_owner(
         &self,
         owner: &LowerName,
         name: &LowerName,
@@ -221,10 +224,15 @@ fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, file::ZoneError
         return Ok(None);
     }
     let records = file::parse(&text, origin)?;
+    // A name also exists if only names below it have records, so add all ancestors in the zone.
     let mut names = BTreeSet::from([LowerName::new(origin)]);
     for key in records.keys() {
         let mut name = key.name().clone();
-        while LowerName::new(origin).zone_of(&name) && names.insert(name.clone()) {
+        while LowerName::new(origin).zone_of(&name) {
+            let is_new = names.insert(name.clone());
+            if !is_new {
+                break;
+            }
             name = name.base_name();
         }
     }
@@ -238,16 +246,16 @@ fn answer_for_address(
     has_name: fn(Ipv4Addr) -> bool,
 ) -> Option<ZoneAnswer> {
     let text = name.to_string();
-    if let Some(labels) = text.strip_suffix(HOSTS).and_then(|rest| rest.strip_suffix('.')) {
+    if let Some(labels) = text.strip_suffix(HOST_DOMAIN).and_then(|rest| rest.strip_suffix('.')) {
         let address = parse_address(labels, '-').filter(|&address| has_name(address))?;
         return Some(single_record(name, kind, RData::A(A(address))));
     }
-    let labels = text.strip_suffix(REVERSE)?.strip_suffix('.')?;
+    let labels = text.strip_suffix(REVERSE_DOMAIN)?.strip_suffix('.')?;
     let [a, b, c, d] = parse_address(labels, '.')?.octets();
     if !has_name(Ipv4Addr::new(d, c, b, a)) {
         return None;
     }
-    let host = Name::from_str(&format!("{d}-{c}-{b}-{a}.{HOSTS}")).ok()?;
+    let host = Name::from_str(&format!("{d}-{c}-{b}-{a}.{HOST_DOMAIN}")).ok()?;
     Some(single_record(name, kind, RData::PTR(PTR(host))))
 }
 
@@ -256,8 +264,16 @@ fn single_record(name: &LowerName, kind: RecordType, data: RData) -> ZoneAnswer 
     let name = Name::from(name.clone());
     if data.record_type() != kind {
         // Pretend that each name is a zone, so that resolvers cache that it has no such record.
-        let times = ZONE_TTL_SECONDS as i32;
-        let soa = SOA::new(name.clone(), name.clone(), 1, times, times, times, ZONE_TTL_SECONDS);
+        let timer_seconds = ZONE_TTL_SECONDS as i32;
+        let soa = SOA::new(
+            name.clone(),
+            name.clone(),
+            1,
+            timer_seconds,
+            timer_seconds,
+            timer_seconds,
+            ZONE_TTL_SECONDS,
+        );
         return ZoneAnswer::NoRecord(Some(Record::from_rdata(
             name,
             ZONE_TTL_SECONDS,
