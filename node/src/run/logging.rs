@@ -23,9 +23,10 @@ use tracing_subscriber::{
 };
 
 /// Default of `PPSWD_LOG`.
-const LEVELS: &str = "info,openraft=warn,h2=warn,hickory_server=warn";
+const DEFAULT_LEVELS: &str = "info,openraft=warn,h2=warn,hickory_server=warn";
 
-/// The names that these crates had as modules, up to 0.5.0. `PPSWD_LOG` may still use them.
+/// Pairs of a module path up to version 0.5.0 and the crate that has replaced the module.
+/// `PPSWD_LOG` may still use the old paths.
 const FORMER_MODULES: [(&str, &str); 12] = [
     ("ppsw_node::auth", "ppsw_signing"),
     ("ppsw_node::client", "ppsw_client"),
@@ -42,18 +43,20 @@ const FORMER_MODULES: [(&str, &str); 12] = [
 ];
 
 /// Reads the value of `PPSWD_LOG`. A level for a former module also applies to its crate.
-fn filter(levels: &str) -> Option<EnvFilter> {
+fn parse_filter(levels: &str) -> Option<EnvFilter> {
+    // These are the directives that a crate inherits from a prefix of its former module path, each
+    // with the length of that prefix.
     let mut inherited = Vec::new();
     let mut directives = Vec::new();
     for directive in levels.split(',') {
         let end = directive.find(['=', '[']).unwrap_or(directive.len());
         let (target, level) = directive.split_at(end);
-        for (module, name) in FORMER_MODULES {
-            if let Some(below) = directive.strip_prefix(module) {
-                directives.push(format!("{name}{below}"));
-            } else if !name.starts_with(target) && module.starts_with(target) {
+        for (module, crate_name) in FORMER_MODULES {
+            if let Some(suffix) = directive.strip_prefix(module) {
+                directives.push(format!("{crate_name}{suffix}"));
+            } else if !crate_name.starts_with(target) && module.starts_with(target) {
                 // A target such as `ppsw_node` covered the module, but does not cover the crate.
-                inherited.push((target.len(), format!("{name}{level}")));
+                inherited.push((target.len(), format!("{crate_name}{level}")));
             }
         }
         directives.push(directive.to_owned());
@@ -68,8 +71,8 @@ fn filter(levels: &str) -> Option<EnvFilter> {
 
 /// Starts logging.
 pub(super) fn start() {
-    let wanted = std::env::var("PPSWD_LOG").ok().and_then(|levels| filter(&levels));
-    let levels = wanted.unwrap_or_else(|| EnvFilter::new(LEVELS));
+    let configured = std::env::var("PPSWD_LOG").ok().and_then(|levels| parse_filter(&levels));
+    let levels = configured.unwrap_or_else(|| EnvFilter::new(DEFAULT_LEVELS));
     let silent_peers = SilentPeerFilter::default();
     let shows_all = Arc::clone(&silent_peers.shows_all);
     let lines = fmt::layer()
@@ -80,6 +83,7 @@ pub(super) fn start() {
         .with_writer(Stderr(Priority::Info));
     // Fails if called again, as in tests. The first subscriber stays then.
     let _ = registry().with(levels).with(silent_peers).with(lines).try_init();
+    // The level of openraft can only be queried once the subscriber is installed.
     shows_all.store(tracing::enabled!(target: "openraft", Level::DEBUG), Ordering::Relaxed);
 }
 
@@ -128,7 +132,7 @@ impl<S: Subscriber> Layer<S> for SilentPeerFilter {
         if !module.starts_with("openraft") || self.shows_all.load(Ordering::Relaxed) {
             return true;
         }
-        let mut text = Text::default();
+        let mut text = MessageText::default();
         event.record(&mut text);
         !is_about_a_silent_peer(module, &text.0)
     }
@@ -136,9 +140,9 @@ impl<S: Subscriber> Layer<S> for SilentPeerFilter {
 
 /// The text of a message, without its fields.
 #[derive(Default)]
-struct Text(String);
+struct MessageText(String);
 
-impl Visit for Text {
+impl Visit for MessageText {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         if field.name() == "message" {
             // Writing to a string does not fail.
@@ -186,7 +190,7 @@ mod tests {
 
     /// Returns whether these levels show the debug messages of delivery and those of the SMTP server.
     fn shows_debug(levels: &str) -> [bool; 2] {
-        tracing::subscriber::with_default(registry().with(filter(levels).unwrap()), || {
+        tracing::subscriber::with_default(registry().with(parse_filter(levels).unwrap()), || {
             [
                 tracing::enabled!(target: "ppsw_deliver::attempt", Level::DEBUG),
                 tracing::enabled!(target: "ppsw_smtp::session", Level::DEBUG),

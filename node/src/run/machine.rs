@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 /// How long one start waits for the addresses. It then fails, so that somebody who has mistyped an
 /// address is told, and systemd starts the node again.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
-const ADDRESS_POLL: Duration = Duration::from_millis(250);
+const ADDRESS_POLL_PERIOD: Duration = Duration::from_millis(250);
 
 /// The permission bits that let the group or everybody else write.
 const WRITABLE_BY_OTHERS: u32 = 0o022;
@@ -25,12 +25,12 @@ pub(super) async fn wait_for_addresses(config: &NodeConfig) -> Result<(), BindEr
     let Err(missing) = check_addresses(config) else { return Ok(()) };
     tracing::warn!(address = %missing.address.ip(), "no interface has this address; waiting for it");
 
-    let arrival = async {
+    let all_available = async {
         while check_addresses(config).is_err() {
-            sleep(ADDRESS_POLL).await;
+            sleep(ADDRESS_POLL_PERIOD).await;
         }
     };
-    timeout(ADDRESS_TIMEOUT, arrival).await.or_else(|_| check_addresses(config))
+    timeout(ADDRESS_TIMEOUT, all_available).await.or_else(|_| check_addresses(config))
 }
 
 fn check_addresses(config: &NodeConfig) -> Result<(), BindError> {
@@ -97,12 +97,12 @@ pub(super) fn program_warnings(
     path: &Path,
 ) -> Vec<String> {
     let Some(unit) = Sandbox::of_node(path).filter(Sandbox::has_runner) else { return Vec::new() };
-    let Some(own) = service_user(&unit) else { return Vec::new() };
+    let Some(node_user) = service_user(&unit) else { return Vec::new() };
 
     let mut warnings = Vec::new();
     for (transport, user, via) in configuration.routes().pipe_users() {
-        let permitted = match User::find(Some(user), own.uid) {
-            Ok(found) if found.uid == own.uid => Ok(()),
+        let permitted = match User::find(Some(user), node_user.uid) {
+            Ok(found) if found.uid == node_user.uid => Ok(()),
             Ok(_) => config.permit_pipe_user(user),
             Err(why) => Err(why),
         };

@@ -40,14 +40,14 @@ const FEW_DESCRIPTORS: u64 = 4_096;
 /// megabytes for each.
 const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_millis(200);
 
-/// Sets up what a process needs first: the crypto provider and logging.
+/// Installs the crypto provider and starts logging. A process calls this first.
 pub fn prepare_process() {
     // Fails only if another provider is installed. No dependency has one (deny.toml).
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     logging::start();
 }
 
-/// Asks the kernel to end this process when its parent ends.
+/// Asks the kernel to end this process when its parent ends, if `wanted` is set.
 pub fn die_with_parent(wanted: bool) {
     if wanted && let Err(error) = set_parent_process_death_signal(Some(Signal::TERM)) {
         tracing::warn!(%error, "cannot set the parent death signal");
@@ -77,7 +77,7 @@ pub fn node(config: NodeConfig) -> Result<(), Failure> {
     runtime.enable_all().build()?.block_on(serve::serve_node(config))
 }
 
-/// Raises the limit of open files as far as possible. Reserves a share for the log, which
+/// Raises the limit of open files as far as possible. Reserves a share for the Raft log, which
 /// connections cannot use up.
 fn reserve_descriptors() {
     match descriptors::reserve() {

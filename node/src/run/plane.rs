@@ -1,4 +1,7 @@
 //! Starts the control plane, and rejoins the cluster if the log is damaged.
+//!
+//! The log here is the node's Raft log on disk. To *rejoin*, the node moves that log aside and
+//! enters the cluster under a new node number, with data from the other nodes.
 
 use std::sync::Arc;
 
@@ -33,7 +36,7 @@ pub(super) async fn start_or_rejoin(
 /// service manager starts the node again.
 pub(super) fn ask_for_restart(config: &NodeConfig, failure: Failure) -> Failure {
     let Some(Stop::Damaged { why }) = failure.downcast_ref() else { return failure };
-    match may_rejoin(config, why) {
+    match check_rejoin_allowed(config, why) {
         Ok(()) => format!("{why}\nStart this node again, so that it rejoins the cluster").into(),
         Err(stop) => stop,
     }
@@ -41,7 +44,7 @@ pub(super) fn ask_for_restart(config: &NodeConfig, failure: Failure) -> Failure 
 
 /// Rejoins under a new node number after damage to the log.
 async fn rejoin(config: &NodeConfig, why: String) -> Result<NodeId, Failure> {
-    may_rejoin(config, &why)?;
+    check_rejoin_allowed(config, &why)?;
     tracing::error!(why, "the log cannot be used; rejoining the cluster under a new node number");
     let rejoined = ppsw_control::rejoin_when_possible(&config.data, config.control).await;
     rejoined.map_err(|error| match error {
@@ -53,11 +56,13 @@ async fn rejoin(config: &NodeConfig, why: String) -> Result<NodeId, Failure> {
 
 /// Checks that `on_damage` lets the node rejoin. A node rejoins by itself only once, because a disk
 /// that damages logs repeatedly needs an administrator.
-fn may_rejoin(config: &NodeConfig, why: &str) -> Result<(), Failure> {
+fn check_rejoin_allowed(config: &NodeConfig, why: &str) -> Result<(), Failure> {
     if config.on_damage == OnDamage::Stop {
         return Err(Stop::Damaged { why: why.to_owned() }.into());
     }
-    let Some(before) = ppsw_control::set_aside(&config.data)?.0.into_iter().next() else {
+    let quarantined_logs = ppsw_control::set_aside(&config.data)?.0;
+    let Some(earlier_log) = quarantined_logs.into_iter().next() else {
+        // There is no sign of an earlier rejoin, so the node only needs other nodes to join.
         return ppsw_control::require_peers(&config.data).map_err(|refusal| {
             Stop::NotReadmitted { why: why.to_owned(), refusal: refusal.to_string() }.into()
         });
@@ -65,11 +70,12 @@ fn may_rejoin(config: &NodeConfig, why: &str) -> Result<(), Failure> {
     let why = format!(
         "{why}\nA damaged log was already set aside in {}. Check the disk for errors, and delete that directory when you no \
          longer need it",
-        before.display()
+        earlier_log.display()
     );
     Err(Stop::Damaged { why }.into())
 }
 
+/// Starts the control plane, and the background checks of its log unless they are disabled.
 async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, PlaneError> {
     let options = PlaneOptions {
         name: config.name.clone(),

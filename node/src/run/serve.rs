@@ -41,15 +41,18 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let dialer = start::dialer(&config);
     let metrics = http::install_metrics()?;
     ppsw_observe::metrics::describe();
+    // Routing needs to know which addresses lead back to this process.
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
     let dns = start::resolver(&config)?;
 
     let hooks = Arc::new(start::hooks(&config));
+    // Suspects are messages that were in flight during a crash. Dropping this guard records a clean
+    // exit, so that the next start adds no suspects.
     let _clean_end = hooks.suspects.open(&config.data.join(CRASHES_DIR), &SystemClock);
     let plane = start_or_rejoin(&config, &hooks).await?;
     let mut tasks = Tasks::default();
-    // This starts at once. With this node's vote, another one may be elected and try the very
-    // message that has crashed this node.
+    // The other nodes must hear of the suspects at once. With this node's vote, one of them may be
+    // elected and try the very message that has crashed this node.
     tasks.spawn(hooks.suspects.clone().share(plane.clone(), Arc::new(SystemClock)));
     plane.limit_space(SpaceLimits {
         bytes: config.check_spool_space,
@@ -63,7 +66,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let (log, log_thread) =
         MailLog::open(&config.log, config.log_max_bytes, plane.node(), Arc::new(SystemClock))?;
     let log = log.traced(start::telemetry(&config, &dialer, &plane, &metrics)?);
-    let files = CertificateFiles::note(&config.certificates);
+    let certificate_files = CertificateFiles::note(&config.certificates);
     let Running { front, deliverer, cache, rate_file, traffic } = Node {
         config: &config,
         hooks: &hooks,
@@ -78,8 +81,10 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     tracing::info!(node = plane.node(), name = config.name, "ready to serve");
     systemd::ready();
 
-    let ended = tokio::select! {
-        ended = run_until_stop(&config, &hooks.live, &front, &plane, &log, files, &mut tasks) => ended,
+    let outcome = tokio::select! {
+        outcome = run_until_stop(
+            &config, &hooks.live, &front, &plane, &log, certificate_files, &mut tasks,
+        ) => outcome,
         () = systemd::watchdog() => Ok(()),
     };
 
@@ -88,14 +93,14 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     log.close().await;
     traffic.count_last_mail();
     // Write what remains, but do not let a hanging disk keep the process alive.
-    let saved = futures::future::join(cache.save(), rate_file.save());
-    if tokio::time::timeout(STOP_TIMEOUT, saved).await.is_err() {
+    let counters_saved = futures::future::join(cache.save(), rate_file.save());
+    if tokio::time::timeout(STOP_TIMEOUT, counters_saved).await.is_err() {
         tracing::warn!("the counters were not saved in time, so their latest changes are lost");
     }
-    let written = tokio::task::spawn_blocking(|| log_thread.join());
-    let _ = tokio::time::timeout(STOP_TIMEOUT, written).await;
+    let log_written = tokio::task::spawn_blocking(|| log_thread.join());
+    let _ = tokio::time::timeout(STOP_TIMEOUT, log_written).await;
     drop(plane);
-    ended.map_err(|failure| ask_for_restart(&config, failure))
+    outcome.map_err(|failure| ask_for_restart(&config, failure))
 }
 
 /// Waits for a reason to stop. On SIGHUP, reopens the log files, and reloads the configuration and
@@ -106,7 +111,7 @@ async fn run_until_stop(
     front: &FrontEnd,
     plane: &Plane,
     log: &MailLog,
-    mut files: CertificateFiles,
+    mut certificate_files: CertificateFiles,
     tasks: &mut Tasks,
 ) -> Result<(), Failure> {
     let mut terminate = signal(SignalKind::terminate())?;
@@ -119,44 +124,48 @@ async fn run_until_stop(
             _ = hangup.recv() => {
                 log.reopen();
                 reload(config, plane, live).await;
-                files = reload_certificates(config, live, front, plane);
+                certificate_files = reload_certificates(config, live, front, plane);
             }
-            () = files.changed() => files = reload_certificates(config, live, front, plane),
+            () = certificate_files.changed() => {
+                certificate_files = reload_certificates(config, live, front, plane);
+            }
             why = plane.removed() => return Err(Stop::Removed(why).into()),
             why = plane.failed() => return Err(Stop::of_plane(config, plane, &why)),
-            Some(ended) = tasks.0.join_next() => {
-                ended.map_err(|e| format!("a task of the node failed: {e}"))??;
+            Some(task_result) = tasks.0.join_next() => {
+                task_result.map_err(|e| format!("a task of the node failed: {e}"))??;
             }
         }
     }
 }
 
-/// Returns the state of the files that were read.
+/// Reloads the certificates and reports the outcome to the control plane. Returns the state of
+/// their files, against which later changes are detected.
 fn reload_certificates(
     config: &NodeConfig,
     live: &Live,
     front: &FrontEnd,
     plane: &Plane,
 ) -> CertificateFiles {
-    let files = CertificateFiles::note(&config.certificates);
-    let read = front.certificates.reload(&config.certificates);
-    match &read {
+    let certificate_files = CertificateFiles::note(&config.certificates);
+    let reloaded = front.certificates.reload(&config.certificates);
+    match &reloaded {
         Ok(()) => tracing::info!("certificates reloaded"),
         Err(error) => tracing::error!(%error, "cannot reload certificates; keeping the old ones"),
     }
-    plane.certificates_read(read.map_err(|error| error.to_string()));
+    plane.certificates_read(reloaded.map_err(|error| error.to_string()));
     if let Some(configuration) = live.running() {
         warn_of_certificates(&configuration, &front.certificates);
     }
-    files
+    certificate_files
 }
 
-/// Stops accepting work, gives running work time to finish, and then stops the groups.
+/// Stops accepting work, gives running work time to finish, and then stops the Raft groups.
 async fn stop(front: &FrontEnd, deliverer: &Deliverer, plane: &Plane) {
+    // From now on, new connections and idle sessions get a 421 reply.
     front.activity.drain(true);
-    let (sessions, attempts) =
+    let (sessions_finished, attempts_finished) =
         tokio::join!(front.activity.finish(STOP_TIMEOUT), deliverer.finish(STOP_TIMEOUT));
-    if !(sessions && attempts) {
+    if !(sessions_finished && attempts_finished) {
         tracing::info!("stopping with open sessions or delivery attempts");
     }
     for Unanswered { message, destination, .. } in deliverer.unanswered(None) {

@@ -74,8 +74,9 @@ use super::{
     load_metrics::NodeLoad,
 };
 
-/// Directory of the state cache, below `data`.
-const LEARNED_DIR: &str = "learned";
+/// Directory below `data` for the state cache, which keeps counters and cached answers across
+/// restarts.
+const CACHE_DIR: &str = "learned";
 
 /// File with cached results of callouts that earlier versions wrote, below `data`.
 const CALLOUTS_FILE: &str = "callouts";
@@ -174,8 +175,8 @@ pub(super) fn telemetry(
     let Some(collector) = &config.otlp else { return Ok(Spans::default()) };
     let node = otlp::Node { number: plane.node(), name: &config.name };
     let metrics = metrics.clone();
-    let read = Box::new(move || http::metrics_text(&metrics));
-    Ok(otlp::start(collector, Arc::clone(dialer) as _, node, Arc::new(SystemClock), read)?)
+    let read_metrics = Box::new(move || http::metrics_text(&metrics));
+    Ok(otlp::start(collector, Arc::clone(dialer) as _, node, Arc::new(SystemClock), read_metrics)?)
 }
 
 impl Node<'_> {
@@ -183,7 +184,7 @@ impl Node<'_> {
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
         let load = Arc::new(self.machine_load());
         let certificates = Certificates::load(&self.config.certificates)?;
-        let (loaded, has_certificates) = watch::channel(false);
+        let (loaded_sender, has_certificates) = watch::channel(false);
         let outgoing =
             self.start_outgoing(certificates.clone(), has_certificates.clone(), tasks)?;
         let (keys, page_keys) = self.follow_keys(tasks);
@@ -215,9 +216,10 @@ impl Node<'_> {
             traffic: Arc::clone(&traffic),
         });
 
+        // The node goes into service now, so its start does not count as an outage of the spool.
         self.plane.spool().reset_outage();
         tasks.spawn(check_daily(self.plane.clone()));
-        self.start_certificate_tasks(&front.certificates, loaded, &outgoing.web, tasks);
+        self.start_certificate_tasks(&front.certificates, loaded_sender, &outgoing.web, tasks);
         self.start_smtp(&front, &has_certificates, tasks)?;
         self.start_reports(&front, &outgoing, tasks);
         self.start_queue_upkeep(&front, &deliverer, tasks);
@@ -237,44 +239,47 @@ impl Node<'_> {
         has_certificates: watch::Receiver<bool>,
         tasks: &mut Tasks,
     ) -> Result<Outgoing, Failure> {
+        // The resolver compares its answers with those of the other nodes.
         self.dns.compare_with(Arc::new(self.plane.clone()));
         let direct: Arc<dyn Dialer> = self.dialer.clone();
         let web = HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)
             .with_proxy(https::proxy(self.config)?)
             .also_trusting(https::roots(self.config)?);
-        let no_redirects = Arc::new(web.clone().for_policies());
+        let policy_fetcher = Arc::new(web.clone().for_policies());
         let ca_file = self.config.sts_ca_file.clone();
         let sts = StsPolicies::new(
             self.dns.clone(),
-            no_redirects.clone(),
+            policy_fetcher.clone(),
             Arc::new(SystemClock),
             ca_file,
         );
         tasks.spawn(sts.clone().refresh());
 
-        let find = Box::new(move |name: &str| certificates.key(name));
+        let find_key = Box::new(move |name: &str| certificates.key(name));
         let connector: Arc<dyn Connector> = if self.dialer.is_confined() {
             // Other nodes must not offer a way out of the sandbox.
             self.dialer.clone()
         } else {
-            Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates))
+            Arc::new(ClusterConnector::new(self.plane.clone(), find_key, has_certificates))
         };
 
         let tokens =
-            Tokens::new(no_redirects, Arc::new(self.plane.grants()), Arc::new(SystemClock));
+            Tokens::new(policy_fetcher, Arc::new(self.plane.grants()), Arc::new(SystemClock));
         let callouts =
             CalloutClient::new(connector.clone(), Arc::new(SystemClock), self.host_name())
                 .with_sts(self.dns.clone(), sts.clone())
                 .with_tokens(tokens.clone())
                 .with_tracer(self.hooks.tracer.clone());
+        // This imports the cache file of an earlier version, if there is one, and removes it.
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
-        let cached = Arc::clone(&callouts);
-        tasks.spawn(async move { cached.close_idle_sessions().await });
+        let task_callouts = Arc::clone(&callouts);
+        tasks.spawn(async move { task_callouts.close_idle_sessions().await });
         Ok(Outgoing { connector, web, tokens, sts, callouts })
     }
 
-    /// Returns the keys that sign mail, and those that sign links and sessions.
+    /// Starts the tasks that keep the cluster's keys up to date on this node. Returns the keys that
+    /// sign mail, and those that sign links and web sessions.
     fn follow_keys(&self, tasks: &mut Tasks) -> (sign::Keys, TokenKeys) {
         let (keys, sender) = sign::Keys::new();
         let page_keys = TokenKeys::default();
@@ -292,15 +297,15 @@ impl Node<'_> {
         flow: FlowRecords,
     ) -> Deliverer {
         let Self { config, hooks, plane, .. } = *self;
-        let own = Addresses::of(config);
-        let host = SendingHost::new(self.host_name(), move || own.outgoing());
+        let own_addresses = Addresses::of(config);
+        let host = SendingHost::new(self.host_name(), move || own_addresses.outgoing());
         let router = ConfiguredRouter::new(self.configuration.clone(), self.dns.clone())
             .with_retry(config.retry.as_ref())
             .with_grace(hooks.grace.clone())
             .with_sending_host(host)
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_batv_senders(hooks.tagged.clone());
-        let parts = DeliveryDeps {
+        let deps = DeliveryDeps {
             flow,
             own_hostname: self.host_name(),
             queues: Arc::new(plane.spool()),
@@ -337,7 +342,7 @@ impl Node<'_> {
             tracer: hooks.tracer.clone(),
             list_processor: Arc::new(hooks.lists.clone()),
         };
-        Deliverer::start(parts, hooks.suspects.clone())
+        Deliverer::start(deps, hooks.suspects.clone())
     }
 
     fn programs(&self) -> Programs {
@@ -402,6 +407,7 @@ impl Node<'_> {
     }
 
     fn dns_checker(&self, front: &FrontEnd, outgoing: &Outgoing) -> Result<DnsChecker, Failure> {
+        // The empty store replaces the site's own CAs, so this client trusts only public ones.
         let public_web = outgoing.web.clone().also_trusting(rustls::RootCertStore::empty());
         Ok(DnsChecker {
             plane: self.plane.clone(),
@@ -432,8 +438,8 @@ impl Node<'_> {
             settings: self.config.https_domains,
             web: web.clone(),
         });
-        let fetched = domains.clone();
-        tasks.spawn(async move { fetched.run().await });
+        let task_domains = domains.clone();
+        tasks.spawn(async move { task_domains.run().await });
 
         let sources = Sources {
             sources: self.config.table_source.clone(),
@@ -448,21 +454,21 @@ impl Node<'_> {
         domains
     }
 
-    /// Starts the tasks that follow and renew the cluster's certificates. `loaded` turns true once
-    /// the node presents them.
+    /// Starts the tasks that follow and renew the cluster's certificates. `loaded_sender`
+    /// turns true once the node presents them.
     fn start_certificate_tasks(
         &self,
         presented: &Certificates,
-        loaded: watch::Sender<bool>,
+        loaded_sender: watch::Sender<bool>,
         web: &HttpsFetcher,
         tasks: &mut Tasks,
     ) {
         let plane = self.plane;
         let configuration = Arc::clone(&self.configuration.borrow());
-        let checked = presented.clone();
+        let task_certificates = presented.clone();
         tasks.spawn(certificates::follow(plane.clone(), presented.clone(), move || {
-            warn_of_certificates(&configuration, &checked);
-            loaded.send_replace(true);
+            warn_of_certificates(&configuration, &task_certificates);
+            loaded_sender.send_replace(true);
         }));
 
         let web = Arc::new(web.with_limits(certificates::FETCH));
@@ -503,17 +509,18 @@ impl Node<'_> {
             tasks.spawn(async move {
                 // The first clients must not get an outdated certificate from a local file. This
                 // fails only if the node stops.
-                let _ = has_certificates.wait_for(|has| *has).await;
+                let _ = has_certificates.wait_for(|is_loaded| *is_loaded).await;
                 listener.run(front).await;
             });
         }
 
         let states = self.plane.watch_state();
-        tasks.spawn(follow_logins(front.clone(), states, self.configuration.clone()));
+        tasks.spawn(end_revoked_sessions(front.clone(), states, self.configuration.clone()));
         Ok(())
     }
 
-    /// Loads the state cache, and then exchanges soft state with the other nodes.
+    /// Loads the state cache, and then exchanges with the other nodes the state that Raft does not
+    /// replicate, such as counters and cached policies.
     fn start_state_sharing(
         &self,
         front: &FrontEnd,
@@ -531,6 +538,7 @@ impl Node<'_> {
             public_addresses: self.config.sources().public_addresses(),
             is_alone: Box::new(move || plane.sharing().len() <= 1),
         };
+        // These parts are broadcast to the other nodes.
         let topics: Vec<Arc<dyn Topic>> = vec![
             traffic.clone(),
             Arc::new(front.activity.password_uses.clone()),
@@ -545,6 +553,7 @@ impl Node<'_> {
         let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
         let broadcast = Arc::new(broadcast);
 
+        // These parts are saved in the state cache, so that they survive a restart.
         let persistent: Vec<Arc<dyn Persistent>> = vec![
             Arc::new(front.activity.flow.clone()),
             traffic.hours.clone(),
@@ -561,7 +570,7 @@ impl Node<'_> {
             Arc::new(hooks.received_reports.clone()),
         ];
         let cache =
-            StateCache::new(self.config.data.join(LEARNED_DIR), Arc::new(SystemClock), persistent);
+            StateCache::new(self.config.data.join(CACHE_DIR), Arc::new(SystemClock), persistent);
 
         let task_cache = cache.clone();
         let task_broadcast = Arc::clone(&broadcast);
@@ -574,8 +583,9 @@ impl Node<'_> {
         (cache, broadcast)
     }
 
+    /// Opens the file that keeps the counters of rate limits, and starts its upkeep.
     fn open_rate_file(&self, front: &FrontEnd, tasks: &mut Tasks) -> RateFile {
-        let path = self.config.data.join(LEARNED_DIR).join("rates");
+        let path = self.config.data.join(CACHE_DIR).join("rates");
         let file = RateFile::open(path, front.eval_context.rates.clone(), Arc::new(SystemClock));
         tasks.spawn(file.clone().upkeep());
         file
@@ -638,7 +648,7 @@ impl Node<'_> {
         tasks.spawn(async move { rechecker.run().await });
     }
 
-    /// Starts the list program, and returns the web pages.
+    /// Starts the mailing list server, and returns the web pages.
     fn start_lists_and_pages(
         &self,
         front: &Arc<FrontEnd>,
@@ -700,7 +710,7 @@ impl Node<'_> {
             .merge(certificates::challenges(self.plane));
         match config.manage.address {
             Some(address) if address == config.http => router = router.merge(pages),
-            Some(address) => self.pages_with_tls(address, pages, certificates.clone(), tasks)?,
+            Some(address) => self.serve_pages(address, pages, certificates.clone(), tasks)?,
             None => {}
         }
         tasks.serve(http::serve(config.http, None, router));
@@ -709,7 +719,7 @@ impl Node<'_> {
     }
 
     /// Serves the pages for managers over HTTPS, at an address of their own.
-    fn pages_with_tls(
+    fn serve_pages(
         &self,
         address: SocketAddr,
         pages: axum::Router,
@@ -717,13 +727,13 @@ impl Node<'_> {
         tasks: &mut Tasks,
     ) -> Result<(), Failure> {
         let name = self.config.manage.host()?;
-        let is_shared = self
+        let cluster_has_certificate = self
             .plane
             .certificates()
             .all()
             .values()
             .any(|it| it.active.as_ref().is_some_and(|active| active.names.contains(&name)));
-        if !is_shared && certificates.web(&name).is_none() {
+        if !cluster_has_certificate && certificates.web(&name).is_none() {
             tracing::warn!(
                 "nobody can open the pages for managers: `certificates` has no {name}.pem with its {name}.key"
             );
@@ -747,21 +757,22 @@ impl Node<'_> {
     }
 }
 
+/// Reads this node's mail counters, and the length of the queues that it leads.
 fn sample_traffic(spool: &Spool, log: &MailLog) -> pb::TrafficSample {
-    let led = spool.partitions().into_iter().filter(|it| it.group().leads());
+    let led_partitions = spool.partitions().into_iter().filter(|it| it.group().leads());
     let pb::Totals { delivered, deferred, .. } = ppsw_deliver::totals();
     pb::TrafficSample {
         accepted: ppsw_spool::queue::accepted_total(),
         delivered,
         deferred,
         rejected: log.rejections(),
-        queued: led.map(|partition| partition.len() as u64).sum(),
+        queued: led_partitions.map(|partition| partition.len() as u64).sum(),
         ..pb::TrafficSample::default()
     }
 }
 
 /// Ends the sessions of users that are locked, or get another password.
-async fn follow_logins(
+async fn end_revoked_sessions(
     front: Arc<FrontEnd>,
     mut states: watch::Receiver<Arc<State>>,
     mut configuration: watch::Receiver<Arc<Configuration>>,
@@ -769,13 +780,13 @@ async fn follow_logins(
     loop {
         front.end_revoked();
         let changed = tokio::select! {
-                    changed = states.changed() => changed,
-                    changed = configuration.changed() => changed,
-                    // Application passwords expire without any change.
-        () = tokio::time::sleep(LOGIN_CHECK_PERIOD) => Ok(()),
-                };
+            changed = states.changed() => changed,
+            changed = configuration.changed() => changed,
+            // Application passwords expire without any change.
+            () = tokio::time::sleep(LOGIN_CHECK_PERIOD) => Ok(()),
+        };
         if changed.is_err() {
-            // The node stops.
+            // A sender is gone, so the node is stopping and will drop this task.
             std::future::pending::<()>().await;
         }
     }

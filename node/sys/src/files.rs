@@ -129,8 +129,8 @@ pub fn append(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Returns when a file was last written.
 pub(crate) fn modified(path: &Path) -> Option<UnixMs> {
-    let age = fs::metadata(path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
-    u64::try_from(age.as_millis()).ok().map(UnixMs)
+    let since_epoch = fs::metadata(path).ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(since_epoch.as_millis()).ok().map(UnixMs)
 }
 
 pub fn exists(path: &Path) -> bool {
@@ -148,9 +148,9 @@ pub fn remove_dir(path: &Path) -> io::Result<()> {
 /// Replaces a file atomically: readers find either the old or the new content. Does not sync, so
 /// use it only for data that may be lost.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
-    write(&new, content)?;
-    fs::rename(&new, path)
+    let temporary = path.with_extension("new");
+    write(&temporary, content)?;
+    fs::rename(&temporary, path)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Limits that several files share, with their reasons and relations. A limit of one file stands at
-//! its top.
+//! Limits that several modules share, with their reasons and relations. A limit that only one
+//! module uses is defined in that module.
 
 use std::time::Duration;
 
@@ -47,7 +47,8 @@ pub const TRANSACTIONS_PER_HOST_MAX: usize = 20;
 /// during a crash.
 pub const MESSAGES_TAKEN_MAX: usize = 2_000;
 
-/// How often a waiting attempt checks whether the partition may still deliver.
+/// How often a waiting delivery attempt checks that this node may still deliver for its partition
+/// of the queue.
 pub const FENCE_POLL: Duration = Duration::from_millis(200);
 
 /// How long an operator's command waits for a running attempt, and then for a majority. Both

@@ -113,16 +113,16 @@ pub fn is_of_machine(address: IpAddr) -> bool {
     // Then look at the source address that the kernel chooses for `address`: it is the same address
     // only on the machine that has it.
     drop(socket);
-    let any: IpAddr = match address {
+    let unspecified: IpAddr = match address {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let own = UdpSocket::bind((any, 0)).and_then(|socket| {
+    let source = UdpSocket::bind((unspecified, 0)).and_then(|socket| {
         // Use any port, because nothing is sent.
         socket.connect((address, 9))?;
         socket.local_addr()
     });
-    own.is_ok_and(|own| own.ip() == address)
+    source.is_ok_and(|source| source.ip() == address)
 }
 
 /// Returns the address from which this machine would connect to `to`, or `None` if it has no route.

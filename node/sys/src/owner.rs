@@ -31,10 +31,10 @@ pub async fn for_owner<T>(data: &Path, command: impl Future<Output = T>) -> T {
     let Some(owner) = Owner::of(data) else { return command.await };
     // The directory changes its owner first, so that after an interruption the next command still
     // finds out whose it is.
-    let prepared = owner.take(data);
+    let chown_before = owner.take(data);
     let result = command.await;
-    let taken = owner.take(data);
-    if let Err(error) = prepared.and(taken) {
+    let chown_after = owner.take(data);
+    if let Err(error) = chown_before.and(chown_after) {
         let data = data.display();
         eprintln!("warning: cannot give {data} to the node's user: {error}; use `chown -R`");
     }
@@ -62,21 +62,22 @@ impl Owner {
             return Some(Self { user: metadata.uid(), group: metadata.gid() });
         }
 
+        // Root keeps a directory that it already uses. One that cannot be read counts as empty.
         let mut entries = data.read_dir().into_iter().flatten().flatten();
         if entries.any(|entry| entry.file_name() != LOST_AND_FOUND) {
             return None;
         }
         let passwd = files::read_end(Path::new("/etc/passwd"), PASSWD_BYTES_MAX).ok()?;
-        String::from_utf8_lossy(&passwd).lines().find_map(Self::of_service)
+        String::from_utf8_lossy(&passwd).lines().find_map(Self::parse_service_user)
     }
 
-    fn of_service(passwd_line: &str) -> Option<Self> {
+    fn parse_service_user(passwd_line: &str) -> Option<Self> {
         let fields: Vec<&str> = passwd_line.split(':').collect();
         let [SERVICE_USER, _, user, group, ..] = fields[..] else { return None };
         Some(Self { user: user.parse().ok()?, group: group.parse().ok()? })
     }
 
-    /// Takes over the files of root in `data`, which is created if necessary.
+    /// Gives root's files in `data` to this owner. The directory is created if necessary.
     ///
     /// # Errors
     /// If a file cannot be opened, or its owner cannot be changed.
@@ -85,12 +86,13 @@ impl Owner {
             fs::create_dir_all(data)?;
             fs::set_permissions(data, fs::Permissions::from_mode(0o700))?;
         }
-        self.take_tree(&open(data, OFlags::DIRECTORY, Mode::empty())?, 0)
+        self.chown_tree(&open(data, OFlags::DIRECTORY, Mode::empty())?, 0)
     }
 
-    /// The user can write here, and must not gain other files of root through a link. So this
-    /// works on descriptors, and skips symbolic and hard links.
-    fn take_tree(self, file: &OwnedFd, depth: usize) -> io::Result<()> {
+    /// Gives root's files at and below `file` to this owner. The owner can write here, and must not
+    /// gain other files of root through a link. So this works on descriptors, and skips symbolic
+    /// and hard links.
+    fn chown_tree(self, file: &OwnedFd, depth: usize) -> io::Result<()> {
         if depth > DEPTH_MAX {
             return Err(io::Error::other("its directories are nested too deeply"));
         }
@@ -113,8 +115,8 @@ impl Owner {
             let mode = statat(file, name, AtFlags::SYMLINK_NOFOLLOW)?.st_mode;
             if matches!(FileType::from_raw_mode(mode), FileType::Directory | FileType::RegularFile)
             {
-                let inner = openat(file, name, OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty())?;
-                self.take_tree(&inner, depth + 1)?;
+                let child = openat(file, name, OFlags::NOFOLLOW | OFlags::NONBLOCK, Mode::empty())?;
+                self.chown_tree(&child, depth + 1)?;
             }
         }
         Ok(())
@@ -129,9 +131,9 @@ mod tests {
 
     #[test]
     fn service_user_is_found_by_its_whole_name() {
-        let owner = Owner::of_service("ppswd:x:998:997::/var/lib/ppswd:/usr/sbin/nologin");
+        let owner = Owner::parse_service_user("ppswd:x:998:997::/var/lib/ppswd:/usr/sbin/nologin");
         assert_eq!(owner, Some(Owner { user: 998, group: 997 }));
-        assert_eq!(Owner::of_service("ppswd2:x:998:997::/:/bin/sh"), None);
+        assert_eq!(Owner::parse_service_user("ppswd2:x:998:997::/:/bin/sh"), None);
     }
 
     #[test]

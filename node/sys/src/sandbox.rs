@@ -27,7 +27,7 @@ pub enum Access {
     Write,
 }
 
-/// The properties of the node's unit.
+/// The values of the properties of the node's systemd unit, by name.
 #[derive(Debug)]
 pub struct Sandbox(HashMap<String, String>);
 
@@ -37,8 +37,9 @@ impl Sandbox {
         let mut show = Command::new("systemctl");
         show.args(["show", "--property", PROPERTIES, UNIT]).stdin(Stdio::null());
         let unit = Self::parse(&String::from_utf8_lossy(&show.output().ok()?.stdout));
-        let settings = resolved(&std::path::absolute(settings).ok()?);
-        let is_ours = unit.words("ExecStart").any(|word| resolved(Path::new(word)) == settings);
+        let settings = resolve_links(&std::path::absolute(settings).ok()?);
+        let is_ours =
+            unit.words("ExecStart").any(|word| resolve_links(Path::new(word)) == settings);
         if is_ours { Some(unit) } else { None }
     }
 
@@ -60,7 +61,8 @@ impl Sandbox {
         Some(self.get("User")).filter(|user| !["", "root", "0"].contains(user))
     }
 
-    /// Whether the runner starts the node's programs.
+    /// Whether the unit names a runner: a service that starts the node's programs outside the
+    /// sandbox.
     pub fn has_runner(&self) -> bool {
         let mut variables = self.words("Environment").filter_map(|it| it.split_once('='));
         variables.any(|(name, socket)| name == RUNNER_VARIABLE && !socket.is_empty())
@@ -91,18 +93,18 @@ impl Sandbox {
 
     /// If the unit forbids this access, returns the lines of a drop-in that allows it.
     fn remedy(&self, path: &Path, access: Access) -> Option<String> {
-        let path = resolved(path);
-        let shown = quote(&path);
+        let path = resolve_links(path);
+        let quoted_path = quote(&path);
         let bind = match access {
-            Access::Read => format!("BindReadOnlyPaths={shown}"),
-            Access::Write => format!("BindPaths={shown}"),
+            Access::Read => format!("BindReadOnlyPaths={quoted_path}"),
+            Access::Write => format!("BindPaths={quoted_path}"),
         };
 
         // A path is private if the unit sees a directory of its own there instead of the host's.
         // Only a bind mount makes the host's path visible again.
         let is_in_home = is_below(&path, HOME_DIRS);
-        let is_bound = self.lists("BindPaths", &path)
-            || (access == Access::Read && self.lists("BindReadOnlyPaths", &path));
+        let is_bound = self.property_covers("BindPaths", &path)
+            || (access == Access::Read && self.property_covers("BindReadOnlyPaths", &path));
         let is_private = (is_in_home && self.get("ProtectHome") == "tmpfs")
             || (is_below(&path, &["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes");
 
@@ -114,7 +116,7 @@ impl Sandbox {
         } else if is_private {
             Some(bind)
         } else if access == Access::Write && self.is_read_only(&path) {
-            Some(format!("ReadWritePaths={shown}"))
+            Some(format!("ReadWritePaths={quoted_path}"))
         } else {
             None
         }
@@ -129,11 +131,11 @@ impl Sandbox {
             _ => false,
         };
         let is_home = is_below(path, HOME_DIRS) && self.get("ProtectHome") == "read-only";
-        (is_system || is_home) && !self.lists("ReadWritePaths", path)
+        (is_system || is_home) && !self.property_covers("ReadWritePaths", path)
     }
 
     /// Whether a property lists `path`, or a directory above it.
-    fn lists(&self, property: &str, path: &Path) -> bool {
+    fn property_covers(&self, property: &str, path: &Path) -> bool {
         // An entry may begin with the modifiers `-` and `+`. A bind mount is `SOURCE:DESTINATION`.
         let entries = self.words(property).map(|entry| entry.trim_start_matches(['-', '+']));
         entries.filter_map(|entry| entry.split(':').next()).any(|dir| path.starts_with(dir))
@@ -151,7 +153,7 @@ fn quote(path: &Path) -> String {
 }
 
 /// Follows the links in the part of `path` that exists.
-fn resolved(path: &Path) -> PathBuf {
+fn resolve_links(path: &Path) -> PathBuf {
     for ancestor in path.ancestors() {
         if let Ok(mut real) = ancestor.canonicalize()
             && let Ok(rest) = path.strip_prefix(ancestor)

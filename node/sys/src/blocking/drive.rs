@@ -12,12 +12,12 @@ use tokio::sync::{Notify, Semaphore};
 use super::run_with_permit;
 
 /// How many futures may be polled at once.
-const STEPS_MAX: usize = 8;
+const CONCURRENT_POLLS_MAX: usize = 8;
 
 /// The permits for polling. They are separate from those of [`super::run`], because a driven future
 /// that is granted one of those can use it only when it is polled again. With one semaphore, such
 /// futures could wait for each other forever.
-static STEPS: Semaphore = Semaphore::const_new(STEPS_MAX);
+static POLL_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_POLLS_MAX);
 
 tokio::task_local! {
     /// Set within [`drive`].
@@ -33,14 +33,14 @@ pub async fn drive<T: Send + 'static>(work: impl Future<Output = T> + Send + 'st
         return work.await;
     }
 
-    let woken = Arc::new(Woken(Notify::new()));
+    let wake_signal = Arc::new(WakeSignal(Notify::new()));
     loop {
-        let waker = Waker::from(Arc::clone(&woken));
-        match run_with_permit(&STEPS, move || poll_once(work, &waker)).await {
+        let waker = Waker::from(Arc::clone(&wake_signal));
+        match run_with_permit(&POLL_PERMITS, move || poll_once(work, &waker)).await {
             ControlFlow::Break(result) => return result,
             ControlFlow::Continue(unfinished) => work = unfinished,
         }
-        woken.0.notified().await;
+        wake_signal.0.notified().await;
     }
 }
 
@@ -56,9 +56,9 @@ fn poll_once<F: Future>(
 }
 
 /// Tells [`drive`] that its future can go on.
-struct Woken(Notify);
+struct WakeSignal(Notify);
 
-impl Wake for Woken {
+impl Wake for WakeSignal {
     fn wake(self: Arc<Self>) {
         self.0.notify_one();
     }
@@ -75,7 +75,7 @@ mod tests {
 
     #[tokio::test]
     async fn driven_futures_compute_elsewhere_and_wait_without_a_turn() {
-        let (here, count) = (thread::current().id(), 4 * STEPS_MAX);
+        let (here, count) = (thread::current().id(), 4 * CONCURRENT_POLLS_MAX);
         let all_wait = Arc::new(Barrier::new(count));
         let one = |_| {
             let all_wait = Arc::clone(&all_wait);

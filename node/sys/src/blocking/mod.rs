@@ -10,13 +10,13 @@ pub use self::drive::drive;
 use crate::contain::Scope;
 
 /// Even on a small machine, a few slow computations must not make all others wait.
-const AT_ONCE_MIN: usize = 8;
+const PERMITS_MIN: usize = 8;
 
 /// Limits the computations that run at once. More would only need more memory, and take the CPU
 /// from the async threads.
-static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(AT_ONCE_MIN)));
+static PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(PERMITS_MIN)));
 
-/// The same for brief computations. None of them is slow, so one for each core is enough.
+/// Limits the brief computations that run at once. None is slow, so one for each core is enough.
 static BRIEF_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores()));
 
 fn cores() -> usize {
@@ -50,11 +50,11 @@ async fn run_with_permit<T: Send + 'static>(
 /// Like [`run`], for callers that have their own limit of computations.
 pub async fn run_at_once<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let scope = Scope::current();
-    let done = spawn_blocking(move || match scope {
+    let task = spawn_blocking(move || match scope {
         Some(scope) => scope.compute(work),
         None => work(),
     });
-    match done.await.map_err(tokio::task::JoinError::try_into_panic) {
+    match task.await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => resume_unwind(panic),
         // The runtime is shutting down, and drops the calling task too.

@@ -1,11 +1,13 @@
-//! The evidence about messages and crashes. Nodes merge their knowledge in any order, and any
-//! number of times. Does no I/O.
+//! Records which messages were in flight during which crash, to find one that crashes nodes.
+//! Nodes merge these records in any order, and any number of times. This module does no I/O.
+//!
+//! A message with such a record is a *suspect*, until the record expires or is *settled* (cleared).
 //!
 //! A message had one of these roles in a crash, in the order of their gravity:
 //! * `InFlight`: it was in flight, or may have been.
 //! * `Executing`: it was a suspect and its code was executing, but so was that of another suspect.
-//! * `Program`: its program was running, and nothing else. Programs run for long enough that any
-//!   other end may hit one, so this becomes `Alone` only if another node has survived the crash.
+//! * `Program`: its program was running, and nothing else. Programs run for long enough that an
+//!   unrelated failure may hit one, so this becomes `Alone` only if another node has survived.
 //! * `Alone`: it was the only suspect that was executing.
 //!
 //! A message is *accused* if its role was graver than `InFlight`. It is *convicted*, and then held,
@@ -22,12 +24,16 @@ use ppsw_proto::control::{self as pb, suspicion::Role};
 /// How long a crash counts against a message that was executing.
 const ACCUSED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// How long other messages are suspects. They are due, so their turn comes soon.
-const OTHERS_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// How long a crash counts against a message that was merely in flight. Such messages are due, so
+/// they are tried again soon.
+const IN_FLIGHT_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// Messages to remember: all that are in flight during ten crashes. Messages that were executing
 /// are remembered beyond that.
 const MESSAGES_MAX: usize = 20_000;
+
+/// The random number that identifies a crash.
+type CrashId = u64;
 
 /// The evidence about one message in one crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,25 +49,25 @@ struct Suspicion {
 
 impl Suspicion {
     fn expires_at(&self) -> UnixMs {
-        self.at.plus(if is_accused(self.role) { ACCUSED_LIFETIME } else { OTHERS_LIFETIME })
+        self.at.plus(if is_accused(self.role) { ACCUSED_LIFETIME } else { IN_FLIGHT_LIFETIME })
     }
 }
 
-/// Suspicions by message and crash. A crash is known by a random number.
+/// Suspicions by message and crash.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
     /// When this process started.
     started: UnixMs,
-    messages: BTreeMap<MessageId, BTreeMap<u64, Suspicion>>,
+    messages: BTreeMap<MessageId, BTreeMap<CrashId, Suspicion>>,
     /// The messages that are [accused](is_accused).
     accused: BTreeSet<MessageId>,
     /// Messages about which other nodes have to be told.
     unsent: BTreeSet<MessageId>,
     /// Whether something has changed since `take_unsaved`.
-    unsaved: bool,
+    has_unsaved_changes: bool,
 }
 
-/// Whether a crash may count towards a hold.
+/// Whether a crash in which a message had this role may count towards holding the message.
 pub(super) fn is_accused(role: Role) -> bool {
     role >= Role::Executing
 }
@@ -71,19 +77,21 @@ impl Evidence {
         Self { started, ..Self::default() }
     }
 
-    /// Adds what this node was doing when it crashed.
-    pub(super) fn suspect(&mut self, id: MessageId, crash: u64, role: Role, at: UnixMs) {
-        self.add(id, crash, Suspicion { role, settled: false, at, is_inherited: false });
+    /// Records the role that a message had in a crash of this node.
+    pub(super) fn suspect(&mut self, id: MessageId, crash: CrashId, role: Role, at: UnixMs) {
+        self.add_local(id, crash, Suspicion { role, settled: false, at, is_inherited: false });
     }
 
     /// Adds a message that was due when this node took it over.
-    pub(super) fn inherit(&mut self, id: MessageId, crash: u64, at: UnixMs) {
+    pub(super) fn inherit(&mut self, id: MessageId, crash: CrashId, at: UnixMs) {
         let role = Role::InFlight;
-        self.add(id, crash, Suspicion { role, settled: false, at, is_inherited: true });
+        self.add_local(id, crash, Suspicion { role, settled: false, at, is_inherited: true });
     }
 
-    fn add(&mut self, id: MessageId, crash: u64, own: Suspicion) {
-        if self.merge(id, crash, own) {
+    /// Adds a suspicion that arose on this node. If it is new, the other nodes will be told.
+    fn add_local(&mut self, id: MessageId, crash: CrashId, suspicion: Suspicion) {
+        let is_new = self.merge(id, crash, suspicion);
+        if is_new {
             self.unsent.insert(id);
         }
     }
@@ -102,7 +110,8 @@ impl Evidence {
             let suspicion =
                 Suspicion { role, settled: report.settled, at, is_inherited: report.is_inherited };
 
-            if self.merge(id, report.crash, suspicion) && !report.settled {
+            let is_new = self.merge(id, report.crash, suspicion);
+            if is_new && !report.settled {
                 has_new = true;
                 if self.unsettled(id).count() > 1 {
                     // The other node may have been down when the earlier crash was reported.
@@ -110,8 +119,8 @@ impl Evidence {
                 }
             }
 
-            let known = self.messages.get(&id).and_then(|crashes| crashes.get(&report.crash));
-            if !report.settled && known.is_some_and(|known| known.settled) {
+            let stored = self.messages.get(&id).and_then(|crashes| crashes.get(&report.crash));
+            if !report.settled && stored.is_some_and(|stored| stored.settled) {
                 // The other node has not heard that the suspicion is settled.
                 self.unsent.insert(id);
             }
@@ -119,8 +128,9 @@ impl Evidence {
         has_new
     }
 
-    /// Lets crashes count without a survivor, because this node is the whole cluster.
-    pub(super) fn do_without_witness(&mut self) {
+    /// Raises every role `Program` of an accused message to `Alone`. This is for a cluster of one
+    /// node, where no other node can survive a crash.
+    pub(super) fn blame_programs_without_survivor(&mut self) {
         for id in &self.accused {
             let Some(crashes) = self.messages.get_mut(id) else { continue };
             for suspicion in crashes.values_mut() {
@@ -133,7 +143,7 @@ impl Evidence {
 
     /// Merges a suspicion, and returns whether it is new. A role only gets graver, and a settled
     /// suspicion stays settled, so the order of the reports does not matter.
-    fn merge(&mut self, id: MessageId, crash: u64, new: Suspicion) -> bool {
+    fn merge(&mut self, id: MessageId, crash: CrashId, new: Suspicion) -> bool {
         let is_full = self.messages.len() >= MESSAGES_MAX && !self.messages.contains_key(&id);
         if is_full && !is_accused(new.role) {
             return false;
@@ -141,15 +151,16 @@ impl Evidence {
 
         let crashes = self.messages.entry(id).or_default();
         let before = crashes.get(&crash).copied();
-        let known = crashes.entry(crash).or_insert(new);
-        known.role = known.role.max(new.role);
-        known.settled |= new.settled;
-        self.unsaved |= before != Some(*known);
+        let stored = crashes.entry(crash).or_insert(new);
+        stored.role = stored.role.max(new.role);
+        stored.settled |= new.settled;
+        self.has_unsaved_changes |= before != Some(*stored);
         self.update_accused(id);
         before.is_none()
     }
 
-    /// Gives a message a fresh start.
+    /// Clears all suspicions against a message. They stay stored, so that an outdated report cannot
+    /// revive them.
     pub(super) fn settle(&mut self, id: MessageId) {
         let Some(crashes) = self.messages.get_mut(&id) else { return };
         for suspicion in crashes.values_mut() {
@@ -157,7 +168,7 @@ impl Evidence {
         }
         self.accused.remove(&id);
         self.unsent.insert(id);
-        self.unsaved = true;
+        self.has_unsaved_changes = true;
     }
 
     pub(super) fn expire(&mut self, now: UnixMs) {
@@ -179,7 +190,7 @@ impl Evidence {
     }
 
     /// The suspicions that count, each with its crash.
-    fn unsettled(&self, id: MessageId) -> impl Iterator<Item = (&u64, &Suspicion)> {
+    fn unsettled(&self, id: MessageId) -> impl Iterator<Item = (&CrashId, &Suspicion)> {
         self.messages.get(&id).into_iter().flatten().filter(|(_, suspicion)| !suspicion.settled)
     }
 
@@ -194,7 +205,7 @@ impl Evidence {
 
     /// Whether a message has been through two crashes since its last attempt. The node that crashed
     /// and the one that took over report the same crash, so their reports are counted separately.
-    pub(super) fn is_repeated(&self, id: MessageId) -> bool {
+    pub(super) fn was_in_two_crashes(&self, id: MessageId) -> bool {
         let inherited = self.unsettled(id).filter(|(_, suspicion)| suspicion.is_inherited).count();
         let reported = self.unsettled(id).count() - inherited;
         inherited.max(reported) >= 2
@@ -204,11 +215,11 @@ impl Evidence {
     pub(super) fn is_convicted(&self, id: MessageId) -> bool {
         let counted =
             self.unsettled(id).filter(|(_, it)| matches!(it.role, Role::Executing | Role::Alone));
-        let crashes: Vec<u64> = counted.map(|(crash, _)| *crash).collect();
+        let crashes: Vec<CrashId> = counted.map(|(crash, _)| *crash).collect();
 
         for (position, first) in crashes.iter().enumerate() {
             for second in &crashes[position + 1..] {
-                if self.executing_in([*first, *second]) == 1 {
+                if self.count_executing_in_both([*first, *second]) == 1 {
                     return true;
                 }
             }
@@ -217,13 +228,13 @@ impl Evidence {
     }
 
     /// Counts the messages that were executing during both crashes, even those cleared since.
-    fn executing_in(&self, crashes: [u64; 2]) -> usize {
-        let in_all = self.messages.values().filter(|known| {
-            crashes
-                .iter()
-                .all(|crash| known.get(crash).is_some_and(|suspicion| is_accused(suspicion.role)))
+    fn count_executing_in_both(&self, crashes: [CrashId; 2]) -> usize {
+        let in_both = self.messages.values().filter(|by_crash| {
+            crashes.iter().all(|crash| {
+                by_crash.get(crash).is_some_and(|suspicion| is_accused(suspicion.role))
+            })
         });
-        in_all.count()
+        in_both.count()
     }
 
     /// The messages that must be held.
@@ -240,7 +251,7 @@ impl Evidence {
 
     /// Everything that is known, if something has changed since the last call.
     pub(super) fn take_unsaved(&mut self) -> Option<Vec<pb::Suspicion>> {
-        if !std::mem::take(&mut self.unsaved) {
+        if !std::mem::take(&mut self.has_unsaved_changes) {
             return None;
         }
         Some(self.reports(self.messages.keys()))
@@ -306,9 +317,9 @@ mod tests {
         successor.inherit(ID, 1, UnixMs(0));
         crashed.suspect(ID, 2, Role::InFlight, UnixMs(0));
         crashed.learn(&successor.take_update());
-        assert!(!crashed.is_repeated(ID));
+        assert!(!crashed.was_in_two_crashes(ID));
         crashed.inherit(ID, 3, UnixMs(0));
-        assert!(crashed.is_repeated(ID));
+        assert!(crashed.was_in_two_crashes(ID));
     }
 
     #[test]
@@ -319,7 +330,7 @@ mod tests {
         returned.inherit(ID, 2, UnixMs(0));
         witness.learn(&returned.take_update());
         returned.learn(&witness.take_update());
-        assert!(returned.is_repeated(ID));
+        assert!(returned.was_in_two_crashes(ID));
     }
 
     #[test]
@@ -331,7 +342,7 @@ mod tests {
         also_crashed.learn(&crashed.take_update());
         crashed.learn(&also_crashed.take_update());
         assert_eq!(crashed.convicted(), []);
-        also_crashed.do_without_witness();
+        also_crashed.blame_programs_without_survivor();
         assert_eq!(also_crashed.convicted(), [ID]);
         survivor.learn(&crashed.take_update());
         crashed.learn(&survivor.take_update());

@@ -20,8 +20,9 @@ pub(crate) fn active() -> bool {
     cfg!(debug_assertions) && *WANTED
 }
 
-pub(super) fn cpu_limit(real: Duration) -> Duration {
-    if active() { CPU_LIMIT } else { real }
+/// Returns the watchdog's limit of CPU time, which is shorter while deliberate bugs are enabled.
+pub(super) fn cpu_limit(normal_limit: Duration) -> Duration {
+    if active() { CPU_LIMIT } else { normal_limit }
 }
 
 /// Returns the bug that `input` triggers in a kind of task.
@@ -52,6 +53,7 @@ fn panic() {
     panic!("a bug on purpose");
 }
 
+/// Overflows the stack. `black_box` keeps the compiler from removing the recursion.
 fn overflow(depth: u64) -> u64 {
     let frame = black_box([depth; 64]);
     if black_box(true) { overflow(depth + 1) + frame[0] } else { 0 }

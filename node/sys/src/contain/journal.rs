@@ -30,16 +30,16 @@ use prost::Message as _;
 use crate::files;
 
 /// The file with the boot id and a random number for this process. A clean exit removes it.
-const PROCESS: &str = "process";
+const PROCESS_FILE: &str = "process";
 
 /// The file with a line for each message in flight.
-const IN_FLIGHT: &str = "in-flight";
+const IN_FLIGHT_FILE: &str = "in-flight";
 
 /// The file with a line for each suspect in flight, which is updated whenever its state changes.
-const TRIALS: &str = "trials";
+const TRIALS_FILE: &str = "trials";
 
 /// The file with what is known about earlier crashes.
-const EVIDENCE: &str = "evidence";
+const EVIDENCE_FILE: &str = "evidence";
 
 /// The limit for reading a file, far above its real size.
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -79,24 +79,28 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Reads what the last process has left: the evidence, and its crash.
-    pub(super) fn read(dir: &Path, boot: &str) -> (Vec<pb::Suspicion>, Option<Crash>) {
-        let saved = pb::CrashNews::decode(&*read_file(dir, EVIDENCE)).unwrap_or_default();
-        (saved.suspicions, read_crash(dir, boot))
+    pub(super) fn read(dir: &Path, boot_id: &str) -> (Vec<pb::Suspicion>, Option<Crash>) {
+        let saved = pb::CrashNews::decode(&*read_file(dir, EVIDENCE_FILE)).unwrap_or_default();
+        (saved.suspicions, read_crash(dir, boot_id))
     }
 
     /// Begins the journal of this process. `evidence` replaces what the last one has left.
-    pub(super) fn begin(dir: &Path, boot: &str, evidence: Vec<pb::Suspicion>) -> io::Result<Self> {
+    pub(super) fn begin(
+        dir: &Path,
+        boot_id: &str,
+        evidence: Vec<pb::Suspicion>,
+    ) -> io::Result<Self> {
         save(dir, evidence)?;
-        let in_flight = Mutex::new(files::create(&dir.join(IN_FLIGHT))?);
-        let trials = files::create(&dir.join(TRIALS))?;
-        let process = format!("{} {boot}", rand::random::<u64>());
-        files::replace(&dir.join(PROCESS), process.as_bytes())?;
+        let in_flight = Mutex::new(files::create(&dir.join(IN_FLIGHT_FILE))?);
+        let trials = files::create(&dir.join(TRIALS_FILE))?;
+        let process = format!("{} {boot_id}", rand::random::<u64>());
+        files::replace(&dir.join(PROCESS_FILE), process.as_bytes())?;
         Ok(Self { dir: dir.to_owned(), in_flight, trials, failed: AtomicBool::new(false) })
     }
 
     /// Records a clean end.
     pub(super) fn end(&self) {
-        self.note_failure(files::remove(&self.dir.join(PROCESS)));
+        self.note_failure(files::remove(&self.dir.join(PROCESS_FILE)));
     }
 
     pub(super) fn save(&self, evidence: Vec<pb::Suspicion>) {
@@ -120,44 +124,45 @@ impl Journal {
         if let Err(error) = result
             && !self.failed.swap(true, Ordering::Relaxed)
         {
-            warn_of(&self.dir, &error);
+            warn_of_failure(&self.dir, &error);
         }
     }
 }
 
 /// Logs a failure of the journal. It is not fatal, because mail must flow even if the disk is full.
-pub(super) fn warn_of(dir: &Path, error: &io::Error) {
+pub(super) fn warn_of_failure(dir: &Path, error: &io::Error) {
     tracing::warn!(dir = %dir.display(), %error, "cannot record the messages in flight, so a crash cannot be traced to one");
 }
 
 fn save(dir: &Path, suspicions: Vec<pb::Suspicion>) -> io::Result<()> {
-    files::replace(&dir.join(EVIDENCE), &pb::CrashNews { node: 0, suspicions }.encode_to_vec())
+    files::replace(&dir.join(EVIDENCE_FILE), &pb::CrashNews { node: 0, suspicions }.encode_to_vec())
 }
 
-/// Errors are ignored, because a missing file only means that fewer messages are suspected.
+/// Reads a file of the journal. An error yields no bytes, which only means that fewer messages are
+/// suspected.
 fn read_file(dir: &Path, name: &str) -> Vec<u8> {
     files::read(&dir.join(name), FILE_BYTES_MAX).unwrap_or_default()
 }
 
 /// Describes the crash of the last process, unless that exited cleanly.
-fn read_crash(dir: &Path, boot: &str) -> Option<Crash> {
-    let process = String::from_utf8(read_file(dir, PROCESS)).unwrap_or_default();
-    let (number, previous_boot) = process.split_once(' ')?;
-    let rebooted = previous_boot != boot;
+fn read_crash(dir: &Path, boot_id: &str) -> Option<Crash> {
+    let process = String::from_utf8(read_file(dir, PROCESS_FILE)).unwrap_or_default();
+    let (number, previous_boot_id) = process.split_once(' ')?;
+    let rebooted = previous_boot_id != boot_id;
 
-    let mut messages = blame(&parse(&read_file(dir, TRIALS)), rebooted);
-    for (id, _) in parse(&read_file(dir, IN_FLIGHT)) {
+    let mut messages = assign_roles(&parse_lines(&read_file(dir, TRIALS_FILE)), rebooted);
+    for (id, _) in parse_lines(&read_file(dir, IN_FLIGHT_FILE)) {
         messages.push((id, Role::InFlight));
     }
     // Keep only the gravest role of each message.
     messages.sort_by_key(|(id, role)| (*id, std::cmp::Reverse(*role)));
     messages.dedup_by_key(|(id, _)| *id);
 
-    let last_trial = files::modified(&dir.join(TRIALS)).unwrap_or_default();
+    let last_trial = files::modified(&dir.join(TRIALS_FILE)).unwrap_or_default();
     Some(Crash { number: number.parse().ok()?, rebooted, last_trial, messages })
 }
 
-fn parse(file: &[u8]) -> Vec<(MessageId, char)> {
+fn parse_lines(file: &[u8]) -> Vec<(MessageId, char)> {
     file.chunks_exact(LINE_BYTES).filter_map(parse_line).collect()
 }
 
@@ -170,7 +175,7 @@ fn parse_line(line: &[u8]) -> Option<(MessageId, char)> {
 
 /// Assigns each suspect its role in a crash, from its state at that moment. A suspect that was
 /// waiting for a server cannot have ended the process.
-fn blame(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)> {
+fn assign_roles(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)> {
     let executing = trials.iter().filter(|(_, state)| *state != WAITING).count();
     let mut roles = Vec::with_capacity(trials.len());
     for &(id, state) in trials {
@@ -191,27 +196,32 @@ fn blame(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)>
 pub(super) struct InFlight {
     lines: Vec<u8>,
     /// The message of each line that is in use.
-    work: Vec<Option<(MessageId, Arc<Activity>)>>,
+    messages_by_line: Vec<Option<(MessageId, Arc<Activity>)>>,
     /// The first free line is used next, so that the changes stay at the beginning of the file.
-    free: BTreeSet<usize>,
+    free_lines: BTreeSet<usize>,
     /// The number of lines up to the last one that differs from the file.
     unwritten_lines: usize,
 }
 
 impl InFlight {
-    /// Adds a message. A suspect reports to `trials`.
-    pub(super) fn add(&mut self, id: MessageId, trials: Option<&Arc<Journal>>) -> Arc<Activity> {
+    /// Adds a message. For a suspect, pass the journal in which its trial records each change of
+    /// state.
+    pub(super) fn add(
+        &mut self,
+        id: MessageId,
+        trial_journal: Option<&Arc<Journal>>,
+    ) -> Arc<Activity> {
         use io::Write as _;
-        let line = self.free.pop_first().unwrap_or_else(|| {
-            self.work.push(None);
+        let line = self.free_lines.pop_first().unwrap_or_else(|| {
+            self.messages_by_line.push(None);
             self.lines.resize(self.lines.len() + LINE_BYTES, b' ');
-            self.work.len() - 1
+            self.messages_by_line.len() - 1
         });
         // This cannot fail, because the text has exactly the length of a line.
         let _ = writeln!(&mut self.lines[line * LINE_BYTES..], "{id}{WAITING}");
         self.unwritten_lines = self.unwritten_lines.max(line + 1);
 
-        let trial = trials.map(|journal| Trial {
+        let trial = trial_journal.map(|journal| Trial {
             journal: Arc::clone(journal),
             id,
             ended: Mutex::new(false),
@@ -222,7 +232,7 @@ impl InFlight {
             programs: AtomicUsize::new(0),
             trial,
         });
-        self.work[line] = Some((id, Arc::clone(&activity)));
+        self.messages_by_line[line] = Some((id, Arc::clone(&activity)));
         activity
     }
 
@@ -230,20 +240,21 @@ impl InFlight {
         activity.end_trial();
         // A line whose id begins with a space counts as unused.
         self.lines[activity.line * LINE_BYTES] = b' ';
-        self.work[activity.line] = None;
-        self.free.insert(activity.line);
+        self.messages_by_line[activity.line] = None;
+        self.free_lines.insert(activity.line);
         self.unwritten_lines = self.unwritten_lines.max(activity.line + 1);
     }
 
-    /// Returns the beginning of the file, as far as it has changed since the last call.
+    /// Returns the beginning of the file, as far as it has changed since the last call. After a
+    /// failed write the content on disk is unknown, so all lines are returned.
     pub(super) fn take_unwritten(&mut self, has_write_failed: bool) -> Vec<u8> {
         let changed = std::mem::take(&mut self.unwritten_lines);
-        let count = if has_write_failed { self.work.len() } else { changed };
+        let count = if has_write_failed { self.messages_by_line.len() } else { changed };
         self.lines[..count * LINE_BYTES].to_vec()
     }
 
     pub(super) fn is_executing(&self, id: MessageId) -> bool {
-        self.work
+        self.messages_by_line
             .iter()
             .flatten()
             .any(|(message, activity)| *message == id && activity.is_executing())
@@ -270,7 +281,7 @@ struct Trial {
     ended: Mutex<bool>,
 }
 
-/// Counts as executing until it is dropped.
+/// A guard that marks its message as executing until it is dropped.
 pub(super) struct Executing {
     activity: Arc<Activity>,
     is_program: bool,
@@ -279,7 +290,8 @@ pub(super) struct Executing {
 impl Activity {
     /// Notes that a thread of this process executes for the message.
     pub(super) fn execute(self: &Arc<Self>) -> Executing {
-        if self.executing.fetch_add(1, Ordering::SeqCst) == 0 {
+        let was_idle = self.executing.fetch_add(1, Ordering::SeqCst) == 0;
+        if was_idle {
             self.record_state();
         }
         Executing { activity: Arc::clone(self), is_program: false }
@@ -312,7 +324,8 @@ impl Activity {
         let mut ended = ended.locked();
         if !*ended {
             *ended = true;
-            self.write_line(journal, &format!("{:1$}\n", "", LINE_BYTES - 1));
+            let blank_line = format!("{:width$}\n", "", width = LINE_BYTES - 1);
+            self.write_line(journal, &blank_line);
         }
     }
 
@@ -339,7 +352,8 @@ impl Drop for Executing {
         if *is_program {
             activity.programs.fetch_sub(1, Ordering::SeqCst);
         }
-        if activity.executing.fetch_sub(1, Ordering::SeqCst) == 1 || *is_program {
+        let was_last = activity.executing.fetch_sub(1, Ordering::SeqCst) == 1;
+        if was_last || *is_program {
             activity.record_state();
         }
     }
@@ -362,6 +376,6 @@ mod tests {
         in_flight.add(id(100), None);
         file[..LINE_BYTES].copy_from_slice(&in_flight.take_unwritten(false));
         assert_eq!(in_flight.take_unwritten(true), file);
-        assert_eq!(parse(&file), [(id(100), WAITING), (id(99), WAITING)]);
+        assert_eq!(parse_lines(&file), [(id(100), WAITING), (id(99), WAITING)]);
     }
 }

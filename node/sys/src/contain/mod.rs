@@ -4,8 +4,8 @@
 //! * `scope` runs sessions, attempts and web requests so that a panic ends only one of them.
 //! * `watchdog` turns an endless loop in such a task into a crash.
 //! * `journal` leaves a record of the messages that a crash interrupts.
-//! * `evidence` is what the cluster knows about messages and crashes.
-//! * `suspects` has these messages tried one at a time, and says which must be held.
+//! * `evidence` merges the nodes' records of which messages were in flight during which crash.
+//! * `suspects` schedules the retries of interrupted messages, and says which must be held.
 //! * `faults` has deliberate bugs for tests.
 
 mod evidence;

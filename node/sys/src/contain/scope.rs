@@ -25,10 +25,10 @@ use crate::journal::{self, Priority};
 
 /// Source folders of the code that keeps the replicated state. After a panic there, that state
 /// cannot be trusted, whoever has called the code.
-const VITAL: [&str; 3] = ["spool/src/", "control/src/", "/openraft-"];
+const REPLICATED_STATE_DIRS: [&str; 3] = ["spool/src/", "control/src/", "/openraft-"];
 
-/// The names of sled's own threads begin with this, and so do those of ours that call it. They work
-/// only for the state cache, without which a node can run.
+/// The prefix of the names of the threads of sled, an embedded database, and of our threads that
+/// call it. They work only for the state cache, without which a node can run.
 pub const SLED_THREADS: &str = "sled";
 
 /// How much of a panic's message is logged.
@@ -113,8 +113,8 @@ impl Scope {
         work()
     }
 
-    /// Counts the current scope as executing until the result is dropped. This is for the time in
-    /// which a program runs for it.
+    /// Records that an external program runs for the current scope's message, until the returned
+    /// guard is dropped.
     pub fn delegate() -> impl Sized + Send {
         Self::current().and_then(|scope| scope.message).map(|(_, activity)| activity.run_program())
     }
@@ -122,7 +122,7 @@ impl Scope {
     fn enter(&self, thread: Thread) -> Entered {
         let executing = self.message.as_ref().map(|(_, activity)| activity.execute());
         Entered {
-            _outer: Outer(CURRENT.replace(Some(self.clone()))),
+            _outer: OuterScope(CURRENT.replace(Some(self.clone()))),
             _step: watchdog::watch(thread),
             _executing: executing,
         }
@@ -131,15 +131,15 @@ impl Scope {
 
 /// The guards that a thread holds while it executes in a scope.
 struct Entered {
-    _outer: Outer,
+    _outer: OuterScope,
     _step: watchdog::Step,
     _executing: Option<Executing>,
 }
 
 /// Restores the scope that a thread had before.
-struct Outer(Option<Scope>);
+struct OuterScope(Option<Scope>);
 
-impl Drop for Outer {
+impl Drop for OuterScope {
     fn drop(&mut self) {
         CURRENT.set(self.0.take());
     }
@@ -158,14 +158,15 @@ pub fn inherit<T: 'static>(mut work: BoxFuture<'static, T>) -> BoxFuture<'static
 /// Makes every panic abort the process, unless it happens in a [`Scope`] or on one of sled's
 /// threads, and outside the spool and the control plane. The other nodes then continue alone.
 pub fn handle_panics() {
-    let print = panic::take_hook();
+    let previous_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         let scope = panicking_scope();
-        let at = panic.location().filter(|at| !is_vital(at.file()));
+        let at = panic.location().filter(|at| !keeps_replicated_state(at.file()));
+        // The process survives only a panic within a scope, and outside the replicated state.
         let Some((Scope { task, message }, at)) = scope.zip(at) else {
             // The standard hook knows no priorities, but only it prints a backtrace.
             journal::write(Priority::Error, &format!("ppswd exits because of a bug: {panic}"));
-            print(panic);
+            previous_hook(panic);
             std::process::abort();
         };
 
@@ -188,8 +189,8 @@ fn panicking_scope() -> Option<Scope> {
     if is_sled { Some(Scope::of(Task::Cache)) } else { None }
 }
 
-fn is_vital(file: &str) -> bool {
-    VITAL.iter().any(|folder| file.contains(folder))
+fn keeps_replicated_state(file: &str) -> bool {
+    REPLICATED_STATE_DIRS.iter().any(|folder| file.contains(folder))
 }
 
 #[cfg(test)]

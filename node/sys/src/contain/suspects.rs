@@ -29,18 +29,18 @@ use super::{
 };
 use crate::files;
 
-/// How often a node sends its news to the others.
+/// How often a node sends its evidence to the others.
 const BROADCAST_PERIOD: Duration = Duration::from_millis(250);
 
 /// After a new suspicion, no trial begins for this time, so that nodes can tell what they know.
-const NEWS_WAIT: Duration = Duration::from_secs(1);
+const REPORT_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a message that was executing during a crash waits for nodes that are down. It may have
 /// caused their crash too.
-const WITNESS_WAIT: Duration = Duration::from_secs(60);
+const ABSENT_NODE_WAIT: Duration = Duration::from_secs(60);
 
 /// Time after a start within which a node learns the feature level of its cluster.
-const LEVEL_WAIT: Duration = Duration::from_secs(10);
+const FEATURE_LEVEL_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a suspect keeps the turn. One that waits for a server cannot cause a crash, so the next
 /// one soon starts.
@@ -64,10 +64,9 @@ struct State {
     in_flight: InFlight,
     turn: Option<Turn>,
     /// When the latest suspicion arose.
-    alerted: Option<Instant>,
-    /// The other nodes.
-    others: Vec<NodeId>,
-    /// When each node has last told what it knows.
+    last_suspicion_at: Option<Instant>,
+    other_nodes: Vec<NodeId>,
+    /// When each node last sent its evidence.
     last_reports: BTreeMap<NodeId, Instant>,
     reasons: Reasons,
 }
@@ -75,6 +74,7 @@ struct State {
 /// Whether all nodes can store why a message is held.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reasons {
+    /// All nodes can store the reason.
     #[default]
     Stored,
     /// Some node is too old.
@@ -88,7 +88,7 @@ impl Reasons {
     fn in_cluster(plane: &Plane, clock: &dyn Clock, started: Instant) -> Self {
         if plane.supports(HOLD_LEVEL) {
             Self::Stored
-        } else if clock.instant() < started + LEVEL_WAIT {
+        } else if clock.instant() < started + FEATURE_LEVEL_WAIT {
             Self::Unknown
         } else {
             Self::Unsupported
@@ -111,7 +111,7 @@ struct TurnLength {
 
 impl Turn {
     /// Whether the next suspect still has to wait. The attempt itself may go on for longer.
-    fn lasts(&self, now: Instant) -> bool {
+    fn is_current(&self, now: Instant) -> bool {
         let TurnLength { waiting, executing } = if self.is_accused { ACCUSED_TURN } else { TURN };
         let length = if self.activity.is_executing() { executing } else { waiting };
         now < self.began + length
@@ -131,13 +131,13 @@ impl Suspects {
     /// the result records a clean end.
     pub fn open(&self, dir: &Path, clock: &dyn Clock) -> impl Sized + use<> {
         // Without a boot id, a power failure looks like a crash.
-        let boot = files::read_proc("sys/kernel/random/boot_id").unwrap_or_default();
-        self.open_in(dir, &boot, clock);
+        let boot_id = files::read_proc("sys/kernel/random/boot_id").unwrap_or_default();
+        self.open_with_boot_id(dir, &boot_id, clock);
         CleanEnd(self.0.locked().journal.clone())
     }
 
-    fn open_in(&self, dir: &Path, boot: &str, clock: &dyn Clock) {
-        let (saved, crash) = Journal::read(dir, boot);
+    fn open_with_boot_id(&self, dir: &Path, boot_id: &str, clock: &dyn Clock) {
+        let (saved, crash) = Journal::read(dir, boot_id);
         let mut state = self.0.locked();
         state.evidence = Evidence::new(clock.now());
         state.reasons = Reasons::Unknown;
@@ -150,13 +150,13 @@ impl Suspects {
                 state.evidence.suspect(id, crash.number, role, at);
             }
         }
-        state.alert(clock.instant());
+        state.restart_report_wait(clock.instant());
 
         let evidence = state.evidence.take_unsaved().unwrap_or_default();
-        state.journal = match Journal::begin(dir, boot, evidence) {
+        state.journal = match Journal::begin(dir, boot_id, evidence) {
             Ok(journal) => Some(Arc::new(journal)),
             Err(error) => {
-                journal::warn_of(dir, &error);
+                journal::warn_of_failure(dir, &error);
                 None
             }
         };
@@ -169,18 +169,18 @@ impl Suspects {
     pub async fn share(self, plane: Plane, clock: Arc<dyn Clock>) {
         let started = clock.instant();
         loop {
-            let mut others = plane.sharing();
-            others.retain(|node| *node != plane.node());
+            let mut other_nodes = plane.sharing();
+            other_nodes.retain(|node| *node != plane.node());
             let reasons = Reasons::in_cluster(&plane, &*clock, started);
 
             // With a lease, this node has applied all changes of the membership.
             let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
             let (suspicions, unsaved) = {
                 let mut state = self.0.locked();
-                state.others = others;
+                state.other_nodes = other_nodes;
                 state.reasons = reasons;
                 if is_only_node {
-                    state.evidence.do_without_witness();
+                    state.evidence.blame_programs_without_survivor();
                 }
                 state.evidence.expire(clock.now());
                 let unsaved = state.evidence.take_unsaved().zip(state.journal.clone());
@@ -203,11 +203,11 @@ impl Suspects {
         }
     }
 
-    /// Takes what another node knows.
+    /// Merges the evidence that another node has sent.
     pub fn learn(&self, update: &pb::CrashNews, now: Instant) {
         let mut state = self.0.locked();
         if state.evidence.learn(&update.suspicions) {
-            state.alert(now);
+            state.restart_report_wait(now);
         }
         state.last_reports.insert(update.node, now);
     }
@@ -225,7 +225,7 @@ impl Suspects {
         for id in ids {
             state.evidence.inherit(id, crash, now);
         }
-        state.alert(clock.instant());
+        state.restart_report_wait(clock.instant());
     }
 
     pub fn is_suspect(&self, id: MessageId) -> bool {
@@ -242,6 +242,7 @@ impl Suspects {
         self.0.locked().evidence.convicted()
     }
 
+    /// Returns whether all nodes can store why a message is held.
     pub fn reasons(&self) -> Reasons {
         self.0.locked().reasons
     }
@@ -284,18 +285,18 @@ impl std::fmt::Debug for Suspects {
 
 impl State {
     /// Restarts the time for which trials wait for the reports of other nodes.
-    fn alert(&mut self, now: Instant) {
-        self.alerted = Some(now);
+    fn restart_report_wait(&mut self, now: Instant) {
+        self.last_suspicion_at = Some(now);
     }
 
     /// Starts a trial and gives it the turn. Returns `None` if the suspect may not be tried now.
     fn begin_trial(&mut self, id: MessageId, role: Role, now: Instant) -> Option<Arc<Activity>> {
-        let needs_turn = is_accused(role) || self.evidence.is_repeated(id);
-        let turn = self.turn.as_ref().filter(|turn| turn.lasts(now));
+        let needs_turn = is_accused(role) || self.evidence.was_in_two_crashes(id);
+        let turn = self.turn.as_ref().filter(|turn| turn.is_current(now));
         // No trial starts during the turn of an accused message. Otherwise a new culprit could make
         // it look as if the accused one had crashed the node again.
         let must_wait = turn.is_some_and(|turn| needs_turn || turn.is_accused);
-        if must_wait || !self.is_informed(role, now) || self.evidence.is_convicted(id) {
+        if must_wait || !self.has_waited_for_reports(role, now) || self.evidence.is_convicted(id) {
             return None;
         }
 
@@ -309,23 +310,26 @@ impl State {
     }
 
     /// Whether the other nodes have had their chance to tell about crashes that we do not know.
-    fn is_informed(&self, role: Role, now: Instant) -> bool {
-        let Some(alerted) = self.alerted else { return true };
-        if self.others.is_empty() {
+    fn has_waited_for_reports(&self, role: Role, now: Instant) -> bool {
+        let Some(last_suspicion_at) = self.last_suspicion_at else { return true };
+        if self.other_nodes.is_empty() {
             return true;
         }
 
-        let lacks_reports = is_accused(role) && !self.have_all_reported_since(alerted);
-        let wait = if lacks_reports { WITNESS_WAIT } else { NEWS_WAIT };
-        now >= alerted + wait
+        let lacks_reports = is_accused(role) && !self.have_all_reported_since(last_suspicion_at);
+        let wait = if lacks_reports { ABSENT_NODE_WAIT } else { REPORT_WAIT };
+        now >= last_suspicion_at + wait
     }
 
     fn have_all_reported_since(&self, since: Instant) -> bool {
-        self.others.iter().all(|node| self.last_reports.get(node).is_some_and(|at| *at >= since))
+        self.other_nodes
+            .iter()
+            .all(|node| self.last_reports.get(node).is_some_and(|at| *at >= since))
     }
 }
 
 impl Work {
+    /// Returns the scope in which to run the work, so that a crash is attributed to the message.
     pub fn scope(&self, task: Task) -> Scope {
         Scope::of_message(task, self.id, Arc::clone(&self.activity))
     }
@@ -339,6 +343,7 @@ impl Work {
 impl Drop for Work {
     fn drop(&mut self) {
         let mut state = self.suspects.0.locked();
+        // If this work has the turn, the turn ends with it.
         state.turn.take_if(|turn| Arc::ptr_eq(&turn.activity, &self.activity));
         state.in_flight.remove(&self.activity);
     }
@@ -382,15 +387,15 @@ mod tests {
         MessageId { second: 1, counter, node: 1 }
     }
 
-    fn start(dir: &Path, boot: &str) -> Suspects {
+    fn start(dir: &Path, boot_id: &str) -> Suspects {
         let suspects = Suspects::default();
-        suspects.open_in(dir, boot, &SystemClock);
+        suspects.open_with_boot_id(dir, boot_id, &SystemClock);
         suspects
     }
 
     /// Starts a node that crashes while code is executing for message 1.
-    async fn crash(dir: &Path, boot: &str) -> Vec<MessageId> {
-        let suspects = start(dir, boot);
+    async fn crash(dir: &Path, boot_id: &str) -> Vec<MessageId> {
+        let suspects = start(dir, boot_id);
         if let Some(work) = suspects.begin(id(1), SystemClock.instant()) {
             suspects.write_journal().await;
             std::mem::forget(work.activity.execute());
@@ -415,8 +420,8 @@ mod tests {
     #[tokio::test]
     async fn power_failures_convict_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        for boot in 0..6 {
-            assert_eq!(crash(dir.path(), &boot.to_string()).await, []);
+        for boot_id in 0..6 {
+            assert_eq!(crash(dir.path(), &boot_id.to_string()).await, []);
         }
     }
 
@@ -493,15 +498,15 @@ mod tests {
         let suspects = Suspects::default();
         let now = SystemClock.instant();
         let mut state = suspects.0.locked();
-        state.others = vec![2, 3];
+        state.other_nodes = vec![2, 3];
         state.evidence.suspect(id(1), 1, Role::Alone, SystemClock.now());
-        state.alert(now);
+        state.restart_report_wait(now);
         drop(state);
         let broadcast = |node| suspects.learn(&pb::CrashNews { node, suspicions: Vec::new() }, now);
         broadcast(2);
-        assert!(suspects.begin(id(1), now + NEWS_WAIT).is_none());
-        assert!(suspects.begin(id(1), now + WITNESS_WAIT).is_some());
+        assert!(suspects.begin(id(1), now + REPORT_WAIT).is_none());
+        assert!(suspects.begin(id(1), now + ABSENT_NODE_WAIT).is_some());
         broadcast(3);
-        assert!(suspects.begin(id(1), now + NEWS_WAIT).is_some());
+        assert!(suspects.begin(id(1), now + REPORT_WAIT).is_some());
     }
 }

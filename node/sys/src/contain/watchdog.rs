@@ -31,13 +31,13 @@ const POLL_CPU_MAX: Duration = Duration::from_secs(10);
 const COMPUTATION_CPU_MAX: Duration = Duration::from_secs(60);
 
 /// Pause between two samples of the threads.
-const PERIOD: Duration = Duration::from_millis(500);
+const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
 
 /// The threads that have executed contained tasks.
-static WATCHED: Mutex<Vec<Watched>> = Mutex::new(Vec::new());
+static WATCHED: Mutex<Vec<WatchedThread>> = Mutex::new(Vec::new());
 
 thread_local! {
-    static STEP: Arc<AtomicU64> = register();
+    static CURRENT_STEP: Arc<AtomicU64> = register();
 }
 
 /// The kind of thread that executes a step of work. The values are the low bits of a step.
@@ -48,10 +48,12 @@ pub(super) enum Thread {
 }
 
 /// The bits of a step that hold its [`Thread`], or 0 between steps. The others count the steps.
-const KIND: u64 = 3;
+const THREAD_KIND_MASK: u64 = 3;
 
-struct Watched {
+struct WatchedThread {
+    /// The kernel's id of the thread.
     thread: i32,
+    /// The number of the thread's current step, which is dropped when the thread ends.
     step: Weak<AtomicU64>,
     meter: Meter,
 }
@@ -61,19 +63,20 @@ struct Watched {
 struct Meter {
     step: u64,
     /// CPU time of the thread at the last sample, if it was in this step.
-    before: Option<Duration>,
+    previous_cpu_total: Option<Duration>,
     used: Duration,
 }
 
 impl Meter {
     /// Returns the CPU time that the step has used, as far as it was seen.
     fn sample(&mut self, step: u64, cpu_time: impl FnOnce() -> Option<Duration>) -> Duration {
-        if step != self.step || step & KIND == 0 {
+        if step != self.step || step & THREAD_KIND_MASK == 0 {
             *self = Self { step, ..Self::default() };
-        } else if let Some(now) = cpu_time() {
+        } else if let Some(cpu_total) = cpu_time() {
+            let increase = cpu_total.saturating_sub(self.previous_cpu_total.unwrap_or(cpu_total));
             // Some hypervisors charge the time of a suspension to the threads that were running.
-            self.used += now.saturating_sub(self.before.unwrap_or(now)).min(2 * PERIOD);
-            self.before = Some(now);
+            self.used += increase.min(2 * SAMPLE_PERIOD);
+            self.previous_cpu_total = Some(cpu_total);
         }
         self.used
     }
@@ -87,14 +90,14 @@ pub(super) struct Step {
 
 /// Begins a step of work on this thread.
 pub(super) fn watch(thread: Thread) -> Step {
-    STEP.with(|step| {
+    CURRENT_STEP.with(|step| {
         // Only this thread writes the value.
         let before = step.load(Ordering::Relaxed);
-        let begins = before & KIND == 0;
-        if begins {
+        let is_outermost = before & THREAD_KIND_MASK == 0;
+        if is_outermost {
             step.store(before + thread as u64, Ordering::Relaxed);
         }
-        Step { is_outermost: begins }
+        Step { is_outermost }
     })
 }
 
@@ -102,8 +105,8 @@ impl Drop for Step {
     fn drop(&mut self) {
         if self.is_outermost {
             // This clears the kind and increments the count.
-            STEP.with(|step| {
-                step.store((step.load(Ordering::Relaxed) | KIND) + 1, Ordering::Relaxed)
+            CURRENT_STEP.with(|step| {
+                step.store((step.load(Ordering::Relaxed) | THREAD_KIND_MASK) + 1, Ordering::Relaxed)
             });
         }
     }
@@ -115,11 +118,11 @@ fn register() -> Arc<AtomicU64> {
     let thread = rustix::thread::gettid().as_raw_nonzero().get();
     let mut watched = watched();
     watched.retain(|thread| thread.step.strong_count() > 0);
-    watched.push(Watched { thread, step: Arc::downgrade(&step), meter: Meter::default() });
+    watched.push(WatchedThread { thread, step: Arc::downgrade(&step), meter: Meter::default() });
     step
 }
 
-fn watched() -> MutexGuard<'static, Vec<Watched>> {
+fn watched() -> MutexGuard<'static, Vec<WatchedThread>> {
     WATCHED.locked()
 }
 
@@ -131,7 +134,7 @@ pub fn start() -> io::Result<()> {
 
 fn run() {
     loop {
-        thread::sleep(PERIOD);
+        thread::sleep(SAMPLE_PERIOD);
         for thread in watched().iter_mut() {
             check(thread);
         }
@@ -139,13 +142,16 @@ fn run() {
 }
 
 /// Samples one thread, and aborts the process if its step has used too much CPU time.
-fn check(watched: &mut Watched) {
+fn check(watched: &mut WatchedThread) {
     let Some(step) = watched.step.upgrade().map(|step| step.load(Ordering::Relaxed)) else {
         return;
     };
     let used = watched.meter.sample(step, || cpu_time(watched.thread));
-    let limit =
-        if step & KIND == Thread::Async as u64 { POLL_CPU_MAX } else { COMPUTATION_CPU_MAX };
+    let limit = if step & THREAD_KIND_MASK == Thread::Async as u64 {
+        POLL_CPU_MAX
+    } else {
+        COMPUTATION_CPU_MAX
+    };
     if used >= faults::cpu_limit(limit) {
         tracing::error!(
             thread = watched.thread,

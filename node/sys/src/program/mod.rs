@@ -1,8 +1,8 @@
 //! Starts the site's own programs: those of `pipe` transports, table sources and ACME hooks.
 //!
 //! The node's systemd unit has a sandbox in which many programs cannot work, and where they could
-//! read the queue. So the unit names a runner, which starts them outside it (`tools::runner`).
-//! Without a runner, they are children of the node.
+//! read the queue. So the unit names a *runner*: a separate service that starts them outside the
+//! sandbox. Without a runner, they are children of the node.
 //!
 //! Either way, a program goes through three stages: a [`Launch`] describes it, it is [`Prepared`]
 //! once its user has been checked, and it becomes a [`Process`] when it is given its streams.
@@ -73,12 +73,12 @@ impl Launch {
             return connection.map(Prepared::AtRunner).map_err(|error| error.to_string());
         }
 
-        let own = geteuid().as_raw();
+        let own_uid = geteuid().as_raw();
         let user = match &self.purpose {
             Purpose::Command => return Ok(self.command(None)),
-            Purpose::Pipe { user } => User::find(user.as_deref(), own)?,
+            Purpose::Pipe { user } => User::find(user.as_deref(), own_uid)?,
         };
-        let new_ids = user.change_from(own).map_err(|error| error.to_string())?;
+        let new_ids = user.ids_to_switch_to(own_uid).map_err(|error| error.to_string())?;
         let mut prepared = self.command(Some(&user));
         if let Prepared::Here(command) = &mut prepared
             && let Some((uid, gid)) = new_ids

@@ -7,6 +7,8 @@
 //!
 //! Messages are lines of JSON. After an upgrade, the old node talks to the new runner until it is
 //! restarted, so the runner must go on understanding all released forms.
+//!
+//! The runner is a separate systemd service that starts programs outside the node's sandbox.
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -78,14 +80,14 @@ impl Connection {
 
     /// Connects to the runner, and waits until it is ready to start the program.
     pub(super) async fn prepare(socket: &Path, launch: &Launch) -> Result<Self, PrepareError> {
-        let ask = async {
+        let exchange = async {
             let mut connection = Self::new(UnixStream::connect(socket).await?);
             connection.send(launch).await?;
             let reply = connection.receive().await?;
             Ok((connection, reply))
         };
         let answer: io::Result<_> =
-            timeout(REPLY_TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
+            timeout(REPLY_TIMEOUT, exchange).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         match answer {
             Ok((connection, Reply::Ready)) => Ok(connection),
             Ok((_, Reply::Refused(why))) => Err(PrepareError::Refused(why)),
@@ -155,7 +157,9 @@ impl Connection {
         let flags = RecvFlags::CMSG_CLOEXEC;
         recvmsg(&self.stream, &mut [IoSliceMut::new(&mut byte)], &mut attached, flags)?;
         Ok(attached.drain().find_map(|message| match message {
-            RecvAncillaryMessage::ScmRights(all) => Vec::from_iter(all).try_into().ok(),
+            RecvAncillaryMessage::ScmRights(descriptors) => {
+                Vec::from_iter(descriptors).try_into().ok()
+            }
             _ => None,
         }))
     }

@@ -33,21 +33,22 @@ pub struct User {
 }
 
 impl User {
-    /// Finds a user by `NAME` or `UID:GID`. The default is `own`, the uid of the node. An error
+    /// Finds a user by `NAME` or `UID:GID`. The default is `own_uid`, the uid of the node. An error
     /// says what an administrator must change.
-    pub fn find(wanted: Option<&str>, own: u32) -> Result<Self, String> {
+    pub fn find(wanted: Option<&str>, own_uid: u32) -> Result<Self, String> {
         let path = Path::new("/etc/passwd");
         // Without the file, numbers still work.
         let passwd = files::read(path, PASSWD_BYTES_MAX).unwrap_or_default();
-        Self::choose(wanted, own, &String::from_utf8_lossy(&passwd)).map_err(|e| e.to_string())
+        Self::find_in_passwd(wanted, own_uid, &String::from_utf8_lossy(&passwd))
+            .map_err(|e| e.to_string())
     }
 
-    fn choose(wanted: Option<&str>, own: u32, passwd: &str) -> Result<Self, UserError> {
+    fn find_in_passwd(wanted: Option<&str>, own_uid: u32, passwd: &str) -> Result<Self, UserError> {
         let Some(wanted) = wanted else {
-            if own == ROOT {
+            if own_uid == ROOT {
                 return Err(UserError::ImplicitRoot);
             }
-            return Ok(Self::by_uid(own, passwd));
+            return Ok(Self::by_uid(own_uid, passwd));
         };
 
         if let Some((uid, gid)) = wanted.split_once(':')
@@ -66,14 +67,14 @@ impl User {
         user.unwrap_or_else(|| Self { name: String::new(), home: String::new(), uid, gid: uid })
     }
 
-    /// Returns the user and group to which a process of `own` has to change, if any.
-    pub(super) fn change_from(&self, own: u32) -> Result<Option<(u32, u32)>, UserError> {
-        if self.uid != own && own != ROOT {
+    /// Returns the uid and gid to which a process of `own_uid` has to change, if any.
+    pub(super) fn ids_to_switch_to(&self, own_uid: u32) -> Result<Option<(u32, u32)>, UserError> {
+        if self.uid != own_uid && own_uid != ROOT {
             return Err(UserError::NotPermitted { name: self.name.clone(), uid: self.uid });
         }
         // Only root can change the group, too.
-        let changes = self.uid != own || (own == ROOT && self.gid != ROOT);
-        Ok(if changes { Some((self.uid, self.gid)) } else { None })
+        let must_switch = self.uid != own_uid || (own_uid == ROOT && self.gid != ROOT);
+        Ok(if must_switch { Some((self.uid, self.gid)) } else { None })
     }
 }
 
@@ -83,7 +84,7 @@ fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-/// Parses a line of passwd(5).
+/// Parses a line of passwd(5): `name:password:uid:gid:comment:home:shell`.
 fn parse_entry(line: &str) -> Option<User> {
     let mut fields = line.split(':');
     let name = fields.next()?.to_owned();
@@ -102,7 +103,7 @@ mod tests {
 
     #[test]
     fn users_are_found_and_root_is_never_the_default() {
-        let user = |wanted, own| User::choose(wanted, own, PASSWD);
+        let user = |wanted, own_uid| User::find_in_passwd(wanted, own_uid, PASSWD);
         let list = |gid| User { name: "list".into(), home: "/var/list".into(), uid: 38, gid };
         assert_eq!(user(Some("list"), 0), Ok(list(39)));
         assert_eq!(user(Some("38:1"), 0), Ok(list(1)));
@@ -113,7 +114,9 @@ mod tests {
 
     #[test]
     fn only_root_changes_the_user() {
-        let change = |wanted, own| User::choose(Some(wanted), own, PASSWD)?.change_from(own);
+        let change = |wanted, own_uid| {
+            User::find_in_passwd(Some(wanted), own_uid, PASSWD)?.ids_to_switch_to(own_uid)
+        };
         assert_eq!(change("list", 0), Ok(Some((38, 39))));
         assert_eq!(change("list", 38), Ok(None));
         assert_eq!(change("7:8", 0), Ok(Some((7, 8))));

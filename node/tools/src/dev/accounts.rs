@@ -50,7 +50,7 @@ pub(super) fn hashes(accounts: &[Account]) -> io::Result<Vec<(String, String)>> 
 }
 
 /// Creates a self-signed certificate for the submission service. Returns it and its key in PEM.
-pub(super) fn certificate() -> Result<(String, String), rcgen::Error> {
+pub(super) fn submission_certificate() -> Result<(String, String), rcgen::Error> {
     let key = generate_key()?;
     let mut params = CertificateParams::new(vec![SUBMISSION_NAME.to_owned()])?;
     params.distinguished_name.push(DnType::CommonName, SUBMISSION_NAME);
@@ -59,7 +59,7 @@ pub(super) fn certificate() -> Result<(String, String), rcgen::Error> {
 }
 
 /// Creates a CA. Tests can sign certificates with it, too.
-pub(super) fn authority() -> Result<Authority, rcgen::Error> {
+pub(super) fn create_authority() -> Result<Authority, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "CA of ppswd dev");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -67,11 +67,14 @@ pub(super) fn authority() -> Result<Authority, rcgen::Error> {
 }
 
 /// Creates the certificate of a service that other mail servers use. Returns it and its key in PEM.
-pub(super) fn signed(name: &str, by: &Authority) -> Result<(String, String), rcgen::Error> {
+pub(super) fn signed_certificate(
+    name: &str,
+    issuer: &Authority,
+) -> Result<(String, String), rcgen::Error> {
     let key = generate_key()?;
     let mut params = CertificateParams::new(vec![name.to_owned()])?;
     params.distinguished_name.push(DnType::CommonName, name);
-    let certificate = params.signed_by(&key, by)?;
+    let certificate = params.signed_by(&key, issuer)?;
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
@@ -94,7 +97,7 @@ mod tests {
 
     #[test]
     fn certificate_is_pem() {
-        let (certificate, key) = certificate().unwrap();
+        let (certificate, key) = submission_certificate().unwrap();
         assert!(certificate.starts_with("-----BEGIN CERTIFICATE-----"));
         assert!(key.contains("PRIVATE KEY-----"));
     }

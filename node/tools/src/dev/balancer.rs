@@ -1,4 +1,4 @@
-//! Presents the clients of `dev --policy` with the addresses that the policy expects.
+//! Makes the connections of `dev --policy` appear to have the addresses that the policy expects.
 //!
 //! A policy selects its rules by addresses and ports that this machine does not have. So clients
 //! connect to this process, which passes them on to a node with a PROXY header.
@@ -22,17 +22,17 @@ pub(super) async fn start(plan: &Plan) -> io::Result<JoinSet<()>> {
     let mut tasks = JoinSet::new();
     for frontend in (1..=plan.nodes).flat_map(|node| plan.frontends(node)) {
         let listener = listen::tcp(frontend.address, "SMTP").await?;
-        tasks.spawn(accept(listener, frontend.backend, frontend.ends));
+        tasks.spawn(accept(listener, frontend.backend, frontend.endpoints));
     }
     Ok(tasks)
 }
 
-async fn accept(listener: TcpListener, node: SocketAddr, ends: Endpoints) {
+async fn accept(listener: TcpListener, node: SocketAddr, endpoints: Endpoints) {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
                 tokio::spawn(async move {
-                    if let Err(error) = forward(client, node, ends).await {
+                    if let Err(error) = forward(client, node, endpoints).await {
                         tracing::debug!(%error, %node, "SMTP connection ended");
                     }
                 });
@@ -46,16 +46,16 @@ async fn accept(listener: TcpListener, node: SocketAddr, ends: Endpoints) {
 }
 
 /// Copies a session in both directions. The node limits the number and the duration of sessions.
-async fn forward(mut client: TcpStream, node: SocketAddr, ends: Endpoints) -> io::Result<()> {
+async fn forward(mut client: TcpStream, node: SocketAddr, endpoints: Endpoints) -> io::Result<()> {
     let mut node = listen::connect(node).await?;
     node.set_nodelay(true)?;
     client.set_nodelay(true)?;
-    node.write_all(header(ends, client.peer_addr()?.port()).as_bytes()).await?;
+    node.write_all(proxy_header(endpoints, client.peer_addr()?.port()).as_bytes()).await?;
     copy_bidirectional(&mut client, &mut node).await.map(drop)
 }
 
 /// Formats a header of the PROXY protocol, version 1.
-fn header(Endpoints { client, server }: Endpoints, client_port: u16) -> String {
+fn proxy_header(Endpoints { client, server }: Endpoints, client_port: u16) -> String {
     // Both addresses of a header must be of one family.
     let addresses = if client.is_ipv4() && server.is_ipv4() {
         format!("TCP4 {client} {}", server.ip())

@@ -17,7 +17,7 @@ use tokio::{
 use super::files;
 
 /// Time that a process has to end when a `dev` cluster stops, before it is killed.
-const DEV_STOP_MAX: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Role of a process in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +91,7 @@ impl Child {
         Ok(status)
     }
 
+    /// Whether no exit has been observed yet. This does not check the process itself.
     pub(super) fn alive(&self) -> bool {
         !self.ended
     }
@@ -108,7 +109,7 @@ impl Child {
 
     /// Waits until the process ends. Kills it if that takes too long.
     pub(super) async fn wait_or_kill(&mut self) {
-        if timeout(DEV_STOP_MAX, self.process.wait()).await.is_err() {
+        if timeout(STOP_TIMEOUT, self.process.wait()).await.is_err() {
             tracing::warn!(role = ?self.role, pid = self.pid, "did not exit in time; killed");
             let _ = self.process.kill().await;
         }

@@ -25,9 +25,9 @@ use super::{
 use crate::dev::configuration::dev_configuration;
 
 /// Interval between two checks of a starting cluster.
-const POLL: Duration = Duration::from_millis(200);
+const START_POLL_PERIOD: Duration = Duration::from_millis(200);
 /// Interval between two checks of a running cluster.
-const WATCH: Duration = Duration::from_secs(1);
+const WATCH_PERIOD: Duration = Duration::from_secs(1);
 /// Version of `dev.json`.
 const PLAN_VERSION: u32 = 1;
 /// Maximum size of `dev.json` and of a process log that is read.
@@ -79,13 +79,15 @@ impl Cluster {
 
     /// Starts everything, and watches it. Returns only with an error.
     pub(super) async fn run(&mut self, args: &DevArgs) -> Result<(), DevError> {
-        let dns = self.plan.path("dns");
-        let others =
+        let zone_dir = self.plan.path("dns");
+        // With `--policy`, the DNS server invents answers for names outside its zone files.
+        let other_names =
             if self.plan.site.is_some() { OtherNames::Invented } else { OtherNames::Missing };
-        let names = NameServer::start(self.plan.dns(), &dns, others)
+        let name_server = NameServer::start(self.plan.dns(), &zone_dir, other_names)
             .await
             .map_err(DevError::file("DNS server"))?;
-        self.name_server = Some(names);
+        self.name_server = Some(name_server);
+        // The balancer listens until this guard is dropped.
         let _balancer = balancer::start(&self.plan).await.map_err(DevError::file("balancer"))?;
         self.start_sink()?;
 
@@ -103,7 +105,8 @@ impl Cluster {
             // edit.
             // On a busy machine, a node that compiles the policy can miss a keep-alive, which
             // closes the connection. Pushing the same files again is harmless.
-            if self.push_config().await.is_err() {
+            let push_failed = self.push_config().await.is_err();
+            if push_failed {
                 self.push_config()
                     .await
                     .map_err(|error| control_error("push DIR/config", error))?;
@@ -112,7 +115,7 @@ impl Cluster {
         }
 
         self.write_cluster_file()?;
-        screen::ready(&self.plan, &self.entries(), args.traffic);
+        screen::ready(&self.plan, &self.node_entries(), args.traffic);
         let traffic = traffic::run(self.plan.clone());
         tokio::select! {
             result = self.watch(args.restart) => result,
@@ -181,7 +184,7 @@ impl Cluster {
                 },
                 Err(error) => last_error = error.to_string(),
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(START_POLL_PERIOD).await;
         }
         Err(DevError::Control { what: "make a join token", reason: last_error })
     }
@@ -194,7 +197,7 @@ impl Cluster {
             if reasons.is_empty() {
                 return Ok(());
             }
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(START_POLL_PERIOD).await;
         }
         Err(DevError::NotReady { seconds: DEV_START_MAX.as_secs(), reasons: reasons.join("\n") })
     }
@@ -203,14 +206,14 @@ impl Cluster {
     async fn reasons_not_ready(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         for node in 1..=self.plan.nodes {
-            let of_node = probe::not_ready(self.plan.http(node)).await;
-            reasons.extend(of_node.into_iter().map(|reason| format!("node {node}: {reason}")));
+            let node_reasons = probe::not_ready(self.plan.http(node)).await;
+            reasons.extend(node_reasons.into_iter().map(|reason| format!("node {node}: {reason}")));
         }
         if !reasons.is_empty() {
             return reasons;
         }
         match self.status().await {
-            Ok(status) => status.missing(self.plan.nodes),
+            Ok(status) => status.reasons_not_ready(self.plan.nodes),
             Err(reason) => vec![format!("status: {reason}")],
         }
     }
@@ -235,8 +238,8 @@ impl Cluster {
     /// error.
     async fn watch(&mut self, restart: bool) -> Result<(), DevError> {
         loop {
-            tokio::time::sleep(WATCH).await;
-            for role in self.newly_ended() {
+            tokio::time::sleep(WATCH_PERIOD).await;
+            for role in self.report_ended_children() {
                 if restart && let Role::Node(node) = role {
                     self.start_node(node)?;
                     self.write_cluster_file()?;
@@ -247,7 +250,7 @@ impl Cluster {
     }
 
     /// Reports the processes that have ended since the last call, and returns their roles.
-    fn newly_ended(&mut self) -> Vec<Role> {
+    fn report_ended_children(&mut self) -> Vec<Role> {
         let mut ended = Vec::new();
         for child in self.nodes.iter_mut().chain(&mut self.sink) {
             if let Ok(Some(status)) = child.newly_ended() {
@@ -319,16 +322,16 @@ impl Cluster {
 
     /// Writes `cluster.json`, which tells other programs that the cluster is ready.
     fn write_cluster_file(&self) -> Result<(), DevError> {
-        let sink = self.sink.as_ref().map_or(0, |sink| sink.pid);
-        let json = self.plan.cluster_file(&self.entries(), sink).map_err(|error| {
+        let sink_pid = self.sink.as_ref().map_or(0, |sink| sink.pid);
+        let json = self.plan.cluster_file(&self.node_entries(), sink_pid).map_err(|error| {
             DevError::File { what: "cluster.json".to_owned(), source: error.into() }
         })?;
         files::write_atomically(&self.plan.path("cluster.json"), &json)
             .map_err(DevError::file("cluster.json"))
     }
 
-    fn entries(&self) -> Vec<NodeEntry> {
-        let mut entries: Vec<NodeEntry> = self
+    fn node_entries(&self) -> Vec<NodeEntry> {
+        let mut node_entries: Vec<NodeEntry> = self
             .nodes
             .iter()
             .filter_map(|child| match child.role {
@@ -336,8 +339,8 @@ impl Cluster {
                 Role::Sink => None,
             })
             .collect();
-        entries.sort_by_key(|entry| entry.id);
-        entries
+        node_entries.sort_by_key(|entry| entry.id);
+        node_entries
     }
 
     fn data_dir(&self, node: u16) -> std::path::PathBuf {
@@ -351,7 +354,7 @@ fn control_error(what: &'static str, reason: impl ToString) -> DevError {
 
 /// Returns how often a starting cluster is checked before the start counts as failed.
 fn start_polls_max() -> u128 {
-    DEV_START_MAX.as_millis() / POLL.as_millis()
+    DEV_START_MAX.as_millis() / START_POLL_PERIOD.as_millis()
 }
 
 fn process_name(role: Role) -> String {
@@ -454,17 +457,18 @@ fn write_certificates(certificates: &Path, policy: Option<&Policy>) -> io::Resul
     let names = if let Some(policy) = policy {
         policy.host_names()
     } else {
-        let (certificate, key) = accounts::certificate().map_err(io::Error::other)?;
+        let (certificate, key) = accounts::submission_certificate().map_err(io::Error::other)?;
         write_certificate(certificates, accounts::SUBMISSION_NAME, &certificate, &key)?;
         accounts::RELAY_NAMES.map(str::to_owned).into()
     };
 
-    let authority = accounts::authority().map_err(io::Error::other)?;
+    let authority = accounts::create_authority().map_err(io::Error::other)?;
     files::write_atomically(&certificates.join(CA_FILE), authority.pem().as_bytes())?;
     let key = authority.key().serialize_pem();
     files::write_secret(&certificates.join("ca-key.pem"), key.as_bytes())?;
     for name in &names {
-        let (certificate, key) = accounts::signed(name, &authority).map_err(io::Error::other)?;
+        let (certificate, key) =
+            accounts::signed_certificate(name, &authority).map_err(io::Error::other)?;
         write_certificate(certificates, name, &certificate, &key)?;
     }
     Ok(())

@@ -6,14 +6,14 @@ use std::{io, net::SocketAddr};
 
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-/// Listens on `address`. `what` is the purpose, for errors.
-pub(super) async fn tcp(address: SocketAddr, what: &str) -> io::Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| refused(address, what, &error))
+/// Listens on `address`. Error messages mention `purpose`.
+pub(super) async fn tcp(address: SocketAddr, purpose: &str) -> io::Result<TcpListener> {
+    TcpListener::bind(address).await.map_err(|error| bind_error(address, purpose, &error))
 }
 
-/// Receives datagrams on `address`. `what` is the purpose, for errors.
-pub(super) async fn udp(address: SocketAddr, what: &str) -> io::Result<UdpSocket> {
-    UdpSocket::bind(address).await.map_err(|error| refused(address, what, &error))
+/// Receives datagrams on `address`. Error messages mention `purpose`.
+pub(super) async fn udp(address: SocketAddr, purpose: &str) -> io::Result<UdpSocket> {
+    UdpSocket::bind(address).await.map_err(|error| bind_error(address, purpose, &error))
 }
 
 /// Connects to `address`.
@@ -21,10 +21,10 @@ pub(super) async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     TcpStream::connect(address).await
 }
 
-fn refused(address: SocketAddr, what: &str, error: &io::Error) -> io::Error {
+fn bind_error(address: SocketAddr, purpose: &str, error: &io::Error) -> io::Error {
     let hint = match error.kind() {
         io::ErrorKind::AddrInUse => "; does another cluster run here?",
         _ => "",
     };
-    io::Error::new(error.kind(), format!("can't listen on {address} for {what}: {error}{hint}"))
+    io::Error::new(error.kind(), format!("can't listen on {address} for {purpose}: {error}{hint}"))
 }

@@ -131,6 +131,7 @@ pub enum DevError {
 }
 
 impl DevError {
+    /// Returns a function for `map_err` that labels any I/O error with the thing that has failed.
     fn file(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::File { what, source }

@@ -38,13 +38,14 @@ pub(super) struct NameServer {
 }
 
 impl NameServer {
-    /// Starts a server on `address` that answers from the zone files in `dir`.
+    /// Starts a server on `address` that answers from the zone files in `dir`. `other_names`
+    /// decides the answer for names outside these zones.
     pub(super) async fn start(
         address: SocketAddr,
         dir: &Path,
-        others: OtherNames,
+        other_names: OtherNames,
     ) -> io::Result<Self> {
-        let zones = Mutex::new(Arc::new(load(dir, others)?));
+        let zones = Mutex::new(Arc::new(load_zones(dir, other_names)?));
         let mut server = Server::new(Answerer { dir: dir.to_owned(), zones });
         let tcp = listen::tcp(address, "DNS").await?;
         server.register_socket(listen::udp(tcp.local_addr()?, "DNS").await?);
@@ -64,7 +65,7 @@ impl Answerer {
     fn zones(&self) -> Arc<Zones> {
         let mut zones = self.zones.locked();
         if zones.stale(&self.dir) {
-            match load(&self.dir, zones.others) {
+            match load_zones(&self.dir, zones.others) {
                 Ok(fresh) => *zones = Arc::new(fresh),
                 Err(error) => {
                     tracing::warn!(%error, dir = %self.dir.display(), "cannot read the zone files; keeping the old ones")
@@ -136,9 +137,9 @@ fn resolve(zones: &Zones, request: &Request) -> Resolution {
     }
 }
 
-fn load(dir: &Path, others: OtherNames) -> io::Result<Zones> {
+fn load_zones(dir: &Path, other_names: OtherNames) -> io::Result<Zones> {
     let (mut zones, faults) = Zones::load(dir)?;
-    zones.others = others;
+    zones.others = other_names;
     for fault in faults {
         tracing::warn!(%fault, "this zone answers SERVFAIL");
     }

@@ -4,12 +4,12 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
 use ppsw_control::client::{self, Credentials};
-use ppsw_proto::control::activate_reply::Result as Done;
+use ppsw_proto::control::activate_reply::Result as PushOutcome;
 use ppsw_sys::{files, limits::DEV_START_MAX};
 use tokio::time::timeout;
 
 /// Timeout for an answer of the control plane, which may have to ask nodes that are down.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The part of the cluster's status that `dev` waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(super) struct ClusterStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PartitionStatus {
     id: u64,
-    /// 0 if there is none.
+    /// The number of the leading node, or 0 if there is none.
     leader: u64,
     voters: Vec<u64>,
 }
@@ -36,7 +36,7 @@ const VOTERS: usize = 3;
 impl ClusterStatus {
     /// Returns what a cluster of `nodes` still lacks: each partition must have all its voters, and
     /// its home (the node with the same number) must lead it.
-    pub(super) fn missing(&self, nodes: u16) -> Vec<String> {
+    pub(super) fn reasons_not_ready(&self, nodes: u16) -> Vec<String> {
         let voters = VOTERS.min(usize::from(nodes));
         let mut reasons = Vec::new();
         if self.is_upgrading {
@@ -68,7 +68,7 @@ pub(super) enum OperatorError {
     NoNode,
     #[error(transparent)]
     Connect(#[from] client::ConnectError),
-    #[error("no answer within {} s", ANSWER_MAX.as_secs())]
+    #[error("no answer within {} s", ANSWER_TIMEOUT.as_secs())]
     Timeout,
     #[error("no answer to a push")]
     PushTimeout,
@@ -128,8 +128,10 @@ impl Operator {
         let pushed =
             timeout(DEV_START_MAX, push).await.map_err(|_| OperatorError::PushTimeout)??;
         match pushed.done {
-            Done::Refused(refusal) => Err(OperatorError::InvalidPolicy(refusal.lines)),
-            Done::Activated(_) | Done::Unchanged(_) | Done::Unconfirmed(_) => Ok(()),
+            PushOutcome::Refused(refusal) => Err(OperatorError::InvalidPolicy(refusal.lines)),
+            PushOutcome::Activated(_) | PushOutcome::Unchanged(_) | PushOutcome::Unconfirmed(_) => {
+                Ok(())
+            }
         }
     }
 
@@ -141,16 +143,17 @@ impl Operator {
             voters: group.voters,
         });
         let reports = reply.nodes.iter().filter_map(|node| node.report.as_ref());
-        let supported = reports.map(|report| report.feature_level).min();
+        let level_supported_by_all = reports.map(|report| report.feature_level).min();
         Ok(ClusterStatus {
-            is_upgrading: reply.settings.map(|settings| settings.feature_level) < supported,
+            is_upgrading: reply.settings.map(|settings| settings.feature_level)
+                < level_supported_by_all,
             partitions: partitions.collect(),
         })
     }
 }
 
 async fn with_timeout<T>(call: impl Future<Output = T>) -> Result<T, OperatorError> {
-    timeout(ANSWER_MAX, call).await.map_err(|_| OperatorError::Timeout)
+    timeout(ANSWER_TIMEOUT, call).await.map_err(|_| OperatorError::Timeout)
 }
 
 #[cfg(test)]
@@ -170,13 +173,13 @@ mod tests {
             is_upgrading: false,
         };
         assert_eq!(
-            status.missing(3),
+            status.reasons_not_ready(3),
             ["partition 2 is led by node 3", "partition 3 has 1 of 3 voters"]
         );
-        assert_eq!(status.missing(4)[2], "partition 4 does not exist yet");
+        assert_eq!(status.reasons_not_ready(4)[2], "partition 4 does not exist yet");
         status.partitions = vec![partition(1, 1, &[1])];
-        assert!(status.missing(1).is_empty());
+        assert!(status.reasons_not_ready(1).is_empty());
         status.is_upgrading = true;
-        assert_eq!(status.missing(1), ["the newest features are not enabled yet"]);
+        assert_eq!(status.reasons_not_ready(1), ["the newest features are not enabled yet"]);
     }
 }

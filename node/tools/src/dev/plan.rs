@@ -2,6 +2,10 @@
 //!
 //! Node N has the addresses `127.10.N.x`, and services that belong to no node have `127.10.0.x`.
 //! Ports are written for base port 2500, and move with it: `2525` means base port + 25.
+//!
+//! A *personality* is a role in which a node receives mail: `mx` for the Internet, `smart` as the
+//! smarthost of local servers, and `submission` for users. The *sink* stands in for all remote mail
+//! servers.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -36,18 +40,22 @@ const PROXY_SUBMISSION: u16 = 3587;
 const PROXY_SUBMISSIONS: u16 = 3465;
 
 /// The last octets of a node's addresses: one for each personality, and one for everything else.
-const MX_HOST: u8 = 1;
-const SMART_HOST: u8 = 2;
-const SUBMISSION_HOST: u8 = 3;
-const INTERNAL_HOST: u8 = 9;
+const MX_OCTET: u8 = 1;
+const SMART_OCTET: u8 = 2;
+const SUBMISSION_OCTET: u8 = 3;
+const INTERNAL_OCTET: u8 = 9;
 
 /// The node number in the addresses of services that belong to no node.
 const NO_NODE: u16 = 0;
 /// The last octet of the address of the sink and the DNS server.
-const SINK_HOST: u8 = 1;
+const SINK_OCTET: u8 = 1;
+/// The last octets of the addresses that the personalities have at a load balancer.
+const BALANCED_MX_OCTET: u8 = 11;
+const BALANCED_SMART_OCTET: u8 = 12;
+const BALANCED_SUBMISSION_OCTET: u8 = 13;
 
 /// Address from which a load balancer connects to a `dev` cluster.
-const BALANCER: &str = "127.0.0.1/32";
+const BALANCER_NETWORK: &str = "127.0.0.1/32";
 
 /// Base port for which the numbers above are written.
 pub(super) const BASE_PORT: u16 = 2500;
@@ -90,7 +98,7 @@ pub(super) struct NodeEntry {
     /// For programs on the node itself.
     #[serde(skip)]
     pub(super) local: SocketAddr,
-    pub(super) proxy: Service,
+    pub(super) proxy: PersonalityAddresses,
     pub(super) agent: SocketAddr,
 }
 
@@ -112,12 +120,12 @@ pub(super) struct Frontend {
     /// The node's listener, to which the balancer forwards with the PROXY protocol.
     pub(super) backend: SocketAddr,
     /// The addresses that the balancer puts into the PROXY header.
-    pub(super) ends: Endpoints,
+    pub(super) endpoints: Endpoints,
 }
 
 /// An address for each personality.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Service {
+pub(super) struct PersonalityAddresses {
     mx: SocketAddr,
     smart: SocketAddr,
     submission: SocketAddr,
@@ -131,10 +139,11 @@ struct SinkEntry {
     pid: u32,
 }
 
+/// The content of `cluster.json`.
 #[derive(Debug, Serialize)]
 struct ClusterFile<'a> {
     nodes: &'a [NodeEntry],
-    service: Service,
+    service: PersonalityAddresses,
     sink: SinkEntry,
     dns: SocketAddr,
     credentials: PathBuf,
@@ -143,8 +152,8 @@ struct ClusterFile<'a> {
 }
 
 impl Plan {
-    pub(super) fn path(&self, below: &str) -> PathBuf {
-        self.dir.join(below)
+    pub(super) fn path(&self, relative: &str) -> PathBuf {
+        self.dir.join(relative)
     }
 
     pub(super) fn node_dir(&self, node: u16) -> PathBuf {
@@ -152,23 +161,23 @@ impl Plan {
     }
 
     pub(super) fn control(&self, node: u16) -> SocketAddr {
-        self.address(node, INTERNAL_HOST, CONTROL)
+        self.address(node, INTERNAL_OCTET, CONTROL)
     }
 
     pub(super) fn http(&self, node: u16) -> SocketAddr {
-        self.address(node, INTERNAL_HOST, HTTP)
+        self.address(node, INTERNAL_OCTET, HTTP)
     }
 
     pub(super) fn dns(&self) -> SocketAddr {
-        self.address(NO_NODE, SINK_HOST, DNS)
+        self.address(NO_NODE, SINK_OCTET, DNS)
     }
 
     pub(super) fn sink_smtp(&self) -> SocketAddr {
-        self.address(NO_NODE, SINK_HOST, SMTP)
+        self.address(NO_NODE, SINK_OCTET, SMTP)
     }
 
     pub(super) fn sink_lmtp(&self) -> SocketAddr {
-        self.address(NO_NODE, SINK_HOST, LMTP)
+        self.address(NO_NODE, SINK_OCTET, LMTP)
     }
 
     /// Returns the entry of a node in `cluster.json`. Callers that need only its addresses pass 0
@@ -179,17 +188,17 @@ impl Plan {
             pid,
             control: self.control(node),
             http: self.http(node),
-            mx: self.address(node, MX_HOST, SMTP),
-            smart: self.address(node, SMART_HOST, SMTP),
-            submission: self.address(node, SUBMISSION_HOST, SUBMISSION),
-            submissions: self.address(node, SUBMISSION_HOST, SUBMISSIONS),
-            local: self.address(node, INTERNAL_HOST, SMTP),
-            proxy: Service {
-                mx: self.address(node, INTERNAL_HOST, PROXY_MX),
-                smart: self.address(node, INTERNAL_HOST, PROXY_SMART),
-                submission: self.address(node, INTERNAL_HOST, PROXY_SUBMISSION),
+            mx: self.address(node, MX_OCTET, SMTP),
+            smart: self.address(node, SMART_OCTET, SMTP),
+            submission: self.address(node, SUBMISSION_OCTET, SUBMISSION),
+            submissions: self.address(node, SUBMISSION_OCTET, SUBMISSIONS),
+            local: self.address(node, INTERNAL_OCTET, SMTP),
+            proxy: PersonalityAddresses {
+                mx: self.address(node, INTERNAL_OCTET, PROXY_MX),
+                smart: self.address(node, INTERNAL_OCTET, PROXY_SMART),
+                submission: self.address(node, INTERNAL_OCTET, PROXY_SUBMISSION),
             },
-            agent: self.address(node, INTERNAL_HOST, AGENT),
+            agent: self.address(node, INTERNAL_OCTET, AGENT),
         }
     }
 
@@ -201,10 +210,10 @@ impl Plan {
     ) -> serde_json::Result<Vec<u8>> {
         serde_json::to_vec_pretty(&ClusterFile {
             nodes,
-            service: Service {
-                mx: self.address(NO_NODE, 11, SMTP),
-                smart: self.address(NO_NODE, 12, SMTP),
-                submission: self.address(NO_NODE, 13, SUBMISSION),
+            service: PersonalityAddresses {
+                mx: self.address(NO_NODE, BALANCED_MX_OCTET, SMTP),
+                smart: self.address(NO_NODE, BALANCED_SMART_OCTET, SMTP),
+                submission: self.address(NO_NODE, BALANCED_SUBMISSION_OCTET, SUBMISSION),
             },
             sink: SinkEntry {
                 smtp: self.sink_smtp(),
@@ -278,16 +287,17 @@ impl Plan {
     pub(super) fn frontends(&self, node: u16) -> Vec<Frontend> {
         let Some(site) = &self.site else { return Vec::new() };
         let entry = self.entry(node, 0);
-        let all = [
+        let candidates = [
             ("mx", "smtp", entry.mx, PROXY_MX, site.mx),
             ("smart", "smtp", entry.smart, PROXY_SMART, site.smart),
             ("submission", "submission", entry.submission, PROXY_SUBMISSION, site.submission),
             ("submissions", "submissions", entry.submissions, PROXY_SUBMISSIONS, site.submissions),
         ];
-        let served = all.into_iter().filter_map(|(name, service, address, port, ends)| {
-            let backend = self.address(node, INTERNAL_HOST, port);
-            Some(Frontend { name, service, address, backend, ends: ends? })
-        });
+        let served =
+            candidates.into_iter().filter_map(|(name, service, address, port, endpoints)| {
+                let backend = self.address(node, INTERNAL_OCTET, port);
+                Some(Frontend { name, service, address, backend, endpoints: endpoints? })
+            });
         served.collect()
     }
 
@@ -312,6 +322,7 @@ impl Plan {
     pub(super) fn zone_files(&self) -> Vec<(&str, String)> {
         let head = "$TTL 5\n@ SOA ns.example.org. postmaster.example.org. 1 60 60 60 5\n@ NS ns.example.org.\n";
         if let Some(site) = &self.site {
+            // The domain becomes a file name, so it must have no special characters.
             if !is_plain(&site.domain) {
                 return Vec::new();
             }
@@ -354,9 +365,9 @@ impl Plan {
                     "; The organisation. Servers of departments are all the sink.\n{head}\
                      @ MX 10 mx\nhermes MX 10 mx\nlists MX 10 mx\nbotolph MX 10 mx\nppsw MX 10 ppsw\n\
                      mx{}ppsw{}smtp.hermes{}*.csi A {sink}\n*.private A {sink}\n*.csi.private A {sink}\n",
-                    self.a_records(MX_HOST),
-                    self.a_records(SMART_HOST),
-                    self.a_records(SUBMISSION_HOST),
+                    self.a_records(MX_OCTET),
+                    self.a_records(SMART_OCTET),
+                    self.a_records(SUBMISSION_OCTET),
                 ),
             ),
         ]
@@ -373,8 +384,8 @@ impl Plan {
 
     /// Returns `127.10.NODE.LAST`, with the port shifted to this cluster's base port.
     fn address(&self, node: u16, last_octet: u8, port: u16) -> SocketAddr {
-        let third = u8::try_from(node).unwrap_or(u8::MAX);
-        SocketAddr::from((Ipv4Addr::new(127, 10, third, last_octet), self.port(port)))
+        let third_octet = u8::try_from(node).unwrap_or(u8::MAX);
+        SocketAddr::from((Ipv4Addr::new(127, 10, third_octet, last_octet), self.port(port)))
     }
 
     /// Shifts a port from [`BASE_PORT`] to this cluster's base port.
@@ -384,6 +395,7 @@ impl Plan {
     }
 }
 
+/// The content of a node's `ppswd.toml`.
 #[derive(Serialize)]
 struct NodeFile<'a> {
     name: &'a str,
@@ -428,7 +440,7 @@ impl Listener {
     }
 
     fn proxied(service: &'static str, address: SocketAddr) -> Self {
-        Self { service, address, proxy_from: vec![BALANCER] }
+        Self { service, address, proxy_from: vec![BALANCER_NETWORK] }
     }
 }
 

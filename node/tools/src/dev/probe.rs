@@ -10,7 +10,7 @@ use tokio::{
 use super::listen;
 
 /// Timeout for an answer. The nodes are on this machine.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of an answer.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
@@ -28,14 +28,14 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> io::Result<(u16, Str
         stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
         io::Result::Ok(answer)
     };
-    let answer = timeout(ANSWER_MAX, exchange)
+    let answer = timeout(ANSWER_TIMEOUT, exchange)
         .await
         .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?;
-    parse(&String::from_utf8_lossy(&answer?))
+    parse_status_and_body(&String::from_utf8_lossy(&answer?))
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the answer is not HTTP"))
 }
 
-fn parse(answer: &str) -> Option<(u16, String)> {
+fn parse_status_and_body(answer: &str) -> Option<(u16, String)> {
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let status = head.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok()?;
     Some((status, body.to_owned()))

@@ -36,7 +36,7 @@ pub(super) fn progress(text: &str) {
 pub(super) fn ready(plan: &Plan, nodes: &[NodeEntry], has_traffic: bool) {
     let commands = Commands::here();
     if let Some(site) = &plan.site {
-        line(&stand_ins(plan, site, &commands.directory));
+        line(&differences_from_real_cluster(plan, site, &commands.directory));
     }
     line(&first_steps(plan, nodes, &commands, has_traffic));
     line(&format!("ready: {}", plan.path("cluster.json").display()));
@@ -75,7 +75,7 @@ fn shell_path(path: &Path, directory: &Path) -> String {
 }
 
 /// Says how a cluster with `--policy` differs from a real one.
-fn stand_ins(plan: &Plan, site: &Site, directory: &Path) -> String {
+fn differences_from_real_cluster(plan: &Plan, site: &Site, directory: &Path) -> String {
     let config = shell_path(&plan.path("config"), directory);
     let mut text = format!(
         "
@@ -89,21 +89,21 @@ The policy is copied to {config}. Nothing leaves this machine:
     for frontend in plan.frontends(1) {
         text.push_str(&format!(
             "\n    {:<12} {}  from {} to {}",
-            frontend.name, frontend.address, frontend.ends.client, frontend.ends.server
+            frontend.name, frontend.address, frontend.endpoints.client, frontend.endpoints.server
         ));
     }
     text
 }
 
 /// Says how to send a message. `sink` is the Maildir as an argument of a command.
-fn sending(plan: &Plan, node: &NodeEntry, sink: &str, has_traffic: bool) -> String {
+fn sending_instructions(plan: &Plan, node: &NodeEntry, sink: &str, has_traffic: bool) -> String {
     let examples = plan.examples();
     let Some(ExampleMail { direction, sender, recipient }) = examples.first() else {
         return format!("Delivered mail appears in {sink}/new.");
     };
     let server = node.address_for(*direction);
     let from = if plan.site.is_some() { format!(r"From: {sender}\n") } else { String::new() };
-    let read = if has_traffic {
+    let read_command = if has_traffic {
         format!("grep -rhz 'Subject: hello' {sink}/new")
     } else {
         format!("cat {sink}/new/*")
@@ -111,14 +111,14 @@ fn sending(plan: &Plan, node: &NodeEntry, sink: &str, has_traffic: bool) -> Stri
     format!(
         r#"Send a message, and see it arrive:
     python3 -c 'import smtplib; smtplib.SMTP("{}", {}).sendmail("{sender}", "{recipient}", "{from}Subject: hello\n\nIt works.")'
-    {read}"#,
+    {read_command}"#,
         server.ip(),
         server.port()
     )
 }
 
 /// Introduces the example users.
-fn signing_in(plan: &Plan, node: &NodeEntry) -> String {
+fn sign_in_instructions(plan: &Plan, node: &NodeEntry) -> String {
     let http = node.http;
     match (&plan.site, plan.accounts.first()) {
         (None, _) => format!(
@@ -147,8 +147,8 @@ fn first_steps(plan: &Plan, nodes: &[NodeEntry], commands: &Commands, has_traffi
     let NodeEntry { id, pid, .. } = nodes.last().unwrap_or(first);
 
     let sink = shell_path(&plan.path("sink"), directory);
-    let sending = sending(plan, first, &sink, has_traffic);
-    let signing_in = signing_in(plan, first);
+    let sending = sending_instructions(plan, first, &sink, has_traffic);
+    let signing_in = sign_in_instructions(plan, first);
     let cluster = shell_path(&plan.path("cluster.json"), directory);
     let config = shell_path(&plan.path(&format!("node-{id}/ppswd.toml")), directory);
     let http = first.http;
