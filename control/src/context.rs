@@ -464,12 +464,15 @@ impl Context {
         let identity = self.identity();
         let ca =
             certificate_info("ca", &pki::ca_name(&identity.ca).unwrap_or_default(), &identity.ca);
-        let domains = state.https_domains.values().filter(|domain| !domain.ca_pem.is_empty());
-        let domains =
-            domains.map(|domain| certificate_info("domain", &domain.domain, &domain.ca_pem));
         let for_smtp = state.describe_certificates(self.now().0);
-        let ca_and_credentials = std::iter::once(ca).chain(state.expiring_credentials());
-        ca_and_credentials.chain(domains).chain(for_smtp).collect()
+
+        let mut certificates = vec![ca];
+        certificates.extend(state.expiring_credentials());
+        for domain in state.https_domains.values().filter(|domain| !domain.ca_pem.is_empty()) {
+            certificates.push(certificate_info("domain", &domain.domain, &domain.ca_pem));
+        }
+        certificates.extend(for_smtp);
+        certificates
     }
 
     /// Like [`Self::state`], but the leader reads its replica, which may be a moment ahead.
@@ -541,16 +544,23 @@ fn group_report(group: &Group, messages: usize) -> pb::GroupReport {
 fn partition_report(partition: &Partition) -> pb::GroupReport {
     let group = partition.group();
     // Only the leader knows how far the other replicas are, and keeps log for them.
-    let matched_by_node = if group.leads() { group.status().matched } else { BTreeMap::new() };
-    let lags = matched_by_node
-        .into_iter()
-        .map(|(node, matched)| pb::Lag { node, bytes: partition.bytes_behind(matched) })
-        .filter(|lag| lag.bytes > LAG_REPORTED_BYTES)
-        .collect();
+    let lags = if group.leads() { lagging_replicas(partition, &group) } else { Vec::new() };
     pb::GroupReport {
         accepts: partition.is_open(),
         idle: partition.is_idle(),
         lags,
         ..group_report(&group, partition.len())
     }
+}
+
+/// Lists the replicas that are more than [`LAG_REPORTED_BYTES`] behind this node, their leader.
+fn lagging_replicas(partition: &Partition, group: &Group) -> Vec<pb::Lag> {
+    let mut lags = Vec::new();
+    for (node, matched) in group.status().matched {
+        let bytes = partition.bytes_behind(matched);
+        if bytes > LAG_REPORTED_BYTES {
+            lags.push(pb::Lag { node, bytes });
+        }
+    }
+    lags
 }

@@ -38,7 +38,10 @@ pub(crate) async fn run(
     command: CertificatesCommand,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let is_removal = matches!(command, CertificatesCommand::Remove { .. });
+    let layout = match command {
+        CertificatesCommand::Remove { .. } => Layout::RemovalNotice,
+        _ => Layout::Details,
+    };
     let certificates = match command {
         CertificatesCommand::Set { names, cert_file, key_file, force } => {
             let chain = read_pem(&cert_file)?;
@@ -55,8 +58,7 @@ pub(crate) async fn run(
             removed.into_inner().certificates
         }
     };
-    let report =
-        Certificates { all: certificates.iter().map(Certificate::new).collect(), is_removal };
+    let report = Certificates { all: certificates.iter().map(Certificate::new).collect(), layout };
     crate::print(&report, as_json);
     Ok(())
 }
@@ -70,13 +72,16 @@ async fn place_order(
     let stored = admin.order_certificate(order_request(order)?).await?.into_inner().certificates;
 
     // An older node ignores `dns_challenge`, so check that the setting was stored.
-    let renewals = stored.iter().flat_map(|certificate| &certificate.acme);
-    let mut settings = renewals.flat_map(|acme| &acme.settings);
-    if wants_dns && !settings.any(|settings| settings.dns_challenge) {
+    if wants_dns && !stored.iter().any(uses_dns_challenge) {
         let why = "this node does not know dns-01, and orders with http-01: update all nodes, and repeat the command";
         return Err(Failure::Usage(why.to_owned()));
     }
     Ok(stored)
+}
+
+fn uses_dns_challenge(certificate: &ServerCertificate) -> bool {
+    let Some(acme) = &certificate.acme else { return false };
+    acme.settings.as_ref().is_some_and(|settings| settings.dns_challenge)
 }
 
 async fn list(admin: &mut Admin) -> Result<Vec<ServerCertificate>, Failure> {
@@ -158,25 +163,36 @@ fn tlsa(issued: &IssuedCertificate) -> String {
     format!("3 1 1 {}", HEXLOWER.encode(&issued.key_sha256))
 }
 
+/// How the text output presents certificates.
+enum Layout {
+    Details,
+    /// One line says that the certificate has been removed.
+    RemovalNotice,
+}
+
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Certificates<'a> {
     all: Vec<Certificate<'a>>,
-    /// Whether the command has just removed these certificates.
     #[serde(skip)]
-    is_removal: bool,
+    layout: Layout,
 }
 
 impl fmt::Display for Certificates<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.all.is_empty() && !self.is_removal {
-            writeln!(f, "no certificates: `ppswctl certificates order` or `set` adds one")?;
-        }
-        for certificate in &self.all {
-            if self.is_removal {
-                writeln!(f, "removed the certificate of {}", certificate.name)?;
-            } else {
-                write!(f, "{certificate}")?;
+        match self.layout {
+            Layout::Details if self.all.is_empty() => {
+                writeln!(f, "no certificates: `ppswctl certificates order` or `set` adds one")?;
+            }
+            Layout::Details => {
+                for certificate in &self.all {
+                    write!(f, "{certificate}")?;
+                }
+            }
+            Layout::RemovalNotice => {
+                for certificate in &self.all {
+                    writeln!(f, "removed the certificate of {}", certificate.name)?;
+                }
             }
         }
         Ok(())

@@ -85,47 +85,67 @@ pub(crate) async fn drain_and_wait(
     admin.drain(DrainRequest { node, force }).await?;
 
     let mut last_step = String::new();
-    let wait_until_drained = async {
-        let mut last_safe_at = Instant::now();
-        loop {
-            let Some(status) = poll_status(cluster).await else {
-                sleep(POLL).await;
-                continue;
-            };
-            let Handover { is_idle, text } = handover_state(&status, node);
-            if text != last_step {
-                printer.print(&text);
-            }
-            last_step = text;
-
-            let is_unsafe_too_long = last_safe_at.elapsed() > UNSAFE_TIME_MAX;
-            match Survival::of(&status).may_stop(node) {
-                Ok(()) if is_idle => {
-                    print_remaining_tolerance(&status, printer);
-                    return Ok(None);
-                }
-                // Some destination needs this node's address, and waiting would not change that.
-                Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return Ok(Some(why)),
-                Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe_at = Instant::now(),
-                // An election or a failed probe may be over in a moment, so wait even with `force`.
-                Err(UnsafeStop::Unsettled(_)) if !is_unsafe_too_long => {}
-                Err(why) if force && is_idle => return Ok(Some(why)),
-                Err(why) if !force && is_unsafe_too_long => return Err(why),
-                // Keep waiting: with `force` until the node is idle, and without it for recovery.
-                Err(_) => {}
-            }
-            sleep(POLL).await;
-        }
-    };
-
-    match timeout(time_limit, wait_until_drained).await {
-        Ok(Ok(unsafe_reason)) => Ok(unsafe_reason),
-        Ok(Err(why)) => Err(Failure::Refused(format!(
+    let following = follow_drain(cluster, node, force, printer, &mut last_step);
+    let outcome = timeout(time_limit, following).await;
+    match outcome {
+        Ok(DrainEnd::SafeToStop) => Ok(None),
+        Ok(DrainEnd::IdleButUnsafe(why)) => Ok(Some(why)),
+        Ok(DrainEnd::UnsafeTooLong(why)) => Err(Failure::Refused(format!(
             "node {node} must not be stopped: {why}. It stays out of service until you run `ppswctl undrain {node}`"
         ))),
         Err(_) => Err(Failure::TimedOut(format!(
             "node {node} is not drained after {time_limit:?} ({last_step}). The drain continues: repeat this command to follow it"
         ))),
+    }
+}
+
+/// The reason why there is no need to follow a drain any longer.
+enum DrainEnd {
+    SafeToStop,
+    /// The drain has succeeded, but the operator must be warned.
+    IdleButUnsafe(UnsafeStop),
+    /// The cluster has needed the node for more than [`UNSAFE_TIME_MAX`].
+    UnsafeTooLong(UnsafeStop),
+}
+
+/// Polls the status and prints each new step. The latest one is kept in `last_step`, so that the
+/// caller can name it after a timeout.
+async fn follow_drain(
+    cluster: &Cluster,
+    node: u64,
+    force: bool,
+    printer: &StepPrinter<'_>,
+    last_step: &mut String,
+) -> DrainEnd {
+    let mut last_safe_at = Instant::now();
+    loop {
+        let Some(status) = poll_status(cluster).await else {
+            sleep(POLL).await;
+            continue;
+        };
+        let Handover { is_idle, text } = handover_state(&status, node);
+        if text != *last_step {
+            printer.print(&text);
+        }
+        *last_step = text;
+
+        let is_unsafe_too_long = last_safe_at.elapsed() > UNSAFE_TIME_MAX;
+        match Survival::of(&status).may_stop(node) {
+            Ok(()) if is_idle => {
+                print_remaining_tolerance(&status, printer);
+                return DrainEnd::SafeToStop;
+            }
+            // Some destination needs this node's address, and waiting would not change that.
+            Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return DrainEnd::IdleButUnsafe(why),
+            Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe_at = Instant::now(),
+            // An election or a failed probe may be over in a moment, so wait even with `force`.
+            Err(UnsafeStop::Unsettled(_)) if !is_unsafe_too_long => {}
+            Err(why) if force && is_idle => return DrainEnd::IdleButUnsafe(why),
+            Err(why) if !force && is_unsafe_too_long => return DrainEnd::UnsafeTooLong(why),
+            // Keep waiting: with `force` until the node is idle, and without it for recovery.
+            Err(_) => {}
+        }
+        sleep(POLL).await;
     }
 }
 
@@ -248,23 +268,22 @@ fn describe_phase(progress: &DrainProgress) -> String {
         Phase::Partitions if progress.partitions.is_empty() => {
             "leads no partition, but has deliveries to finish".to_owned()
         }
-        Phase::Partitions => {
-            let left: Vec<String> = progress
-                .partitions
-                .iter()
-                .map(|p| match p.partition {
-                    0 => "control group".to_owned(),
-                    id => format!(
-                        "partition {id} ({}, {} in flight)",
-                        counted(p.messages, "message"),
-                        counted(p.attempts, "attempt")
-                    ),
-                })
-                .collect();
-            format!("handing over {}", left.join(", "))
-        }
+        Phase::Partitions => format!("handing over {}", list_led_groups(progress)),
         Phase::Safe => "leads no partition".to_owned(),
     }
+}
+
+/// Lists the groups that a draining node still leads, with the work that each has left.
+fn list_led_groups(progress: &DrainProgress) -> String {
+    let descriptions = progress.partitions.iter().map(|group| match group.partition {
+        0 => "control group".to_owned(),
+        id => {
+            let messages = counted(group.messages, "message");
+            let attempts = counted(group.attempts, "attempt");
+            format!("partition {id} ({messages}, {attempts} in flight)")
+        }
+    });
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
 /// Describes the phase of a drain, and whatever holds it up.

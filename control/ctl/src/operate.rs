@@ -37,27 +37,18 @@ pub(crate) async fn operate(
         only_quarantined: false,
     };
 
+    let plan = Plan { verb: &verb, standing: selection.standing };
     // Operations on recipients cannot be undone.
     let needs_confirmation =
         verb.is_about_recipients() && !selection.yes && preview::is_interactive();
-    if selection.dry_run || needs_confirmation {
-        validate_request(&request, selection.dry_run)?;
-        let plan = Plan { verb: &verb, standing: selection.standing };
+    if selection.dry_run {
+        validate_dry_run(&request)?;
         let filter = request.filter.get_or_insert_default();
-
-        // A confirmed command must not affect mail that the preview did not count, so the filter is
-        // narrowed before and after the preview. A standing rule is meant to match later mail too.
-        if !selection.dry_run && selection.standing.is_none() {
-            preview::limit_to_present_matches(admin, filter).await;
-        }
         let preview = Preview::new(admin, &leaders_before, filter).await?;
-        if selection.dry_run {
-            return Ok(preview.print(plan, as_json));
-        }
-        preview.confirm(plan).await?;
-        if selection.standing.is_none() {
-            preview.exclude_newer(filter);
-        }
+        return Ok(preview.print(plan, as_json));
+    }
+    if needs_confirmation {
+        confirm_and_narrow(admin, &mut request, plan, &leaders_before).await?;
     }
 
     if let Some(duration) = selection.standing {
@@ -65,6 +56,51 @@ pub(crate) async fn operate(
         return Ok(ExitCode::SUCCESS);
     }
     apply(admin, &verb, request, &leaders_before, as_json).await
+}
+
+/// Shows a preview, and fails if the user declines.
+///
+/// A confirmed command must not affect mail that the preview did not count, so the filter is
+/// narrowed before and after the preview. A standing rule is meant to match later mail too.
+async fn confirm_and_narrow(
+    admin: &mut Admin,
+    request: &mut OperateRequest,
+    plan: Plan<'_>,
+    leaders_before: &LeadersBefore,
+) -> Result<(), Failure> {
+    // Find the errors that the cluster would report before the user is asked.
+    QueueAction::new(request)?;
+
+    let filter = request.filter.get_or_insert_default();
+    if plan.standing.is_none() {
+        preview::limit_to_present_matches(admin, filter).await;
+    }
+    let preview = Preview::new(admin, leaders_before, filter).await?;
+    preview.confirm(plan).await?;
+    if plan.standing.is_none() {
+        preview.exclude_newer(filter);
+    }
+    Ok(())
+}
+
+/// Counts the results of an operation.
+#[derive(Default)]
+struct Tally {
+    changed: u64,
+    refused: u64,
+    /// The deliveries of changed messages that were too far along to be stopped.
+    under_way: u64,
+}
+
+impl Tally {
+    fn add(&mut self, item: &Operated) {
+        if item.refused.is_empty() {
+            self.under_way += u64::from(item.under_way);
+            self.changed += 1;
+        } else {
+            self.refused += 1;
+        }
+    }
 }
 
 /// Runs the operation, and prints the result for each message. The exit code is 1 if a message was
@@ -83,19 +119,12 @@ async fn apply(
     let mut pages = admin.operate(request).await?.into_inner();
     let mut items = Vec::new();
     let mut silent = Vec::new();
-    let mut changed = 0;
-    let mut refused = 0;
-    let mut under_way = 0;
+    let mut tally = Tally::default();
     while let Some(page) = pages.message().await? {
         silent.extend(page.silent);
         for item in page.items {
             missing.retain(|id| *id != item.id);
-            if item.refused.is_empty() {
-                under_way += u64::from(item.under_way);
-                changed += 1;
-            } else {
-                refused += 1;
-            }
+            tally.add(&item);
             if as_json {
                 items.push(item);
             } else {
@@ -106,6 +135,7 @@ async fn apply(
 
     let gaps = leaders_before.gaps(admin, filter.node, &silent).await;
     gaps.warn();
+    let Tally { changed, refused, under_way } = tally;
     let report = OperationReport {
         done: past_participle,
         messages: items.iter().map(|item| MessageResult::new(item, past_participle)).collect(),
@@ -122,11 +152,10 @@ async fn apply(
     Ok(if all_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Finds the errors that the cluster would report, before the user is asked to confirm. A dry run
-/// needs no `--reason`.
-fn validate_request(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
+/// Finds the errors that the cluster would report, except that a dry run needs no `--reason`.
+fn validate_dry_run(request: &OperateRequest) -> Result<(), Failure> {
     let mut request = request.clone();
-    if dry_run && request.reason.is_empty() {
+    if request.reason.is_empty() {
         request.reason = "a dry run".to_owned();
     }
     QueueAction::new(&request)?;

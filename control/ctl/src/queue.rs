@@ -44,17 +44,7 @@ pub(crate) async fn summary(
     filter: Filter,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let mut attempts = 0;
-    let (summary, gaps) = loop {
-        attempts += 1;
-        let (leaders, filter) = prepare(admin, filter.clone()).await?;
-        let node = filter.node;
-        let summary = admin.summarise(request(filter)).await?.into_inner();
-        let gaps = leaders.gaps(admin, node, &summary.silent).await;
-        if !gaps.is_transient || attempts == ATTEMPTS_MAX {
-            break (summary, gaps);
-        }
-    };
+    let (summary, gaps) = fetch_summary(admin, filter).await?;
     let slowed = Slowed::all(&admin.status(StatusRequest {}).await?.into_inner());
     let report = Summary {
         totals: Totals::new(&summary, &gaps.partitions),
@@ -62,6 +52,21 @@ pub(crate) async fn summary(
     };
     crate::print(&report, as_json);
     gaps.check()
+}
+
+/// Requests the totals, and asks again if a change of leaders has left gaps in them.
+async fn fetch_summary(admin: &mut Admin, filter: Filter) -> Result<(QueueSummary, Gaps), Failure> {
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let (leaders, filter) = prepare(admin, filter.clone()).await?;
+        let node = filter.node;
+        let summary = admin.summarise(request(filter)).await?.into_inner();
+        let gaps = leaders.gaps(admin, node, &summary.silent).await;
+        if !gaps.is_transient || attempts == ATTEMPTS_MAX {
+            return Ok((summary, gaps));
+        }
+    }
 }
 
 /// Says how and why a destination is slowed down, and when its queue will be empty.
@@ -208,19 +213,21 @@ pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Re
 pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(), Failure> {
     let filter = Filter { ids: vec![id.to_owned()], ..Filter::default() };
     let (items, gaps) = fetch_messages(admin, filter).await?;
-    let Some(item) = items.first() else {
-        if mail_log::show_end(admin, id, as_json).await {
-            return gaps.check();
-        }
-        return Err(match gaps.check() {
-            Err(Failure::Incomplete(why)) => Failure::Unknown(format!(
-                "no message {id} in the partitions that are known.\n{why}"
-            )),
-            _ => Failure::Refused(format!("no message {id} in the queue")),
-        });
-    };
-    crate::print(&Message(item), as_json);
-    gaps.check()
+    if let Some(item) = items.first() {
+        crate::print(&Message(item), as_json);
+        return gaps.check();
+    }
+
+    let was_shown_from_log = mail_log::show_end(admin, id, as_json).await;
+    if was_shown_from_log {
+        return gaps.check();
+    }
+
+    if let Err(Failure::Incomplete(why)) = gaps.check() {
+        let text = format!("no message {id} in the partitions that are known.\n{why}");
+        return Err(Failure::Unknown(text));
+    }
+    Err(Failure::Refused(format!("no message {id} in the queue")))
 }
 
 #[derive(Serialize)]
@@ -361,16 +368,19 @@ async fn fetch_messages(
             items.extend(page.items);
         }
         let gaps = leaders.gaps(admin, node, &silent).await;
-        if gaps.is_transient && attempts < ATTEMPTS_MAX {
-            continue;
+        if !gaps.is_transient || attempts == ATTEMPTS_MAX {
+            sort_and_deduplicate(&mut items);
+            return Ok((items, gaps));
         }
-
-        // Ids sort by time, so the oldest come first. A partition that has lost its leader during
-        // the request is listed twice, and the confirmed entries are the ones to keep.
-        items.sort_by(|a, b| a.id.cmp(&b.id).then(a.unconfirmed.cmp(&b.unconfirmed)));
-        items.dedup_by(|a, b| a.id == b.id);
-        return Ok((items, gaps));
     }
+}
+
+/// Sorts messages by id, which puts the oldest first. A partition that has lost its leader during
+/// the request is listed twice, and its confirmed entries are the ones to keep.
+fn sort_and_deduplicate(items: &mut Vec<QueueItem>) {
+    // `false` sorts before `true`, and `dedup_by` keeps the first entry.
+    items.sort_by(|a, b| a.id.cmp(&b.id).then(a.unconfirmed.cmp(&b.unconfirmed)));
+    items.dedup_by(|a, b| a.id == b.id);
 }
 
 /// Builds a request that includes unconfirmed messages.

@@ -132,12 +132,14 @@ impl<'a> Sender<'a> {
 /// Finds a node by number or name, and returns its number. If several nodes have the name, a note
 /// says which one was chosen.
 pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failure> {
-    let named = names::find(&status.nodes, given).map_err(|why| {
-        if status.partitions.is_empty() {
-            return Failure::Unknown(unknown_partitions(status).join("\n"));
+    let named = match names::find(&status.nodes, given) {
+        Ok(named) => named,
+        // A node that knows no partitions may not know all members either.
+        Err(_) if status.partitions.is_empty() => {
+            return Err(Failure::Unknown(unknown_partitions(status).join("\n")));
         }
-        Failure::Refused(why.to_string())
-    })?;
+        Err(why) => return Err(Failure::Refused(why.to_string())),
+    };
     if let Some(note) = named.note {
         note!("ppswctl: {note}");
     }
@@ -610,24 +612,29 @@ fn group_table(status: &StatusReply) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["group", "leader", "voters", "wanted", "term", "messages"]);
-    let groups = status.control.iter().map(|group| ("control".to_owned(), group));
-    let partitions = status.partitions.iter().map(|group| {
-        let note = if group.orphaned { " (its node was removed)" } else { "" };
-        (format!("partition {}{note}", group.id), group)
-    });
-    for (name, group) in groups.chain(partitions) {
-        let leader = if group.leader == 0 { "none".to_owned() } else { group.leader.to_string() };
-        let unconfirmed = if group.leader == 0 && group.id != 0 { " unconfirmed" } else { "" };
-        table.add_row([
-            name,
-            leader,
-            format_voters(group),
-            join_numbers(&group.wanted),
-            group.term.to_string(),
-            format!("{}{unconfirmed}", group.messages),
-        ]);
+    if let Some(control) = &status.control {
+        table.add_row(group_row("control".to_owned(), control));
+    }
+    for partition in &status.partitions {
+        let note = if partition.orphaned { " (its node was removed)" } else { "" };
+        table.add_row(group_row(format!("partition {}{note}", partition.id), partition));
     }
     table
+}
+
+fn group_row(name: String, group: &GroupStatus) -> [String; 6] {
+    let has_leader = group.leader != 0;
+    let is_partition = group.id != 0;
+    let leader = if has_leader { group.leader.to_string() } else { "none".to_owned() };
+    let unconfirmed = if is_partition && !has_leader { " unconfirmed" } else { "" };
+    [
+        name,
+        leader,
+        format_voters(group),
+        join_numbers(&group.wanted),
+        group.term.to_string(),
+        format!("{}{unconfirmed}", group.messages),
+    ]
 }
 
 /// Lists the voters and learners. During a membership change, it shows the old and new voters.

@@ -168,31 +168,33 @@ fn print_activation(
     sent: Option<Uploaded>,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let activated = match outcome {
-        ActivationResult::Refused(pb::Refusal { lines, forcible, open_relay }) => {
-            let hint = if open_relay {
-                "\nIf this is intended, use --allow-open-relay rather than --force"
-            } else if forcible {
-                "\nIf this is intended, use --force"
-            } else {
-                ""
-            };
-            return Err(Failure::Refused(format!("{}{hint}", lines.join("\n"))));
+    match outcome {
+        ActivationResult::Activated(activated) => {
+            crate::print(&Activated::new(&activated, sent), as_json);
+            Ok(())
         }
         ActivationResult::Unchanged(pb::Activated { generation, version }) => {
-            let report = Unchanged { changed: false, version, generation };
-            crate::print(&report, as_json);
-            return Ok(());
+            crate::print(&Unchanged { changed: false, version, generation }, as_json);
+            Ok(())
         }
+        ActivationResult::Refused(refusal) => Err(Failure::Refused(explain_refusal(refusal))),
         ActivationResult::Unconfirmed(_) => {
-            return Err(Failure::Refused(
-                "nothing was changed: the node wants a confirmation".into(),
-            ));
+            Err(Failure::Refused("nothing was changed: the node wants a confirmation".into()))
         }
-        ActivationResult::Activated(activated) => activated,
+    }
+}
+
+/// Joins the node's reasons, and names the option that overrides them, if there is one.
+fn explain_refusal(refusal: pb::Refusal) -> String {
+    let pb::Refusal { lines, forcible, open_relay } = refusal;
+    let hint = if open_relay {
+        "\nIf this is intended, use --allow-open-relay rather than --force"
+    } else if forcible {
+        "\nIf this is intended, use --force"
+    } else {
+        ""
     };
-    crate::print(&Activated::new(&activated, sent), as_json);
-    Ok(())
+    format!("{}{hint}", lines.join("\n"))
 }
 
 /// The amount of data that a push has had to upload.
@@ -510,22 +512,7 @@ impl<'a> Diff<'a> {
 impl fmt::Display for Diff<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for file in &self.files {
-            writeln!(
-                f,
-                "{} {}: {} added, {} removed, {} changed",
-                file.kind, file.path, file.added, file.removed, file.changed
-            )?;
-            for entry in &file.shown {
-                for (sign, value) in [('-', &entry.before), ('+', &entry.after)] {
-                    if let Some(value) = value {
-                        writeln!(f, "  {sign} {}", format!("{} {value}", entry.key).trim())?;
-                    }
-                }
-            }
-            let difference_count = file.added + file.removed + file.changed;
-            if difference_count > file.shown.len() as u64 {
-                writeln!(f, "  … and {} more", difference_count - file.shown.len() as u64)?;
-            }
+            write!(f, "{file}")?;
         }
         if self.omitted > 0 {
             writeln!(f, "… and {}", counted(self.omitted, "more file"))?;
@@ -554,6 +541,26 @@ impl<'a> FileDiff<'a> {
             changed: file.changed,
             shown: file.shown.iter().map(EntryDiff::new).collect(),
         }
+    }
+}
+
+impl fmt::Display for FileDiff<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, path, added, removed, changed, shown } = self;
+        writeln!(f, "{kind} {path}: {added} added, {removed} removed, {changed} changed")?;
+        for EntryDiff { key, before, after } in shown {
+            if let Some(value) = before {
+                writeln!(f, "  - {}", format!("{key} {value}").trim())?;
+            }
+            if let Some(value) = after {
+                writeln!(f, "  + {}", format!("{key} {value}").trim())?;
+            }
+        }
+        let omitted = (added + removed + changed).saturating_sub(shown.len() as u64);
+        if omitted > 0 {
+            writeln!(f, "  … and {omitted} more")?;
+        }
+        Ok(())
     }
 }
 
@@ -665,28 +672,33 @@ impl fmt::Display for Status<'_> {
                 table.add_row(row);
                 continue;
             };
-            let notes = match node.trouble {
-                _ if node.current => String::new(),
-                "" => "behind".to_owned(),
-                why => format!("behind: {why}"),
-            };
-            let version = match report.version {
-                0 => "local directory".to_owned(),
-                version => version.to_string(),
-            };
-            table.add_row([
-                node.node.to_string(),
-                version,
-                report.generation.to_string(),
-                Time(report.since_ms).to_string(),
-                report.entries.to_string(),
-                format!("{:.1} MiB", report.bytes as f64 / 1_048_576.0),
-                notes,
-            ]);
+            table.add_row(status_row(node, report));
         }
         writeln!(f, "{table}")?;
         writeln!(f, "active: version {}, generation {}", self.active.active, self.active.generation)
     }
+}
+
+/// Returns the row of a node that has answered.
+fn status_row(node: &Node<'_>, report: &pb::TablesReport) -> [String; 7] {
+    let notes = match node.trouble {
+        _ if node.current => String::new(),
+        "" => "behind".to_owned(),
+        why => format!("behind: {why}"),
+    };
+    let version = match report.version {
+        0 => "local directory".to_owned(),
+        version => version.to_string(),
+    };
+    [
+        node.node.to_string(),
+        version,
+        report.generation.to_string(),
+        Time(report.since_ms).to_string(),
+        report.entries.to_string(),
+        format!("{:.1} MiB", report.bytes as f64 / 1_048_576.0),
+        notes,
+    ]
 }
 
 #[derive(Serialize)]

@@ -18,6 +18,7 @@ pub(super) fn between(
     now_ms: u64,
 ) -> Vec<pb::Event> {
     let mut events = member_events(before, after);
+    events.extend(away_events(before, after));
     events.extend(drain_events(before, after));
     events.extend(rule_events(before, after, before_ms, now_ms));
     events.extend(version_events(before, after));
@@ -47,7 +48,11 @@ fn member_events(before: &State, after: &State) -> Vec<pb::Event> {
             events.push(removal_event(EventKind::NodeLeft, removal));
         }
     }
+    events
+}
 
+fn away_events(before: &State, after: &State) -> Vec<pb::Event> {
+    let mut events = Vec::new();
     for node in after.away.keys() {
         if !before.away.contains_key(node) {
             events.push(EventKind::NodeAway.of(*node));
@@ -85,39 +90,49 @@ fn rule_events(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Ve
     for rule in after.standing.values().filter(|rule| now_ms < rule.until_ms) {
         let was_in_force =
             before.standing.get(&rule.id).is_some_and(|old| before_ms < old.until_ms);
-        if was_in_force {
-            continue;
+        if !was_in_force {
+            events.push(rule_set_event(rule));
         }
-        let (set, _) = set_and_cleared_kinds(rule);
-        events.push(pb::Event {
-            event: set.name().to_owned(),
-            by: rule.by.clone(),
-            reason: rule.reason.clone(),
-            until_ms: Some(rule.until_ms),
-            ..describe_rule(rule)
-        });
     }
 
     for rule in before.standing.values().filter(|rule| before_ms < rule.until_ms) {
-        let expired = rule.until_ms <= now_ms;
-        if expired || !after.standing.contains_key(&rule.id) {
-            let text = if expired { "its time is over" } else { "by an operator" };
-            let (_, cleared) = set_and_cleared_kinds(rule);
-            let event = cleared.name().to_owned();
-            events.push(pb::Event { event, text: text.to_owned(), ..describe_rule(rule) });
+        if rule.until_ms <= now_ms {
+            events.push(rule_cleared_event(rule, "its time is over"));
+        } else if !after.standing.contains_key(&rule.id) {
+            events.push(rule_cleared_event(rule, "by an operator"));
         }
     }
     events
 }
 
-/// Returns the events for setting and for clearing a rule.
-fn set_and_cleared_kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
+fn rule_set_event(rule: &pb::StandingRule) -> pb::Event {
+    pb::Event {
+        event: event_kinds(rule).set.name().to_owned(),
+        by: rule.by.clone(),
+        reason: rule.reason.clone(),
+        until_ms: Some(rule.until_ms),
+        ..describe_rule(rule)
+    }
+}
+
+fn rule_cleared_event(rule: &pb::StandingRule, why: &str) -> pb::Event {
+    let event = event_kinds(rule).cleared.name().to_owned();
+    pb::Event { event, text: why.to_owned(), ..describe_rule(rule) }
+}
+
+/// The events that announce the beginning and the end of a rule.
+struct RuleEventKinds {
+    set: EventKind,
+    cleared: EventKind,
+}
+
+fn event_kinds(rule: &pb::StandingRule) -> RuleEventKinds {
     if rule.shed.is_some() {
-        (EventKind::ShedSet, EventKind::ShedCleared)
+        RuleEventKinds { set: EventKind::ShedSet, cleared: EventKind::ShedCleared }
     } else if rule.order.is_some() || rule.soft_bounce || rule.grace.is_some() {
-        (EventKind::RuleSet, EventKind::RuleCleared)
+        RuleEventKinds { set: EventKind::RuleSet, cleared: EventKind::RuleCleared }
     } else {
-        (EventKind::Suspended, EventKind::Resumed)
+        RuleEventKinds { set: EventKind::Suspended, cleared: EventKind::Resumed }
     }
 }
 

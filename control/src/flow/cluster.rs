@@ -135,12 +135,12 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
     if facts.relays().any(|report| report.not_ready.is_empty()) {
         return stalled_commits(facts, &Survival::despite_damage(facts.status));
     }
+    Some(no_relay_ready(facts))
+}
 
-    let ages = facts.relays().filter_map(|report| Some(report.flow.as_ref()?.readiness_age_ms));
-    let since = match ages.min() {
-        Some(age_ms) => format!(" since {}", facts.time_ago(age_ms)),
-        None => String::new(),
-    };
+/// Explains an outage in which no relay is ready. A lost majority is named before other causes.
+fn no_relay_ready(facts: &Facts<'_>) -> Problem {
+    let since = since_last_ready(facts);
     let headline = format!("No mail is accepted{since}");
     let silent = facts.members().filter(|(member, node)| member.started && node.report.is_none());
     let silent: Vec<NodeId> = silent.map(|(member, _)| member.id).collect();
@@ -150,34 +150,49 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
         let asked = facts.name(facts.status.asked);
         let silent = facts.names(&silent);
         let text = format!("{headline}, as far as {asked} can tell: it cannot reach {silent}");
-        return Some(MAJORITY_LOST.critical(text));
+        return MAJORITY_LOST.critical(text);
     }
 
-    let Some(report) = facts.relays().next() else { return Some(MAJORITY_LOST.critical(headline)) };
+    let Some(report) = facts.relays().next() else { return MAJORITY_LOST.critical(headline) };
     let name = facts.name(report.node);
     // A node that is not ready may still accept some mail.
     let text =
         format!("No node is ready for mail{since} ({name}: {})", report.not_ready.join("; "));
-    Some(advice_for(report).critical(text))
+    advice_for(report).critical(text)
+}
+
+/// Returns " since TIME" for the relay that was ready last, or nothing if none reports a time.
+fn since_last_ready(facts: &Facts<'_>) -> String {
+    let flows = facts.relays().filter_map(|report| report.flow.as_ref());
+    let Some(age_ms) = flows.map(|flow| flow.readiness_age_ms).min() else { return String::new() };
+    format!(" since {}", facts.time_ago(age_ms))
 }
 
 /// Finds nodes that lead their partitions, but cannot store mail because of their disks or links.
 fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
-    let flows = facts.relays().filter_map(|report| report.flow.as_ref());
-    let steps = flows.flat_map(|flow| &flow.steps).filter(|it| it.step() == pb::FlowStep::Accept);
-    let last_accept_age_ms = steps.filter_map(|step| step.success_age_ms).min();
-    if last_accept_age_ms.is_some_and(|age_ms| age_ms < ACCEPTED_RECENTLY_MS)
+    if has_accepted_recently(facts)
         || !facts.status.partitions.iter().all(|group| survival.is_stopped(group.id))
     {
         return None;
     }
 
-    let (node, defect) = facts
-        .members()
-        .find_map(|(member, _)| Some((member.id, survival.defects(member.id).pop()?)))?;
-    let name = facts.name(node);
-    let text = format!("No mail is accepted, because too few nodes can store it: {name} {defect}");
-    Some(DEFECT.critical(text))
+    // One defect serves as an example. `faults` lists the others.
+    for (member, _) in facts.members() {
+        if let Some(defect) = survival.defects(member.id).pop() {
+            let name = facts.name(member.id);
+            let text =
+                format!("No mail is accepted, because too few nodes can store it: {name} {defect}");
+            return Some(DEFECT.critical(text));
+        }
+    }
+    None
+}
+
+fn has_accepted_recently(facts: &Facts<'_>) -> bool {
+    let flows = facts.relays().filter_map(|report| report.flow.as_ref());
+    let steps = flows.flat_map(|flow| &flow.steps).filter(|it| it.step() == pb::FlowStep::Accept);
+    let last_accept_age_ms = steps.filter_map(|step| step.success_age_ms).min();
+    last_accept_age_ms.is_some_and(|age_ms| age_ms < ACCEPTED_RECENTLY_MS)
 }
 
 /// Whether a group has no leader, and too few of its voters answer to elect one.

@@ -115,29 +115,39 @@ impl<'a> Hop<'a> {
 
     /// Returns the worst problem of this hop. The advice depends on whether mail waits or bounces.
     fn problem(&self) -> Option<Problem> {
-        let name = self.name;
-        let since = self.facts.time(self.failed.first.0);
+        if self.is_down() {
+            Some(self.outage())
+        } else if self.is_bouncing() && self.takes_nothing() {
+            Some(self.bouncing_mail())
+        } else {
+            self.stuck_mail()
+        }
+    }
+
+    /// Reports that the hop is down.
+    fn outage(&self) -> Problem {
         let is_bouncing = self.is_bouncing();
-        let advice = if !is_bouncing {
-            self.advice_for_waiting()
-        } else if self.is_down() {
+        let advice = if is_bouncing {
             unless_soft_bounce_is_on(self.facts, BOUNCING)
         } else {
-            unless_soft_bounce_is_on(self.facts, MAYBE_JUNK)
+            self.advice_for_waiting()
         };
-
         let quoted_failures =
             if is_bouncing || self.waiting.is_empty() { &self.bounced } else { &self.waiting };
+
+        let name = self.name;
+        let since = self.facts.time(self.failed.first.0);
         let why = &quoted_failures.detail;
-        if self.is_down() {
-            let text = format!("No mail has been delivered to {name} since {since}: {why}");
-            return Some(advice.critical(text));
-        }
-        if is_bouncing && self.takes_nothing() {
-            let text = format!("the latest mail for {name} has all failed since {since}: {why}");
-            return Some(advice.warning(text));
-        }
-        self.stuck_mail()
+        advice.critical(format!("No mail has been delivered to {name} since {since}: {why}"))
+    }
+
+    /// Warns about bounces that do not prove an outage, because the mail may be junk.
+    fn bouncing_mail(&self) -> Problem {
+        let name = self.name;
+        let since = self.facts.time(self.failed.first.0);
+        let why = &self.bounced.detail;
+        let text = format!("the latest mail for {name} has all failed since {since}: {why}");
+        unless_soft_bounce_is_on(self.facts, MAYBE_JUNK).warning(text)
     }
 
     /// Whether several messages have bounced, or one has and none waits. The failures from a node

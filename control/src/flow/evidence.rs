@@ -87,28 +87,18 @@ impl Mail<'_> {
             return vec![StepEvidence { step, name, witnesses: vec![(Kind::Proof, 0)] }];
         }
 
-        // A full mailbox says nothing about the hop, even if the sender belongs to this site.
-        let counts_own_recipient =
-            self.is_own && obstacle.status.subject_and_detail() != MAILBOX_FULL;
         let mut witnesses = self.witnesses();
         let mut steps = Vec::new();
         if step == FlowStep::ForeignDomain {
-            // For outbound mail as a whole, each domain counts as one recipient.
             let mut outbound = witnesses.clone();
-            let domain = checksum(name);
-            if counts_own_recipient {
-                outbound.push((Kind::OwnRecipient, domain));
-            }
-            if counts_own_recipient && obstacle.blame == Blame::Hop {
-                outbound.push((Kind::Victim, domain));
-            }
+            self.add_domain_witnesses(&mut outbound, obstacle);
             steps.push(StepEvidence { step: FlowStep::Outbound, name: "", witnesses: outbound });
         }
 
         if is_proof {
             witnesses.push((Kind::Proof, 0));
         }
-        if counts_own_recipient {
+        if self.counts_own_recipient(obstacle) {
             witnesses.push((Kind::OwnRecipient, obstacle.mailbox));
         }
         if obstacle.blame == Blame::Mailbox {
@@ -116,6 +106,24 @@ impl Mail<'_> {
         }
         steps.push(StepEvidence { step, name, witnesses });
         steps
+    }
+
+    /// Adds the witnesses for outbound mail as a whole, where each domain counts as one recipient.
+    fn add_domain_witnesses(&self, witnesses: &mut Vec<Witness>, obstacle: &Obstacle) {
+        if !self.counts_own_recipient(obstacle) {
+            return;
+        }
+        let domain = checksum(obstacle.hop.name.as_str());
+        witnesses.push((Kind::OwnRecipient, domain));
+        if obstacle.blame == Blame::Hop {
+            witnesses.push((Kind::Victim, domain));
+        }
+    }
+
+    /// Whether the failed recipient counts as one that a sender of this site has chosen. A full
+    /// mailbox does not, because it says nothing about the hop.
+    fn counts_own_recipient(&self, obstacle: &Obstacle) -> bool {
+        self.is_own && obstacle.status.subject_and_detail() != MAILBOX_FULL
     }
 }
 
@@ -148,10 +156,24 @@ pub fn of_bounce(message: &QueuedMessage, obstacle: &Obstacle) -> ByStep {
 /// Adds the failures of a class of queued messages to `waiting`. A class is a set of similar
 /// messages that the queue counts together. Held mail is ignored.
 pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
-    let class = &*total.class;
-    if class.is_held {
+    if total.class.is_held {
         return;
     }
+
+    // Each message counts once for a step, however many of its recipients wait there.
+    for (step, mut failures) in failures_of_class(total, now) {
+        failures.count = total.messages;
+        failures.first = total.first_received;
+        waiting.entry(step).or_default().add(&failures);
+    }
+    if waiting.len() > HOPS_MAX {
+        forget_smaller_half(waiting);
+    }
+}
+
+/// Collects the evidence of a class for each step. The caller sets the counts and the first times.
+fn failures_of_class(total: &ClassTotal, now: UnixMs) -> ByStep {
+    let class = &*total.class;
     let mail = Mail {
         sender: &class.sender,
         user: &class.user,
@@ -177,16 +199,7 @@ pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
         let failures = Failures::one(total.latest, recipients.domain.clone(), &mail.witnesses());
         by_step.insert((FlowStep::FirstAttempt, String::new()), failures);
     }
-
-    // Each message counts once for a step, however many of its recipients wait there.
-    for (step, mut failures) in by_step {
-        failures.count = total.messages;
-        failures.first = total.first_received;
-        waiting.entry(step).or_default().add(&failures);
-    }
-    if waiting.len() > HOPS_MAX {
-        forget_smaller_half(waiting);
-    }
+    by_step
 }
 
 /// Shrinks `waiting` to half of [`HOPS_MAX`]. It prefers to keep the hops that the policy names,

@@ -104,7 +104,8 @@ impl OpenMessage {
             // Rule 0 is the check of a signed return path.
             _ if rule == 0 => self.unreplayable_cause = Some(Unknown::Secret),
             "env-from" => {
-                self.given_sender = self.given_sender.take().or_else(|| Some(old.to_owned()))
+                // Only the first rewrite starts from the address that the client gave.
+                self.given_sender.get_or_insert_with(|| old.to_owned());
             }
             "env-to" => {
                 let given = self.given_recipients.remove(old).unwrap_or_else(|| old.to_owned());
@@ -227,11 +228,7 @@ impl<'a> Collector<'a> {
     /// Returns a message, opening it if necessary, and counts the current line for it. If memory is
     /// short, the oldest messages are closed first.
     pub(super) fn count_message_line(&mut self, key: &str) -> &mut OpenMessage {
-        while self.bytes > OPEN_BYTES_MAX
-            && let Some((_, oldest)) = self.by_age.pop_first()
-        {
-            self.close(&oldest);
-        }
+        self.close_oldest_while_over_budget();
         let open = self.open.entry(key.to_owned()).or_insert_with(|| {
             self.opened_count += 1;
             self.by_age.insert(self.opened_count, key.to_owned());
@@ -246,6 +243,14 @@ impl<'a> Collector<'a> {
         open.bytes += bytes;
         self.bytes += bytes;
         open
+    }
+
+    fn close_oldest_while_over_budget(&mut self) {
+        while self.bytes > OPEN_BYTES_MAX
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.close(&oldest);
+        }
     }
 
     /// Counts the line that names the client of a message, and returns the message. Servers reuse
@@ -343,33 +348,23 @@ impl<'a> Collector<'a> {
         let OpenMessage {
             envelope, unknown, mut accepted, place, lines, unreplayable_cause, ..
         } = open;
-        let mut envelope = match (envelope, unreplayable_cause) {
-            (Some(_), Some(fact)) => {
-                self.tally.used += lines;
-                return (self.on_record)(Record { place, body: Body::Unreplayable(fact) });
-            }
-            (Some(envelope), _) if accepted.sender.is_some() => envelope,
-            _ => {
-                self.tally.incomplete += lines;
-                return;
-            }
+        let Some(mut envelope) = envelope else {
+            self.tally.incomplete += lines;
+            return;
         };
+        if let Some(fact) = unreplayable_cause {
+            self.tally.used += lines;
+            (self.on_record)(Record { place, body: Body::Unreplayable(fact) });
+            return;
+        }
+        if accepted.sender.is_none() {
+            self.tally.incomplete += lines;
+            return;
+        }
 
         let rewrites = &open.given_recipients;
-        for ((recipient, address), end) in std::mem::take(&mut accepted.deliveries) {
-            accepted.deliveries.insert((before_rewriting(rewrites, recipient), address), end);
-        }
-
-        // Prefer the logged list of recipients, because deliveries may be missing or shared.
-        let mut recipients: BTreeSet<String> = envelope
-            .recipients
-            .drain(..)
-            .map(|recipient| before_rewriting(rewrites, recipient))
-            .collect();
-        // The lines about a held message name only some of its recipients.
-        if recipients.is_empty() || accepted.handling == Handling::Held {
-            recipients.extend(accepted.deliveries.keys().map(|(recipient, _)| recipient.clone()));
-        }
+        undo_rewrites_in_deliveries(&mut accepted, rewrites);
+        let recipients = take_given_recipients(&mut envelope, &accepted, rewrites);
         if recipients.is_empty() {
             self.tally.incomplete += lines;
             return;
@@ -395,6 +390,32 @@ impl<'a> Collector<'a> {
         client.server = self.server.or(client.server);
         (self.on_record)(Record { place, body: Body::Replayable(Box::new(logged)) });
     }
+}
+
+/// Files each delivery under its recipient as the client gave it.
+fn undo_rewrites_in_deliveries(accepted: &mut Accepted, rewrites: &BTreeMap<String, String>) {
+    for ((recipient, address), end) in std::mem::take(&mut accepted.deliveries) {
+        accepted.deliveries.insert((before_rewriting(rewrites, recipient), address), end);
+    }
+}
+
+/// Empties the envelope's list of recipients, and returns the recipients as the client gave them.
+fn take_given_recipients(
+    envelope: &mut Envelope,
+    accepted: &Accepted,
+    rewrites: &BTreeMap<String, String>,
+) -> BTreeSet<String> {
+    // Prefer the logged list of recipients, because deliveries may be missing or shared.
+    let mut recipients: BTreeSet<String> = envelope
+        .recipients
+        .drain(..)
+        .map(|recipient| before_rewriting(rewrites, recipient))
+        .collect();
+    // The lines about a held message name only some of its recipients.
+    if recipients.is_empty() || accepted.handling == Handling::Held {
+        recipients.extend(accepted.deliveries.keys().map(|(recipient, _)| recipient.clone()));
+    }
+    recipients
 }
 
 fn before_rewriting(rewrites: &BTreeMap<String, String>, recipient: String) -> String {

@@ -129,8 +129,12 @@ impl Difference {
     }
 }
 
-/// The logged deliveries of one recipient, each with its final address if the log names that.
-type LoggedDeliveries<'a> = Vec<(Option<&'a str>, &'a DeliveryEnd)>;
+/// One logged delivery of a recipient.
+struct LoggedDelivery<'a> {
+    /// The final address, if the log names it.
+    address: Option<&'a str>,
+    end: &'a DeliveryEnd,
+}
 
 /// The logged and the simulated result of a message. Final addresses are compared for the whole
 /// message, because a server logs only one delivery to an address that several recipients lead to.
@@ -153,30 +157,12 @@ pub(super) fn compare(
     logged: &Accepted,
     outcome: &SimulationResult,
 ) -> Comparison {
-    let mut sides = LogAndSimulation {
-        logged,
-        outcome,
-        logged_addresses: BTreeSet::new(),
-        targets: BTreeMap::new(),
-    };
-    for target in outcome.targets() {
-        sides.targets.entry(address_key(&target.address)).or_default().push(target);
-    }
-
-    let given: BTreeSet<String> =
-        envelope.recipients.iter().map(|address| address_key(address)).collect();
-    let mut ends: BTreeMap<String, LoggedDeliveries<'_>> = BTreeMap::new();
-    for ((recipient, address), end) in &logged.deliveries {
-        sides.logged_addresses.extend(address.as_deref().map(address_key));
-        // A delivery whose recipient is not in the envelope, such as a copy or a rewritten address,
-        // is attributed to the recipient that sorts first.
-        let owner = given.get(&address_key(recipient)).or_else(|| given.first()).cloned();
-        ends.entry(owner.unwrap_or_default()).or_default().push((address.as_deref(), end));
-    }
+    let sides = LogAndSimulation::new(logged, outcome);
+    let by_recipient = deliveries_by_recipient(envelope, logged);
 
     let mut comparison = Comparison::default();
     for (address, recipient) in envelope.recipients.iter().zip(&outcome.recipients) {
-        let ends = ends.get(&address_key(address)).map_or(&[][..], Vec::as_slice);
+        let ends = by_recipient.get(&address_key(address)).map_or(&[][..], Vec::as_slice);
         let mut by_mx = Vec::new();
         let Some(Difference { kind, cause }) = sides.difference(recipient, ends, &mut by_mx) else {
             for delivery in by_mx {
@@ -200,43 +186,55 @@ pub(super) fn compare(
     comparison
 }
 
-impl LogAndSimulation<'_> {
+/// Groups the logged deliveries by the [`address_key`] of their recipient.
+fn deliveries_by_recipient<'a>(
+    envelope: &Envelope,
+    logged: &'a Accepted,
+) -> BTreeMap<String, Vec<LoggedDelivery<'a>>> {
+    let given: BTreeSet<String> =
+        envelope.recipients.iter().map(|address| address_key(address)).collect();
+    let mut by_recipient: BTreeMap<String, Vec<LoggedDelivery<'_>>> = BTreeMap::new();
+    for ((recipient, address), end) in &logged.deliveries {
+        // A delivery whose recipient is not in the envelope, such as a copy or a rewritten address,
+        // is attributed to the recipient that sorts first.
+        let owner = given.get(&address_key(recipient)).or_else(|| given.first()).cloned();
+        let delivery = LoggedDelivery { address: address.as_deref(), end };
+        by_recipient.entry(owner.unwrap_or_default()).or_default().push(delivery);
+    }
+    by_recipient
+}
+
+impl<'a> LogAndSimulation<'a> {
+    fn new(logged: &'a Accepted, outcome: &'a SimulationResult) -> Self {
+        let mut targets: BTreeMap<String, Vec<&Target>> = BTreeMap::new();
+        for target in outcome.targets() {
+            targets.entry(address_key(&target.address)).or_default().push(target);
+        }
+        let mut logged_addresses = BTreeSet::new();
+        for (_, address) in logged.deliveries.keys() {
+            logged_addresses.extend(address.as_deref().map(address_key));
+        }
+        Self { logged, outcome, logged_addresses, targets }
+    }
+
     /// Finds the first difference for a recipient, whose logged deliveries are `ends`.
     fn difference(
         &self,
         recipient: &Recipient,
-        ends: &[(Option<&str>, &DeliveryEnd)],
+        ends: &[LoggedDelivery<'_>],
         by_mx: &mut Vec<MxDelivery>,
     ) -> Option<Difference> {
-        let was_discarded = self.logged.handling == Handling::Discarded
-            || (!ends.is_empty() && ends.iter().all(|(_, end)| **end == DeliveryEnd::Discarded));
-        match (&recipient.fate, self.logged.handling, &recipient.held) {
-            (Fate::Refused(..), ..) => {
-                return Some(difference_by_rule(ChangeKind::Refused, recipient));
-            }
-            _ if was_discarded && targets_without_copies(recipient).all(is_discarded) => {
-                return None;
-            }
-            // Exim also lists the recipients that it has discarded.
-            (Fate::Discarded, ..) if ends.is_empty() && !self.logged.deliveries.is_empty() => {
-                return None;
-            }
-            (Fate::Discarded, ..) => {
-                return Some(difference_by_rule(ChangeKind::Discarded, recipient));
-            }
-            (_, Handling::Discarded, _) => {
-                return Some(difference_by_rule(ChangeKind::Kept, recipient));
-            }
-            (_, Handling::Held, None) => {
-                return Some(difference_by_rule(ChangeKind::Released, recipient));
-            }
-            (_, Handling::Queued, Some(reason)) => {
-                return Some(Difference::caused_by(ChangeKind::Held, reason.clone()));
-            }
-            _ => {}
+        if matches!(recipient.fate, Fate::Refused(..)) {
+            return Some(difference_by_rule(ChangeKind::Refused, recipient));
+        }
+        if self.is_discarded_by_both(recipient, ends) {
+            return None;
+        }
+        if let Some(difference) = self.handling_difference(recipient) {
+            return Some(difference);
         }
 
-        for (address, end) in ends {
+        for LoggedDelivery { address, end } in ends {
             if let Some(difference) = self.delivery_difference(recipient, *address, end, by_mx) {
                 return Some(difference);
             }
@@ -252,6 +250,38 @@ impl LogAndSimulation<'_> {
         if ends.is_empty() {
             return None;
         }
+        self.sender_difference()
+    }
+
+    /// Whether the log and the policy agree that the mail for a recipient is discarded.
+    fn is_discarded_by_both(&self, recipient: &Recipient, ends: &[LoggedDelivery<'_>]) -> bool {
+        let was_discarded = self.logged.handling == Handling::Discarded
+            || (!ends.is_empty() && ends.iter().all(|it| *it.end == DeliveryEnd::Discarded));
+        if was_discarded && targets_without_copies(recipient).all(is_discarded) {
+            return true;
+        }
+        // Exim also lists the recipients that it has discarded.
+        let only_others_have_deliveries = ends.is_empty() && !self.logged.deliveries.is_empty();
+        matches!(recipient.fate, Fate::Discarded) && only_others_have_deliveries
+    }
+
+    /// Checks whether only one side discards or holds the mail, given that not both discard it.
+    fn handling_difference(&self, recipient: &Recipient) -> Option<Difference> {
+        if matches!(recipient.fate, Fate::Discarded) {
+            return Some(difference_by_rule(ChangeKind::Discarded, recipient));
+        }
+        match (self.logged.handling, &recipient.held) {
+            (Handling::Discarded, _) => Some(difference_by_rule(ChangeKind::Kept, recipient)),
+            (Handling::Held, None) => Some(difference_by_rule(ChangeKind::Released, recipient)),
+            (Handling::Queued, Some(reason)) => {
+                Some(Difference::caused_by(ChangeKind::Held, reason.clone()))
+            }
+            (Handling::Held, Some(_)) | (Handling::Queued, None) => None,
+        }
+    }
+
+    /// Checks whether the policy rewrites the sender differently.
+    fn sender_difference(&self) -> Option<Difference> {
         let sender = self.logged.sender.as_ref()?;
         if sender.contains('@') && !AddrSpec::new(sender).is_same(&self.outcome.sender) {
             return Some(Difference::caused_by(
@@ -294,10 +324,10 @@ impl LogAndSimulation<'_> {
     }
 
     /// Whether the policy leads to a final address that the log does not account for.
-    fn is_new_target(&self, target: &Target, ends: &[(Option<&str>, &DeliveryEnd)]) -> bool {
+    fn is_new_target(&self, target: &Target, ends: &[LoggedDelivery<'_>]) -> bool {
         !self.logged_addresses.contains(&AddrSpec::new(&target.address).key())
             && !is_discarded(target)
-            && (is_delivered(target) || !ends.iter().any(|(_, end)| is_lost(end)))
+            && (is_delivered(target) || !ends.iter().any(|delivery| is_lost(delivery.end)))
     }
 }
 
@@ -413,17 +443,14 @@ fn check_next_hop(
 }
 
 /// Says what the log shows for a recipient.
-fn describe_logged(
-    logged: &Accepted,
-    ends: &[(Option<&str>, &DeliveryEnd)],
-    kind: ChangeKind,
-) -> String {
-    let descriptions =
-        ends.iter().map(|(address, end)| format!("{} {end}", address.unwrap_or("it")));
+fn describe_logged(logged: &Accepted, ends: &[LoggedDelivery<'_>], kind: ChangeKind) -> String {
+    if kind == ChangeKind::Sender {
+        return format!("from <{}>", logged.sender.as_deref().unwrap_or_default());
+    }
+    let descriptions = ends
+        .iter()
+        .map(|LoggedDelivery { address, end }| format!("{} {end}", address.unwrap_or("it")));
     match logged.handling {
-        _ if kind == ChangeKind::Sender => {
-            format!("from <{}>", logged.sender.as_deref().unwrap_or_default())
-        }
         Handling::Held => "held".to_owned(),
         Handling::Discarded => "discarded".to_owned(),
         Handling::Queued => join_deliveries(descriptions),

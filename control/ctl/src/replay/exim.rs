@@ -50,19 +50,31 @@ pub(super) fn strip_timestamp(line: &str) -> Option<&str> {
 
 /// Passes the facts of a line, given without its time, to `collector`.
 pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
-    // The id is empty if the line has none.
-    let (id, text) = line.split_once(' ').filter(|(id, _)| is_id(id)).unwrap_or(("", line));
+    let (id, text) = match line.split_once(' ') {
+        Some((id, text)) if is_id(id) => (Some(id), text),
+        _ => (None, line),
+    };
+    if text.starts_with("H=") {
+        return parse_refusal(id, text, collector);
+    }
+    let Some(id) = id else {
+        collector.count_unrelated();
+        return Some(());
+    };
+    parse_message_line(id, text, collector)
+}
+
+/// Reads the text after the id of an accepted message.
+fn parse_message_line(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
     let (first, rest) = text.split_once(' ').unwrap_or((text, ""));
     match first {
-        _ if first.starts_with("H=") => return parse_refusal(id, text, collector),
-        _ if id.is_empty() => collector.count_unrelated(),
         "<=" => return parse_arrival(id, rest, collector),
         "=>" if rest.starts_with("blackhole (") => {
             collector.count_message_line(id).accepted.set_unexplained(Handling::Discarded);
         }
-        "=>" | "->" | ">>" | "*>" | "==" | "**" => {
-            return parse_attempt(id, first, rest, collector);
-        }
+        "=>" | "->" | ">>" | "*>" => return parse_attempt(id, Outcome::Delivered, rest, collector),
+        "==" => return parse_attempt(id, Outcome::Deferred, rest, collector),
+        "**" => return parse_attempt(id, Outcome::Failed, rest, collector),
         "Completed" => collector.record_completion(id),
         _ if text.starts_with("held by policy") || text.starts_with("frozen by ACL") => {
             collector.count_message_line(id).accepted.set_unexplained(Handling::Held);
@@ -117,7 +129,7 @@ fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<
 }
 
 /// Reads `H=… F=<…> rejected RCPT <…>: TEXT` and its relatives.
-fn parse_refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
+fn parse_refusal(id: Option<&str>, line: &str, collector: &mut Collector<'_>) -> Option<()> {
     // The phrase that comes first in the line ends the fields.
     let phrase_positions = [" temporarily rejected ", " rejected ", " RCPT <"]
         .iter()
@@ -144,7 +156,7 @@ fn parse_refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<
 /// Passes a refusal to `collector`. `details` follows the word "rejected", and names the command
 /// and the reason, as in `RCPT <a@example.org>: unknown user`.
 fn record_refusal(
-    id: &str,
+    id: Option<&str>,
     details: &str,
     is_permanent: bool,
     mut envelope: Envelope,
@@ -166,7 +178,7 @@ fn record_refusal(
         (Stage::Connect, details.split_once(": ").map_or("", |(_, text)| text))
     } else {
         let is_message =
-            !id.is_empty() || details.starts_with("after DATA") || details.starts_with("DATA");
+            id.is_some() || details.starts_with("after DATA") || details.starts_with("DATA");
         if is_message {
             collector.record_unreplayable(Unknown::Content)
         } else {
@@ -200,10 +212,59 @@ fn parse_discard(
     Some(())
 }
 
-/// Reads `ADDRESS (PARENT) <RECIPIENT> R=… T=… H=name [address]:port`.
-fn parse_attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>) -> Option<()> {
+/// The result of a delivery attempt, according to the flag of its line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Delivered,
+    Deferred,
+    Failed,
+}
+
+/// Passes a delivery attempt to `collector`. `text` follows the flag.
+fn parse_attempt(
+    id: &str,
+    outcome: Outcome,
+    text: &str,
+    collector: &mut Collector<'_>,
+) -> Option<()> {
     // The reason follows the fields, and may look like them. Only a deferral names its host there.
-    let (fields, _) = text.split_once(": ").filter(|_| flag == "**").unwrap_or((text, ""));
+    let fields = match text.split_once(": ") {
+        Some((fields, _reason)) if outcome == Outcome::Failed => fields,
+        _ => text,
+    };
+    let AttemptFields { address, recipient, transport, host } = parse_attempt_fields(fields)?;
+
+    let end = if let Some(host) = host
+        && host.address.is_some()
+    {
+        DeliveryEnd::Host { name: host.name.to_owned(), address: host.address, port: host.port }
+    } else {
+        match outcome {
+            Outcome::Deferred => DeliveryEnd::Waiting,
+            Outcome::Failed => DeliveryEnd::Failed,
+            Outcome::Delivered if address == ":blackhole:" => DeliveryEnd::Discarded,
+            Outcome::Delivered => DeliveryEnd::Local,
+        }
+    };
+    // Local deliveries show a local part, a file or a command.
+    let is_final = address.contains('@')
+        && !address.starts_with(['/', '|'])
+        && (transport.is_some() || outcome == Outcome::Failed);
+    let final_address = if is_final { Some(address) } else { None };
+    collector.count_message_line(id).add_attempt(recipient, final_address, end);
+    Some(())
+}
+
+struct AttemptFields<'a> {
+    address: &'a str,
+    /// The recipient that has led to `address`, or that address itself if the line names none.
+    recipient: &'a str,
+    transport: Option<&'a str>,
+    host: Option<Host<'a>>,
+}
+
+/// Reads `ADDRESS (PARENT) <RECIPIENT> R=… T=… H=name [address]:port`.
+fn parse_attempt_fields(fields: &str) -> Option<AttemptFields<'_>> {
     let mut words = split_words(fields);
     let address = words.next()?;
 
@@ -211,7 +272,9 @@ fn parse_attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>
     let mut transport = None;
     let mut host = None;
     while let Some(word) = words.next() {
-        if let Some((original, _)) = split_bracketed(word, "").filter(|_| transport.is_none()) {
+        if let Some((original, _)) = split_bracketed(word, "")
+            && transport.is_none()
+        {
             recipient = original;
         } else if let Some(name) = word.strip_prefix("T=") {
             transport = Some(name);
@@ -220,23 +283,7 @@ fn parse_attempt(id: &str, flag: &str, text: &str, collector: &mut Collector<'_>
             break;
         }
     }
-
-    let end = match host {
-        Some(Host { name, address: address @ Some(_), port }) => {
-            DeliveryEnd::Host { name: name.to_owned(), address, port }
-        }
-        _ if flag == "==" => DeliveryEnd::Waiting,
-        _ if flag == "**" => DeliveryEnd::Failed,
-        _ if address == ":blackhole:" => DeliveryEnd::Discarded,
-        _ => DeliveryEnd::Local,
-    };
-    // Local deliveries show a local part, a file or a command.
-    let is_final = address.contains('@')
-        && !address.starts_with(['/', '|'])
-        && (transport.is_some() || flag == "**");
-    let final_address = if is_final { Some(address) } else { None };
-    collector.count_message_line(id).add_attempt(recipient, final_address, end);
-    Some(())
+    Some(AttemptFields { address, recipient, transport, host })
 }
 
 struct Rewriting<'a> {

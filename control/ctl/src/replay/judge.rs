@@ -5,7 +5,7 @@
 //! differs from the log, other combinations of guesses are tried. If one of them reproduces the
 //! log, the record is said to depend on that fact. Only a difference that remains is a change.
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, smtp::reply::Reply};
 use ppsw_policy::{
     Enhanced, Stage,
     offline::{Envelope, Fate, Recipient, SimulationResult, Simulator, Unknown, Unknowns},
@@ -120,42 +120,66 @@ async fn judge_message(
         guesses.begin(unknown);
         outcome = simulator.run(envelope).await;
     }
-    let mut closest = compare::compare(envelope, logged, &outcome);
-    if closest.changes.is_empty() {
-        return Replay::Compared(closest);
+    let comparison = compare::compare(envelope, logged, &outcome);
+    if comparison.changes.is_empty() {
+        return Replay::Compared(comparison);
     }
+    let default_run = Run { outcome, comparison, facts_asked: guesses.facts_asked() };
+    try_other_guesses(simulator, envelope, logged, default_run).await
+}
 
-    // Try other guesses, and remember the result that comes closest to the log.
-    let mut closest_facts_asked = guesses.facts_asked();
+/// One evaluation of a message, whose result differs from the log.
+struct Run {
+    outcome: SimulationResult,
+    comparison: Comparison,
+    /// The number of unknown facts that the rules asked about.
+    facts_asked: u32,
+}
+
+/// Searches for guesses that reproduce the log. If there are none, the run that comes closest
+/// decides. `closest` begins as the run with the default guesses.
+async fn try_other_guesses(
+    simulator: &Simulator,
+    envelope: &Envelope,
+    logged: &Accepted,
+    mut closest: Run,
+) -> Replay {
+    let guesses = simulator.guesses();
     for _ in 1..EVALUATIONS_MAX {
         if !guesses.advance() {
             break;
         }
-        let other = simulator.run(envelope).await;
-        let comparison = compare::compare(envelope, logged, &other);
+        let outcome = simulator.run(envelope).await;
+        let comparison = compare::compare(envelope, logged, &outcome);
         if comparison.changes.is_empty() {
             return guesses.changed().pop().map_or(Replay::Unchanged, Replay::DependsOn);
         }
-        // Break a tie in favour of the run that got further through the same rules, and so asked
-        // for more facts. Another server address or service may select different rules.
-        let is_further = guesses.facts_asked() > closest_facts_asked
-            && !guesses
-                .changed()
-                .iter()
-                .any(|fact| matches!(fact, Unknown::Server | Unknown::Service));
-        let is_tie = comparison.distance() == closest.distance();
-        if comparison.distance() < closest.distance() || (is_tie && is_further) {
-            closest = comparison;
-            outcome = other;
-            closest_facts_asked = guesses.facts_asked();
+        let latest = Run { outcome, comparison, facts_asked: guesses.facts_asked() };
+        if is_closer_to_log(&latest, &closest, simulator) {
+            closest = latest;
         }
     }
 
-    if let Some(fact) = explaining_fact(&closest.changes, envelope, logged, &outcome) {
+    let Run { outcome, mut comparison, .. } = closest;
+    if let Some(fact) = explaining_fact(&comparison.changes, envelope, logged, &outcome) {
         return Replay::DependsOn(fact);
     }
-    name_routers(simulator, &outcome, &mut closest.changes).await;
-    Replay::Compared(closest)
+    name_routers(simulator, &outcome, &mut comparison.changes).await;
+    Replay::Compared(comparison)
+}
+
+/// Whether the `latest` run, whose guesses `simulator` still holds, beats the `closest` so far.
+fn is_closer_to_log(latest: &Run, closest: &Run, simulator: &Simulator) -> bool {
+    // Break a tie in favour of the run that got further through the same rules, and so asked for
+    // more facts.
+    let is_further = latest.facts_asked > closest.facts_asked
+        && !may_select_other_rules(&simulator.guesses().changed());
+    let is_tie = latest.comparison.distance() == closest.comparison.distance();
+    latest.comparison.distance() < closest.comparison.distance() || (is_tie && is_further)
+}
+
+fn may_select_other_rules(changed: &[Unknown]) -> bool {
+    changed.iter().any(|fact| matches!(fact, Unknown::Server | Unknown::Service))
 }
 
 /// Fills in the responsible router as the cause of each change that is due to routing.
@@ -301,26 +325,35 @@ async fn judge_refusal(
             break;
         }
         let Some((_, reply)) = simulator.refusal(envelope).await else { continue };
-        // Some guess makes nearly any policy refuse, so it counts only if the log points to it.
         let changed = guesses.changed();
-        let is_reply_in_log =
-            reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text());
-        let indicated_fact = changed.iter().rev().find(|fact| logged.possible_causes.has(**fact));
-        // The default guesses about the client may have hit another rule than the real client did.
-        // Accept this refusal instead, unless its status code contradicts the log.
-        let logged_status = Enhanced::find(&logged.text);
-        let is_explained_by_client = is_refused_by_default
-            && changed.iter().all(|fact| CLIENT_FACTS.contains(fact))
-            && (logged_status.is_none() || logged_status == Enhanced::find(&reply.summary()));
-        if is_same_class(reply.code(), logged)
-            && (is_reply_in_log || indicated_fact.is_some() || is_explained_by_client)
+        if !is_same_class(reply.code(), logged) {
+            continue;
+        }
+
+        // Some guess makes nearly any policy refuse, so it counts only if the log points to it.
+        if let Some(fact) = changed.iter().rfind(|fact| logged.possible_causes.has(**fact)) {
+            return Replay::DependsOn(*fact);
+        }
+        if is_quoted_in_log(&reply, logged)
+            || (is_refused_by_default && is_explained_by_client(&changed, &reply, logged))
         {
-            let fact = indicated_fact.or_else(|| changed.last()).copied();
-            return fact.map_or(Replay::Unchanged, Replay::DependsOn);
+            return changed.last().copied().map_or(Replay::Unchanged, Replay::DependsOn);
         }
     }
 
     compare_refusal(simulator, envelope, logged).await
+}
+
+fn is_quoted_in_log(reply: &Reply, logged: &Refused) -> bool {
+    reply.text().len() >= REPLY_BYTES_MIN && logged.text.contains(reply.text())
+}
+
+/// Whether only guesses about the client have changed, and the status code of `reply` does not
+/// contradict the log. The default guesses may then have hit another rule than the real client did.
+fn is_explained_by_client(changed: &[Unknown], reply: &Reply, logged: &Refused) -> bool {
+    let logged_status = Enhanced::find(&logged.text);
+    changed.iter().all(|fact| CLIENT_FACTS.contains(fact))
+        && (logged_status.is_none() || logged_status == Enhanced::find(&reply.summary()))
 }
 
 /// Finds out what the policy does instead of a refusal that no guess has reproduced.

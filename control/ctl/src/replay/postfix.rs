@@ -87,18 +87,16 @@ impl Postfix {
         }
 
         let (service, daemon) = line.program.rsplit_once('/')?;
-        // The id is empty if the line is not about a message.
-        let (id, text) =
-            line.text.split_once(": ").filter(|(id, _)| is_queue_id(id)).unwrap_or(("", line.text));
+        let Some((id, text)) = line.text.split_once(": ").filter(|(id, _)| is_queue_id(id)) else {
+            if is_session_boundary(daemon, line.text) {
+                self.sessions.invalidate(&session_key(line));
+            }
+            collector.count_unrelated();
+            return Some(());
+        };
+
         let (first, rest) = text.split_once(": ").unwrap_or((text, ""));
         match daemon {
-            "smtpd" | "postscreen" if id.is_empty() => {
-                if text.starts_with("connect from ") || text.starts_with("disconnect from ") {
-                    self.sessions.invalidate(&session_key(line));
-                }
-                collector.count_unrelated();
-            }
-            _ if id.is_empty() => collector.count_unrelated(),
             "postscreen" if first == "reject" => {
                 collector.record_unreplayable(if rest.contains("blocked using") {
                     Unknown::DnsList
@@ -151,43 +149,12 @@ impl Postfix {
         }
 
         let (action, rest) = text.split_once(": ").unwrap_or((text, ""));
-        // A rejection has no handling, because it accepts nothing.
-        let handling = match action {
-            "hold" => Some(Handling::Held),
-            "discard" => Some(Handling::Discarded),
-            "reject" => None,
-            "milter-discard" | "milter-hold" if id != "NOQUEUE" => {
-                collector.count_message_line(&key).unreplayable_cause = Some(Unknown::Content);
-                return Some(());
-            }
-            "milter-reject" | "milter-discard" | "milter-hold" | "proxy-reject" => {
-                collector.record_unreplayable(Unknown::Content);
-                return Some(());
-            }
-            _ => {
-                // Other actions, such as warnings, matter only because they reveal the HELO name.
-                if let Some(helo) = Command::parse(rest).and_then(|command| command.helo) {
-                    session.helo = Some(helo.to_owned());
-                }
-                collector.count_unrelated();
-                return Some(());
-            }
-        };
-
-        let command = Command::parse(rest)?;
-        session.helo = command.helo.map(str::to_owned);
-        let sender = command.sender.map(str::to_owned);
-        let recipient = command.recipient.map(str::to_owned);
-        match handling.map(|handling| Action { handling, sender, recipient }) {
-            Some(action) if id == "NOQUEUE" => {
-                session.add_pending(action);
-                collector.count_used();
-            }
-            Some(action) => {
-                session.last_added_recipient.clone_from(&action.recipient);
-                action.apply(collector.count_message_line(&key));
-            }
-            None => {
+        match action {
+            "hold" => session.parse_action(Handling::Held, rest, id, &key, collector)?,
+            "discard" => session.parse_action(Handling::Discarded, rest, id, &key, collector)?,
+            "reject" => {
+                let command = Command::parse(rest)?;
+                session.helo = command.helo.map(str::to_owned);
                 // A later restriction can reject a recipient that an earlier one has held or
                 // discarded. That recipient is then not part of the message.
                 session.forget_recipient(command.recipient);
@@ -198,6 +165,19 @@ impl Postfix {
                     collector.withdraw_recipient(&key, &recipient);
                 }
                 return record_refusal(command, service, session, collector);
+            }
+            "milter-discard" | "milter-hold" if id != "NOQUEUE" => {
+                collector.count_message_line(&key).unreplayable_cause = Some(Unknown::Content);
+            }
+            "milter-reject" | "milter-discard" | "milter-hold" | "proxy-reject" => {
+                collector.record_unreplayable(Unknown::Content);
+            }
+            _ => {
+                // Other actions, such as warnings, matter only because they reveal the HELO name.
+                if let Some(helo) = Command::parse(rest).and_then(|command| command.helo) {
+                    session.helo = Some(helo.to_owned());
+                }
+                collector.count_unrelated();
             }
         }
         Some(())
@@ -224,6 +204,33 @@ impl Session {
         Some(())
     }
 
+    /// Reads the text after `hold: ` or `discard: `. The action is applied to its message, or kept
+    /// until that has an id.
+    fn parse_action(
+        &mut self,
+        handling: Handling,
+        text: &str,
+        id: &str,
+        key: &str,
+        collector: &mut Collector<'_>,
+    ) -> Option<()> {
+        let command = Command::parse(text)?;
+        self.helo = command.helo.map(str::to_owned);
+        let action = Action {
+            handling,
+            sender: command.sender.map(str::to_owned),
+            recipient: command.recipient.map(str::to_owned),
+        };
+        if id == "NOQUEUE" {
+            self.add_pending(action);
+            collector.count_used();
+        } else {
+            self.last_added_recipient.clone_from(&action.recipient);
+            action.apply(collector.count_message_line(key));
+        }
+        Some(())
+    }
+
     /// Remembers an action until its message gets an id.
     fn add_pending(&mut self, action: Action) {
         // Actions for another sender belong to an earlier transaction.
@@ -239,6 +246,12 @@ impl Session {
             action.recipient.take_if(|recipient| Some(recipient.as_str()) == rejected);
         }
     }
+}
+
+/// Whether a line says that a client has connected or disconnected.
+fn is_session_boundary(daemon: &str, text: &str) -> bool {
+    matches!(daemon, "smtpd" | "postscreen")
+        && (text.starts_with("connect from ") || text.starts_with("disconnect from "))
 }
 
 /// Reads a line about a queued message: its sender, a delivery, or its removal.
@@ -346,8 +359,7 @@ impl<'a> Command<'a> {
         let (verb, rest) = line.split_once(" from ")?;
         let (mut client, rest) = parse_client(rest)?;
         let rest = rest.strip_prefix(": ")?;
-        let end = ["; from=<", "; to=<", "; proto="].iter().find_map(|field| rest.rfind(field));
-        let (text, mut fields) = end.map_or((rest, ""), |end| (&rest[..end], &rest[end + 1..]));
+        let (text, mut fields) = split_off_fields(rest);
 
         let sender = take_address(&mut fields, " from=");
         let recipient = take_address(&mut fields, " to=");
@@ -362,6 +374,16 @@ impl<'a> Command<'a> {
         client.user = field_value(trailing_fields, "sasl_username=").map(str::to_owned);
         Some(Self { verb, client, text, sender, recipient, helo: helo.map(|(helo, _)| helo) })
     }
+}
+
+/// Splits `TEXT; FIELDS` at the semicolon. The fields keep their leading space, and may be absent.
+fn split_off_fields(text: &str) -> (&str, &str) {
+    for first_field in ["; from=<", "; to=<", "; proto="] {
+        if let Some(semicolon) = text.rfind(first_field) {
+            return (&text[..semicolon], &text[semicolon + 1..]);
+        }
+    }
+    (text, "")
 }
 
 /// Removes `PREFIX<address>` from the start of `fields`, and returns the address.

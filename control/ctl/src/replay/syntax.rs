@@ -15,17 +15,24 @@ pub(super) struct Syslog<'a> {
 }
 
 impl<'a> Syslog<'a> {
-    /// Parses `TIME HOST PROGRAM[PROCESS]: TEXT`, or a line in the format of RFC 5424.
+    /// Parses a line in the traditional format, or in that of RFC 5424.
     pub(super) fn parse(line: &'a str) -> Option<Self> {
         if line.starts_with('<')
             && line.split_once('>').is_some_and(|(_, rest)| rest.starts_with("1 "))
         {
             return Self::parse_rfc_5424(line);
         }
+        Self::parse_traditional(line)
+    }
+
+    /// Parses `TIME HOST PROGRAM[PROCESS]: TEXT`. The process and the text may be missing.
+    fn parse_traditional(line: &'a str) -> Option<Self> {
+        let (header, text) = match line.split_once(": ") {
+            Some(parts) => parts,
+            None => (line.strip_suffix(':')?, ""),
+        };
 
         // The number of words in the time varies, so the header is read from its end.
-        let (header, text) =
-            line.split_once(": ").or_else(|| Some((line.strip_suffix(':')?, "")))?;
         let mut words = header.rsplit(' ');
         let tag = words.next()?;
         let host = words.next().unwrap_or_default();
@@ -37,12 +44,7 @@ impl<'a> Syslog<'a> {
             return None;
         }
 
-        // Solaris adds a number and the priority.
-        let text = text
-            .strip_prefix("[ID ")
-            .and_then(|rest| rest.split_once("] "))
-            .map_or(text, |(_, text)| text);
-        Some(Self { host, program, process, text })
+        Some(Self { host, program, process, text: strip_solaris_prefix(text) })
     }
 
     /// Parses `<PRI>1 TIME HOST PROGRAM PROCESS MSGID STRUCTURED-DATA TEXT`.
@@ -61,6 +63,16 @@ impl<'a> Syslog<'a> {
     }
 }
 
+/// Removes the `[ID NUMBER PRIORITY] ` that Solaris puts before the text.
+fn strip_solaris_prefix(text: &str) -> &str {
+    if let Some(rest) = text.strip_prefix("[ID ")
+        && let Some((_, message)) = rest.split_once("] ")
+    {
+        return message;
+    }
+    text
+}
+
 /// A host as `name[address]:port`.
 pub(super) struct Host<'a> {
     pub(super) name: &'a str,
@@ -77,12 +89,18 @@ impl<'a> Host<'a> {
         // An IPv6 address may end with a zone, as in `fe80::1%eth0`.
         let address = inner.trim_start_matches("IPv6:").split('%').next()?.parse().ok();
 
-        // A colon without a port number belongs to the rest of the text.
-        let after = rest.strip_prefix(':').unwrap_or_default();
-        let (digits, after) = after.split_at(after.bytes().take_while(u8::is_ascii_digit).count());
-        let port = digits.parse().ok();
-        Some((Self { name, address, port }, if port.is_some() { after } else { rest }))
+        let (port, rest) = split_port(rest);
+        Some((Self { name, address, port }, rest))
     }
+}
+
+/// Splits `:PORT` off the start of a text. A colon without a port number stays in the text.
+fn split_port(text: &str) -> (Option<u16>, &str) {
+    let Some(after_colon) = text.strip_prefix(':') else { return (None, text) };
+    let digit_count = after_colon.bytes().take_while(u8::is_ascii_digit).count();
+    let (digits, rest) = after_colon.split_at(digit_count);
+    let Ok(port) = digits.parse::<u16>() else { return (None, text) };
+    (Some(port), rest)
 }
 
 /// Splits a text at the first `delimiter` outside quotes. Without one, the second part is `None`.
