@@ -135,18 +135,22 @@ impl fmt::Debug for Url {
 pub(crate) fn check(request: &pb::SetHttpsRequest) -> Result<Url, SettingsError> {
     check_domain(&request.domain)?;
     let url = Url::parse(&request.url).map_err(SettingsError::Url)?;
-    let user = &request.user;
+    check_user(&request.user)?;
+    if !request.ca_pem.is_empty() {
+        check_ca(&request.ca_pem)?;
+    }
+    Ok(url)
+}
+
+fn check_user(user: &str) -> Result<(), SettingsError> {
     // RFC 7617 section 2: the first colon ends the user name.
     if user.is_empty()
         || user.len() > limits::NAME_BYTES_MAX
         || user.chars().any(|c| c == ':' || c.is_control())
     {
-        return Err(SettingsError::User { user: user.clone(), max: limits::NAME_BYTES_MAX });
+        return Err(SettingsError::User { user: user.to_owned(), max: limits::NAME_BYTES_MAX });
     }
-    if !request.ca_pem.is_empty() {
-        check_ca(&request.ca_pem)?;
-    }
-    Ok(url)
+    Ok(())
 }
 
 fn check_ca(pem: &str) -> Result<(), SettingsError> {

@@ -15,7 +15,7 @@ use ppsw_proto::control as pb;
 use ppsw_spool::{
     group::{PeerChannel, Position, Reply},
     limits::IMPORTS_MAX,
-    queue::{AcceptError, FormerId, Import, Partition},
+    queue::{AcceptError, FormerId, Import, MessageWriter, Partition},
 };
 use tokio::time::timeout;
 use tonic::{Response, Status, Streaming};
@@ -48,25 +48,18 @@ pub(crate) async fn find(
     // Reject invalid ids before other nodes are asked.
     former_ids(&request)?;
 
-    let mut existing_ids = BTreeSet::new();
-    let nodes: Vec<NodeId> = state.members.keys().copied().collect();
-    let mut partitions = Vec::new();
-    for reply in context.ask_all(&nodes, &request, QUEUE_TIMEOUT).await.by_node.into_values() {
-        existing_ids.extend(reply.ids);
-        partitions.extend(reply.partitions);
-    }
-    // A partition is silent if no leader has answered for it.
-    let mut silent: Vec<PartitionId> = state.partitions.keys().copied().collect();
-    silent.retain(|id| partitions.iter().all(|found| found.partition != *id));
+    let Findings { mut existing_ids, partitions, silent } =
+        ask_members(context, &state, &request).await;
 
     // If the messages come from this very cluster, it has them already, unless a recovery has lost
     // them. Those of a partition that did not answer are imported anyway, as it delivers nothing.
     if request.cluster == context.identity().cluster && !request.diverged {
-        let already_had = request.messages.iter().filter(|message| {
-            let pb::FormerMessage { partition, term, index, .. } = **message;
-            !silent.contains(&partition) && state.had(partition, Position { term, index })
-        });
-        existing_ids.extend(already_had.map(|message| message.id.clone()));
+        for message in &request.messages {
+            let position = Position { term: message.term, index: message.index };
+            if !silent.contains(&message.partition) && state.had(message.partition, position) {
+                existing_ids.insert(message.id.clone());
+            }
+        }
     }
 
     let into = choose_partition(&state, &partitions)?;
@@ -76,6 +69,34 @@ pub(crate) async fn find(
         into,
         silent,
     })
+}
+
+/// The combined answers of all members about the messages of an import.
+struct Findings {
+    /// The former ids of the messages that the cluster has already.
+    existing_ids: BTreeSet<String>,
+    /// The partitions for which a leader has answered.
+    partitions: Vec<pb::PartitionImports>,
+    /// The partitions for which no leader has answered.
+    silent: Vec<PartitionId>,
+}
+
+async fn ask_members(
+    context: &Context,
+    state: &State,
+    request: &pb::FindImportedRequest,
+) -> Findings {
+    let mut existing_ids = BTreeSet::new();
+    let nodes: Vec<NodeId> = state.members.keys().copied().collect();
+    let mut partitions = Vec::new();
+    for reply in context.ask_all(&nodes, request, QUEUE_TIMEOUT).await.by_node.into_values() {
+        existing_ids.extend(reply.ids);
+        partitions.extend(reply.partitions);
+    }
+
+    let mut silent: Vec<PartitionId> = state.partitions.keys().copied().collect();
+    silent.retain(|id| partitions.iter().all(|found| found.partition != *id));
+    Findings { existing_ids, partitions, silent }
 }
 
 /// Chooses the partition for the import. It is the first one that is not being retired, and that
@@ -249,20 +270,7 @@ pub(crate) async fn here(
 
     let mut writer = context.spool.begin_in(partition).map_err(not_accepted)?;
     let new_id = writer.id();
-    let mut bytes = 0;
-    while let Some(piece) = next_piece(&mut pieces).await? {
-        bytes += piece.content.len() as u64;
-        if bytes > import.body_bytes() {
-            break;
-        }
-        writer.write(&piece.content).await.map_err(not_accepted)?;
-    }
-    if bytes != import.body_bytes() {
-        return Err(Status::invalid_argument(format!(
-            "expected {} bytes of message {id}, found {bytes}",
-            import.body_bytes()
-        )));
-    }
+    copy_content(&mut pieces, &mut writer, import.body_bytes(), &id).await?;
 
     match writer.import(&import, COMMIT_TIMEOUT).await.map_err(not_accepted)? {
         Reply::Done | Reply::Value(_) => {
@@ -275,6 +283,29 @@ pub(crate) async fn here(
         // Another leader has aborted the upload.
         Reply::Refused(why) => Err(Status::unavailable(why)),
     }
+}
+
+/// Writes the uploaded content of the message `id`, which must have exactly the expected size.
+async fn copy_content(
+    pieces: &mut Streaming<pb::ImportPiece>,
+    writer: &mut MessageWriter,
+    expected_bytes: u64,
+    id: &str,
+) -> Result<(), Status> {
+    let mut bytes = 0;
+    while let Some(piece) = next_piece(pieces).await? {
+        bytes += piece.content.len() as u64;
+        if bytes > expected_bytes {
+            break;
+        }
+        writer.write(&piece.content).await.map_err(not_accepted)?;
+    }
+    if bytes != expected_bytes {
+        return Err(Status::invalid_argument(format!(
+            "expected {expected_bytes} bytes of message {id}, found {bytes}"
+        )));
+    }
+    Ok(())
 }
 
 fn not_accepted(error: AcceptError) -> Status {

@@ -29,27 +29,14 @@ pub fn item(
 ) -> pb::QueueItem {
     let envelope = &message.envelope;
     let is_held = lock.is_some() || message.state == MessageState::Held;
-    let lock = lock.map(lock_text).unwrap_or_default();
-    let quarantine = envelope.quarantine.as_ref().filter(|_| is_held);
-    let reason = if !is_held {
-        String::new()
-    } else if !lock.is_empty() {
-        lock.clone()
-    } else if let Some(quarantine) = quarantine {
-        quarantine.reason.clone()
-    } else {
-        BY_OPERATOR.to_owned()
-    };
-
-    // The next attempt is due with the earliest unfinished recipient. A held message has none.
-    let next_attempt = message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min();
-    let next_attempt = next_attempt.map(|due| due.max(message.not_before)).filter(|_| !is_held);
+    let hold = if is_held { describe_hold(message, lock) } else { Hold::default() };
+    let provenance = envelope.provenance.as_ref();
     pb::QueueItem {
         id: message.id.to_string(),
         sender: envelope.sender.clone(),
         recipients: message.recipients.iter().map(recipient).collect(),
         received_ms: envelope.received.0,
-        next_retry_ms: next_attempt.map_or(0, |due| due.0),
+        next_retry_ms: if is_held { 0 } else { next_attempt_ms(message) },
         expires_ms: envelope.received.plus(MESSAGE_LIFETIME).0,
         // This depends on the policy, so a running node fills it in.
         given_up_ms: 0,
@@ -59,22 +46,46 @@ pub fn item(
         partition,
         warned: message.warned,
         origin: Some(write_origin(envelope.origin.clone())),
-        sent_by: envelope
-            .provenance
-            .as_ref()
-            .map_or("", |provenance| provenance.kind.name())
-            .to_owned(),
-        author: envelope.provenance.as_ref().map_or("", |provenance| &provenance.author).to_owned(),
-        signs: envelope.provenance.as_ref().is_some_and(|provenance| provenance.signs),
+        sent_by: provenance.map_or("", |it| it.kind.name()).to_owned(),
+        author: provenance.map_or("", |it| &it.author).to_owned(),
+        signs: provenance.is_some_and(|it| it.signs),
         label: envelope.label.clone(),
-        lock,
-        reason,
-        // The spam score is stored in hundredths of a point.
-        score: quarantine.and_then(|quarantine| quarantine.score).map(|s| f64::from(s) / 100.0),
+        lock: hold.lock,
+        reason: hold.reason,
+        score: hold.spam_score,
         unconfirmed: false,
         omitted_recipients: 0,
         scheduler_state: pb::SchedulerState::Unspecified.into(),
     }
+}
+
+/// Why a message is held. All fields are empty for a message that is not.
+#[derive(Default)]
+struct Hold {
+    /// The description of the user's lock, or empty if the user is not locked.
+    lock: String,
+    reason: String,
+    spam_score: Option<f64>,
+}
+
+/// Explains a held message by its user's lock, or else its quarantine, or else an operator's hold.
+fn describe_hold(message: &QueuedMessage, lock: Option<&pb::UserLock>) -> Hold {
+    let quarantine = message.envelope.quarantine.as_ref();
+    let score_in_hundredths = quarantine.and_then(|quarantine| quarantine.score);
+    let spam_score = score_in_hundredths.map(|score| f64::from(score) / 100.0);
+    if let Some(lock) = lock {
+        let reason = lock_text(lock);
+        return Hold { lock: reason.clone(), reason, spam_score };
+    }
+    let reason = quarantine.map_or(BY_OPERATOR, |quarantine| &quarantine.reason).to_owned();
+    Hold { lock: String::new(), reason, spam_score }
+}
+
+/// Returns when the earliest unfinished recipient may be tried, or 0 if all are finished.
+fn next_attempt_ms(message: &QueuedMessage) -> u64 {
+    let unfinished = message.recipients.iter().filter(|entry| entry.is_open());
+    let Some(earliest_due) = unfinished.map(|entry| entry.next_due).min() else { return 0 };
+    earliest_due.max(message.not_before).0
 }
 
 /// Describes what the scheduler does with a message, if it has the message.
@@ -162,23 +173,13 @@ pub fn address(client: &str) -> &str {
 /// only if it matches `recipient_filter`.
 #[must_use]
 pub fn item_lines(item: &pb::QueueItem, now_ms: u64, recipient_filter: Option<&Pattern>) -> String {
-    let shows_reason =
-        item.lock.is_empty() && !item.reason.is_empty() && item.reason != BY_OPERATOR;
-    let held_marker = if item.state != "held" {
-        String::new()
-    } else if shows_reason {
-        format!(" *** held *** {}", item.reason)
-    } else {
-        " *** held ***".to_owned()
-    };
-
     let mut lines = format!(
         "{:>7} {:>9} {} <{}>{}{}",
         span(now_ms.saturating_sub(item.received_ms)),
         item.size,
         item.id,
         item.sender,
-        held_marker,
+        held_marker(item),
         if item.unconfirmed { " *** unconfirmed ***" } else { "" }
     );
     for pb::QueueRecipient { state, address, .. } in &item.recipients {
@@ -189,6 +190,19 @@ pub fn item_lines(item: &pb::QueueItem, now_ms: u64, recipient_filter: Option<&P
         }
     }
     lines
+}
+
+/// Returns the mark of a held message, which gives the reason only for a quarantine.
+fn held_marker(item: &pb::QueueItem) -> String {
+    let shows_reason =
+        item.lock.is_empty() && !item.reason.is_empty() && item.reason != BY_OPERATOR;
+    if item.state != "held" {
+        String::new()
+    } else if shows_reason {
+        format!(" *** held *** {}", item.reason)
+    } else {
+        " *** held ***".to_owned()
+    }
 }
 
 /// Formats a duration for tables, with its two largest units.

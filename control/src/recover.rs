@@ -81,10 +81,7 @@ pub async fn recover(
     check_cluster_name(&identity, cluster)?;
     let book = AddressBook::load(data)?;
     let options = Options { dir: data.join("log"), segment_bytes, cache_bytes: 0 };
-    // Reads the whole log, which blocks.
-    let opened = tokio::task::spawn_blocking(move || open_log(options)).await;
-    let OpenedLog { log, state, groups } =
-        opened.map_err(|error| PlaneError::Refused(format!("the log was not read: {error}")))??;
+    let OpenedLog { log, state, groups } = open_log_in_background(options).await?;
     let node = identity.node;
     if !state.members.contains_key(&node) {
         return Err(PlaneError::Refused(format!(
@@ -190,14 +187,24 @@ fn check_cluster_name(identity: &Identity, given: Option<&str>) -> Result<(), Pl
     Err(PlaneError::Refused(format!("{why}. To go on, add: --cluster {cluster}")))
 }
 
+/// Runs [`open_log`] on a blocking thread, because it reads the whole log.
+async fn open_log_in_background(options: Options) -> Result<OpenedLog, PlaneError> {
+    match tokio::task::spawn_blocking(move || open_log(options)).await {
+        Ok(opened) => opened.map_err(PlaneError::from),
+        Err(error) => Err(PlaneError::Refused(format!("the log was not read: {error}"))),
+    }
+}
+
 /// Opens the log, and reads what it says about the cluster.
 fn open_log(options: Options) -> Result<OpenedLog, LogError> {
     let log = Log::open(Arc::new(SystemDisk), options)?;
     let machine = ControlMachine::default();
     dormant::replay(&log, CONTROL_GROUP, &machine)?;
     let state = State::clone(&machine.watch().borrow());
-    let groups = log.groups().into_iter().map(|id| Ok((id, dormant::describe(&log, id)?)));
-    let groups = groups.collect::<Result<_, LogError>>()?;
+    let mut groups = StoredGroups::new();
+    for id in log.groups() {
+        groups.insert(id, dormant::describe(&log, id)?);
+    }
     Ok(OpenedLog { log, state, groups })
 }
 
@@ -239,6 +246,31 @@ async fn member_answers(dialer: &PeerDialer, node: NodeId) -> Result<bool, Plane
     Ok(status.code() != Code::Unavailable && status.source().is_none())
 }
 
+/// The voters of one group.
+struct GroupVoters {
+    id: GroupId,
+    /// During a membership change, a group has two sets of voters and needs a majority of each.
+    sets: Vec<Vec<NodeId>>,
+}
+
+impl GroupVoters {
+    /// Whether the nodes in `up` are a majority. A set that consists of `this_node` alone does not
+    /// count, because it says nothing about the others.
+    fn can_go_on_with_others(&self, this_node: NodeId, up: &BTreeSet<NodeId>) -> bool {
+        !self.sets.is_empty()
+            && self.sets.iter().all(|set| has_majority(set, up) && *set != [this_node])
+    }
+}
+
+/// Lists the voters in the log. Where this node has no replica, only the wanted voters are known.
+fn voters_of_all_groups(state: &State, groups: &StoredGroups) -> impl Iterator<Item = GroupVoters> {
+    let stored =
+        groups.iter().map(|(id, group)| GroupVoters { id: *id, sets: group.voters.clone() });
+    let elsewhere = state.partitions.iter().filter(move |(id, _)| !groups.contains_key(id));
+    let wanted = elsewhere.map(|(id, set)| GroupVoters { id: *id, sets: vec![set.clone()] });
+    stored.chain(wanted)
+}
+
 /// Refuses to go on alone if the nodes that answer and this one are a majority of any group.
 fn refuse_majority(
     node: NodeId,
@@ -249,17 +281,9 @@ fn refuse_majority(
     let mut up = answering.clone();
     up.insert(node);
 
-    // Where this node has no replica, only the wanted voters are known.
-    let wanted = state.partitions.iter().filter(|(id, _)| !groups.contains_key(id));
-    let wanted = wanted.map(|(id, set)| (*id, vec![set.clone()]));
-    let mut voter_sets = groups.iter().map(|(id, group)| (*id, group.voters.clone())).chain(wanted);
-
-    // During a membership change, a group has two sets of voters and needs a majority of each.
-    // A set that consists of this node alone says nothing about the others.
-    let group_with_majority = voter_sets.find(|(_, sets)| {
-        !sets.is_empty() && sets.iter().all(|set| has_majority(set, &up) && *set != [node])
-    });
-    let Some((id, sets)) = group_with_majority else { return Ok(()) };
+    let group_with_majority =
+        voters_of_all_groups(state, groups).find(|voters| voters.can_go_on_with_others(node, &up));
+    let Some(GroupVoters { id, sets }) = group_with_majority else { return Ok(()) };
 
     let name = match id {
         CONTROL_GROUP => "the control group".to_owned(),

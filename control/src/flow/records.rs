@@ -54,6 +54,12 @@ struct Failing<'a> {
     is_waiting: bool,
 }
 
+/// A name of a step without recent failures, which is a candidate for the report.
+struct Working<'a> {
+    name: &'a str,
+    record: &'a Record,
+}
+
 /// Orders failures by their chance of changing the verdict. Earlier fields matter more.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
@@ -91,6 +97,14 @@ impl Failing<'_> {
 }
 
 impl Record {
+    fn has_recent_failures(&self, now: UnixMs) -> bool {
+        !self.failures.is_empty() && now.since(self.failures.last) <= FORGOTTEN_AFTER
+    }
+
+    const fn as_failing<'a>(&'a self, name: &'a str) -> Failing<'a> {
+        Failing { name, succeeded: self.succeeded, failures: &self.failures, is_waiting: false }
+    }
+
     fn note_success(&mut self, at: UnixMs) {
         self.succeeded = self.succeeded.max(Some(at));
         self.failures = self.failures.after(self.succeeded);
@@ -159,19 +173,11 @@ impl FlowRecords {
         let mut hops = Vec::new();
         for step in [FlowStep::Store, FlowStep::OwnDomain, FlowStep::ForeignDomain] {
             for (hop, Record { failures, .. }) in steps.entry(step).or_default() {
-                let seconds_left = failures.last.plus(FORGOTTEN_AFTER).since(now).as_secs();
-                let matches_name = name.is_empty() || hop.eq_ignore_ascii_case(name);
-                let is_widespread = failures.has_several(Kind::Sender) || failures.are_outage(step);
-                if !matches_name || !is_widespread || seconds_left == 0 {
+                if !name.is_empty() && !hop.eq_ignore_ascii_case(name) {
                     continue;
                 }
-                hops.push(pb::Remembered {
-                    kind: "bouncing".to_owned(),
-                    subject: hop.clone(),
-                    reason: failures.detail.clone(),
-                    seconds_left,
-                    node: 0,
-                });
+                let Some(bouncing) = describe_bouncing(step, hop, failures, now) else { continue };
+                hops.push(bouncing);
                 if forget {
                     *failures = Failures::default();
                 }
@@ -201,7 +207,6 @@ impl FlowRecords {
         let mut failing = BTreeMap::<FlowStep, Vec<_>>::new();
 
         // The waiting mail and the recorded failures compete for the same places in the report.
-        let mut reports = Vec::new();
         for ((step, name), failures) in waiting {
             let record = steps.get(step).and_then(|records| records.get(name));
             let succeeded = record.and_then(|record| record.succeeded);
@@ -209,32 +214,22 @@ impl FlowRecords {
             failing.entry(*step).or_default().push(entry);
         }
 
+        let mut reports = Vec::new();
         for (step, records) in steps.iter() {
             let mut working = Vec::new();
             for (name, record) in records {
-                if record.failures.is_empty() || now.since(record.failures.last) > FORGOTTEN_AFTER {
-                    working.push((name, record));
+                if record.has_recent_failures(now) {
+                    failing.entry(*step).or_default().push(record.as_failing(name));
                 } else {
-                    let entry = Failing {
-                        name,
-                        succeeded: record.succeeded,
-                        failures: &record.failures,
-                        is_waiting: false,
-                    };
-                    failing.entry(*step).or_default().push(entry);
+                    working.push(Working { name, record });
                 }
             }
-            working.sort_unstable_by_key(|(_, record)| Reverse(record.succeeded));
-            for (name, record) in working.into_iter().take(WORKING_REPORTED_MAX) {
-                reports.push(record.report(*step, name, now));
-            }
+            reports
+                .extend(latest_successes(working).map(|it| it.record.report(*step, it.name, now)));
         }
 
-        for (step, mut entries) in failing {
-            entries.sort_by_cached_key(|entry| Reverse(entry.rank(step)));
-            for entry in entries.iter().take(FAILING_REPORTED_MAX) {
-                reports.push(entry.report(step, now));
-            }
+        for (step, entries) in failing {
+            reports.extend(worst_failures(step, entries).map(|entry| entry.report(step, now)));
         }
         reports
     }
@@ -272,6 +267,42 @@ impl FlowRecords {
             }
         });
     }
+}
+
+/// Selects the working names of a step that are reported, the latest success first.
+fn latest_successes(mut working: Vec<Working<'_>>) -> impl Iterator<Item = Working<'_>> {
+    working.sort_unstable_by_key(|entry| Reverse(entry.record.succeeded));
+    working.into_iter().take(WORKING_REPORTED_MAX)
+}
+
+/// Selects the failing names of a step that are reported, the worst first.
+fn worst_failures(
+    step: FlowStep,
+    mut failing: Vec<Failing<'_>>,
+) -> impl Iterator<Item = Failing<'_>> {
+    failing.sort_by_cached_key(|entry| Reverse(entry.rank(step)));
+    failing.into_iter().take(FAILING_REPORTED_MAX)
+}
+
+/// Describes a next hop as bouncing, if its failures are widespread and not yet forgotten.
+fn describe_bouncing(
+    step: FlowStep,
+    hop: &str,
+    failures: &Failures,
+    now: UnixMs,
+) -> Option<pb::Remembered> {
+    let seconds_left = failures.last.plus(FORGOTTEN_AFTER).since(now).as_secs();
+    let is_widespread = failures.has_several(Kind::Sender) || failures.are_outage(step);
+    if !is_widespread || seconds_left == 0 {
+        return None;
+    }
+    Some(pb::Remembered {
+        kind: "bouncing".to_owned(),
+        subject: hop.to_owned(),
+        reason: failures.detail.clone(),
+        seconds_left,
+        node: 0,
+    })
 }
 
 fn forget_older_half(records: &mut BTreeMap<String, Record>) {

@@ -117,9 +117,8 @@ impl StepAssessment<'_> {
         serving.all(|report| self.step.by_node.contains_key(&report.node))
     }
 
-    /// Returns a sentence that names the sources whose mail has all been deferred or refused since
-    /// this step began to fail, or `None` if there is no such source.
-    fn refused_mail_text(&self) -> Option<String> {
+    /// Returns the sources whose mail has all been deferred or refused since this step has failed.
+    fn refused_sources(&self) -> Vec<&str> {
         let mut sources = Vec::new();
         for (&(kind, name), step) in self.steps {
             if matches!(kind, FlowStep::Accept | FlowStep::PassRules)
@@ -130,9 +129,16 @@ impl StepAssessment<'_> {
                 sources.push(name);
             }
         }
+        sources
+    }
+
+    /// Returns a sentence that names the refused sources, or `None` if there are none.
+    fn refused_mail_text(&self) -> Option<String> {
+        let mut sources = self.refused_sources();
         if sources.is_empty() {
             return None;
         }
+        // An unnamed source counts as refused, but adds nothing to the sentence.
         sources.retain(|name| !name.is_empty());
         Some(format!(
             "No {} is accepted since {}",
@@ -175,7 +181,7 @@ impl StepAssessment<'_> {
             return Some(RESOLVER.critical(format!("{effect}: DNS lookups fail on every node")));
         }
         let since = self.failing_since_text();
-        if self.mail_still_passes() {
+        if !self.are_deliveries_failing() && self.is_mail_still_accepted() {
             return Some(
                 RESOLVER
                     .warning(format!("DNS lookups have been failing on every node since {since}")),
@@ -187,21 +193,20 @@ impl StepAssessment<'_> {
         )))
     }
 
-    /// Whether mail has been accepted since this step began to fail, and no deliveries are failing.
-    fn mail_still_passes(&self) -> bool {
-        let mut is_accepted = false;
-        for (&(kind, _), step) in self.steps {
-            match kind {
-                FlowStep::Accept => is_accepted |= step.succeeded > Some(self.failing_since()),
-                FlowStep::Store | FlowStep::Outbound | FlowStep::OwnDomain
-                    if !step.waiting.after(step.succeeded).is_empty() =>
-                {
-                    return false;
-                }
-                _ => {}
-            }
-        }
-        is_accepted
+    /// Whether mail has been accepted since this step began to fail.
+    fn is_mail_still_accepted(&self) -> bool {
+        self.steps.iter().any(|(&(kind, _), step)| {
+            kind == FlowStep::Accept && step.succeeded > Some(self.failing_since())
+        })
+    }
+
+    /// Whether waiting mail has failed at a delivery step since that step last succeeded.
+    fn are_deliveries_failing(&self) -> bool {
+        self.steps.iter().any(|(&(kind, _), step)| {
+            let is_delivery =
+                matches!(kind, FlowStep::Store | FlowStep::Outbound | FlowStep::OwnDomain);
+            is_delivery && !step.waiting.after(step.succeeded).is_empty()
+        })
     }
 
     fn table_source(&self) -> Problem {
@@ -252,9 +257,14 @@ impl StepAssessment<'_> {
             return Some(DEFERRING.warning(text));
         }
 
-        // The only remaining case is an outage of single nodes.
+        self.deferrals_on_single_nodes(&mail)
+    }
+
+    /// Warns about the nodes that defer all of this `mail`, if there are any.
+    fn deferrals_on_single_nodes(&self, mail: &str) -> Option<Problem> {
         let nodes = self.broken_nodes();
-        let reply = &self.step.by_node.get(nodes.first()?)?.detail;
+        let first_node = nodes.first()?;
+        let reply = &self.step.by_node.get(first_node)?.detail;
         let node_names = self.facts.names(&nodes);
         let since = self.failing_since_text();
         Some(DEFERRING.warning(format!(

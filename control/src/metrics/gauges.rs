@@ -95,19 +95,26 @@ fn update_leaderless(context: &Context) {
     }
 }
 
-/// Sets the lag of each replica of the groups that this node leads. `published` has the group and
-/// node of each gauge that the last call has set, so that those no longer led can be reset to 0.
-fn update_lags(context: &Context, published: &mut BTreeSet<(u32, NodeId)>) {
+/// The replica of a group on one node, which has its own gauges for its lag.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Replica {
+    group: u32,
+    node: NodeId,
+}
+
+/// Sets the lag of each replica of the groups that this node leads. `published` has the replicas
+/// whose gauges the last call has set, so that those no longer led can be reset to 0.
+fn update_lags(context: &Context, published: &mut BTreeSet<Replica>) {
     let mut still_published = BTreeSet::new();
     update_group_lags(&context.control, None, &mut still_published);
     for partition in context.spool.partitions() {
         update_group_lags(&partition.group(), Some(&partition), &mut still_published);
     }
 
-    for (group, node) in published.difference(&still_published) {
-        entries_gauge(*group, *node).set(0.0);
-        if *group != CONTROL_GROUP {
-            bytes_gauge(*group, *node).set(0.0);
+    for replica in published.difference(&still_published) {
+        entries_gauge(*replica).set(0.0);
+        if replica.group != CONTROL_GROUP {
+            bytes_gauge(*replica).set(0.0);
         }
     }
     *published = still_published;
@@ -117,17 +124,18 @@ fn update_lags(context: &Context, published: &mut BTreeSet<(u32, NodeId)>) {
 fn update_group_lags(
     group: &Group,
     partition: Option<&Partition>,
-    published: &mut BTreeSet<(u32, NodeId)>,
+    published: &mut BTreeSet<Replica>,
 ) {
     if !group.leads() {
         return;
     }
     let status = group.status();
     for (node, matched) in &status.matched {
-        published.insert((status.id, *node));
-        entries_gauge(status.id, *node).set(entries_behind(&status, *matched) as f64);
+        let replica = Replica { group: status.id, node: *node };
+        published.insert(replica);
+        entries_gauge(replica).set(entries_behind(&status, *matched) as f64);
         if let Some(partition) = partition {
-            bytes_gauge(status.id, *node).set(partition.bytes_behind(*matched) as f64);
+            bytes_gauge(replica).set(partition.bytes_behind(*matched) as f64);
         }
     }
 }
@@ -142,11 +150,11 @@ fn log_length(last_index: Option<u64>) -> u64 {
     last_index.map_or(0, |index| index.saturating_add(1))
 }
 
-fn entries_gauge(group: u32, node: NodeId) -> metrics::Gauge {
+fn entries_gauge(Replica { group, node }: Replica) -> metrics::Gauge {
     gauge!("ppsw_raft_replica_lag_entries", "group" => group.to_string(), "node" => node.to_string())
 }
 
-fn bytes_gauge(group: u32, node: NodeId) -> metrics::Gauge {
+fn bytes_gauge(Replica { group, node }: Replica) -> metrics::Gauge {
     gauge!("ppsw_raft_replica_lag_bytes", "group" => group.to_string(), "node" => node.to_string())
 }
 
@@ -163,10 +171,8 @@ fn update_ages(context: &Context) {
             (MessageState::Held, "held", summary.held),
         ] {
             let is_needed = (leads || is_leaderless) && count > 0;
-            let received_ms = if is_needed { oldest_received_ms(&partition, state) } else { None };
             let age_seconds =
-                received_ms.map_or(0, |received_ms| now_ms.saturating_sub(received_ms)) as f64
-                    / 1000.0;
+                if is_needed { oldest_age_seconds(&partition, state, now_ms) } else { 0.0 };
 
             gauge!("ppsw_queue_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
                 .set(if leads { age_seconds } else { 0.0 });
@@ -179,12 +185,14 @@ fn update_ages(context: &Context) {
     }
 }
 
-/// Returns when the oldest message of a state was received.
-fn oldest_received_ms(partition: &Partition, state: MessageState) -> Option<u64> {
-    match state {
+/// Returns the age of the oldest message of a state, or 0 if there is no such message.
+fn oldest_age_seconds(partition: &Partition, state: MessageState, now_ms: u64) -> f64 {
+    let received_ms = match state {
         MessageState::Held => partition.held().next().map(|message| message.envelope.received.0),
         MessageState::Queued => partition.oldest_queued().map(|received| received.0),
-    }
+    };
+    let Some(received_ms) = received_ms else { return 0.0 };
+    now_ms.saturating_sub(received_ms) as f64 / 1000.0
 }
 
 #[cfg(test)]

@@ -51,6 +51,16 @@ const REVISION_INTERVAL: Duration = Duration::from_millis(500);
 /// The log of the control group is truncated when it has more entries than this.
 const CHECKPOINT_ENTRIES: u64 = 512;
 
+/// How far this node's replica of the control group has caught up with its own log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replay {
+    /// No leader has been seen yet, or the log is still empty.
+    AwaitingLeader,
+    /// The replica has to apply this index, where its log ended when a leader was first seen.
+    UpTo(u64),
+    Done,
+}
+
 /// The main loop, with what it remembers between two rounds.
 pub(crate) struct Agent {
     context: Arc<Context>,
@@ -72,10 +82,7 @@ pub(crate) struct Agent {
     state_request: Option<JoinHandle<Option<State>>>,
     /// When the last `state_request` was started.
     last_request: Instant,
-    /// The replica has applied everything that the log had when a leader was first seen.
-    replayed: bool,
-    /// The last index of the log at that moment.
-    replay_target: Option<u64>,
+    replay: Replay,
     /// Counts the rounds, so that each one can begin with another peer or candidate.
     round: usize,
 }
@@ -94,8 +101,7 @@ impl Agent {
             was_told_to_drain: book.drained,
             book,
             book_stored_at: None,
-            replayed: false,
-            replay_target: None,
+            replay: Replay::AwaitingLeader,
             round: 0,
         }
     }
@@ -165,30 +171,42 @@ impl Agent {
     /// Notes when this node's replica of the control group has caught up with its own log.
     fn track_replay(&mut self) {
         let status = self.context.control.status();
-        if self.replay_target.is_none() && status.leader.is_some() {
-            self.replay_target = status.last_index;
+        if self.replay == Replay::AwaitingLeader
+            && status.leader.is_some()
+            && let Some(last_index) = status.last_index
+        {
+            self.replay = Replay::UpTo(last_index);
         }
         let has_reached_target =
-            self.replay_target.is_some() && status.applied_index >= self.replay_target;
-        self.replayed |= self.context.control.leads() || has_reached_target;
+            matches!(self.replay, Replay::UpTo(target) if status.applied_index >= Some(target));
+        if self.context.control.leads() || has_reached_target {
+            self.replay = Replay::Done;
+        }
     }
 
-    /// Updates the state that this node uses. It comes from the node's own replica if that has
-    /// replayed its log and has a vote, and otherwise from another node.
+    /// Returns the state of this node's own replica if that has replayed its log and has a vote,
+    /// and otherwise the state of another node.
+    async fn newest_state(&mut self) -> Option<Arc<State>> {
+        if self.replay != Replay::Done || !self.context.has_control_vote() {
+            return fetch_state(&self.context, self.round).await.map(Arc::new);
+        }
+        let own_state = self.context.machine.watch().borrow().clone();
+        // A voter is not told when it loses its vote. Its replica then just stops changing.
+        match self.poll_peer_state().await {
+            Some(peer_state) if peer_state.revision > own_state.revision => {
+                Some(Arc::new(peer_state))
+            }
+            _ => Some(own_state),
+        }
+    }
+
+    /// Publishes the newest state to the rest of the node, unless it has known a newer one.
     async fn follow_state(&mut self) {
         self.track_replay();
-        let new_state = if self.replayed && self.context.has_control_vote() {
-            let own_state = self.context.machine.watch().borrow().clone();
-            // A voter is not told when it loses its vote. Its replica then just stops changing.
-            let peer_state = self
-                .poll_peer_state()
-                .await
-                .filter(|peer_state| peer_state.revision > own_state.revision);
-            Some(peer_state.map_or(own_state, Arc::new))
-        } else {
-            fetch_state(&self.context, self.round).await.map(Arc::new)
-        };
-        let Some(new_state) = new_state.filter(|new_state| new_state.known()) else { return };
+        let Some(new_state) = self.newest_state().await else { return };
+        if !new_state.known() {
+            return;
+        }
 
         if !self.context.state().known() && new_state.revision < self.book.revision {
             self.follow_rollback().await;
@@ -329,13 +347,7 @@ impl Agent {
             && member.control == control
             && member.http == http;
         let now = self.context.clock.instant();
-        let was_name_sent = self
-            .name_announced_at
-            .is_some_and(|at| now.saturating_duration_since(at) < NAME_INTERVAL);
-        // All replicas have to store the same state, and older programs know no names.
-        let can_skip_name = member.host_name == options.name
-            || state.require_level(NAMES_LEVEL).is_err()
-            || was_name_sent;
+        let is_name_due = self.is_name_due(state, member, now);
         let supports_sites = state.require_level(SITE_LEVEL).is_ok();
         let location = if supports_sites { Some(options.location.clone()) } else { None };
         let is_location_current = location
@@ -344,10 +356,8 @@ impl Agent {
         // A new witness (a node that votes but handles no mail) waits until the cluster supports
         // locations, which mark it as a witness. Otherwise it would get a partition.
         let awaits_sites = self.context.is_witness() && location.is_none() && !member.started;
-        if is_announcing
-            || awaits_sites
-            || (are_addresses_current && can_skip_name && is_location_current)
-        {
+        let has_news = !are_addresses_current || is_name_due || !is_location_current;
+        if is_announcing || awaits_sites || !has_news {
             return;
         }
 
@@ -364,6 +374,17 @@ impl Agent {
                 tracing::warn!(%error, "cannot announce this node's addresses and name");
             }
         }));
+    }
+
+    /// Whether the cluster lacks this node's name, can store it, and was not sent it recently.
+    fn is_name_due(&self, state: &State, member: &pb::Member, now: Instant) -> bool {
+        let was_sent_recently = self
+            .name_announced_at
+            .is_some_and(|at| now.saturating_duration_since(at) < NAME_INTERVAL);
+        // All replicas have to store the same state, and older programs know no names.
+        member.host_name != self.context.options.name
+            && state.require_level(NAMES_LEVEL).is_ok()
+            && !was_sent_recently
     }
 
     /// Tries again to start the replicas that lacked an entry. Like all replicas in the log, they
@@ -439,7 +460,7 @@ impl Agent {
         let has_wrong_voters =
             !wanted.is_empty() && !is_settled(&context.control.status(), &wanted);
         let misplaced = placement::misplaced(state);
-        let needs_founding = !state.known() && self.replayed;
+        let needs_founding = !state.known() && self.replay == Replay::Done;
         let needs_changes = state.known() && (has_wrong_voters || !misplaced.is_empty());
         if !needs_founding && !needs_changes {
             return;
@@ -571,7 +592,9 @@ async fn fetch_state(context: &Context, round: usize) -> Option<State> {
         });
         match call.await {
             Ok(reply) => {
-                if let Ok(state) = State::from_proto(reply.state?)
+                // A node sends no state if it has nothing newer, which ends the search.
+                let newer_state = reply.state?;
+                if let Ok(state) = State::from_proto(newer_state)
                     && state.known()
                 {
                     return Some(state);

@@ -11,7 +11,7 @@
 //! The control group stores which nodes are drained. Only the node itself knows its progress, and
 //! works that out again after a restart.
 
-use std::{sync::Arc, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ppsw_base::{NodeId, PartitionId};
@@ -70,40 +70,36 @@ pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
 
 /// Hands over every group that this node leads, now or later, until the task is aborted.
 pub(crate) async fn lead_nothing(context: Arc<Context>) {
-    let mut is_reported_safe = false;
+    let mut was_safe = false;
     loop {
         let partitions = context.led();
         let leads_control = context.control.leads();
         let is_handed_over = partitions.is_empty() && !leads_control;
-        if is_handed_over && has_running_attempts(&context) {
-            // Everything is handed over, but a stop would still cut off deliveries.
-            is_reported_safe = false;
-            context.drain_progress.send_replace(pending_handovers(&context));
-            sleep(WATCH_INTERVAL).await;
-            continue;
-        }
-        if is_handed_over {
-            if !is_reported_safe {
+        let is_safe = is_handed_over && !has_running_attempts(&context);
+        if is_safe {
+            if !was_safe {
                 tracing::info!("drain: complete, this node leads nothing");
                 context.drain_progress.send_replace(progress(Phase::Safe));
             }
-            is_reported_safe = true;
             sleep(WATCH_INTERVAL).await;
-            continue;
-        }
-        is_reported_safe = false;
-        if context.is_witness() {
-            // A witness has its own task for handovers, whether it is drained or not.
+        } else if is_handed_over || context.is_witness() {
+            // Either a stop would still cut off deliveries, or this is a witness, which has its own
+            // task for handovers. In both cases, this task can only wait.
             context.drain_progress.send_replace(pending_handovers(&context));
             sleep(WATCH_INTERVAL).await;
         } else if let Err(errors) = hand_over_all(&context, &partitions, leads_control).await {
-            let texts: Vec<String> = errors.iter().map(HandoverError::to_string).collect();
-            let trouble = texts.join("; ");
-            tracing::warn!(trouble, "drain: some partitions were not handed over, trying again");
-            context.drain_progress.send_modify(|progress| progress.trouble = trouble);
+            report_failed_handovers(&context, &errors);
             sleep(limits::HANDOVER_RETRY).await;
         }
+        was_safe = is_safe;
     }
+}
+
+fn report_failed_handovers(context: &Context, errors: &[HandoverError]) {
+    let texts: Vec<String> = errors.iter().map(HandoverError::to_string).collect();
+    let trouble = texts.join("; ");
+    tracing::warn!(trouble, "drain: some partitions were not handed over, trying again");
+    context.drain_progress.send_modify(|progress| progress.trouble = trouble);
 }
 
 /// Whether an attempt is still waiting for an answer, or forwarding one to the new leader.
@@ -119,27 +115,30 @@ pub(crate) async fn give_away(context: &Context) {
     }
 
     let partitions = context.led();
-    let max_wait = GIVE_AWAY_TIMEOUT;
-    let handovers = partitions.iter().map(|partition| async move {
-        let group = partition.group();
-        // A single voter hands over to itself, so that its next process knows that there was no
-        // crash. It does not if a delivery attempt is marked as begun and has no outcome, because
-        // the program of that attempt may still be running.
-        let is_alone = group.status().voters == [context.node];
-        let itself = if is_alone && !partition.has_marks() { Some(context.node) } else { None };
-        if let Some(to) = ready_successor(context, &group).or(itself) {
-            // If this fails, the next leader is elected as after a crash.
-            let _ = partition.hand_over(to, max_wait).await;
-        }
-    });
-    let control = async {
-        if context.control.leads()
-            && let Some(to) = ready_successor(context, &context.control)
-        {
-            let _ = context.control.transfer(to, max_wait).await;
-        }
-    };
-    let _ = timeout(max_wait, futures::future::join(join_all(handovers), control)).await;
+    let handovers = join_all(partitions.iter().map(|it| give_away_partition(context, it)));
+    let all_groups = futures::future::join(handovers, give_away_control(context));
+    let _ = timeout(GIVE_AWAY_TIMEOUT, all_groups).await;
+}
+
+async fn give_away_partition(context: &Context, partition: &Partition) {
+    let group = partition.group();
+    // A single voter hands over to itself, so that its next process knows that there was no
+    // crash. It does not if a delivery attempt is marked as begun and has no outcome, because
+    // the program of that attempt may still be running.
+    let is_alone = group.status().voters == [context.node];
+    let itself = if is_alone && !partition.has_marks() { Some(context.node) } else { None };
+    if let Some(to) = ready_successor(context, &group).or(itself) {
+        // If this fails, the next leader is elected as after a crash.
+        let _ = partition.hand_over(to, GIVE_AWAY_TIMEOUT).await;
+    }
+}
+
+async fn give_away_control(context: &Context) {
+    if context.control.leads()
+        && let Some(to) = ready_successor(context, &context.control)
+    {
+        let _ = context.control.transfer(to, GIVE_AWAY_TIMEOUT).await;
+    }
 }
 
 /// Returns the best voter that can take over a group at once.
@@ -273,6 +272,17 @@ async fn hand_over_control(context: &Context) -> Result<(), HandoverError> {
     Err(last_error)
 }
 
+/// Orders successors, the best first. Earlier fields matter more, and `false` comes before `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    is_drained: bool,
+    stands_aside: bool,
+    /// The node is not the one that the group itself suggests.
+    is_second_choice: bool,
+    /// The last entry that the node has confirmed. Higher indexes come first.
+    matched_index: Reverse<Option<u64>>,
+}
+
 /// Returns the other voters that can lead, the best first. Nodes that are drained, or that stand
 /// aside because of a fault, come last. Otherwise, those that lack the fewest entries come first.
 pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
@@ -285,14 +295,11 @@ pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
         // These would hand the group back at once.
         others.retain(|node| !state.drained(*node) && !context.stands_aside(*node));
     }
-    others.sort_by_key(|node| {
-        let matched = status.matched.get(node).copied().flatten();
-        (
-            state.drained(*node),
-            context.stands_aside(*node),
-            Some(*node) != best,
-            std::cmp::Reverse(matched),
-        )
+    others.sort_by_key(|node| SuccessorRank {
+        is_drained: state.drained(*node),
+        stands_aside: context.stands_aside(*node),
+        is_second_choice: Some(*node) != best,
+        matched_index: Reverse(status.matched.get(node).copied().flatten()),
     });
     others
 }

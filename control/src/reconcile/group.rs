@@ -44,24 +44,37 @@ pub(crate) fn is_settled(status: &GroupStatus, wanted: &[NodeId]) -> bool {
     status.joint.is_empty() && placement::same_voters(&status.voters, wanted)
 }
 
+/// The result of [`change_voters`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VoterChange {
+    /// A change was tried. The next round sees whether it has worked.
+    Attempted,
+    /// No change is both needed and safe.
+    NothingToDo,
+}
+
 /// Changes one voter of a group, if a change is needed and safe. An interrupted change is finished
-/// first. Returns whether there was something to do.
-async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], round: usize) -> bool {
+/// first.
+async fn change_voters(
+    context: &Context,
+    group: &Group,
+    wanted: &[NodeId],
+    round: usize,
+) -> VoterChange {
     let GroupStatus { voters, joint, .. } = group.status();
     let answering =
         context.answering(voters.iter().chain(wanted).copied().collect::<BTreeSet<_>>()).await;
     if !joint.is_empty() {
         let final_voters = placement::end_of_change(&joint, wanted, context.node, &answering);
-        if let Some(voters) = final_voters {
-            finish_change(group, &joint, voters).await;
-        }
-        return final_voters.is_some();
+        let Some(final_voters) = final_voters else { return VoterChange::NothingToDo };
+        finish_change(group, &joint, final_voters).await;
+        return VoterChange::Attempted;
     }
 
     let state = context.state();
     let Some(step) = placement::next_step(&state, &voters, wanted, context.node, &answering, round)
     else {
-        return false;
+        return VoterChange::NothingToDo;
     };
     let mut state_changes = context.state.subscribe();
     tokio::select! {
@@ -73,14 +86,15 @@ async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], roun
             tracing::info!(group = group.id(), ?step, "voter no longer wanted");
         }
     }
-    true
+    VoterChange::Attempted
 }
 
 /// Takes the next step for the control group, whose voters are not the wanted ones. A leader that
 /// is not wanted itself hands over when nothing else is left to do.
 pub(crate) async fn reconcile_control_voters(context: &Context, wanted: &[NodeId], round: usize) {
     let group = &context.control;
-    if change_voters(context, group, wanted, round).await || wanted.contains(&context.node) {
+    let change = change_voters(context, group, wanted, round).await;
+    if change == VoterChange::Attempted || wanted.contains(&context.node) {
         return;
     }
     let mut successors = drain::successors(context, group).into_iter();
@@ -154,8 +168,11 @@ pub(crate) async fn reconcile(
     if wanted.is_empty() {
         return;
     }
-    if !is_settled(&status, &wanted) && change_voters(&context, &group, &wanted, round).await {
-        return;
+    if !is_settled(&status, &wanted) {
+        let change = change_voters(&context, &group, &wanted, round).await;
+        if change == VoterChange::Attempted {
+            return;
+        }
     }
     if let Some(unwanted_learner) = status.learners.iter().find(|node| !wanted.contains(node)) {
         return apply_voter_step(&group, Step::Remove(*unwanted_learner)).await;
@@ -212,13 +229,20 @@ async fn home_that_can_lead(
 
     // The home node may have stopped again, or may be about to drain.
     let report = context.report_of(home).await?;
-    let replica = report.groups.iter().find(|group| group.id == partition.id())?;
-    let is_not_draining =
-        report.drain.is_none_or(|drain| drain.phase() == pb::drain_progress::Phase::None);
+    if is_fit_to_lead(&report, partition.id(), last_index) { Some(home) } else { None }
+}
+
+/// Whether a node's report shows that it can lead a partition whose log ends at `last_index`.
+fn is_fit_to_lead(report: &pb::NodeReport, partition: PartitionId, last_index: u64) -> bool {
+    let Some(replica) = report.groups.iter().find(|group| group.id == partition) else {
+        return false;
+    };
+    let is_draining =
+        report.drain.as_ref().is_some_and(|drain| drain.phase() != pb::drain_progress::Phase::None);
     let has_caught_up = replica.applied_index.unwrap_or(0) + HOME_LAG_ENTRIES >= last_index;
-    let is_damaged = report.damaged.iter().any(|it| it.group == partition.id() && !it.is_lost);
+    let is_damaged = report.damaged.iter().any(|it| it.group == partition && !it.is_lost);
     let is_sound = !report.clock_in_doubt && !report.stands_aside && !is_damaged;
-    if is_not_draining && has_caught_up && is_sound { Some(home) } else { None }
+    !is_draining && has_caught_up && is_sound
 }
 
 /// Removes a replica that is no longer wanted on this node, once the leader of the group confirms
@@ -228,16 +252,26 @@ pub(crate) async fn retire_replica(
     partition: PartitionId,
     wanted: Vec<NodeId>,
 ) {
-    for node in wanted {
+    if leader_confirms_departure(&context, partition, &wanted).await {
+        remove_replica(&context, partition, "this node is no longer a voter").await;
+    } else {
+        sleep(RETIRE_RETRY).await;
+    }
+}
+
+/// Whether one of the `wanted` voters leads the partition, and no longer replicates to this node.
+async fn leader_confirms_departure(
+    context: &Context,
+    partition: PartitionId,
+    wanted: &[NodeId],
+) -> bool {
+    for &node in wanted {
         let Some(report) = context.report_of(node).await else { continue };
         let led = report.groups.iter().find(|group| group.id == partition && group.leads);
         let Some(group) = led else { continue };
-        if group.voters.contains(&context.node) || group.learners.contains(&context.node) {
-            break;
-        }
-        return remove_replica(&context, partition, "this node is no longer a voter").await;
+        return !group.voters.contains(&context.node) && !group.learners.contains(&context.node);
     }
-    sleep(RETIRE_RETRY).await;
+    false
 }
 
 /// Deletes a replica, after saving a copy if it has entries that its partition has lost.

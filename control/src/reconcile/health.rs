@@ -64,13 +64,8 @@ pub(crate) async fn run(context: Arc<Context>) {
         if !context.control.leads() {
             monitor = HealthMonitor::default();
             clear_leader_gauges();
-            // Without a leader, the verdict matters most, so then every voter gives its own.
             leaderless_rounds = if context.control.is_led() { 0 } else { leaderless_rounds + 1 };
-            if leaderless_rounds == 0 || !is_voter(&context) {
-                metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
-            } else if leaderless_rounds.is_multiple_of(PROBE_INTERVAL.as_secs()) {
-                stop.run_until_cancelled(publish_flow_verdict(&context)).await;
-            }
+            update_follower_verdict(&context, leaderless_rounds).await;
             continue;
         }
 
@@ -79,6 +74,16 @@ pub(crate) async fn run(context: Arc<Context>) {
             continue;
         }
         lead_round(&context, &state, &mut monitor).await;
+    }
+}
+
+/// Publishes or withdraws the verdict on mail flow of a node that does not lead. Without a leader,
+/// the verdict matters most, so then every voter gives its own. A round takes about a second.
+async fn update_follower_verdict(context: &Context, leaderless_rounds: u64) {
+    if leaderless_rounds == 0 || !is_voter(context) {
+        metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
+    } else if leaderless_rounds.is_multiple_of(PROBE_INTERVAL.as_secs()) {
+        context.stop.run_until_cancelled(publish_flow_verdict(context)).await;
     }
 }
 
@@ -182,6 +187,23 @@ struct MemberHealth {
     is_reported_unreachable: bool,
 }
 
+impl MemberHealth {
+    const fn new(now: Instant) -> Self {
+        Self { last_heard_at: now, answers: 0, misses: 0, is_reported_unreachable: false }
+    }
+
+    const fn note_answer(&mut self, now: Instant) {
+        self.last_heard_at = now;
+        self.answers = self.answers.saturating_add(1);
+        self.misses = 0;
+    }
+
+    const fn note_miss(&mut self) {
+        self.answers = 0;
+        self.misses = self.misses.saturating_add(1);
+    }
+}
+
 impl HealthMonitor {
     /// Adds a round of reports, and returns the commands that follow from it.
     fn update(
@@ -194,16 +216,10 @@ impl HealthMonitor {
         self.members.retain(|node, _| state.members.contains_key(node));
         let mut changes = Vec::new();
         for (node, member) in &state.members {
-            let health = self.members.entry(*node).or_insert(MemberHealth {
-                last_heard_at: now,
-                answers: 0,
-                misses: 0,
-                is_reported_unreachable: false,
-            });
+            let health = self.members.entry(*node).or_insert_with(|| MemberHealth::new(now));
             let away = state.away.contains_key(node);
             if reports.contains_key(node) {
-                let answers = health.answers.saturating_add(1);
-                *health = MemberHealth { last_heard_at: now, answers, misses: 0, ..*health };
+                health.note_answer(now);
                 if away && health.answers >= ANSWERS_TO_RETURN {
                     tracing::info!(node, "node answers again, restoring its votes");
                     changes.push(set_away(*node, false, wall));
@@ -211,8 +227,7 @@ impl HealthMonitor {
                 continue;
             }
 
-            health.answers = 0;
-            health.misses = health.misses.saturating_add(1);
+            health.note_miss();
             let silent = now.saturating_duration_since(health.last_heard_at);
             if member.started && !away && silent >= replace_after(*node, state, reports) {
                 tracing::warn!(node, ?silent, "node does not answer, offering its votes to others");

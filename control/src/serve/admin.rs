@@ -61,12 +61,11 @@ impl Admin for Service {
         let forwarded = request.clone();
         let pages = nodes.into_iter().map(move |node| queue_of(&context, node, forwarded.clone()));
         // Reading one node after the other bounds the memory and keeps the order stable.
-        let pages = stream::iter(pages).flatten();
-        let pages = if request.unconfirmed {
-            pages.chain(unconfirmed_pages(Arc::clone(&self.0), request)).boxed()
-        } else {
-            pages.boxed()
-        };
+        let confirmed = stream::iter(pages).flatten();
+        if !request.unconfirmed {
+            return Ok(Response::new(confirmed.map(Ok).boxed()));
+        }
+        let pages = confirmed.chain(unconfirmed_pages(Arc::clone(&self.0), request));
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 
@@ -254,11 +253,8 @@ impl Admin for Service {
         &self,
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
-        tracing::info!(
-            name = request.get_ref().name,
-            by = caller_name(&request),
-            "destination forgotten"
-        );
+        let by = caller_name(&request);
+        tracing::info!(name = request.get_ref().name, by, "destination forgotten");
         let request = request.into_inner();
         let action = DestinationAction::Forget;
         let asking = destination::everywhere(&self.0, request, action, limits::QUEUE_TIMEOUT);
@@ -371,15 +367,7 @@ impl Admin for Service {
         request: Request<pb::MakeTokenRequest>,
     ) -> Result<Response<pb::MakeTokenReply>, Status> {
         let by = caller_name(&request);
-        let requested = Duration::from_millis(request.into_inner().lifetime_ms);
-        let lifetime = if requested.is_zero() { TOKEN_LIFETIME } else { requested };
-        if lifetime > TOKEN_LIFETIME_MAX {
-            return Err(Status::invalid_argument(format!(
-                "expected a lifetime of at most {} days, so that no forgotten token stays valid",
-                TOKEN_LIFETIME_MAX.as_secs() / 86_400
-            )));
-        }
-
+        let lifetime = token_lifetime(request.into_inner().lifetime_ms)?;
         let context = &self.0;
         let fingerprint = pki::fingerprint(&context.identity().ca)
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -743,6 +731,17 @@ impl Service {
             node if state.members.contains_key(&node) => Ok(vec![node]),
             node => Err(unknown(node)),
         }
+    }
+}
+
+fn token_lifetime(requested_ms: u64) -> Result<Duration, Status> {
+    match Duration::from_millis(requested_ms) {
+        Duration::ZERO => Ok(TOKEN_LIFETIME),
+        lifetime if lifetime <= TOKEN_LIFETIME_MAX => Ok(lifetime),
+        _ => Err(Status::invalid_argument(format!(
+            "expected a lifetime of at most {} days, so that no forgotten token stays valid",
+            TOKEN_LIFETIME_MAX.as_secs() / 86_400
+        ))),
     }
 }
 

@@ -49,6 +49,13 @@ type GroupKey = (Condition, String);
 /// Counted groups, each with its oldest message.
 type Groups<T> = Tally<GroupKey, Option<Oldest<T>>>;
 
+/// Where a message is queued. Locations are ordered by message id, like the list.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Location {
+    id: MessageId,
+    partition: PartitionId,
+}
+
 /// The oldest message of a group.
 struct Oldest<T> {
     received_ms: u64,
@@ -61,6 +68,14 @@ pub(super) async fn everywhere(
     context: &Context,
     request: pb::BrowseRequest,
 ) -> Result<pb::BrowseReply, Status> {
+    check_request(context, &request)?;
+    let asking = context.ask_leaders(&request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
+    let (replies, missing) = asking.await;
+    Ok(merge_replies(replies, missing, &request))
+}
+
+/// Checks that a request is valid, and that all nodes understand it.
+fn check_request(context: &Context, request: &pb::BrowseRequest) -> Result<(), Status> {
     let state = context.state();
     if !state.known() {
         return Err(Status::unavailable(
@@ -75,10 +90,16 @@ pub(super) async fn everywhere(
             .map_err(Status::failed_precondition)?;
     }
     // The cursor is only validated here. Each leader parses it again.
-    parse_cursor(&request)?;
+    parse_cursor(request)?;
+    Ok(())
+}
 
-    let asking = context.ask_leaders(&request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
-    let (replies, missing) = asking.await;
+/// Adds up the leaders' answers. `missing` has the partitions that nobody has searched.
+fn merge_replies(
+    replies: Vec<pb::BrowseReply>,
+    missing: Vec<PartitionId>,
+    request: &pb::BrowseRequest,
+) -> pb::BrowseReply {
     let mut merged = pb::BrowseReply { missing, ..Default::default() };
     let mut groups = Groups::new(usize::MAX);
     for reply in replies {
@@ -93,8 +114,8 @@ pub(super) async fn everywhere(
         }
     }
     merged.groups = largest_groups(&groups, GROUPS_SHOWN_MAX, |_, why| why.clone());
-    truncate_to_page(&mut merged.items, &request);
-    Ok(merged)
+    truncate_to_page(&mut merged.items, request);
+    merged
 }
 
 impl Question for pb::BrowseRequest {
@@ -127,7 +148,9 @@ impl Question for pb::BrowseRequest {
                 search.count_by_messages(&partition).await;
             }
         }
-        if let Some((selection_id, mut selection)) = self.remember_as.zip(search.selection.take()) {
+        if let Some(selection_id) = self.remember_as
+            && let Some(mut selection) = search.selection.take()
+        {
             selection.partitions.clone_from(&search.reply.searched);
             context.remembered.locked().insert(selection_id, selection, context.clock.instant());
         }
@@ -149,9 +172,9 @@ struct Search {
     limit: usize,
     reply: pb::BrowseReply,
     /// The groups so far, each with the location of its oldest message.
-    groups: Groups<(MessageId, PartitionId)>,
+    groups: Groups<Location>,
     /// The first `limit` messages after `after`.
-    listed: BTreeSet<(MessageId, PartitionId)>,
+    listed: BTreeSet<Location>,
     /// The matching recipients, if the request wants them remembered for a later action.
     selection: Option<Selection>,
 }
@@ -209,7 +232,7 @@ impl Search {
             keys,
             total.messages,
             total.first_received,
-            (total.first, partition.id()),
+            Location { id: total.first, partition: partition.id() },
         );
         if self.has_room_for(total.first) {
             for id in partition.members(total, self.after, self.limit) {
@@ -239,8 +262,10 @@ impl Search {
                 selection.add(message.id, recipient);
             }
         }
-        self.count_in_groups(keys, 1, message.envelope.received, (message.id, partition));
-        if self.after < Some(message.id) && self.has_room_for(message.id) {
+        let location = Location { id: message.id, partition };
+        self.count_in_groups(keys, 1, message.envelope.received, location);
+        let is_past_cursor = self.after.is_none_or(|after| after < message.id);
+        if is_past_cursor && self.has_room_for(message.id) {
             self.add_to_page(message.id, partition);
         }
     }
@@ -260,7 +285,7 @@ impl Search {
         mut keys: Vec<GroupKey>,
         messages: u64,
         received: UnixMs,
-        oldest_location: (MessageId, PartitionId),
+        oldest_location: Location,
     ) {
         keys.sort_unstable();
         keys.dedup();
@@ -272,11 +297,11 @@ impl Search {
 
     /// Whether the page is not full yet, or `id` would displace its last message.
     fn has_room_for(&self, id: MessageId) -> bool {
-        self.listed.len() < self.limit || self.listed.last().is_some_and(|(last, _)| id < *last)
+        self.listed.len() < self.limit || self.listed.last().is_some_and(|last| id < last.id)
     }
 
     fn add_to_page(&mut self, id: MessageId, partition: PartitionId) {
-        self.listed.insert((id, partition));
+        self.listed.insert(Location { id, partition });
         if self.listed.len() > self.limit {
             self.listed.pop_last();
         }
@@ -285,11 +310,11 @@ impl Search {
     /// Reads the few messages that are shown. Those that have left meanwhile are missing.
     fn finish(mut self, context: &Context) -> pb::BrowseReply {
         self.reply.groups =
-            largest_groups(&self.groups, GROUPS_REPORTED_MAX, |key, (id, partition)| {
+            largest_groups(&self.groups, GROUPS_REPORTED_MAX, |key, Location { id, partition }| {
                 let message = context.spool.get(*partition).and_then(|it| it.get(*id));
                 message.and_then(|message| self.explain(&message, key)).unwrap_or_default()
             });
-        for (id, partition) in self.listed {
+        for Location { id, partition } in self.listed {
             let Some(message) = context.spool.get(partition).and_then(|it| it.get(id)) else {
                 continue;
             };

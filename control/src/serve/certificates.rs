@@ -91,28 +91,23 @@ pub(super) async fn order(
 
     let account = acme_account(context, &vault, &settings, &binding_key)?;
     let purpose = Purpose::TlsKey(&name);
-    // This is empty if the operator has neither given a key nor asked for a new one.
-    let wanted_key =
-        if new_key { generate_key()?.serialize_pem() } else { separate_pem_sections(&key) };
+    let wanted_key = wanted_key(&key, new_key)?;
     let stored = update(context, &name, |current| {
         let mut certificate = current.unwrap_or_default();
         let previous_order = certificate.acme.take().unwrap_or_default();
-        let key = if wanted_key.is_empty() {
-            existing_or_new_key(&vault, purpose, &previous_order, &certificate)?
-        } else {
-            wanted_key.clone()
+        let key = match &wanted_key {
+            Some(key) => key.clone(),
+            None => existing_or_new_key(&vault, purpose, &previous_order, &certificate)?,
         };
         // The key is parsed only to check that it can sign the request.
         KeyPair::from_pem(&key).map_err(|_| unusable_key(&key))?;
 
         // Repeating the same order keeps its progress.
-        let is_repeated = wanted_key.is_empty() && is_same_order(&previous_order, &settings);
+        let is_repeated = wanted_key.is_none() && is_same_order(&previous_order, &settings);
         let issued = previous_order.issued && is_repeated;
         let order_url = if is_repeated { previous_order.order_url } else { String::new() };
         if !issued {
-            certificate.next = None;
-            certificate.use_from_ms = 0;
-            certificate.waits_for.clear();
+            discard_next(&mut certificate);
         }
 
         let key = seal(&vault, purpose, key.as_bytes())?;
@@ -123,6 +118,22 @@ pub(super) async fn order(
     let stored = stored.await?;
     tracing::info!(name, by, directory = settings.directory, "TLS certificate requested");
     Ok(reply_without_keys(stored))
+}
+
+/// Returns the key in PEM form, if the operator has given one or asked for a new one.
+fn wanted_key(given_pem: &str, wants_new_key: bool) -> Result<Option<String>, Status> {
+    if wants_new_key {
+        return Ok(Some(generate_key()?.serialize_pem()));
+    }
+    let pem = separate_pem_sections(given_pem);
+    Ok(if pem.is_empty() { None } else { Some(pem) })
+}
+
+/// Forgets the certificate that waits to become active.
+fn discard_next(certificate: &mut pb::ServerCertificate) {
+    certificate.next = None;
+    certificate.use_from_ms = 0;
+    certificate.waits_for.clear();
 }
 
 /// Returns the key of the previous order, or else that of the active certificate, so that TLSA
@@ -166,12 +177,7 @@ fn acme_account(
     let purpose = Purpose::AcmeAccount(&settings.directory);
     let mut account = pb::AcmeRenewal::default();
     if !settings.binding_id.is_empty() {
-        // Accept standard base64 too, by converting it to base64url without padding.
-        let text = binding_key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
-        let key = BASE64_URL_SAFE_NO_PAD.decode(text).ok().filter(|key| !key.is_empty());
-        let key = key.ok_or_else(|| {
-            Status::invalid_argument("--eab-key-file: expected the CA's MAC key in base64url")
-        })?;
+        let key = decode_binding_key(binding_key)?;
         account.binding_key = seal(vault, purpose, &key)?;
     }
 
@@ -186,6 +192,17 @@ fn acme_account(
         account.account_public_key = Bytes::copy_from_slice(key.public_key_raw());
     }
     Ok(account)
+}
+
+fn decode_binding_key(binding_key: &str) -> Result<Vec<u8>, Status> {
+    // Accept standard base64 too, by converting it to base64url without padding.
+    let text = binding_key.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    match BASE64_URL_SAFE_NO_PAD.decode(text) {
+        Ok(key) if !key.is_empty() => Ok(key),
+        _ => {
+            Err(Status::invalid_argument("--eab-key-file: expected the CA's MAC key in base64url"))
+        }
+    }
 }
 
 pub(super) fn list(context: &Context) -> pb::CertificatesReply {

@@ -30,23 +30,12 @@ pub(super) async fn add(
     let state = context.state();
     state.require_level(SECRETS_LEVEL).map_err(Status::failed_precondition)?;
     let domain = canonical(&domain).into_owned();
-    if domain.len() > DOMAIN_BYTES_MAX || !domain.split('.').all(is_selector) {
-        return Err(Status::invalid_argument(format!(
-            "{domain:?} is not a domain: expected one such as example.org"
-        )));
-    }
-    if !selector.is_empty() && !is_selector(&selector) {
-        return Err(Status::invalid_argument(format!(
-            "--selector {selector:?}: expected letters, digits and hyphens, such as s2026"
-        )));
-    }
+    check_names(&domain, &selector)?;
 
     let vault = context.vault().map_err(Status::failed_precondition)?;
     // A rotation also replaces the domain's Ed25519 key, if it has one.
     let ed25519 = ed25519 || (rotate && key.is_empty() && has_ed25519(&state, &domain));
-    let new_keys = spawn_blocking(move || make_keys(&key, ed25519)).await;
-    let new_keys = new_keys.map_err(|error| Status::internal(error.to_string()))?;
-    let new_keys = new_keys.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let new_keys = make_keys_in_background(key, ed25519).await?;
     if new_keys.iter().any(|key| dkim::short_rsa_bits(&key.value).is_some()) {
         state.require_level(SHORT_RSA_LEVEL).map_err(Status::failed_precondition)?;
     }
@@ -82,9 +71,33 @@ pub(super) async fn add(
     Ok(reply_without_private_keys(keys))
 }
 
+/// Checks that the names can be used in the DNS. An empty selector is chosen later.
+fn check_names(domain: &str, selector: &str) -> Result<(), Status> {
+    if domain.len() > DOMAIN_BYTES_MAX || !domain.split('.').all(is_selector) {
+        return Err(Status::invalid_argument(format!(
+            "{domain:?} is not a domain: expected one such as example.org"
+        )));
+    }
+    if !selector.is_empty() && !is_selector(selector) {
+        return Err(Status::invalid_argument(format!(
+            "--selector {selector:?}: expected letters, digits and hyphens, such as s2026"
+        )));
+    }
+    Ok(())
+}
+
 fn has_ed25519(state: &State, domain: &str) -> bool {
     let mut keys = state.dkim_keys.values();
     keys.any(|key| key.domain == domain && key.algorithm == dkim::ED25519 && key.retired_ms == 0)
+}
+
+/// Runs [`make_keys`] on a blocking thread, because making an RSA key is slow.
+async fn make_keys_in_background(pem: String, ed25519: bool) -> Result<Vec<NewKey>, Status> {
+    match spawn_blocking(move || make_keys(&pem, ed25519)).await {
+        Ok(Ok(keys)) => Ok(keys),
+        Ok(Err(key_error)) => Err(Status::invalid_argument(key_error.to_string())),
+        Err(task_error) => Err(Status::internal(task_error.to_string())),
+    }
 }
 
 /// Imports the key in `pem`, or makes an RSA key if that is empty. `ed25519` adds a second key.

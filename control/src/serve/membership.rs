@@ -23,7 +23,7 @@ use crate::{
     reach,
     state::{
         State, UnsafeStop, lineage_to_proto,
-        overview::common_level,
+        overview::{Reports, common_level},
         safety::{self, drain_is_safe, joins_drained_site, removal_is_safe},
     },
 };
@@ -70,22 +70,30 @@ pub(super) async fn undrain(context: &Context, caller: &Peer, node: NodeId) -> R
         return Err(unknown(node));
     }
     if caller.node.is_some() {
-        // An operator may have drained the node while it was down, so its old state does not count.
-        let state = context.state();
-        if !state.known() {
-            return Err(Status::unavailable("this node has not heard from the cluster yet"));
-        }
-        if let Some(drain) = state.drains.get(&node).filter(|drain| drain.by != by) {
-            // deploy/systemd/ppswd-drain stops trying when it reads "only an operator".
-            return Err(Status::permission_denied(format!(
-                "node {node} was drained by {}, so only an operator can undrain it",
-                drain.by
-            )));
-        }
+        check_drain_is_own(context, node, &by)?;
     }
     tracing::info!(node, by, "undrain requested");
     context.command_and_wait(Change::EndDrain(pb::EndDrain { node })).await?;
     end_standing_aside(context, node).await;
+    Ok(())
+}
+
+/// Refuses to let a node, which is recorded as `by`, end a drain that someone else has started.
+fn check_drain_is_own(context: &Context, node: NodeId, by: &str) -> Result<(), Status> {
+    // An operator may have drained the node while it was down, so its old state does not count.
+    let state = context.state();
+    if !state.known() {
+        return Err(Status::unavailable("this node has not heard from the cluster yet"));
+    }
+    if let Some(drain) = state.drains.get(&node)
+        && drain.by != by
+    {
+        // deploy/systemd/ppswd-drain stops trying when it reads "only an operator".
+        return Err(Status::permission_denied(format!(
+            "node {node} was drained by {}, so only an operator can undrain it",
+            drain.by
+        )));
+    }
     Ok(())
 }
 
@@ -202,22 +210,8 @@ async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltP
         return Ok(rebuilds);
     }
 
-    // The lost nodes may have been all that kept the feature level down.
-    if let Some(feature_level) = common_level(&state, &reports) {
-        let configure = pb::Configure { feature_level, ..pb::Configure::default() };
-        context.command_and_wait(Change::Configure(configure)).await?;
-    }
-    context.state().require_level(REBUILD_LEVEL).map_err(|why| {
-        Status::failed_precondition(format!(
-            "node {lost} is being removed, but its partitions cannot be rebuilt yet: {why}"
-        ))
-    })?;
-
-    // The new replicas must go to nodes that answer, so that mail does not stay on a single disk.
-    for node in state.present().into_iter().filter(|node| !reports.contains_key(node)) {
-        let away = pb::SetAway { node, away: true, at_ms: context.now().0 };
-        context.command_and_wait(Change::SetAway(away)).await?;
-    }
+    enable_rebuilds(context, &state, &reports, lost).await?;
+    mark_silent_nodes_away(context, &state, &reports).await?;
     for pb::RebuiltPartition { partition, node, .. } in &rebuilds {
         ask_to_rebuild(context, *node, *partition).await.map_err(|status| {
             let why = status.message();
@@ -227,6 +221,38 @@ async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltP
         })?;
     }
     Ok(rebuilds)
+}
+
+/// Raises the feature level if possible, and fails if it is still too low for rebuilds.
+async fn enable_rebuilds(
+    context: &Context,
+    state: &State,
+    reports: &Reports,
+    lost: NodeId,
+) -> Result<(), Status> {
+    // The lost nodes may have been all that kept the feature level down.
+    if let Some(feature_level) = common_level(state, reports) {
+        let configure = pb::Configure { feature_level, ..pb::Configure::default() };
+        context.command_and_wait(Change::Configure(configure)).await?;
+    }
+    context.state().require_level(REBUILD_LEVEL).map_err(|why| {
+        Status::failed_precondition(format!(
+            "node {lost} is being removed, but its partitions cannot be rebuilt yet: {why}"
+        ))
+    })
+}
+
+/// Keeps new replicas from nodes that do not answer, so that mail does not stay on a single disk.
+async fn mark_silent_nodes_away(
+    context: &Context,
+    state: &State,
+    reports: &Reports,
+) -> Result<(), Status> {
+    for node in state.present().into_iter().filter(|node| !reports.contains_key(node)) {
+        let away = pb::SetAway { node, away: true, at_ms: context.now().0 };
+        context.command_and_wait(Change::SetAway(away)).await?;
+    }
+    Ok(())
 }
 
 async fn ask_to_rebuild(

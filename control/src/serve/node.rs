@@ -185,9 +185,7 @@ impl Node for Service {
         &self,
         request: Request<pb::SignRequest>,
     ) -> Result<Response<pb::SignReply>, Status> {
-        let node = calling_node(&request);
-        let key = request.peer_certs().and_then(|chain| pki::key_hash(chain.first()?).ok());
-        let caller = node.zip(key).map(|(node, key_hash)| Caller { node, key_hash });
+        let caller = caller_with_key(&request);
         issue::here(&self.0, request.get_ref(), caller).map(Response::new)
     }
 
@@ -399,6 +397,14 @@ impl Node for Service {
 /// Returns the node number in the caller's certificate.
 fn calling_node<T>(request: &Request<T>) -> Option<ppsw_base::NodeId> {
     request.extensions().get::<Peer>().and_then(|peer| peer.node)
+}
+
+/// Returns the calling node and the hash of the key in its certificate.
+fn caller_with_key<T>(request: &Request<T>) -> Option<Caller> {
+    let node = calling_node(request)?;
+    let chain = request.peer_certs()?;
+    let key_hash = pki::key_hash(chain.first()?).ok()?;
+    Some(Caller { node, key_hash })
 }
 
 /// Returns the time that the caller allows, capped at [`limits::COMMAND_TIMEOUT`].

@@ -57,20 +57,28 @@ struct Source {
 
 /// Returns the leaderless replicas that a request names, or else the partitions that are led here.
 async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
-    let replicas = &request.replicas;
-    if replicas.is_empty() {
-        let led = context.led().into_iter().map(|partition| Source {
-            partition: partition.id(),
-            unconfirmed: !partition.group().is_led(),
-            messages: if request.for_review {
-                Box::new(partition.for_review())
-            } else {
-                Box::new(partition.messages())
-            },
-        });
-        return led.collect();
+    if request.replicas.is_empty() {
+        led_sources(context, request)
+    } else {
+        replica_sources(context, &request.replicas).await
     }
+}
 
+fn led_sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
+    let led = context.led().into_iter().map(|partition| Source {
+        partition: partition.id(),
+        unconfirmed: !partition.group().is_led(),
+        messages: if request.for_review {
+            Box::new(partition.for_review())
+        } else {
+            Box::new(partition.messages())
+        },
+    });
+    led.collect()
+}
+
+/// Reads the queues of these replicas, leaving out those that are missing or unreadable.
+async fn replica_sources(context: &Context, replicas: &[PartitionId]) -> Vec<Source> {
     let mut sources = Vec::new();
     for partition in replicas.iter().filter_map(|id| context.spool.get(*id)) {
         let id = partition.id();
@@ -249,31 +257,33 @@ pub(crate) fn merge(parts: Vec<pb::QueueSummary>) -> pb::QueueSummary {
     // The ages are already counted, so the time does not matter.
     let mut sum = Summary::new(UnixMs(0), Locks::default());
     for part in parts {
-        sum.total.messages += part.messages;
-        sum.total.held += part.held;
-        sum.total.recipients += part.recipients;
-        sum.total.bytes += part.bytes;
-        sum.total.unconfirmed += part.unconfirmed;
-        sum.total.bounces += part.bounces;
-        // An older node counts only deferred recipients, so its deferred messages are estimated.
-        let deferred = part.deferred.unwrap_or_else(|| {
-            let recipients: u64 = part.domains.iter().map(|domain| domain.deferred).sum();
-            recipients.min(part.messages.saturating_sub(part.held))
-        });
-        *sum.total.deferred.get_or_insert(0) += deferred;
-        sum.total.oldest_ms = earlier_time(sum.total.oldest_ms, part.oldest_ms);
-        sum.total.silent.extend(part.silent);
-        for locked in part.locked {
-            *sum.locked.entry(locked.user).or_default() += locked.messages;
-        }
-        for age in part.ages {
-            *sum.ages.entry(age.from_ms).or_default() += age.messages;
-        }
-        for domain in part.domains {
-            sum.add_domain(domain);
-        }
+        sum.add_summary(part);
     }
     sum.finish()
+}
+
+/// Returns the number of deferred messages in a node's summary.
+fn deferred_messages(summary: &pb::QueueSummary) -> u64 {
+    if let Some(messages) = summary.deferred {
+        return messages;
+    }
+    // An older node counts only deferred recipients, so its deferred messages are estimated.
+    let recipients: u64 = summary.domains.iter().map(|domain| domain.deferred).sum();
+    recipients.min(summary.messages.saturating_sub(summary.held))
+}
+
+/// The counts and errors of one recipient domain that are being added up.
+#[derive(Default)]
+struct DomainTally {
+    counts: pb::DomainSummary,
+    errors: FrequentErrors,
+}
+
+impl DomainTally {
+    fn finish(self, domain: String) -> pb::DomainSummary {
+        let (last_error, last_error_recipients) = self.errors.most_frequent();
+        pb::DomainSummary { domain, last_error, last_error_recipients, ..self.counts }
+    }
 }
 
 /// A summary of the queue that is being added up.
@@ -282,7 +292,7 @@ struct Summary {
     /// The counts for the whole queue. [`Self::finish`] adds the maps below to them.
     total: pb::QueueSummary,
     /// The counts of each recipient domain, and its most frequent errors.
-    domains: BTreeMap<String, (pb::DomainSummary, FrequentErrors)>,
+    domains: BTreeMap<String, DomainTally>,
     /// Maps the lower bound of each of the `AGE_STEPS`, in milliseconds, to its message count.
     ages: BTreeMap<u64, u64>,
     locks: Locks,
@@ -296,6 +306,28 @@ impl Summary {
         let ages = AGE_STEPS.into_iter().map(|step| (millis(step), 0)).collect();
         let total = pb::QueueSummary { deferred: Some(0), ..Default::default() };
         Self { now, total, domains: BTreeMap::new(), ages, locks, locked: BTreeMap::new() }
+    }
+
+    /// Adds the counts of a finished summary.
+    fn add_summary(&mut self, part: pb::QueueSummary) {
+        self.total.messages += part.messages;
+        self.total.held += part.held;
+        self.total.recipients += part.recipients;
+        self.total.bytes += part.bytes;
+        self.total.unconfirmed += part.unconfirmed;
+        self.total.bounces += part.bounces;
+        *self.total.deferred.get_or_insert(0) += deferred_messages(&part);
+        self.total.oldest_ms = earlier_time(self.total.oldest_ms, part.oldest_ms);
+        self.total.silent.extend(part.silent);
+        for locked in part.locked {
+            *self.locked.entry(locked.user).or_default() += locked.messages;
+        }
+        for age in part.ages {
+            *self.ages.entry(age.from_ms).or_default() += age.messages;
+        }
+        for domain in part.domains {
+            self.add_domain(domain);
+        }
     }
 
     /// Counts a message, and each of its open recipients under its domain.
@@ -356,25 +388,19 @@ impl Summary {
         } else {
             part.domain
         };
-        let (entry, errors) = self.domains.entry(name).or_default();
-        entry.recipients += part.recipients;
-        entry.deferred += part.deferred;
-        entry.bounces += part.bounces;
-        entry.oldest_ms = earlier_time(entry.oldest_ms, part.oldest_ms);
-        entry.next_retry_ms = earlier_time(entry.next_retry_ms, part.next_retry_ms);
+        let DomainTally { counts, errors } = self.domains.entry(name).or_default();
+        counts.recipients += part.recipients;
+        counts.deferred += part.deferred;
+        counts.bounces += part.bounces;
+        counts.oldest_ms = earlier_time(counts.oldest_ms, part.oldest_ms);
+        counts.next_retry_ms = earlier_time(counts.next_retry_ms, part.next_retry_ms);
         errors.add(part.last_error, part.last_error_recipients);
     }
 
     /// Returns the summary, in which the domains with the most recipients come first.
     fn finish(self) -> pb::QueueSummary {
-        let mut domains: Vec<_> = self
-            .domains
-            .into_iter()
-            .map(|(domain, (entry, errors))| {
-                let (last_error, last_error_recipients) = errors.most_frequent();
-                pb::DomainSummary { domain, last_error, last_error_recipients, ..entry }
-            })
-            .collect();
+        let mut domains: Vec<_> =
+            self.domains.into_iter().map(|(domain, tally)| tally.finish(domain)).collect();
         // Undeliverable bounces come after ordinary mail.
         // The sort is stable, so equal domains stay in the order of their names.
         domains.sort_by_key(|domain| {

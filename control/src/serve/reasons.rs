@@ -18,7 +18,13 @@ const HIDDEN: &str = "***";
 /// It holds a few errors with their counts. When it is full, a new error replaces the rarest one
 /// and inherits its count, so counts can be too high.
 #[derive(Debug, Default)]
-pub(super) struct FrequentErrors(Vec<(String, u64)>);
+pub(super) struct FrequentErrors(Vec<CountedError>);
+
+#[derive(Debug, Default)]
+struct CountedError {
+    error: String,
+    recipients: u64,
+}
 
 impl FrequentErrors {
     /// Adds `recipients` to the count of an error. With 0 recipients, the error is only a fallback
@@ -27,20 +33,22 @@ impl FrequentErrors {
         if error.is_empty() {
             return;
         }
-        if let Some((_, count)) = self.0.iter_mut().find(|(known, _)| *known == error) {
-            *count += recipients;
+        if let Some(known) = self.0.iter_mut().find(|known| known.error == error) {
+            known.recipients += recipients;
         } else if self.0.len() < COUNTED_MAX {
-            self.0.push((error, recipients));
+            self.0.push(CountedError { error, recipients });
         } else if recipients > 0
-            && let Some(rarest) = self.0.iter_mut().min_by_key(|(_, count)| *count)
+            && let Some(rarest) = self.0.iter_mut().min_by_key(|known| known.recipients)
         {
-            *rarest = (error, rarest.1 + recipients);
+            rarest.error = error;
+            rarest.recipients += recipients;
         }
     }
 
     /// Returns the most frequent error and about how many recipients have it. The last wins a tie.
     pub(super) fn most_frequent(self) -> (String, u64) {
-        self.0.into_iter().max_by_key(|(_, count)| *count).unwrap_or_default()
+        let top = self.0.into_iter().max_by_key(|known| known.recipients).unwrap_or_default();
+        (top.error, top.recipients)
     }
 }
 
@@ -65,19 +73,9 @@ pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) ->
 pub(super) fn without_addresses(text: &str, recipient: &str) -> String {
     let local_part = trim_punctuation(AddrSpec::new(recipient).local());
 
-    // Split the text into words, each with the separator that ends it. A quoted local part may
-    // contain spaces, so quoted text stays in one piece if there is such an address.
-    let has_quoted_address = text.contains("\"@");
-    let mut in_quotes = false;
-    let chunks = text.split_inclusive(|c: char| {
-        in_quotes ^= has_quoted_address && c == '"';
-        !in_quotes && is_separator(c)
-    });
-
     let mut shown = String::with_capacity(text.len());
     let mut follows_bracket = false;
-    for chunk in chunks {
-        let (word, separator) = chunk.split_at(chunk.trim_end_matches(is_separator).len());
+    for Token { word, separator } in tokens(text) {
         let is_bracketed = follows_bracket && separator == ">";
         let must_hide = !word.is_empty() && (is_bracketed || reveals_address(word, local_part));
         shown.push_str(if must_hide { HIDDEN } else { word });
@@ -85,6 +83,29 @@ pub(super) fn without_addresses(text: &str, recipient: &str) -> String {
         follows_bracket = separator == "<";
     }
     shown
+}
+
+/// A word and the separator that ends it. Either may be empty.
+struct Token<'a> {
+    word: &'a str,
+    separator: &'a str,
+}
+
+/// Splits a text into words. A quoted local part may contain spaces, so quoted text stays in one
+/// piece if there is such an address.
+fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
+    let has_quoted_address = text.contains("\"@");
+    let mut in_quotes = false;
+    let chunks = text.split_inclusive(move |c: char| {
+        if has_quoted_address && c == '"' {
+            in_quotes = !in_quotes;
+        }
+        !in_quotes && is_separator(c)
+    });
+    chunks.map(|chunk| {
+        let (word, separator) = chunk.split_at(chunk.trim_end_matches(is_separator).len());
+        Token { word, separator }
+    })
 }
 
 /// Whether a word contains an `@`, even in URL or xtext encoding, or is the given local part.

@@ -14,7 +14,7 @@ use ppsw_proto::control::{self as pb, node_client::NodeClient};
 use tonic::{Status, transport::Channel};
 
 use super::pages;
-use crate::{context::Context, limits};
+use crate::{context::Context, limits, state::State};
 
 /// Default number of messages.
 const MESSAGES_DEFAULT: u32 = 1_000;
@@ -66,11 +66,7 @@ pub(crate) async fn everywhere(
     found.add_all(query_nodes(context, &clients, &log_query)?).await;
     clients.retain(|node, _| !found.silent.contains(node));
 
-    // Ask the message histories too if a log is missing, because its node is silent or was removed
-    // since the searched period began. They know only about mail that was accepted.
-    let mut removed = state.removed.values();
-    let history = !query.not_accepted
-        && (!found.silent.is_empty() || removed.any(|removal| removal.since_ms >= query.since_ms));
+    let history = needs_histories(&state, &query, &found.silent);
     if query.rejected {
         found.note_missing_rejections();
     }
@@ -79,14 +75,7 @@ pub(crate) async fn everywhere(
         found.add_all(query_nodes(context, &clients, &history_query)?).await;
     }
 
-    // Report a silent node only if the histories cannot replace its log: they may not reach back
-    // far enough, or not cover its partitions.
-    let answered: BTreeSet<NodeId> = clients.keys().copied().chain([context.node]).collect();
-    let predates_histories = UnixMs(query.since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
-    let mut silent: Vec<NodeId> = found.silent.iter().copied().collect();
-    silent.retain(|node| {
-        predates_histories || !is_covered_by_histories(*node, &state.partitions, &answered)
-    });
+    let silent = nodes_with_missing_lines(context, &state, &clients, &found, query.since_ms);
     let (ids, more) = found.newest(must_match_both, query.limit as usize);
     let first_page = pb::MailLogPage {
         more,
@@ -107,6 +96,34 @@ pub(crate) async fn everywhere(
         .boxed())
 }
 
+/// Whether the message histories have to replace a log, because its node is silent or was removed
+/// since the searched period began.
+fn needs_histories(state: &State, query: &pb::MailLogQuery, silent: &BTreeSet<NodeId>) -> bool {
+    if query.not_accepted {
+        // The histories know only about mail that was accepted.
+        return false;
+    }
+    !silent.is_empty() || state.removed.values().any(|removal| removal.since_ms >= query.since_ms)
+}
+
+/// Returns the silent nodes whose logs the histories cannot replace, because they do not reach back
+/// to `since_ms` or do not cover their partitions. `clients` has the nodes that have answered.
+fn nodes_with_missing_lines(
+    context: &Context,
+    state: &State,
+    clients: &Clients,
+    found: &Matches,
+    since_ms: u64,
+) -> Vec<NodeId> {
+    let answered: BTreeSet<NodeId> = clients.keys().copied().chain([context.node]).collect();
+    let predates_histories = UnixMs(since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
+    let mut silent: Vec<NodeId> = found.silent.iter().copied().collect();
+    silent.retain(|node| {
+        predates_histories || !is_covered_by_histories(*node, &state.partitions, &answered)
+    });
+    silent
+}
+
 /// Returns the query for the lines of these messages. With `history`, the histories are read too.
 fn query_for_lines(search: pb::MailLogQuery, ids: Vec<String>, history: bool) -> pb::MailLogQuery {
     let pb::MailLogQuery { quick, party, recipient, .. } = search;
@@ -120,16 +137,7 @@ fn validate_with_defaults(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, S
     if query.ids.len() > MESSAGES_MAX as usize {
         return Err(Status::invalid_argument(format!("expected at most {MESSAGES_MAX} ids")));
     }
-    let mut earliest_received_ms = None;
-    for text in &query.ids {
-        let Ok(id) = text.parse::<MessageId>() else {
-            return Err(Status::invalid_argument(format!(
-                "expected a message id like 1vN3kq-000001-02, not `{text}`"
-            )));
-        };
-        let received_ms = id.second.saturating_mul(1000);
-        earliest_received_ms = Some(earliest_received_ms.unwrap_or(received_ms).min(received_ms));
-    }
+    let earliest_received_ms = earliest_reception_ms(&query.ids)?;
     if query.until_ms != 0 && query.until_ms < query.since_ms {
         return Err(Status::invalid_argument("expected --since before --until"));
     }
@@ -138,6 +146,23 @@ fn validate_with_defaults(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, S
     // Ids tell the time of reception, so earlier logs need not be read.
     let since_ms = query.since_ms.max(earliest_received_ms.unwrap_or(0));
     Ok(pb::MailLogQuery { limit, since_ms, ..query })
+}
+
+/// Parses message ids, and returns when the oldest of these messages was received.
+fn earliest_reception_ms(ids: &[String]) -> Result<Option<u64>, Status> {
+    let mut earliest_ms: Option<u64> = None;
+    for text in ids {
+        let Ok(id) = text.parse::<MessageId>() else {
+            return Err(Status::invalid_argument(format!(
+                "expected a message id like 1vN3kq-000001-02, not `{text}`"
+            )));
+        };
+        let received_ms = id.second.saturating_mul(1000);
+        if earliest_ms.is_none_or(|earliest| received_ms < earliest) {
+            earliest_ms = Some(received_ms);
+        }
+    }
+    Ok(earliest_ms)
 }
 
 /// Whether a query has conditions that only the event of the arrival can match.
