@@ -64,7 +64,7 @@ pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>
             return Err(ImportError::Cells(CELLS_MAX));
         }
 
-        let (content, length) = cell(rest, separator);
+        let Cell { content, length } = first_cell(rest, separator);
         cells.push(without_formula_guard(content.trim()).to_owned());
         line += rest[..length].matches('\n').count();
 
@@ -83,27 +83,43 @@ pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>
     Ok(rows)
 }
 
-/// Returns the content of the first cell, and the offset of the separator or line end after it.
-fn cell(text: &str, separator: char) -> (Cow<'_, str>, usize) {
-    // Where the search for the end of an unquoted cell begins.
-    let mut from = 0;
-    if let Some(inner) = text.trim_start_matches(' ').strip_prefix('"')
-        && let Some(length) = quoted_length(inner)
-    {
-        // The offset in `text` after the closing quotation mark.
-        let after = text.len() - inner.len() + length + 1;
-        let end = cell_end(text, after, separator);
-        if text[after..end].trim().is_empty() {
-            return (Cow::Owned(inner[..length].replace("\"\"", "\"")), end);
-        }
-        // The quotation marks belong to the content, as in `"Smith, Anna" <anna@example.org>`.
-        // Separators between them are skipped. If they span lines, the first one is a stray.
-        if !inner[..length].contains('\n') {
-            from = after;
-        }
+struct Cell<'a> {
+    content: Cow<'a, str>,
+    /// The number of bytes that it takes in the text, up to its separator or line end.
+    length: usize,
+}
+
+fn first_cell(text: &str, separator: char) -> Cell<'_> {
+    let Some(quotation) = leading_quotation(text) else { return verbatim_cell(text, 0, separator) };
+    let length = cell_end(text, quotation.end, separator);
+    if text[quotation.end..length].trim().is_empty() {
+        return Cell { content: Cow::Owned(quotation.inner.replace("\"\"", "\"")), length };
     }
-    let end = cell_end(text, from, separator);
-    (Cow::Borrowed(&text[..end]), end)
+    // The quotation marks belong to the content, as in `"Smith, Anna" <anna@example.org>`.
+    // Separators between them are skipped. If they span lines, the first one is a stray.
+    let search_start = if quotation.inner.contains('\n') { 0 } else { quotation.end };
+    verbatim_cell(text, search_start, separator)
+}
+
+/// Takes the text as it is, up to the first separator or line end from `search_start` on.
+fn verbatim_cell(text: &str, search_start: usize, separator: char) -> Cell<'_> {
+    let length = cell_end(text, search_start, separator);
+    Cell { content: Cow::Borrowed(&text[..length]), length }
+}
+
+struct Quotation<'a> {
+    /// The text between the quotation marks, in which escapes are still doubled.
+    inner: &'a str,
+    /// The offset after the closing quotation mark.
+    end: usize,
+}
+
+/// Returns the quotation with which a text begins after any spaces, provided that it is closed.
+fn leading_quotation(text: &str) -> Option<Quotation<'_>> {
+    let rest = text.trim_start_matches(' ').strip_prefix('"')?;
+    let start = text.len() - rest.len();
+    let length = quoted_length(rest)?;
+    Some(Quotation { inner: &rest[..length], end: start + length + 1 })
 }
 
 /// Returns the offset of the first separator or line end from `start` on.
@@ -127,7 +143,10 @@ fn quoted_length(text: &str) -> Option<usize> {
 /// Removes the apostrophe that exports put before a cell that a spreadsheet would take for a
 /// formula.
 fn without_formula_guard(cell: &str) -> &str {
-    cell.strip_prefix('\'').filter(|rest| rest.starts_with(['=', '+', '-', '@'])).unwrap_or(cell)
+    match cell.strip_prefix('\'') {
+        Some(rest) if rest.starts_with(['=', '+', '-', '@']) => rest,
+        _ => cell,
+    }
 }
 
 /// Removes the invisible characters that come along when text is copied from a web page or a mail.

@@ -81,18 +81,18 @@ pub(crate) fn find<C>(
     let mut found = None;
     let mut widest = 0;
     for (at, row) in rows.iter().enumerate().take(HEADING_SEARCH_ROWS) {
-        if row.has_at_sign() {
-            if found.is_some() {
-                break;
-            }
-        } else if !row.is_comment()
-            && let Some(columns) = recognize(&Names::from_row(row), &rows[at + 1..])
-        {
-            let width = row.filled_cells().count();
-            if width >= widest {
-                found = Some((at, columns));
-                widest = width;
-            }
+        let is_data = row.has_at_sign();
+        if is_data && found.is_some() {
+            break;
+        }
+        if is_data || row.is_comment() {
+            continue;
+        }
+        let Some(columns) = recognize(&Names::from_row(row), &rows[at + 1..]) else { continue };
+        let width = row.filled_cells().count();
+        if width >= widest {
+            found = Some((at, columns));
+            widest = width;
         }
     }
     found
@@ -112,7 +112,8 @@ pub(crate) fn separator<C>(
     let mut widest = 1;
     for separator in SEPARATORS {
         let rows = delimited::rows(&text.content, separator, 2 * HEADING_SEARCH_ROWS)?;
-        let width = find(&rows, &recognize).map_or(0, |(at, _)| rows[at].cells.len());
+        let Some((at, _)) = find(&rows, &recognize) else { continue };
+        let width = rows[at].cells.len();
         if width > widest {
             best = Some(separator);
             widest = width;
@@ -140,16 +141,22 @@ pub(crate) fn report_titles(rows: &[Row], report: &mut Report) {
 /// entries follow.
 #[derive(Default)]
 pub(crate) struct Titles {
-    /// The number and the quoted text of each row that has not been reported yet.
-    rows: Vec<(usize, String)>,
+    /// The rows that have not been reported yet.
+    rows: Vec<PossibleTitle>,
     /// Whether the top of the file has ended, so that further such rows are mistakes.
     is_past_top: bool,
+}
+
+struct PossibleTitle {
+    row: usize,
+    /// The content of the row, quoted for the report.
+    text: String,
 }
 
 impl Titles {
     /// Notes a row that has no address.
     pub(crate) fn add(&mut self, row: usize, text: &str, report: &mut Report) {
-        self.rows.push((row, quoted(text)));
+        self.rows.push(PossibleTitle { row, text: quoted(text) });
         if self.is_past_top || self.rows.len() > HEADING_SEARCH_ROWS {
             self.report_as_invalid(report);
         }
@@ -158,7 +165,7 @@ impl Titles {
     /// Reports the rows so far as titles, because the entries have begun.
     pub(crate) fn report_as_titles(&mut self, report: &mut Report) {
         self.is_past_top = true;
-        for (row, text) in self.rows.drain(..) {
+        for PossibleTitle { row, text } in self.rows.drain(..) {
             report.add(
                 row,
                 RowStatus::Skipped,
@@ -170,7 +177,7 @@ impl Titles {
     /// Reports the rows so far as mistakes.
     pub(crate) fn report_as_invalid(&mut self, report: &mut Report) {
         self.is_past_top = true;
-        for (row, text) in self.rows.drain(..) {
+        for PossibleTitle { row, text } in self.rows.drain(..) {
             report.add(row, RowStatus::Invalid, format!("expected a mail address, found {text}"));
         }
     }

@@ -218,7 +218,9 @@ impl Scan {
         if let Some(word) = words.iter().find(|word| is_mistyped_address(word)) {
             return self.faults.push(missing_domain_remark(word));
         }
-        if let Some(last) = self.found.last_mut().filter(|last| last.name.is_empty()) {
+        if let Some(last) = self.found.last_mut()
+            && last.name.is_empty()
+        {
             last.name =
                 if joined_words.is_empty() { comments.join(" ") } else { joined_words.clone() };
         }
@@ -327,7 +329,11 @@ fn as_word<'a>(token: &Token<'a>) -> Option<&'a str> {
 }
 
 fn word_length(text: &str) -> usize {
-    text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len())
+    text.find(ends_word).unwrap_or(text.len())
+}
+
+fn ends_word(c: char) -> bool {
+    c.is_whitespace() || ",;|<>()\"".contains(c)
 }
 
 const fn closing_delimiter(opening: char) -> Option<char> {
@@ -345,48 +351,66 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
     let mut tokens = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
-        let after = &rest[first.len_utf8()..];
-        let close = closing_delimiter(first);
-        // The search also stops at the next opening bracket, which keeps the time linear.
-        let end = close.and_then(|close| {
-            after.find([first, close]).filter(|end| after[*end..].starts_with(close))
-        });
-
-        // The token is the enclosed text with both delimiters, or else at least one character.
-        let enclosed = end.map(|end| &after[..end]);
-        let mut length = end.map_or_else(|| first.len_utf8(), |end| end + 2);
-        match (first, enclosed) {
-            (',' | ';' | '|' | '\t' | '\n', _) => tokens.push(Token::Separator(first)),
-            ('<', Some(inner)) => tokens.push(Token::Angle(inner)),
-            ('[', Some(inner)) if inner.starts_with("mailto:") => tokens.push(Token::Angle(inner)),
-            ('(' | '[', Some(inner)) => tokens.push(Token::Comment(inner)),
-            // A quoted local part belongs to the domain after it.
-            ('"', Some(_)) if rest[length..].starts_with('@') => {
-                length += word_length(&rest[length..]);
-                tokens.push(Token::Word(&rest[..length]));
-            }
-            // A quoted cell. It has no quotation marks, so this recurses only once.
-            ('"', Some(inner))
-                if inner.contains('@') && !rest[length..].trim_start().starts_with('<') =>
-            {
-                tokens.extend(tokenize(inner));
-            }
-            ('"', Some(inner)) if !inner.trim().is_empty() => {
-                tokens.push(Token::Quoted(inner.trim()));
-            }
-            // Blanks, empty quotations and unmatched delimiters are skipped.
-            _ if close.is_some() || word_length(&rest[..length]) == 0 => {}
-            _ => {
-                length = word_length(rest);
-                // Google Contacts separates the values of a cell by three colons.
-                tokens.push(if &rest[..length] == ":::" {
-                    Token::Separator(';')
-                } else {
-                    Token::Word(&rest[..length])
-                });
-            }
-        }
+        let length = match enclosed_text(rest, first) {
+            Some(inner) => push_enclosed(rest, first, inner, &mut tokens),
+            None => push_unenclosed(rest, first, &mut tokens),
+        };
         rest = &rest[length..];
     }
     tokens
+}
+
+/// If the `first` character of `text` is a delimiter that gets closed, returns the text inside.
+fn enclosed_text(text: &str, first: char) -> Option<&str> {
+    let close = closing_delimiter(first)?;
+    let after = &text[first.len_utf8()..];
+    // The search also stops at the next opening bracket, which keeps the time linear.
+    let end = after.find([first, close])?;
+    if after[end..].starts_with(close) { Some(&after[..end]) } else { None }
+}
+
+/// Reads the brackets or the quotation at the start of `text`, and returns the bytes consumed.
+fn push_enclosed<'a>(
+    text: &'a str,
+    opening: char,
+    inner: &'a str,
+    tokens: &mut Vec<Token<'a>>,
+) -> usize {
+    // Each of the two delimiters takes one byte.
+    let mut length = inner.len() + 2;
+    let after = &text[length..];
+    match opening {
+        '<' => tokens.push(Token::Angle(inner)),
+        '[' if inner.starts_with("mailto:") => tokens.push(Token::Angle(inner)),
+        '(' | '[' => tokens.push(Token::Comment(inner)),
+        // A quoted local part belongs to the domain after it.
+        '"' if after.starts_with('@') => {
+            length += word_length(after);
+            tokens.push(Token::Word(&text[..length]));
+        }
+        // A quoted cell. It has no quotation marks, so this recurses only once.
+        '"' if inner.contains('@') && !after.trim_start().starts_with('<') => {
+            tokens.extend(tokenize(inner));
+        }
+        '"' if !inner.trim().is_empty() => tokens.push(Token::Quoted(inner.trim())),
+        // An empty quotation is skipped.
+        _ => {}
+    }
+    length
+}
+
+/// Reads the separator or the word at the start of `text`, and returns the bytes consumed.
+fn push_unenclosed<'a>(text: &'a str, first: char, tokens: &mut Vec<Token<'a>>) -> usize {
+    if matches!(first, ',' | ';' | '|' | '\t' | '\n') {
+        tokens.push(Token::Separator(first));
+        return first.len_utf8();
+    }
+    // Blanks and unmatched delimiters are skipped.
+    if closing_delimiter(first).is_some() || ends_word(first) {
+        return first.len_utf8();
+    }
+    let word = &text[..word_length(text)];
+    // Google Contacts separates the values of a cell by three colons.
+    tokens.push(if word == ":::" { Token::Separator(';') } else { Token::Word(word) });
+    word.len()
 }

@@ -60,17 +60,12 @@ impl Source {
             return Err(ImportError::Format(name));
         }
 
-        let (text, is_encoding_guessed) = decode(file)?;
+        let Decoded { text, is_encoding_guessed } = decode(file)?;
         let text = visible(&text).replace("\r\n", "\n").replace('\r', "\n");
         if is_web_page(&text) {
             return Err(ImportError::Format("a web page"));
         }
-        if text.lines().count() > author.rows_max() {
-            return Err(ImportError::Rows(author.rows_max()));
-        }
-        if author == Author::Manager && text.matches([',', ';', '\t']).count() > CELLS_MAX {
-            return Err(ImportError::Cells(CELLS_MAX));
-        }
+        check_size(&text, author)?;
         Ok(Self::Text(Text::new(&text, is_encoding_guessed)))
     }
 
@@ -95,6 +90,17 @@ impl Text {
         }
         Self { content, separator, is_encoding_guessed }
     }
+}
+
+/// Refuses a text with more rows or cells than its author may import.
+fn check_size(text: &str, author: Author) -> Result<(), ImportError> {
+    if text.lines().count() > author.rows_max() {
+        return Err(ImportError::Rows(author.rows_max()));
+    }
+    if author == Author::Manager && text.matches([',', ';', '\t']).count() > CELLS_MAX {
+        return Err(ImportError::Cells(CELLS_MAX));
+    }
+    Ok(())
 }
 
 fn is_web_page(text: &str) -> bool {
@@ -133,22 +139,37 @@ fn is_binary(sample: &[u8]) -> bool {
     controls > 8 && controls * 16 > sample.len()
 }
 
-/// Returns the text, and whether its encoding is a guess.
-fn decode(file: &[u8]) -> Result<(Cow<'_, str>, bool), ImportError> {
-    let sample = &file[..file.len().min(SAMPLE_BYTES)];
-    let unmarked = unmarked_utf16(sample).map(|encoding| (encoding, 0));
-    if let Some((encoding, bom_bytes)) = Encoding::for_bom(file).or(unmarked) {
-        let text = encoding.decode_without_bom_handling_and_without_replacement(&file[bom_bytes..]);
-        let text = text.ok_or_else(|| ImportError::Encoding(encoding.name()))?;
-        return Ok((text, false));
-    }
+struct Decoded<'a> {
+    text: Cow<'a, str>,
+    is_encoding_guessed: bool,
+}
 
+fn decode(file: &[u8]) -> Result<Decoded<'_>, ImportError> {
+    if let Some((encoding, bom_bytes)) = Encoding::for_bom(file) {
+        return decode_strictly(&file[bom_bytes..], encoding);
+    }
+    let sample = &file[..file.len().min(SAMPLE_BYTES)];
+    if let Some(encoding) = unmarked_utf16(sample) {
+        return decode_strictly(file, encoding);
+    }
     if is_binary(sample) {
         return Err(ImportError::Format("binary data"));
     }
-    Ok(match std::str::from_utf8(file) {
-        Ok(text) => (Cow::Borrowed(text), false),
-        // Excel and Outlook use this encoding in western Europe and America.
-        Err(_) => (WINDOWS_1252.decode_without_bom_handling(file).0, true),
-    })
+    if let Ok(text) = std::str::from_utf8(file) {
+        return Ok(Decoded { text: Cow::Borrowed(text), is_encoding_guessed: false });
+    }
+    // Excel and Outlook use this encoding in western Europe and America.
+    let (text, _had_errors) = WINDOWS_1252.decode_without_bom_handling(file);
+    Ok(Decoded { text, is_encoding_guessed: true })
+}
+
+/// Decodes bytes whose encoding is known, and fails if they are malformed.
+fn decode_strictly<'a>(
+    bytes: &'a [u8],
+    encoding: &'static Encoding,
+) -> Result<Decoded<'a>, ImportError> {
+    let Some(text) = encoding.decode_without_bom_handling_and_without_replacement(bytes) else {
+        return Err(ImportError::Encoding(encoding.name()));
+    };
+    Ok(Decoded { text, is_encoding_guessed: false })
 }

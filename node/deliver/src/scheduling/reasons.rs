@@ -55,6 +55,15 @@ struct Search {
     is_new_leader: bool,
 }
 
+/// The result of a [`Search`].
+#[derive(Default)]
+struct Findings {
+    /// The addresses whose reason to wait has ended.
+    ended: Waiters,
+    /// The messages that wait for a host. Only a new leader collects them.
+    unreached: Vec<MessageId>,
+}
+
 /// Searches the partitions whenever a reason has ended, and notes outages. Never returns.
 pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let context = &dispatcher.context;
@@ -66,8 +75,11 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
         // Remove the tasks that have finished.
         while host_watchers.try_join_next().is_some() {}
         let now = context.deps.clock.now();
-        let has_any_ended = refresh_suspensions_and_locks(context, now);
-        endings += u64::from(has_any_ended);
+        let has_lock_ended = refresh_locks(context, now);
+        let has_suspension_ended = refresh_suspensions(context, now);
+        if has_lock_ended || has_suspension_ended {
+            endings += 1;
+        }
         let mut led_replicas = context.deps.queues.partitions();
         led_replicas.retain(|replica| replica.may_deliver());
         context.outages.poll(!led_replicas.is_empty(), now);
@@ -81,18 +93,7 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
                 continue;
             }
 
-            let now = context.deps.clock.now();
-            let search = Search {
-                context: Arc::clone(context),
-                now,
-                suspending: suspending(context, now),
-                retry_rules: if clock > last.clock {
-                    Some(context.deps.router.current())
-                } else {
-                    None
-                },
-                is_new_leader: current.term != last.term,
-            };
+            let search = Search::new(context, last, current);
             let Some(unreached) = search_and_wake(dispatcher, &replica, search).await else {
                 continue;
             };
@@ -116,19 +117,22 @@ fn suspending(context: &DeliveryContext, now: UnixMs) -> BTreeSet<u64> {
     rules
 }
 
-/// Updates the suspensions and locks for which mail may be waiting, and returns whether one has
-/// ended.
-fn refresh_suspensions_and_locks(context: &DeliveryContext, now: UnixMs) -> bool {
+/// Updates the locks for which mail may be waiting, and returns whether one has ended.
+fn refresh_locks(context: &DeliveryContext, now: UnixMs) -> bool {
     let locked = (context.deps.active_rules)().locks.users(now);
     let mut users = context.locked_users();
     let unlocked_count = users.extract_if(.., |user| context.user_lock(user).is_none()).count();
     users.extend(locked);
-    drop(users);
+    unlocked_count > 0
+}
+
+/// Updates the suspensions for which mail may be waiting, and returns whether one has ended.
+fn refresh_suspensions(context: &DeliveryContext, now: UnixMs) -> bool {
     let current = suspending(context, now);
     let mut previous_rules = context.suspending_rules();
     let has_ended = !previous_rules.is_subset(&current);
     *previous_rules = current;
-    has_ended || unlocked_count > 0
+    has_ended
 }
 
 /// Wakes what a search finds. Returns the messages with hosts to watch, or `None` if it must be
@@ -140,7 +144,8 @@ async fn search_and_wake(
 ) -> Option<Vec<MessageId>> {
     let replica_for_task = Arc::clone(replica);
     // A search through a long queue takes a while.
-    let (ended, unreached) = spawn_blocking(move || search.run(&replica_for_task)).await.ok()?;
+    let Findings { ended, unreached } =
+        spawn_blocking(move || search.run(&replica_for_task)).await.ok()?;
     if ended.is_empty() {
         return Some(unreached);
     }
@@ -150,38 +155,60 @@ async fn search_and_wake(
 }
 
 impl Search {
-    /// Returns the addresses whose reason has ended. For a new leader, also returns the messages
-    /// that wait for a host.
-    fn run(&self, replica: &Arc<Replica>) -> (Waiters, Vec<MessageId>) {
-        let mut ended = Waiters::default();
-        let mut unreached = Vec::new();
+    /// Prepares a search of a partition whose counters have changed from `last` to `current`.
+    fn new(context: &Arc<DeliveryContext>, last: SearchCounters, current: SearchCounters) -> Self {
+        let now = context.deps.clock.now();
+        Self {
+            context: Arc::clone(context),
+            now,
+            suspending: suspending(context, now),
+            retry_rules: if current.clock > last.clock {
+                Some(context.deps.router.current())
+            } else {
+                None
+            },
+            is_new_leader: current.term != last.term,
+        }
+    }
+
+    fn run(&self, replica: &Arc<Replica>) -> Findings {
+        let mut findings = Findings::default();
         for message in replica.messages().filter(|it| it.state == MessageState::Queued) {
-            let mut waits_for_host = false;
-            for (recipient, recipient_state) in
-                (0..).zip(&message.recipients).filter(|it| it.1.is_open())
-            {
-                for (address, schedule) in
-                    recipient_state.schedules().filter(|it| it.1.due > self.now)
-                {
-                    let to = if address.is_empty() {
-                        &recipient_state.recipient.address
-                    } else {
-                        address
-                    };
-                    if self.has_ended(&message, schedule)
-                        || self.is_planned_too_late(&message, to, schedule)
-                    {
-                        let address = FinalAddress { recipient, address: address.to_owned() };
-                        ended.insert((replica.id(), message.id), address);
-                    }
-                    waits_for_host |= inherited::waits_for_host(schedule, self.now);
-                }
+            self.examine_message(replica.id(), &message, &mut findings);
+        }
+        findings
+    }
+
+    /// Examines the addresses of a message that are not yet due.
+    fn examine_message(
+        &self,
+        partition: PartitionId,
+        message: &QueuedMessage,
+        findings: &mut Findings,
+    ) {
+        let mut waits_for_host = false;
+        for (recipient, state) in (0..).zip(&message.recipients) {
+            if !state.is_open() {
+                continue;
             }
-            if waits_for_host && self.is_new_leader {
-                unreached.push(message.id);
+            for (address, schedule) in state.schedules() {
+                if schedule.due <= self.now {
+                    continue;
+                }
+                // An empty address stands for the recipient's own.
+                let to = if address.is_empty() { &state.recipient.address } else { address };
+                if self.has_ended(message, schedule)
+                    || self.is_planned_too_late(message, to, schedule)
+                {
+                    let address = FinalAddress { recipient, address: address.to_owned() };
+                    findings.ended.insert((partition, message.id), address);
+                }
+                waits_for_host |= inherited::waits_for_host(schedule, self.now);
             }
         }
-        (ended, unreached)
+        if waits_for_host && self.is_new_leader {
+            findings.unreached.push(message.id);
+        }
     }
 
     fn has_ended(&self, message: &QueuedMessage, schedule: Schedule) -> bool {

@@ -246,14 +246,18 @@ impl Scheduler {
             return;
         }
         self.next_timer_search = Some(now + TIMER_INTERVAL);
-        let expired_timers =
-            self.timers.iter().take_while(|(at, _)| *at <= now).take(ENDED_WAITS_MAX);
-        for key in Vec::from_iter(expired_timers.map(|(_, key)| *key)) {
+        for key in self.expired_timers(now) {
             self.make_ready(key);
         }
         for key in self.sweep(now) {
             self.make_ready(key);
         }
+    }
+
+    /// Returns the next batch of messages whose timers have expired, the earliest first.
+    fn expired_timers(&self, now: Instant) -> Vec<MessageKey> {
+        let expired = self.timers.iter().take_while(|(deadline, _)| *deadline <= now);
+        expired.take(ENDED_WAITS_MAX).map(|(_, key)| *key).collect()
     }
 
     /// Looks at the next messages in turn, and returns those that must be routed again.
@@ -263,11 +267,7 @@ impl Scheduler {
         let mut found = Vec::new();
         for (key, entry) in wrapping_around.take(SWEPT_MAX.min(self.messages.len())) {
             self.last_swept = Some(*key);
-            if entry
-                .state
-                .deadline()
-                .is_some_and(|at| at <= now || entry.review_generation != self.review_generation)
-            {
+            if self.is_wait_over(entry, now) {
                 found.push(key.unpack());
             }
             if found.len() == ENDED_WAITS_MAX {
@@ -275,6 +275,12 @@ impl Scheduler {
             }
         }
         found
+    }
+
+    /// Whether a wait with a deadline has reached it, or was cut short by [`Self::review_all`].
+    fn is_wait_over(&self, entry: &Entry, now: Instant) -> bool {
+        let Some(deadline) = entry.state.deadline() else { return false };
+        deadline <= now || entry.review_generation != self.review_generation
     }
 
     /// Keeps attempts from starting until [`Self::end_command`].
@@ -306,10 +312,20 @@ impl Scheduler {
         if let Some(old) = self.messages.insert(PackedKey::new(key), entry) {
             self.leave_state(key, old);
         }
+        self.enter_state(key, state, turn);
+    }
+
+    /// Whether a wait ends too soon to be left to the sweep.
+    fn needs_timer(&self, deadline: Instant) -> bool {
+        // Before the first search, there is no time to compare the deadline with.
+        let Some(next_search) = self.next_timer_search else { return true };
+        deadline < next_search + TIMED_WAIT_MAX
+    }
+
+    /// Adds a message to the timers, lists and counts that belong to its new state.
+    fn enter_state(&mut self, key: MessageKey, state: State, turn: Turn) {
         if let Some(deadline) = state.deadline()
-            && self
-                .next_timer_search
-                .is_none_or(|next_search| deadline < next_search + TIMED_WAIT_MAX)
+            && self.needs_timer(deadline)
         {
             self.timers.insert((deadline, key));
         }

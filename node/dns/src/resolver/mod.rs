@@ -75,8 +75,10 @@ pub struct Resolver {
     hosts_file: HostsFile,
     /// The addresses of both IP families together, by host.
     address_cache: AddressCache,
-    /// The answers to lookups of one IP family: A records at index 0, and AAAA records at index 1.
-    family_caches: [AddressCache; 2],
+    /// The answers to lookups of IPv4 addresses alone.
+    ipv4_cache: AddressCache,
+    /// The answers to lookups of IPv6 addresses alone.
+    ipv6_cache: AddressCache,
     /// Answers of DNS lists, kept apart so that a flood of clients cannot evict mail hosts.
     dns_list_cache: AddressCache,
     /// PTR records, by address.
@@ -153,7 +155,8 @@ impl Resolver {
             mx_cache: AnswerCache::new("MX", |mx| mx.host.len()),
             hosts_file: HostsFile::new("/etc/hosts".as_ref()),
             address_cache: AnswerCache::new("addresses", |_| 0),
-            family_caches: ["A", "AAAA"].map(|kind| AnswerCache::new(kind, |_| 0)),
+            ipv4_cache: AnswerCache::new("A", |_| 0),
+            ipv6_cache: AnswerCache::new("AAAA", |_| 0),
             dns_list_cache: AnswerCache::new("A", |_| 0),
             ptr_cache: AnswerCache::new("PTR", String::len),
             txt_cache: AnswerCache::new("TXT", String::len),
@@ -304,13 +307,9 @@ fn read_records(answer: &DnsResponse, query: &Query) -> RecordSet {
     let mut ttl = u32::MAX;
     let aliases_max = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
     for _ in 0..aliases_max {
-        let alias = answer.answers.iter().find_map(|record| match &record.data {
-            RData::CNAME(target) if record.name == *name => Some((&target.0, record.ttl)),
-            _ => None,
-        });
-        let Some((target, alias_ttl)) = alias else { break };
-        name = target;
-        ttl = ttl.min(alias_ttl);
+        let Some(alias) = find_alias(answer, name) else { break };
+        name = alias.target;
+        ttl = ttl.min(alias.ttl);
     }
 
     let mut records = Vec::new();
@@ -321,6 +320,23 @@ fn read_records(answer: &DnsResponse, query: &Query) -> RecordSet {
         }
     }
     RecordSet { name: name.clone(), records, ttl: ttl_or_zero(Some(ttl)), signed: false }
+}
+
+/// The content of a CNAME record.
+struct Alias<'a> {
+    target: &'a Name,
+    ttl: u32,
+}
+
+fn find_alias<'a>(answer: &'a DnsResponse, owner: &Name) -> Option<Alias<'a>> {
+    for record in &answer.answers {
+        if let RData::CNAME(target) = &record.data
+            && record.name == *owner
+        {
+            return Some(Alias { target: &target.0, ttl: record.ttl });
+        }
+    }
+    None
 }
 
 fn ttl_or_zero(ttl: Option<u32>) -> Duration {
@@ -353,6 +369,7 @@ fn localhost_fallback(
     Ok(RecordSet { name: name.clone(), records: vec![data], ttl: missing.ttl, signed: false })
 }
 
+/// Records a question. The outer `Result` of `answer` says whether it was finished in time.
 fn record_metrics(
     kind: RecordType,
     duration: Duration,
@@ -388,19 +405,18 @@ const fn label(kind: RecordType) -> &'static str {
 
 /// Converts an error of hickory into a denial with its TTL, or into a temporary error.
 fn to_no_records(error: &NetError) -> NoRecords {
-    let ttl = match error {
-        NetError::Dns(ProtocolError::NoRecordsFound(none)) => none.negative_ttl,
-        _ => None,
+    let text = match error {
+        NetError::Dns(ProtocolError::NoRecordsFound(denial)) => {
+            let error = match denial.response_code {
+                ResponseCode::NXDomain => DnsError::NoName,
+                _ => DnsError::NoRecord,
+            };
+            return NoRecords { error, ttl: ttl_or_zero(denial.negative_ttl) };
+        }
+        NetError::Dns(ProtocolError::ResponseCode(code)) => mnemonic(*code),
+        other => other.to_string(),
     };
-    let error = match error {
-        NetError::Dns(ProtocolError::NoRecordsFound(none)) => match none.response_code {
-            ResponseCode::NXDomain => DnsError::NoName,
-            _ => DnsError::NoRecord,
-        },
-        NetError::Dns(ProtocolError::ResponseCode(code)) => DnsError::Temporary(mnemonic(*code)),
-        other => DnsError::Temporary(other.to_string()),
-    };
-    NoRecords { error, ttl: ttl_or_zero(ttl) }
+    NoRecords { error: DnsError::Temporary(text), ttl: Duration::ZERO }
 }
 
 impl From<NoRecords> for DnsError {
@@ -472,14 +488,9 @@ impl Dns for Resolver {
     }
 
     async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {
+        let cache = if v6 { &self.ipv6_cache } else { &self.ipv4_cache };
         let kind = if v6 { RecordType::AAAA } else { RecordType::A };
-        self.addresses_of_family(
-            &self.family_caches[usize::from(v6)],
-            host,
-            kind,
-            Verification::ConfirmDenials,
-        )
-        .await
+        self.addresses_of_family(cache, host, kind, Verification::ConfirmDenials).await
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
@@ -563,7 +574,10 @@ fn merge_families(
     if let Err(NoRecords { error: error @ DnsError::Temporary(_), .. }) = ipv6 {
         return Err(error);
     }
-    match ipv4.and(ipv6) {
+    if let Err(missing) = ipv4 {
+        return Err(missing.error);
+    }
+    match ipv6 {
         Err(missing) => Err(missing.error),
         // There were only addresses that are ignored.
         Ok(_) => Err(DnsError::NoRecord),

@@ -111,19 +111,41 @@ pub(super) struct Comparisons {
     peers: OnceLock<Arc<dyn Peers>>,
     /// Questions to which no other node has had a better answer than this one.
     agreements: Cache<(Query, Verification, DnsAnswer), ()>,
-    /// When our servers last missed a name that the peers found, and the text of the fault report.
-    last_miss: Mutex<Option<(Instant, String)>>,
+    last_miss: Mutex<Option<MissedName>>,
     /// The peer that answered first last time.
     quickest_peer: AtomicU64,
     /// The peers that have been too slow for a confirmation, and when.
     late_peers: Mutex<BTreeMap<NodeId, Instant>>,
     /// Our servers fail their checks, and have not answered the last question in time either.
     is_silent: AtomicBool,
-    /// The start of the current second, and the number of new clients since then.
-    client_count: Mutex<(Instant, u32)>,
+    client_count: Mutex<ClientCount>,
     /// Questions of other nodes have their own limit, so that two busy nodes do not wait for each
     /// other.
     peer_question_permits: Semaphore,
+}
+
+/// A name that the peers have found, although our servers did not.
+#[derive(Clone)]
+struct MissedName {
+    at: Instant,
+    /// The text of the fault report.
+    text: String,
+}
+
+/// The number of new clients in the current second.
+struct ClientCount {
+    since: Instant,
+    count: u32,
+}
+
+impl ClientCount {
+    fn add_client(&mut self, now: Instant) {
+        if now >= self.since + Duration::from_secs(1) {
+            self.since = now;
+            self.count = 0;
+        }
+        self.count += 1;
+    }
 }
 
 impl Default for Comparisons {
@@ -138,13 +160,17 @@ impl Default for Comparisons {
             quickest_peer: AtomicU64::default(),
             late_peers: Mutex::default(),
             is_silent: AtomicBool::default(),
-            client_count: Mutex::new((SystemClock.instant(), 0)),
+            client_count: Mutex::new(ClientCount { since: SystemClock.instant(), count: 0 }),
             peer_question_permits: Semaphore::new(DNS_QUESTIONS_MAX),
         }
     }
 }
 
 impl Comparisons {
+    fn mark_late(&self, nodes: Vec<NodeId>, now: Instant) {
+        self.late_peers.locked().extend(nodes.into_iter().map(|node| (node, now)));
+    }
+
     /// Whether a peer has recently been too slow to confirm an answer.
     fn is_late(&self, node: NodeId, now: Instant) -> bool {
         self.late_peers.locked().get(&node).is_some_and(|at| now < *at + LATE_PEER_PERIOD)
@@ -187,13 +213,9 @@ impl Resolver {
     /// only a sample is confirmed, unless our servers have wrongly denied a name of late.
     pub(super) fn count_client_and_choose_verification(&self) -> Verification {
         let now = SystemClock.instant();
-        let (since, count) = &mut *self.comparisons.client_count.locked();
-        if now >= *since + Duration::from_secs(1) {
-            *since = now;
-            *count = 0;
-        }
-        *count += 1;
-        let is_flood = *count > CLIENTS_CONFIRMED_MAX;
+        let mut clients = self.comparisons.client_count.locked();
+        clients.add_client(now);
+        let is_flood = clients.count > CLIENTS_CONFIRMED_MAX;
         if is_flood && self.fault().is_none() {
             Verification::OwnServersOnly
         } else {
@@ -364,7 +386,7 @@ impl Resolver {
         let finders = fitness::nodes(&finders);
         let text =
             format!("has a resolver that {verb} {}; {finders} can find it", name.escape_debug());
-        *self.comparisons.last_miss.locked() = Some((SystemClock.instant(), text));
+        *self.comparisons.last_miss.locked() = Some(MissedName { at: SystemClock.instant(), text });
     }
 
     /// Asks the peers until their answers settle the question, or the time is over.
@@ -400,8 +422,9 @@ impl Resolver {
                 }
 
                 // Ask one more peer, and wait for any response until the next peer is due.
-                in_flight
-                    .extend(unasked.next().map(|node| ask_peer(peers, node, query, verification)));
+                if let Some(node) = unasked.next() {
+                    in_flight.push(ask_peer(peers, node, query, verification));
+                }
                 let pause = if unasked.len() > 0 { HEAD_START } else { PEER_TIMEOUT };
                 let Ok(Some((node, response))) = timeout(pause, in_flight.next()).await else {
                     continue;
@@ -418,11 +441,7 @@ impl Resolver {
         let has_timed_out = timeout(limit, ask_all).await.is_err();
         // A name that has failed here is slow everywhere, which says nothing about a peer.
         if has_timed_out && question.own != DnsAnswer::Failure {
-            let now = SystemClock.instant();
-            self.comparisons
-                .late_peers
-                .locked()
-                .extend(unanswered.into_iter().map(|node| (node, now)));
+            self.comparisons.mark_late(unanswered, SystemClock.instant());
         }
         from_peers
     }
@@ -451,23 +470,28 @@ impl Resolver {
             return None;
         }
 
-        match response {
-            Ok(response) => Some(response.into_buffer().into()),
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
-                let denial = Message::error_msg(0, OpCode::Query, none.response_code);
-                denial.to_vec().ok().map(Bytes::from)
-            }
-            Err(_) => None,
-        }
+        to_wire_format(response)
     }
 
     /// Describes a name that only the peers have found lately.
     pub fn fault(&self) -> Option<NodeFault> {
-        let (at, text) = self.comparisons.last_miss.locked().clone()?;
+        let MissedName { at, text } = self.comparisons.last_miss.locked().clone()?;
         if SystemClock.instant() >= at + FAULT_REPORT_PERIOD {
             return None;
         }
         Some(NodeFault { kind: FaultKind::Names.into(), text })
+    }
+}
+
+/// Encodes records or a denial for a peer. A failure is not passed on.
+fn to_wire_format(response: Response) -> Option<Bytes> {
+    match response {
+        Ok(response) => Some(response.into_buffer().into()),
+        Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
+            let denial = Message::error_msg(0, OpCode::Query, none.response_code);
+            denial.to_vec().ok().map(Bytes::from)
+        }
+        Err(_) => None,
     }
 }
 

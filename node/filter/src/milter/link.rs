@@ -47,6 +47,19 @@ pub struct Message<'a> {
     pub new_bodies: &'a dyn NewBodies,
 }
 
+/// A packet from the milter.
+struct ReceivedPacket {
+    kind: u8,
+    data: Vec<u8>,
+}
+
+/// The changes that a milter has sent so far for one message.
+#[derive(Default)]
+struct Changes {
+    edits: Vec<Edit>,
+    has_new_body: bool,
+}
+
 /// A connection after option negotiation.
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -71,7 +84,7 @@ impl Link {
             configured_macros: filter.macros.clone(),
         };
         link.send(NEGOTIATE, &Negotiated::offer()).await?;
-        let (kind, data) = link.receive().await?;
+        let ReceivedPacket { kind, data } = link.receive().await?;
         let negotiated = if kind == NEGOTIATE { Negotiated::read(&data) } else { None };
         link.negotiated = negotiated.ok_or_else(|| FilterError::answer(&data))?;
         Ok(link)
@@ -92,13 +105,14 @@ impl Link {
         if !self.negotiated.wants(step) || !self.negotiated.is_answered(step) {
             return Ok(None);
         }
-        match self.receive().await? {
-            (response::CONTINUE, _) => Ok(None),
-            (response::SKIP, _) => {
+        let ReceivedPacket { kind, data } = self.receive().await?;
+        match kind {
+            response::CONTINUE => Ok(None),
+            response::SKIP => {
                 self.skipped_step = Some(step);
                 Ok(None)
             }
-            (kind, data) => parse_decision(step, kind, &data).map(Some),
+            _ => parse_decision(step, kind, &data).map(Some),
         }
     }
 
@@ -167,44 +181,50 @@ impl Link {
         filter: &Filter,
         new_bodies: &dyn NewBodies,
     ) -> Result<FilterResult, FilterError> {
-        let mut edits = Vec::new();
-        let mut has_new_body = false;
-        let deadline = Instant::now() + ANSWER_TIME_MAX;
-        let decision = loop {
-            let (kind, data) = match self.receive().await {
-                Ok(_) if Instant::now() > deadline => break Err(FilterError::TimedOut),
-                Ok(packet) => packet,
-                Err(failure) => break Err(failure),
-            };
-            if kind == response::REPLACE_BODY {
-                has_new_body = true;
-                let stored = new_bodies.add(&filter.name, Bytes::from(data)).await;
-                if let Err(error) = stored {
-                    break Err(FilterError::Skipped(error));
-                }
-            } else if let Some(edit) = parse_edit(kind, &data, self.negotiated.has_leading_space())
-            {
-                if edits.len() >= EDITS_MAX {
-                    let what = format!("more than {EDITS_MAX} changes of one message");
-                    break Err(FilterError::Answer(what));
-                }
-                edits.push(edit);
-            } else if matches!(kind, response::CONTINUE | response::ACCEPT | response::SKIP) {
-                if has_new_body {
-                    edits.push(Edit::ReplaceBody(filter.name.clone()));
-                }
-                break Ok(FilterResult { edits, ..FilterResult::default() });
-            } else {
-                break parse_decision(Step::EndOfMessage, kind, &data);
-            }
-        };
-
-        match decision {
+        let mut changes = Changes::default();
+        match self.receive_until_decision(filter, new_bodies, &mut changes).await {
             // No other server is asked, because its body would be appended to this one.
-            Err(failure) if has_new_body => {
+            Err(failure) if changes.has_new_body => {
                 Err(FilterError::Skipped(format!("in its new body: {failure}")))
             }
             decision => decision,
+        }
+    }
+
+    /// Collects `changes` until the milter decides. If it accepts, the edits move into the result.
+    async fn receive_until_decision(
+        &mut self,
+        filter: &Filter,
+        new_bodies: &dyn NewBodies,
+        changes: &mut Changes,
+    ) -> Result<FilterResult, FilterError> {
+        let deadline = Instant::now() + ANSWER_TIME_MAX;
+        loop {
+            let ReceivedPacket { kind, data } = self.receive().await?;
+            if Instant::now() > deadline {
+                return Err(FilterError::TimedOut);
+            }
+
+            if kind == response::REPLACE_BODY {
+                changes.has_new_body = true;
+                let stored = new_bodies.add(&filter.name, Bytes::from(data)).await;
+                stored.map_err(FilterError::Skipped)?;
+            } else if let Some(edit) = parse_edit(kind, &data, self.negotiated.has_leading_space())
+            {
+                if changes.edits.len() >= EDITS_MAX {
+                    let what = format!("more than {EDITS_MAX} changes of one message");
+                    return Err(FilterError::Answer(what));
+                }
+                changes.edits.push(edit);
+            } else if matches!(kind, response::CONTINUE | response::ACCEPT | response::SKIP) {
+                let mut edits = std::mem::take(&mut changes.edits);
+                if changes.has_new_body {
+                    edits.push(Edit::ReplaceBody(filter.name.clone()));
+                }
+                return Ok(FilterResult { edits, ..FilterResult::default() });
+            } else {
+                return parse_decision(Step::EndOfMessage, kind, &data);
+            }
         }
     }
 
@@ -242,8 +262,8 @@ impl Link {
         self.connection.write(&packet(command, data)).await
     }
 
-    /// Returns the kind and the data of the next packet. Progress packets extend the timeout.
-    async fn receive(&mut self) -> Result<(u8, Vec<u8>), FilterError> {
+    /// Returns the next packet. Progress packets extend the timeout.
+    async fn receive(&mut self) -> Result<ReceivedPacket, FilterError> {
         let deadline = Instant::now() + ANSWER_TIME_MAX;
         loop {
             self.connection.renew_deadline();
@@ -255,7 +275,7 @@ impl Link {
             let mut data = self.connection.read_exact(length as usize).await?;
             let kind = data.remove(0);
             if kind != response::PROGRESS {
-                return Ok((kind, data));
+                return Ok(ReceivedPacket { kind, data });
             }
             if Instant::now() > deadline {
                 return Err(FilterError::TimedOut);

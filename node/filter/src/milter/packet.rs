@@ -85,7 +85,6 @@ fn encode_field(field: &[u8], has_leading_space: bool) -> Option<Vec<u8>> {
 
 /// Reads a change that a milter sends after the end of a message. Returns `None` for other packets.
 pub(super) fn parse_edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edit> {
-    let space: &[u8] = if has_leading_space { b"" } else { b" " };
     Some(match kind {
         response::ADD_RECIPIENT | response::ADD_RECIPIENT_WITH_PARAMETERS => {
             Edit::AddRecipient(parse_address(data))
@@ -93,9 +92,20 @@ pub(super) fn parse_edit(kind: u8, data: &[u8], has_leading_space: bool) -> Opti
         response::DELETE_RECIPIENT => Edit::RemoveRecipient(parse_address(data).address),
         response::CHANGE_SENDER => Edit::Sender(parse_address(data)),
         response::QUARANTINE => {
-            let reason = String::from_utf8_lossy(split_two_texts(data).0).into_owned();
+            let reason = String::from_utf8_lossy(first_text(data)).into_owned();
             Edit::Hold { reason, score: None, recheck: None, is_spam: false }
         }
+        response::ADD_HEADER | response::INSERT_HEADER | response::CHANGE_HEADER => {
+            parse_header_edit(kind, data, has_leading_space)?
+        }
+        _ => return None,
+    })
+}
+
+/// Reads a change of the header. Its value gets the space after the colon, if the milter omits it.
+fn parse_header_edit(kind: u8, data: &[u8], has_leading_space: bool) -> Option<Edit> {
+    let space: &[u8] = if has_leading_space { b"" } else { b" " };
+    Some(match kind {
         response::ADD_HEADER => {
             let (name, value) = parse_field(data)?;
             Edit::InsertField { at: usize::MAX, name, value: [space, value].concat() }
@@ -132,6 +142,11 @@ fn parse_address(data: &[u8]) -> EnvelopeAddress {
         address: bare_address(&String::from_utf8_lossy(address)),
         parameters: parameters.split_whitespace().map(str::to_owned).collect(),
     }
+}
+
+/// Returns the bytes before the first NUL.
+fn first_text(data: &[u8]) -> &[u8] {
+    data.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
 /// Reads two texts that end with NUL. One that is missing is empty.
@@ -176,16 +191,11 @@ fn unexpected(kind: u8, data: &[u8]) -> FilterError {
 
 /// Reads a reply such as `550 5.7.1 text`, which may have several lines. `%%` stands for `%`.
 fn parse_reply(data: &[u8]) -> Option<(Verdict, Codes)> {
-    let text = data.split(|byte| *byte == 0).next().unwrap_or_default();
-    let text = String::from_utf8_lossy(text).replace("%%", "%");
+    let text = String::from_utf8_lossy(first_text(data)).replace("%%", "%");
     let mut codes = Codes::default();
     let mut lines = Vec::new();
     for line in text.lines() {
-        // `550-` begins a line that is not the last one.
-        let line = match line.as_bytes().get(3) {
-            Some(b'-') => format!("{} {}", line.get(..3)?, line.get(4..)?),
-            _ => line.to_owned(),
-        };
+        let line = without_continuation_mark(line)?;
         let (found, rest) = Codes::split(&line)?;
         codes = codes.or(found);
         lines.push(rest.to_owned());
@@ -196,6 +206,14 @@ fn parse_reply(data: &[u8]) -> Option<(Verdict, Codes)> {
         Class::Later => Verdict::Defer(text),
     };
     Some((verdict, codes))
+}
+
+/// Turns `550-text`, which is not the last line of its reply, into `550 text`.
+fn without_continuation_mark(line: &str) -> Option<String> {
+    if line.as_bytes().get(3) != Some(&b'-') {
+        return Some(line.to_owned());
+    }
+    Some(format!("{} {}", line.get(..3)?, line.get(4..)?))
 }
 
 #[cfg(test)]

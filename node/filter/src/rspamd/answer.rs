@@ -71,15 +71,19 @@ impl RspamdAnswer<'_> {
     fn findings(&self, MinimalReply { action, score }: &MinimalReply) -> FilterResult {
         let points = parse_number(score);
         let score = points.and_then(hundredths);
-        let points = points.map_or_else(String::new, |points| format!(", {points} points"));
-        // The empty parentheses are removed if no rule has scored.
-        let why =
-            format!("{}: {action}{points} ({})", self.name, self.top_rules()).replace(" ()", "");
+        let why = self.explanation(action, points);
         let found_spam =
             matches!(&**action, "reject" | "add header" | "rewrite subject" | "quarantine");
         let mut symbols = self.json["symbols"].as_object().into_iter().flatten();
         let hints_at_virus = symbols.any(|(name, _)| names_virus(name));
         FilterResult { why, found_spam, score, hints_at_virus, ..FilterResult::default() }
+    }
+
+    /// Returns a text such as `rspamd: add header, 7.25 points (RULE_B RULE_A)`.
+    fn explanation(&self, action: &str, points: Option<f64>) -> String {
+        let points = points.map_or_else(String::new, |points| format!(", {points} points"));
+        // The empty parentheses are removed if no rule has scored.
+        format!("{}: {action}{points} ({})", self.name, self.top_rules()).replace(" ()", "")
     }
 
     fn filter_result(&self, reply: &MinimalReply) -> FilterResult {
@@ -152,29 +156,28 @@ impl RspamdAnswer<'_> {
     fn header_removals(&self) -> Vec<Edit> {
         let mut edits = Vec::new();
         for (name, numbers) in self.entries_by_field_name("remove_headers") {
-            let numbers: Option<Vec<i64>> = as_list(numbers).iter().map(Value::as_i64).collect();
-            let numbers = match numbers {
-                Some(numbers)
-                    if !numbers.contains(&0) && edits.len() + numbers.len() <= REMOVALS_MAX =>
-                {
-                    numbers
-                }
+            if let Some(numbers) = field_numbers(numbers)
+                && edits.len() + numbers.len() <= REMOVALS_MAX
+            {
+                self.push_numbered_removals(name, &numbers, &mut edits);
+            } else {
                 // If in doubt, removing all is safe: the fields go because they may be forged.
-                _ => {
-                    edits.push(Edit::RemoveFields { name: name.clone() });
-                    continue;
-                }
-            };
-
-            let values: Vec<&[u8]> = field_values(self.header, name).collect();
-            for number in numbers {
-                let at = field_index(number, values.len());
-                if let Some(value) = at.and_then(|at| values.get(at)) {
-                    edits.push(Edit::RemoveField { name: name.clone(), value: value.to_vec() });
-                }
+                edits.push(Edit::RemoveFields { name: name.clone() });
             }
         }
         edits
+    }
+
+    /// Adds a removal for each of these numbers that the header has among its fields called `name`.
+    fn push_numbered_removals(&self, name: &str, numbers: &[i64], edits: &mut Vec<Edit>) {
+        let values: Vec<&[u8]> = field_values(self.header, name).collect();
+        for number in numbers {
+            if let Some(index) = field_index(*number, values.len())
+                && let Some(value) = values.get(index)
+            {
+                edits.push(Edit::RemoveField { name: name.to_owned(), value: value.to_vec() });
+            }
+        }
     }
 
     /// Returns the new fields and the changes of the envelope.
@@ -233,6 +236,12 @@ impl RspamdAnswer<'_> {
         let shown = FilterError::answer(value.to_string().as_bytes());
         tracing::warn!(filter = self.name, "a change of the message is ignored: {shown}");
     }
+}
+
+/// Reads the numbers of individual fields. Returns `None` if one is 0 or is not an integer.
+fn field_numbers(value: &Value) -> Option<Vec<i64>> {
+    let numbers: Vec<i64> = as_list(value).iter().map(Value::as_i64).collect::<Option<_>>()?;
+    if numbers.contains(&0) { None } else { Some(numbers) }
 }
 
 /// Turns a field's number, which must not be 0, into an index. Among three fields, both 1 and -3

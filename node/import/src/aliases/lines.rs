@@ -105,29 +105,18 @@ fn join_continuations<'a>(
 ) -> String {
     let content = content_of(line);
     let (key, rest) = split_key(content);
-    let is_virtual = !rest.trim_start().starts_with(':');
+    let start = EntryStart {
+        key,
+        indentation: indentation(line),
+        is_virtual: !rest.trim_start().starts_with(':'),
+    };
     let mut joined = content.to_owned();
     while let Some((next_row, next)) = lines.clone().find(|(_, next)| !content_of(next).is_empty())
     {
-        let next_content = content_of(next);
-        let (first_word, other_words) = split_key(next_content);
-        let expects_target = joined.ends_with([',', ':']) || next_content.starts_with(',');
-        // Postfix needs no comma. In other tables, indentation without one may be an accident.
-        let is_postfix_continuation = is_virtual
-            && indentation(next) > indentation(line)
-            && (key.contains('@') || first_word.contains('@'));
-        if indentation(next) == 0
-            || next_content.contains(':')
-            || !(expects_target || is_postfix_continuation)
-        {
-            break;
-        }
-        if !expects_target && !other_words.is_empty() && !first_word.ends_with(',') {
-            let text = format!(
-                "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
-                quoted(key)
-            );
-            aliases.report.add(next_row, RowStatus::Used, text);
+        match classify_next_line(&start, &joined, next) {
+            NextLine::NewEntry => break,
+            NextLine::Continuation => {}
+            NextLine::DoubtfulContinuation => report_doubtful_continuation(next_row, key, aliases),
         }
 
         // This also consumes the continuation line itself.
@@ -135,9 +124,57 @@ fn join_continuations<'a>(
             keep_comment(row, line, author, aliases);
         }
         joined.push(' ');
-        joined.push_str(next_content);
+        joined.push_str(content_of(next));
     }
     joined
+}
+
+/// The facts about the first line of an entry that decide which lines continue it.
+struct EntryStart<'a> {
+    key: &'a str,
+    indentation: usize,
+    /// No colon follows the key, as in Postfix's virtual table.
+    is_virtual: bool,
+}
+
+/// The relation of a line to the entry above it.
+enum NextLine {
+    NewEntry,
+    Continuation,
+    /// It continues the entry, but also looks like an alias with its own targets.
+    DoubtfulContinuation,
+}
+
+/// Classifies the line `next`. `joined` is the content of the entry so far.
+fn classify_next_line(start: &EntryStart<'_>, joined: &str, next: &str) -> NextLine {
+    let content = content_of(next);
+    if indentation(next) == 0 || content.contains(':') {
+        return NextLine::NewEntry;
+    }
+    if joined.ends_with([',', ':']) || content.starts_with(',') {
+        return NextLine::Continuation;
+    }
+
+    // Postfix needs no comma. In other tables, indentation without one may be an accident.
+    let (first_word, other_words) = split_key(content);
+    let is_postfix_continuation = start.is_virtual
+        && indentation(next) > start.indentation
+        && (start.key.contains('@') || first_word.contains('@'));
+    if !is_postfix_continuation {
+        NextLine::NewEntry
+    } else if other_words.is_empty() || first_word.ends_with(',') {
+        NextLine::Continuation
+    } else {
+        NextLine::DoubtfulContinuation
+    }
+}
+
+fn report_doubtful_continuation(row: usize, key: &str, aliases: &mut Collector<'_>) {
+    let text = format!(
+        "this line is indented, so it continues {}; if it is an alias of its own, remove the indentation",
+        quoted(key)
+    );
+    aliases.report.add(row, RowStatus::Used, text);
 }
 
 fn keep_comment(row: usize, line: &str, author: Author, aliases: &mut Collector<'_>) {
@@ -191,7 +228,9 @@ fn add_entry(
     if value.is_empty() || has_special_target(value) {
         // The caller decides whether the policy and the author allow a value such as `:fail:`.
         let comment = if comment.is_empty() { String::new() } else { format!("  # {comment}") };
-        alias.line = alias.line.or_else(|| Some(format!("{}{rest}{comment}", alias.name)));
+        if alias.line.is_none() {
+            alias.line = Some(format!("{}{rest}{comment}", alias.name));
+        }
     } else if let Some(items) = table_items(value) {
         // Without a colon, the line may as well be a title, or a row whose first cell has a blank.
         if author == Author::Operator && !rest.contains(':') {
@@ -284,6 +323,10 @@ fn split_comment(line: &str) -> (&str, &str) {
 /// Splits a comment into the last day and the note.
 fn last_day(comment: &str) -> (Option<jiff::civil::Date>, &str) {
     let (first, note) = comment.split_once(char::is_whitespace).unwrap_or((comment, ""));
-    let date = first.strip_prefix(UNTIL).and_then(|date| date.parse().ok());
-    (date, if date.is_some() { note.trim() } else { comment })
+    if let Some(text) = first.strip_prefix(UNTIL)
+        && let Ok(date) = text.parse()
+    {
+        return (Some(date), note.trim());
+    }
+    (None, comment)
 }

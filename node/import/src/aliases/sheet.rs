@@ -4,6 +4,8 @@
 //! Otherwise, the first used column has the aliases, and the other cells are judged by their looks.
 //! Both ways sort a row into [`Cells`], which [`add`] then validates.
 
+use std::collections::BTreeSet;
+
 use super::collector::{Alias, Collector, UNTIL};
 use crate::{
     date::{DateOrder, is_date},
@@ -132,30 +134,14 @@ pub(super) fn read(rows: &[Row], aliases: &mut Collector<'_>) {
 
 fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Collector<'_>) {
     let date_order = DateOrder::infer(rows.iter().map(|row| columns.last_day(row)));
-    let mut unused_columns = std::collections::BTreeSet::new();
+    let mut unused_columns = BTreeSet::new();
     // Exports of several pages repeat their heading.
     for row in rows.iter().filter(|row| row.cells != heading.cells) {
         if row.is_comment() {
             report_comment(row, aliases);
             continue;
         }
-        let mut cells = Cells {
-            alias: row.cell(columns.alias),
-            until: columns.last_day(row),
-            ..Cells::default()
-        };
-        for (column, cell) in row.filled_cells() {
-            // Further targets spill into columns without a name.
-            let spills =
-                !columns.is_known(column) && heading.cell(column).is_empty() && cell.contains('@');
-            if spills || columns.targets.binary_search(&column).is_ok() {
-                cells.targets.push(cell);
-            } else if Some(column) == columns.note {
-                cells.notes.push(cell);
-            } else if !columns.is_known(column) {
-                unused_columns.insert(column);
-            }
-        }
+        let cells = cells_by_heading(row, heading, columns, &mut unused_columns);
         if cells.notes.iter().any(|note| targets(note).is_ok()) {
             aliases.report.add(
                 row.number,
@@ -176,6 +162,30 @@ fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &m
     }
 }
 
+/// Sorts the cells of a row by their columns, and adds those without a meaning to `unused_columns`.
+fn cells_by_heading<'a>(
+    row: &'a Row,
+    heading: &Row,
+    columns: &Columns,
+    unused_columns: &mut BTreeSet<usize>,
+) -> Cells<'a> {
+    let mut cells =
+        Cells { alias: row.cell(columns.alias), until: columns.last_day(row), ..Cells::default() };
+    for (column, cell) in row.filled_cells() {
+        // Further targets spill into columns without a name.
+        let spills =
+            !columns.is_known(column) && heading.cell(column).is_empty() && cell.contains('@');
+        if spills || columns.targets.binary_search(&column).is_ok() {
+            cells.targets.push(cell);
+        } else if Some(column) == columns.note {
+            cells.notes.push(cell);
+        } else if !columns.is_known(column) {
+            unused_columns.insert(column);
+        }
+    }
+    cells
+}
+
 /// Reads rows whose first used column has the aliases.
 fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
     let alias_column = first_used_column(rows);
@@ -187,11 +197,7 @@ fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
             continue;
         }
         // A row with nothing like an address is a title at the top, and a mistake further down.
-        if !row.has_at_sign()
-            && !row
-                .filled_cells()
-                .any(|(column, cell)| column > alias_column && is_mistyped_address(cell))
-        {
+        if !row.has_at_sign() && !has_mistyped_target(row, alias_column) {
             aliases.record_refused_alias(row.cell(alias_column));
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
@@ -216,6 +222,10 @@ fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
     titles.report_as_invalid(&mut aliases.report);
 }
 
+fn has_mistyped_target(row: &Row, alias_column: usize) -> bool {
+    row.filled_cells().any(|(column, cell)| column > alias_column && is_mistyped_address(cell))
+}
+
 /// Returns the leftmost column that has content in any row with an address.
 fn first_used_column(rows: &[Row]) -> usize {
     rows.iter()
@@ -230,12 +240,7 @@ fn first_used_column(rows: &[Row]) -> usize {
 fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_>) -> Cells<'a> {
     let mut cells = Cells { alias: row.cell(alias_column), ..Cells::default() };
     for (column, cell) in row.filled_cells().filter(|(column, _)| *column > alias_column) {
-        let has_no_target_yet = cells.targets.is_empty();
-        // A faulty address also counts as a target, so that it is reported as a mistake.
-        if targets(cell).is_ok()
-            || cell.contains('@') && (has_no_target_yet || !cell.contains(' '))
-            || is_mistyped_address(cell) && cells.notes.is_empty()
-        {
+        if looks_like_target(cell, &cells) {
             cells.targets.push(cell);
         } else if is_date(cell) && column == alias_column + LAST_DAY_OFFSET {
             cells.until = cell;
@@ -251,6 +256,19 @@ fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_
         }
     }
     cells
+}
+
+/// Whether a cell is meant as a target, given the `earlier` cells of its row. A faulty address also
+/// counts, so that it is reported as a mistake.
+fn looks_like_target(cell: &str, earlier: &Cells<'_>) -> bool {
+    if targets(cell).is_ok() {
+        return true;
+    }
+    let may_be_note = !earlier.targets.is_empty() && cell.contains(' ');
+    if cell.contains('@') && !may_be_note {
+        return true;
+    }
+    is_mistyped_address(cell) && earlier.notes.is_empty()
 }
 
 fn report_comment(row: &Row, aliases: &mut Collector<'_>) {

@@ -62,6 +62,12 @@ impl Collector {
             Entry::Vacant(free) => free.insert(row),
         };
 
+        self.report_if_unusual(row, address);
+        self.keep(row, line);
+    }
+
+    /// Asks a manager to check an address with unusual characters in its local part.
+    fn report_if_unusual(&mut self, row: usize, address: &str) {
         // Such an address is valid, but usually comes from a bullet or a wrong keyboard layout.
         let local = AddrSpec::new(address).local();
         let is_unusual =
@@ -73,7 +79,6 @@ impl Collector {
                 format!("{} has unusual characters; check that it is right", quoted(address)),
             );
         }
-        self.keep(row, line);
     }
 
     /// Adds a person, whose name becomes the comment of their line.
@@ -153,28 +158,29 @@ impl Collector {
             self.report.add(row, RowStatus::Invalid, fault);
         }
 
-        let strays =
-            strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic));
-        let mut name = comment.to_owned();
-        // In a list of people, a stray is somebody whose address is missing.
-        if has_brackets || found.len() > 1 {
-            for stray in strays {
-                self.report.add(
-                    row,
-                    RowStatus::Skipped,
-                    format!("{} has no mail address", quoted(stray)),
-                );
-            }
-        } else if name.is_empty() {
-            // The other cells of the row, of which the first two are usually the name.
-            name = strays.take(2).collect::<Vec<_>>().join(" ");
+        let is_list_of_people = has_brackets || found.len() > 1;
+        if is_list_of_people {
+            self.report_missing_addresses(row, &strays);
         }
+        let name = if is_list_of_people || !comment.is_empty() {
+            comment.to_owned()
+        } else {
+            guess_name(&strays)
+        };
         for mailbox in &found {
             self.add(
                 row,
                 &mailbox.address,
                 if mailbox.name.is_empty() { &name } else { &mailbox.name },
             );
+        }
+    }
+
+    /// Reports the strays in a list of people, where each is somebody whose address is missing.
+    fn report_missing_addresses(&mut self, row: usize, strays: &[String]) {
+        for stray in possible_names(strays) {
+            let text = format!("{} has no mail address", quoted(stray));
+            self.report.add(row, RowStatus::Skipped, text);
         }
     }
 
@@ -186,4 +192,13 @@ impl Collector {
         self.titles.report_as_invalid(&mut self.report);
         Ok(Table { lines: self.lines, report: self.report, ..Table::default() })
     }
+}
+
+/// Guesses a person's name from the other cells of their row. It is usually in the first two.
+fn guess_name(strays: &[String]) -> String {
+    possible_names(strays).take(2).collect::<Vec<_>>().join(" ")
+}
+
+fn possible_names(strays: &[String]) -> impl Iterator<Item = &str> {
+    strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic))
 }

@@ -24,8 +24,10 @@ pub(super) fn read(text: &str, people: &mut Collector) {
             has_heading = true;
         } else if is_plain_address(content) {
             people.add_line(row, content, line.trim());
-        } else if !has_heading && names_local_users(content, people.author) {
-            add_local_users(row, content, line, people);
+        } else if !has_heading && is_user(content) {
+            add_single_user(row, content, line, people);
+        } else if !has_heading && is_list_with_users(content, people.author) {
+            add_list_with_users(row, content, people);
         } else {
             people.add_row(row, content, comment);
         }
@@ -72,30 +74,40 @@ fn items(content: &str) -> impl Iterator<Item = &str> {
     content.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// Whether a line names users without their domain, as tables may.
-fn names_local_users(content: &str, author: Author) -> bool {
-    let is_single_user = is_user(content);
+/// Whether a line lists users without their domain, as tables may, possibly among addresses.
+fn is_list_with_users(content: &str, author: Author) -> bool {
     // Next to addresses, a word is more often a name. Only operators have a reason to mix them.
-    let is_mixed = author == Author::Operator
+    author == Author::Operator
         && items(content).any(is_user)
-        && items(content).all(|item| is_user(item) && is_lower(item) || is_plain_address(item))
-        && !torn::find(content).iter().any(|torn| torn.is_certain);
-    is_single_user || is_mixed
+        && items(content).all(|item| (is_user(item) && is_lower(item)) || is_plain_address(item))
+        && !torn::find(content).iter().any(|torn| torn.is_certain)
 }
 
-/// Adds everybody in a line that names local users, and warns operators about doubtful names.
-fn add_local_users(row: usize, content: &str, line: &str, people: &mut Collector) {
-    let is_single_user = is_user(content);
+/// Adds a user who has a line of their own, which is kept with its comment.
+fn add_single_user(row: usize, user: &str, line: &str, people: &mut Collector) {
+    if !is_lower(user) || is_mistyped_address(user) {
+        report_doubtful_user(row, user, people);
+    }
+    people.add_line(row, user, line.trim());
+}
+
+/// Gives each item of a list its own line.
+fn add_list_with_users(row: usize, content: &str, people: &mut Collector) {
     for item in items(content) {
-        let is_doubtful =
-            is_user(item) && (!is_single_user || !is_lower(item) || is_mistyped_address(item));
-        if is_doubtful && people.author == Author::Operator {
-            let text = format!(
-                "{} has no domain, so it is taken for a user in the qualify_domain",
-                quoted(item)
-            );
-            people.report.add(row, RowStatus::Used, text);
+        if is_user(item) {
+            report_doubtful_user(row, item, people);
         }
-        people.add_line(row, item, if is_single_user { line.trim() } else { item });
+        people.add_line(row, item, item);
+    }
+}
+
+/// Tells an operator that a word is taken for a user, although it may be something else.
+fn report_doubtful_user(row: usize, user: &str, people: &mut Collector) {
+    if people.author == Author::Operator {
+        let text = format!(
+            "{} has no domain, so it is taken for a user in the qualify_domain",
+            quoted(user)
+        );
+        people.report.add(row, RowStatus::Used, text);
     }
 }

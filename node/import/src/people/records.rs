@@ -45,8 +45,7 @@ fn is_attribute(line: &str) -> bool {
 
 pub(super) fn read_sympa(text: &str, people: &mut Collector) {
     let mut record: Option<Record<'_>> = None;
-    // An empty line ends a record, so one is appended for the last record.
-    for (row, line) in (1..).zip(text.lines().map(str::trim).chain([""])) {
+    for (row, line) in (1..).zip(text.lines().map(str::trim)) {
         if line.is_empty() {
             if let Some(record) = record.take() {
                 record.add_to(people);
@@ -55,6 +54,9 @@ pub(super) fn read_sympa(text: &str, people: &mut Collector) {
             let record = record.get_or_insert_with(|| Record { row, ..Record::default() });
             read_sympa_attribute(row, line, record, people);
         }
+    }
+    if let Some(last) = record {
+        last.add_to(people);
     }
 }
 
@@ -90,28 +92,39 @@ pub(super) fn is_vcard(text: &str) -> bool {
     start.is_some_and(|start| start.eq_ignore_ascii_case(VCARD_START))
 }
 
-/// Joins folded lines. Each result has the number of its first line.
-fn unfold(text: &str) -> Vec<(usize, String)> {
-    let mut unfolded: Vec<(usize, String)> = Vec::new();
+/// A line of a vCard, together with the indented lines that continue it.
+struct UnfoldedLine {
+    /// The number of its first line in the file.
+    row: usize,
+    line: String,
+}
+
+fn unfold(text: &str) -> Vec<UnfoldedLine> {
+    let mut unfolded: Vec<UnfoldedLine> = Vec::new();
     for (row, line) in (1..).zip(text.lines()) {
         if let Some(rest) = line.strip_prefix([' ', '\t'])
-            && let Some((_, last)) = unfolded.last_mut()
+            && let Some(last) = unfolded.last_mut()
         {
-            last.push_str(rest);
+            last.line.push_str(rest);
         } else {
-            unfolded.push((row, line.to_owned()));
+            unfolded.push(UnfoldedLine { row, line: line.to_owned() });
         }
     }
     unfolded
 }
 
+/// Removes the group and the parameters from a key: `item1.EMAIL;TYPE=WORK` becomes `EMAIL`.
+fn property_name(key: &str) -> &str {
+    let without_parameters = key.split(';').next().unwrap_or_default();
+    without_parameters.rsplit('.').next().unwrap_or_default()
+}
+
 pub(super) fn read_vcards(text: &str, people: &mut Collector) {
     let unfolded = unfold(text);
     let mut record: Option<Record<'_>> = None;
-    for (row, line) in &unfolded {
+    for UnfoldedLine { row, line } in &unfolded {
         let (key, value) = line.split_once(':').unwrap_or((line, ""));
-        // A key may have a group and parameters, as in `item1.EMAIL;TYPE=WORK`.
-        let key = key.split(';').next().and_then(|key| key.rsplit('.').next()).unwrap_or_default();
+        let key = property_name(key);
         if key.eq_ignore_ascii_case("BEGIN") {
             if let Some(previous) = record {
                 previous.add_to(people);

@@ -43,8 +43,8 @@ pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
                 && let Some(torn) = in_domain(word, next)
             {
                 torn_addresses.push(torn);
-            } else if let Some(previous) = words[..at].last() {
-                torn_addresses.extend(in_local_part(previous, word, at == 1));
+            } else if let Some(torn) = in_local_part(&words[..at], word) {
+                torn_addresses.push(torn);
             }
         }
     }
@@ -63,12 +63,8 @@ pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
     // than a name. Both together are certain. The case alone counts only if `next` is very short
     // or follows a dot.
     let domain = AddrSpec::new(address).domain();
-    let is_lower = !next.contains(char::is_uppercase);
-    let has_same_case =
-        is_lower || !next.contains(char::is_lowercase) && !domain.contains(char::is_lowercase);
-    let is_country =
-        next.len() == 2 && is_among(&SECOND_LEVEL, domain.rsplit('.').next().unwrap_or_default());
-    let is_ending = is_country || is_among(&TOP_LEVEL, next);
+    let has_same_case = case_fits_domain(next, domain);
+    let is_ending = is_known_ending(next, domain);
     let may_be_ending = has_same_case && (next.len() <= 2 || word.ends_with('.'));
     if !is_ending && !may_be_ending {
         return None;
@@ -80,17 +76,30 @@ pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
     })
 }
 
+/// Whether a word has no capitals, or is all in capitals like the domain.
+fn case_fits_domain(word: &str, domain: &str) -> bool {
+    if !word.contains(char::is_uppercase) {
+        return true;
+    }
+    !word.contains(char::is_lowercase) && !domain.contains(char::is_lowercase)
+}
+
+/// Whether a word is a common top-level domain, or a country after a domain such as `example.ac`.
+fn is_known_ending(word: &str, domain: &str) -> bool {
+    let last_label = domain.rsplit('.').next().unwrap_or_default();
+    let is_country = word.len() == 2 && is_among(&SECOND_LEVEL, last_label);
+    is_country || is_among(&TOP_LEVEL, word)
+}
+
 fn is_among(labels: &[&str], label: &str) -> bool {
     labels.contains(&label.to_lowercase().as_str())
 }
 
-/// Recognizes `anna,smith@example.org`. A capital letter marks `previous` as a name, unless it is
-/// the first word of its cell and the address begins with a capital too.
-fn in_local_part<'a>(
-    previous: &str,
-    word: &'a str,
-    previous_begins_cell: bool,
-) -> Option<Torn<'a>> {
+/// Recognizes `anna,smith@example.org`. A capital letter marks the previous word as a name, unless
+/// it is the first of its cell and the address begins with a capital too.
+fn in_local_part<'a>(words_before: &[&str], word: &'a str) -> Option<Torn<'a>> {
+    let previous = *words_before.last()?;
+    let previous_begins_cell = words_before.len() == 1;
     let address = word.trim_end_matches('.');
     let case_fits = previous.starts_with(char::is_lowercase)
         || previous_begins_cell && address.starts_with(char::is_uppercase);

@@ -67,24 +67,24 @@ fn choose_sheet(
     let mut chosen_has_addresses = false;
     let mut sheets = Reader::new(workbook_xml);
     while let Some(sheet) = sheets.find("sheet")? {
-        let path = sheet.get("id").and_then(|id| paths.get(&id));
-        let content = match path {
-            Some(path) => book.archive.text(path)?,
-            None => None,
-        };
-        let content = content.ok_or(ImportError::Damaged("a sheet is missing"))?;
+        let content =
+            book.sheet_xml(&sheet, paths)?.ok_or(ImportError::Damaged("a sheet is missing"))?;
         let name = quoted(&sheet.get("name").unwrap_or_default());
         let Sheet { rows, hides_rows } = book.read_sheet(&content)?;
 
         let has_addresses = rows.iter().any(Row::has_at_sign);
         let is_hidden = sheet.get("state").is_some_and(|state| state != "visible");
-        if has_addresses && (is_hidden || chosen_has_addresses) {
+        if !has_addresses {
+            if !is_hidden && chosen.as_ref().is_none_or(Vec::is_empty) {
+                chosen = Some(rows);
+            }
+        } else if is_hidden || chosen_has_addresses {
             let text = format!(
                 "the sheet {name} has addresses, but only the first visible sheet with addresses is read"
             );
             report.add(None, RowStatus::Skipped, text);
-        } else if has_addresses || !is_hidden && chosen.as_ref().is_none_or(Vec::is_empty) {
-            if has_addresses && hides_rows {
+        } else {
+            if hides_rows {
                 report.add(
                     None,
                     RowStatus::Used,
@@ -92,7 +92,7 @@ fn choose_sheet(
                 );
             }
             chosen = Some(rows);
-            chosen_has_addresses = has_addresses;
+            chosen_has_addresses = true;
         }
     }
     chosen.ok_or(ImportError::Damaged("it has no visible sheet"))
@@ -169,8 +169,8 @@ fn shared_strings(document: &str) -> Result<Vec<String>, ImportError> {
     Ok(all)
 }
 
-/// Returns for each style whether it shows numbers as dates.
-fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
+/// Returns for the id of each known number format whether it shows a date.
+fn date_formats(document: &str) -> Result<HashMap<usize, bool>, ImportError> {
     // A workbook may add formats, and redefine the built-in ones.
     let mut is_date_format = HashMap::from(DATE_FORMATS.map(|id| (id, true)));
     let mut reader = Reader::new(document);
@@ -182,7 +182,12 @@ fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
             is_date_format.insert(id, ["yy", "mmm", "dd"].iter().any(|part| code.contains(part)));
         }
     }
+    Ok(is_date_format)
+}
 
+/// Returns for each style whether it shows numbers as dates.
+fn date_styles(document: &str) -> Result<Vec<bool>, ImportError> {
+    let is_date_format = date_formats(document)?;
     let mut styles = Vec::new();
     let mut reader = Reader::new(document);
     // Skip to the styles of cells, each of which is an `xf` element.
@@ -221,6 +226,17 @@ struct Sheet {
 }
 
 impl Workbook<'_> {
+    /// Returns the part to which a `sheet` element refers, if the archive has it.
+    fn sheet_xml(
+        &mut self,
+        sheet: &Attributes<'_>,
+        paths: &HashMap<String, String>,
+    ) -> Result<Option<String>, ImportError> {
+        let Some(id) = sheet.get("id") else { return Ok(None) };
+        let Some(path) = paths.get(&id) else { return Ok(None) };
+        self.archive.text(path)
+    }
+
     /// Reads the rows with content from the XML of a sheet.
     fn read_sheet(&mut self, sheet: &str) -> Result<Sheet, ImportError> {
         let mut rows = Vec::new();
@@ -301,14 +317,19 @@ impl Workbook<'_> {
                 self.archive.charge_budget(text.len())?;
                 Ok(text.clone())
             }
-            None | Some("n") if is_date => {
-                let days = value.split('.').next().and_then(|days| days.parse::<i32>().ok());
-                let span = days.and_then(|days| Span::new().try_days(days).ok());
-                let date = span.and_then(|span| self.epoch.checked_add(span).ok());
-                Ok(date.map_or(value, |date| date.to_string()))
-            }
+            None | Some("n") if is_date => match self.parse_date(&value) {
+                Some(date) => Ok(date.to_string()),
+                None => Ok(value),
+            },
             _ => Ok(value),
         }
+    }
+
+    /// Reads a number of days since the epoch. Its fraction is the time of day, which is ignored.
+    fn parse_date(&self, number: &str) -> Option<Date> {
+        let days: i32 = number.split('.').next()?.parse().ok()?;
+        let span = Span::new().try_days(days).ok()?;
+        self.epoch.checked_add(span).ok()
     }
 }
 

@@ -67,6 +67,13 @@ const SMTP_PORT: u16 = 25;
 /// The longest pause between two probes of a host.
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
+struct ChosenHost {
+    candidate: HostAddress,
+    /// Holds the connection, if the host was chosen by a race.
+    raced: Option<RacedConnector>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
 /// Answers of one host in one transaction.
 struct HostReplies {
     /// One for each recipient.
@@ -278,7 +285,7 @@ impl Transmitter {
                     break;
                 }
             };
-            let Some((candidate, raced, _permit)) = next else { break };
+            let Some(ChosenHost { candidate, raced, permit: _permit }) = next else { break };
             let connector =
                 raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
 
@@ -343,44 +350,40 @@ impl Transmitter {
     }
 
     /// Chooses the next address, and waits for its permit. If there is a rival in the other IP
-    /// family, an idle session decides between the two, or else a race of connections does. After
-    /// a race, the winner comes with its connection.
+    /// family, an idle session decides between the two, or else a race of connections does.
     async fn next_host(
         &self,
         transmission: &Transmission<'_>,
         path: Path,
         picker: &mut AddressPicker,
-    ) -> Option<(HostAddress, Option<RacedConnector>, Option<OwnedSemaphorePermit>)> {
+    ) -> Option<ChosenHost> {
         let first = picker.next(|host| self.may_try(transmission, path, host))?;
         let permit = self.host_permits.acquire(first.address, transmission.is_own).await;
         let client = &transmission.destination.client;
         let rival =
             picker.other_family_address(&first, |host| self.may_try(transmission, path, host));
-        let Some(rival) = rival else { return Some((first, None, permit)) };
-        if client.via.is_some() || self.pool.has_idle_session(first.address) || path != Path::Direct
+        if let Some(rival) = rival
+            && client.via.is_none()
+            && !self.pool.has_idle_session(first.address)
+            && path == Path::Direct
+            && let Some(first_ends) = self.connection_addresses(transmission, &first)
+            && let Some(rival_ends) = self.connection_addresses(transmission, &rival)
         {
-            return Some((first, None, permit));
-        }
-        let Some(first_ends) = self.connection_addresses(transmission, &first) else {
-            return Some((first, None, permit));
-        };
-        let Some(rival_ends) = self.connection_addresses(transmission, &rival) else {
-            return Some((first, None, permit));
-        };
+            let raced = if self.pool.has_idle_session(rival.address) {
+                None
+            } else {
+                Some(Box::pin(race(&self.connector, first_ends, rival_ends, CONNECT_TIMEOUT)).await)
+            };
+            if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
+                return Some(ChosenHost { candidate: first, raced, permit });
+            }
 
-        let raced = if self.pool.has_idle_session(rival.address) {
-            None
-        } else {
-            Some(Box::pin(race(&self.connector, first_ends, rival_ends, CONNECT_TIMEOUT)).await)
-        };
-        if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
-            return Some((first, raced, permit));
+            drop(permit);
+            picker.swap_with(first, &rival);
+            let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
+            return Some(ChosenHost { candidate: rival, raced, permit });
         }
-
-        drop(permit);
-        picker.swap_with(first, &rival);
-        let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
-        Some((rival, raced, permit))
+        Some(ChosenHost { candidate: first, raced: None, permit })
     }
 
     /// Whether a host may be tried by a path.
@@ -582,10 +585,10 @@ impl Transmitter {
         if let Some(mut session) = self.pool.take(&connection).await {
             let transaction_count = session.transaction_count;
             let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
+            if outcome.answers.iter().any(RecipientResult::is_rate_limited) {
+                return self.pool_or_quit_session(transmission, session, outcome).await;
+            }
             match outcome.session_state {
-                _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
-                    return self.pool_or_quit_session(transmission, session, outcome).await;
-                }
                 // The idle connection ended before any content was sent, so a new one may work.
                 SessionState::Stale => {}
                 // The host has deferred `MAIL`, perhaps because of a limit for each connection.
@@ -715,15 +718,16 @@ impl Transmitter {
             // Other errors say nothing about TLS.
             Err(_) => return,
         };
-        if is_public && connection.protocol == Protocol::Smtp && connection.tls != Tls::Never {
-            let dane = matches!(connection.trust, Trust::Records(..));
-            let failure = fault.and_then(TlsResultType::of_session);
-            if fault.is_some() && failure.is_none() {
-                // The domain cannot help a fault of this node.
-                return;
-            }
-            self.tls_sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
+        if !is_public || connection.protocol != Protocol::Smtp || connection.tls == Tls::Never {
+            return;
         }
+        let dane = matches!(connection.trust, Trust::Records(..));
+        let failure = fault.and_then(TlsResultType::of_session);
+        if fault.is_some() && failure.is_none() {
+            // The domain cannot help a fault of this node.
+            return;
+        }
+        self.tls_sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
     }
 
     /// Opens a new session, and records what that shows about the host's TLS and reachability.

@@ -125,12 +125,10 @@ impl Transmitter {
         transmission.fence.settled(results).await;
         let retry_results =
             self.try_hosts(transmission, &others, Path::Direct, &blocked, started_at).await;
-        for index in blocked.into_iter().filter(|index| may_be_delivered(&retry_results[*index])) {
-            let refused = std::mem::replace(&mut results[index], retry_results[index].clone());
-            let Some((host, why)) = refused.host.zip(refused.answer.diagnostic()) else { continue };
-            let reply = &why.text;
-            tracing::warn!(address = %host.address, reply, "our address is refused, so the other IP family is used");
-            results[index].other_host_replies.push((host, reply.clone()));
+        for index in blocked {
+            if may_be_delivered(&retry_results[index]) {
+                replace_refusal(&mut results[index], &retry_results[index]);
+            }
         }
     }
 
@@ -337,6 +335,16 @@ impl Transmitter {
     }
 }
 
+/// Replaces a refusal with the answer over the other IP family, and keeps its text for the log.
+fn replace_refusal(result: &mut DeliveryAnswer, retry_result: &DeliveryAnswer) {
+    let refused = std::mem::replace(result, retry_result.clone());
+    let Some(host) = refused.host else { return };
+    let Some(why) = refused.answer.diagnostic() else { return };
+    let reply = &why.text;
+    tracing::warn!(address = %host.address, reply, "our address is refused, so the other IP family is used");
+    result.other_host_replies.push((host, reply.clone()));
+}
+
 fn first_delivered_by_peer<'a>(
     transmission: &Transmission<'_>,
     search: &Search,
@@ -408,9 +416,9 @@ fn outcome(result: &DeliveryAnswer, path: Path) -> PathOutcome {
 fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> DeliveryAnswer {
     let choice = search.choice(index);
     let path = if let Choice::Of(path) = choice { path } else { Path::Direct };
-    let (chosen, others): (Vec<&PathAnswers>, Vec<&PathAnswers>) =
-        tried.iter().partition(|it| it.path == path);
-    let Some(chosen) = chosen.first() else { return DeliveryAnswer::new(RecipientResult::Fenced) };
+    let Some(chosen) = tried.iter().find(|it| it.path == path) else {
+        return DeliveryAnswer::new(RecipientResult::Fenced);
+    };
     let mut result = chosen.results[index].clone();
     if matches!(choice, Choice::Wait)
         && let RecipientResult::Failed(why) = &mut result.answer
@@ -419,44 +427,38 @@ fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> Delivery
         result.answer = RecipientResult::deferred(std::mem::take(why));
     }
 
-    add_replies_of_other_paths(&mut result, index, others);
+    for other in tried.iter().filter(|it| it.path != path) {
+        add_reply_of_other_path(&mut result, other.path, &other.results[index]);
+    }
     result
 }
 
-/// Adds to `result` the diagnostics that the recipient at `index` got on the paths not chosen.
-fn add_replies_of_other_paths(
-    result: &mut DeliveryAnswer,
-    index: usize,
-    others: Vec<&PathAnswers>,
-) {
-    for other in others {
-        let DeliveryAnswer { host: Some(host), answer, .. } = &other.results[index] else {
-            continue;
-        };
-        let Some(diagnostic) = answer.diagnostic() else { continue };
-        let text = match other.path {
-            Path::Direct => diagnostic.text.clone(),
-            Path::Through(node) => format!("through node {node}: {diagnostic}"),
-        };
-        match &mut result.answer {
-            // If this node cannot connect, only that reply tells people why the mail still waits.
-            RecipientResult::Deferred { why, .. }
-                if diagnostic.reply.is_some() && result.is_unreached =>
-            {
-                why.text = format!("{why}; {text}");
-            }
-            // The mail fails anyway, and the sender needs to know if the recipient does not exist.
-            RecipientResult::Failed(why)
-                if let Some(reply) = &diagnostic.reply
-                    && is_about_recipient(reply) =>
-            {
-                *why = Diagnostic { text: text.clone(), ..diagnostic.clone() };
-                continue;
-            }
-            _ => {}
+/// Adds to `result` the diagnostic that the same recipient got on a path that was not chosen.
+fn add_reply_of_other_path(result: &mut DeliveryAnswer, path: Path, other: &DeliveryAnswer) {
+    let Some(host) = &other.host else { return };
+    let Some(diagnostic) = other.answer.diagnostic() else { return };
+    let text = match path {
+        Path::Direct => diagnostic.text.clone(),
+        Path::Through(node) => format!("through node {node}: {diagnostic}"),
+    };
+    match &mut result.answer {
+        // If this node cannot connect, only that reply tells people why the mail still waits.
+        RecipientResult::Deferred { why, .. }
+            if diagnostic.reply.is_some() && result.is_unreached =>
+        {
+            why.text = format!("{why}; {text}");
         }
-        result.other_host_replies.push((host.clone(), text));
+        // The mail fails anyway, and the sender needs to know if the recipient does not exist.
+        RecipientResult::Failed(why)
+            if let Some(reply) = &diagnostic.reply
+                && is_about_recipient(reply) =>
+        {
+            *why = Diagnostic { text, ..diagnostic.clone() };
+            return;
+        }
+        _ => {}
     }
+    result.other_host_replies.push((host.clone(), text));
 }
 
 /// Whether a reply permanently refuses the mail address rather than our IP address.
