@@ -16,6 +16,7 @@ use ppsw_policy::{
     accounts::{Account, PageAccess},
     tables::line::{self, Kind},
 };
+use ppsw_proto::control::HeldSpam;
 use tokio::task::coop::consume_budget;
 
 use crate::{
@@ -57,6 +58,12 @@ struct Reader {
     addresses: Option<BTreeSet<String>>,
 }
 
+enum DigestOutcome {
+    Sent,
+    /// The reader is locked, or has no new spam.
+    Skipped,
+}
+
 /// Sends the digests that are due. One node should call this now and then.
 pub async fn send_digests(site: &Site) {
     if let Err(error) = send_all(site).await {
@@ -81,8 +88,10 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
     if readers.is_empty() && next_account.is_none() && !configuration.options().quarantine_digest {
         return Ok(());
     }
-    // Skip the accounts that this round has served. In a new round, `None` sorts before every key.
-    readers.retain(|key, _| Some(key) >= next_account.as_ref());
+    if let Some(next_account) = &next_account {
+        // Skip the accounts that this round has served.
+        readers.retain(|key, _| key >= next_account);
+    }
     send_round(site, &configuration, period, readers).await
 }
 
@@ -114,7 +123,8 @@ async fn send_round(
         }
         let quarantine = Quarantine { site, configuration, account: &account };
         match send_digest(&quarantine, addresses, &period).await {
-            Ok(is_sent) => sent_since_save += usize::from(is_sent),
+            Ok(DigestOutcome::Sent) => sent_since_save += 1,
+            Ok(DigestOutcome::Skipped) => {}
             Err(error) => {
                 progress.save(site).await?;
                 return Err(error);
@@ -129,16 +139,28 @@ async fn find_readers(
     site: &Site,
     configuration: &Configuration,
 ) -> Result<BTreeMap<String, Reader>, PageError> {
-    let mut readers = BTreeMap::new();
-    if !configuration.options().quarantine_digest {
-        // Digests are off by default, so only those who have asked for them get one.
-        for account in configuration.accounts_with("digest=yes") {
-            readers.insert(account.key(), Reader { account, addresses: None });
-        }
-        return Ok(readers);
+    let is_on_by_default = configuration.options().quarantine_digest;
+    if is_on_by_default {
+        readers_with_held_spam(site, configuration).await
+    } else {
+        Ok(readers_who_opted_in(configuration))
     }
+}
 
-    // There may be no table of all users, so they are found through the addresses of held spam.
+fn readers_who_opted_in(configuration: &Configuration) -> BTreeMap<String, Reader> {
+    let mut readers = BTreeMap::new();
+    for account in configuration.accounts_with("digest=yes") {
+        readers.insert(account.key(), Reader { account, addresses: None });
+    }
+    readers
+}
+
+/// Finds readers through the addresses of held spam, because there may be no table of all users.
+async fn readers_with_held_spam(
+    site: &Site,
+    configuration: &Configuration,
+) -> Result<BTreeMap<String, Reader>, PageError> {
+    let mut readers = BTreeMap::new();
     let (addresses, is_complete) = all_held_addresses(site).await;
     if !is_complete {
         return Err(incomplete_search_error());
@@ -173,16 +195,16 @@ fn last_due_ms(configuration: &Configuration, now_ms: u64) -> Option<u64> {
     due.as_millisecond().try_into().ok()
 }
 
-/// Sends one digest about the spam that arrived in `period`. Returns whether a digest was sent.
+/// Sends one digest about the spam that arrived in `period`.
 async fn send_digest(
     quarantine: &Quarantine<'_>,
     addresses: Option<BTreeSet<String>>,
     period: &Range<u64>,
-) -> Result<bool, PageError> {
-    let Quarantine { site, configuration, account } = quarantine;
+) -> Result<DigestOutcome, PageError> {
+    let Quarantine { site, account, .. } = quarantine;
     // The digest of a locked user might follow a thief's forwarding.
     if site.cluster.is_locked(account.name()) {
-        return Ok(false);
+        return Ok(DigestOutcome::Skipped);
     }
 
     let mut listing = match addresses {
@@ -193,10 +215,21 @@ async fn send_digest(
         return Err(incomplete_search_error());
     }
     listing.messages.retain(|message| period.contains(&message.received_ms));
-    let Some(listed) = listing.messages.chunks(LISTED_MESSAGES_MAX).next() else {
-        return Ok(false);
-    };
+    if listing.messages.is_empty() {
+        return Ok(DigestOutcome::Skipped);
+    }
 
+    let text = digest_text(quarantine, &listing.messages).await;
+    let subject = format!("{} in your quarantine", counted(listing.messages.len(), "new message"));
+    let to = account.address().to_owned();
+    site.cluster.notify(&Notice { to, subject, text, is_for_mailbox: false }).await?;
+    Ok(DigestOutcome::Sent)
+}
+
+/// Writes the body of a digest, which lists the first messages and counts the rest.
+async fn digest_text(quarantine: &Quarantine<'_>, messages: &[HeldSpam]) -> String {
+    let Quarantine { site, configuration, .. } = quarantine;
+    let (listed, unlisted) = messages.split_at(messages.len().min(LISTED_MESSAGES_MAX));
     let mut text = format!(
         "{} has held back mail for you that looks like spam, or that you refuse.\n\
          You can read, release or delete it, and turn off this digest, at\n\n{}{PATH}\n\n\
@@ -207,18 +240,10 @@ async fn send_digest(
     for (message, subject) in listed.iter().zip(quarantine.subjects(listed).await) {
         text += &format!("\n  From: {}\n  Subject: {subject}\n", author(message));
     }
-    let count = listing.messages.len();
-    if count > LISTED_MESSAGES_MAX {
-        text += &format!(
-            "\nThe page lists {}.\n",
-            counted(count - LISTED_MESSAGES_MAX, "more message")
-        );
+    if !unlisted.is_empty() {
+        text += &format!("\nThe page lists {}.\n", counted(unlisted.len(), "more message"));
     }
-
-    let subject = format!("{} in your quarantine", counted(count, "new message"));
-    let to = account.address().to_owned();
-    site.cluster.notify(&Notice { to, subject, text, is_for_mailbox: false }).await?;
-    Ok(true)
+    text
 }
 
 async fn read_progress_table(site: &Site) -> Result<Document, PageError> {

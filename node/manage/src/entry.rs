@@ -90,6 +90,25 @@ impl Problem {
     }
 }
 
+/// The part of an entry's line after the `#`.
+struct Comment<'a> {
+    until: Option<Date>,
+    note: &'a str,
+}
+
+impl<'a> Comment<'a> {
+    /// Reads `until=DATE note`. Without a valid date, the whole text is the note.
+    fn read(text: &'a str) -> Self {
+        if let Some(rest) = text.strip_prefix(UNTIL) {
+            let (date, note) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+            if let Ok(date) = date.parse() {
+                return Self { until: Some(date), note: note.trim() };
+            }
+        }
+        Self { until: None, note: text }
+    }
+}
+
 impl Entry {
     /// Reads the line of a file.
     pub(crate) fn read(text: &str) -> Self {
@@ -97,13 +116,7 @@ impl Entry {
         let (alias, targets) = line::split(content);
         let comment = text.split_once(content).map_or("", |(_, rest)| rest.trim());
         let comment = comment.trim_start_matches('#').trim();
-        let (until, note) = match comment.strip_prefix(UNTIL) {
-            Some(rest) => {
-                let (date, note) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-                date.parse().map_or((None, comment), |date| (Some(date), note.trim()))
-            }
-            None => (None, comment),
-        };
+        let Comment { until, note } = Comment::read(comment);
         Self { alias: alias.to_owned(), targets: targets.to_owned(), note: note.to_owned(), until }
     }
 
@@ -119,21 +132,8 @@ impl Entry {
         until: &str,
     ) -> Result<Self, Vec<Problem>> {
         let mut problems = Vec::new();
-
-        // The alias may be typed with or without the domain.
-        let alias = match AddrSpec::new(alias.trim()).parts() {
-            Some((alias, typed_domain)) if typed_domain.eq_ignore_ascii_case(domain) => alias,
-            _ => alias.trim(),
-        };
-        let alias = aliases::local_part(alias).unwrap_or_else(|why| {
-            problems.push(Problem::new("alias", why));
-            String::new()
-        });
-
-        let targets = addresses(targets).unwrap_or_else(|mistakes| {
-            problems.extend(mistakes.into_iter().map(|why| Problem::new("targets", why)));
-            Vec::new()
-        });
+        let alias = read_alias(alias.trim(), domain, &mut problems);
+        let targets = read_targets(targets, &mut problems);
 
         let note = note.trim();
         check_note(note, &mut problems);
@@ -158,6 +158,32 @@ impl Entry {
     /// Formats the line of a file.
     pub(crate) fn to_line(&self) -> String {
         ppsw_import::alias_line(&self.alias, &self.targets, &self.note, self.until)
+    }
+}
+
+/// Reads the field `alias`, with or without the domain. The result is empty if it is invalid.
+fn read_alias(typed: &str, domain: &str, problems: &mut Vec<Problem>) -> String {
+    let alias = match AddrSpec::new(typed).parts() {
+        Some((alias, typed_domain)) if typed_domain.eq_ignore_ascii_case(domain) => alias,
+        _ => typed,
+    };
+    match aliases::local_part(alias) {
+        Ok(alias) => alias,
+        Err(why) => {
+            problems.push(Problem::new("alias", why));
+            String::new()
+        }
+    }
+}
+
+/// Reads the field `targets`. The result is empty if any of them is invalid.
+fn read_targets(typed: &str, problems: &mut Vec<Problem>) -> Vec<String> {
+    match addresses(typed) {
+        Ok(targets) => targets,
+        Err(mistakes) => {
+            problems.extend(mistakes.into_iter().map(|why| Problem::new("targets", why)));
+            Vec::new()
+        }
     }
 }
 

@@ -119,28 +119,34 @@ pub(crate) async fn change(
 
     let mut draft = Draft::open(&site, &object, &[&table]).await?;
     let document = draft.table(&table).ok_or(PageError::NotFound)?;
-    let applied = if posted.form.is_going_back() {
-        // The user has left the preview, and gets the form back without any problems.
-        Err(Vec::new())
-    } else {
-        apply(&mut posted.form, &object, &table, document)
-    };
-    match applied {
-        Ok(report) => {
-            let domain = list_domain(&site);
-            let list = List { name: &object.name, domain: &domain };
-            let notices =
-                member_warnings(site.cluster.configuration().tables(), &list, &draft.changes());
-            let findings = Findings { notices, report };
-            review(&site, &posted, &object, draft, findings, &page, &page).await
-        }
-        Err(problems) => {
-            let text = upload::typed(&posted.form);
-            let pasted = Pasted { text: &text, mode: posted.form.get("mode"), problems: &problems };
-            let pasted = if text.is_empty() && problems.is_empty() { None } else { Some(pasted) };
-            show(&site, &posted.user, &object, &table, &Form::default(), pasted).await
-        }
+    if posted.form.is_going_back() {
+        // The user has left the preview.
+        return show_form_again(&site, &posted, &object, &table, &[]).await;
     }
+    let report = match apply(&mut posted.form, &object, &table, document) {
+        Ok(report) => report,
+        Err(problems) => return show_form_again(&site, &posted, &object, &table, &problems).await,
+    };
+
+    let domain = list_domain(&site);
+    let list = List { name: &object.name, domain: &domain };
+    let notices = member_warnings(site.cluster.configuration().tables(), &list, &draft.changes());
+    let findings = Findings { notices, report };
+    review(&site, &posted, &object, draft, findings, &page, &page).await
+}
+
+/// Renders the page with the user's input still in its form.
+async fn show_form_again(
+    site: &Site,
+    posted: &Posted,
+    object: &ManagedObject,
+    table: &str,
+    problems: &[Problem],
+) -> Result<Response, PageError> {
+    let text = upload::typed(&posted.form);
+    let pasted = Pasted { text: &text, mode: posted.form.get("mode"), problems };
+    let pasted = if text.is_empty() && problems.is_empty() { None } else { Some(pasted) };
+    show(site, &posted.user, object, table, &Form::default(), pasted).await
 }
 
 /// Warns about new members that are banned, or that are addresses of the list itself.
@@ -194,24 +200,36 @@ fn apply(
         document.set(key, None);
     }
 
-    let mut report = Report::default();
     let has_only_ticks =
         form.has("remove") && !form.has_files() && upload::typed(form).trim().is_empty();
-    if !has_only_ticks {
-        let upload = Upload::from_form(form, Content::for_table(&object.name, table), document)?;
-        report = upload.report.clone();
-        match form.get("mode") {
-            "replace" => report = upload.replace(document),
-            "remove" => remove_all(&upload.entries, table, document, &mut report),
-            _ => upload.add_to(document),
-        }
-    }
+    let report = if has_only_ticks {
+        Report::default()
+    } else {
+        apply_upload(form, object, table, document)?
+    };
 
     if table == "managers" && person::active(document).is_empty() {
         return Err(vec![Problem::new(
             "text",
             "the last manager cannot be removed: add another one first",
         )]);
+    }
+    Ok(report)
+}
+
+/// Applies the pasted or uploaded addresses as the form's `mode` says.
+fn apply_upload(
+    form: &mut Form,
+    object: &ManagedObject,
+    table: &str,
+    document: &mut Document,
+) -> Result<Report, Vec<Problem>> {
+    let upload = Upload::from_form(form, Content::for_table(&object.name, table), document)?;
+    let mut report = upload.report.clone();
+    match form.get("mode") {
+        "replace" => report = upload.replace(document),
+        "remove" => remove_all(&upload.entries, table, document, &mut report),
+        _ => upload.add_to(document),
     }
     Ok(report)
 }

@@ -76,22 +76,7 @@ impl<'a> Selection<'a> {
             conditions.push(("that is one of", ids.join(", ")));
         }
         for (option, value) in self.filled_fields(&FILTER_FIELDS) {
-            let (phrase, value) = match (option, value) {
-                ("sender", Pattern::NOBODY) => ("that is a bounce", ""),
-                ("sender", _) => ("that is from", value),
-                ("recipient", _) => ("that is for", value),
-                ("domain", _) => ("that is for the domain", value),
-                ("user", Pattern::NOBODY) => ("that was sent without a login", ""),
-                ("user", _) => ("that was sent with the login", value),
-                ("client", _) => ("that came from the client", value),
-                ("state", "queued") => ("that is not held", ""),
-                ("state", _) => ("that is", value),
-                ("cause", _) => ("that waits for the reason", value),
-                ("node", _) => ("that is delivered by node", value),
-                // Only `age` is left.
-                _ if value.starts_with('-') => ("that is younger than", &value[1..]),
-                _ => ("that is older than", value.trim_start_matches('+')),
-            };
+            let (phrase, value) = describe_condition(option, value);
             conditions.push((phrase, value.to_owned()));
         }
         conditions
@@ -127,6 +112,43 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// The meaning of the field `age`, with the duration after its sign.
+enum AgeLimit<'a> {
+    YoungerThan(&'a str),
+    OlderThan(&'a str),
+}
+
+impl<'a> AgeLimit<'a> {
+    fn read(value: &'a str) -> Self {
+        if let Some(age) = value.strip_prefix('-') {
+            return Self::YoungerThan(age);
+        }
+        Self::OlderThan(value.strip_prefix('+').unwrap_or(value))
+    }
+}
+
+/// Returns the phrase for one of the [`FILTER_FIELDS`], and the value to show after it.
+fn describe_condition<'a>(field: &str, value: &'a str) -> (&'static str, &'a str) {
+    match (field, value) {
+        ("sender", Pattern::NOBODY) => ("that is a bounce", ""),
+        ("sender", _) => ("that is from", value),
+        ("recipient", _) => ("that is for", value),
+        ("domain", _) => ("that is for the domain", value),
+        ("user", Pattern::NOBODY) => ("that was sent without a login", ""),
+        ("user", _) => ("that was sent with the login", value),
+        ("client", _) => ("that came from the client", value),
+        ("state", "queued") => ("that is not held", ""),
+        ("state", _) => ("that is", value),
+        ("cause", _) => ("that waits for the reason", value),
+        ("node", _) => ("that is delivered by node", value),
+        // Only `age` is left.
+        _ => match AgeLimit::read(value) {
+            AgeLimit::YoungerThan(age) => ("that is younger than", age),
+            AgeLimit::OlderThan(age) => ("that is older than", age.trim_start_matches('+')),
+        },
+    }
+}
+
 /// Sets the condition of one of the [`FILTER_FIELDS`], or passes on the complaint of its parser.
 fn set_condition(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String> {
     match field {
@@ -138,19 +160,19 @@ fn set_condition(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(
         "state" => filter.state = Some(value.to_owned()),
         "cause" => filter.cause = Some(value.parse::<Cause>()?.to_string()),
         "node" => filter.node = value.parse().map_err(|_| "expected the number of a node")?,
-        // Only `age` is left. A leading minus means "younger than".
-        _ => {
-            let age = parse_duration(value.strip_prefix(['-', '+']).unwrap_or(value));
-            let age = age.map_err(|_| "expected an age like 2h, or -5m for younger messages")?;
-            let limit = if value.starts_with('-') {
-                &mut filter.younger_than_ms
-            } else {
-                &mut filter.older_than_ms
-            };
-            *limit = Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        }
+        // Only `age` is left.
+        _ => match AgeLimit::read(value) {
+            AgeLimit::YoungerThan(age) => filter.younger_than_ms = Some(parse_age_ms(age)?),
+            AgeLimit::OlderThan(age) => filter.older_than_ms = Some(parse_age_ms(age)?),
+        },
     }
     Ok(())
+}
+
+fn parse_age_ms(text: &str) -> Result<u64, &'static str> {
+    let age =
+        parse_duration(text).map_err(|_| "expected an age like 2h, or -5m for younger messages")?;
+    Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Quotes a text for a shell, if it needs that. Strangers choose the senders that end up in

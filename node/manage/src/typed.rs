@@ -28,12 +28,21 @@ fn is_padding(c: char) -> bool {
 pub(crate) fn bare(text: &str) -> String {
     let text = visible(text);
     let text = text.trim_matches(is_padding);
-    let name_and_address = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
-    // `<>` is the null sender, and the last of several addresses must not stand for them all.
-    let name_and_address =
-        name_and_address.filter(|(name, address)| !address.is_empty() && !name.contains('>'));
-    let text = name_and_address.map_or(text, |(_, address)| address.trim());
+    without_mailto(bracketed_address(text).unwrap_or(text))
+}
 
+/// Returns the address in `Name <address>`.
+fn bracketed_address(text: &str) -> Option<&str> {
+    let (name, address) = text.strip_suffix('>')?.rsplit_once('<')?;
+    // `<>` is the null sender, and the last of several addresses must not stand for them all.
+    if address.is_empty() || name.contains('>') {
+        return None;
+    }
+    Some(address.trim())
+}
+
+/// Decodes the address in a `mailto:` link. Any other text is returned as it is.
+fn without_mailto(text: &str) -> String {
     match text.split_once(':') {
         Some((scheme, link)) if scheme.eq_ignore_ascii_case("mailto") => {
             let address = link.split_once('?').map_or(link, |(address, _)| address);
@@ -48,27 +57,39 @@ pub(crate) fn entries(text: &str) -> Result<Vec<String>, AmbiguousList> {
     let mut found = Vec::new();
     // Each part is a list of plain entries, which may end in one `Name <address>`.
     for part in visible(text).lines().flat_map(|line| line.split_inclusive('>')) {
-        let (list, address) = match part.rsplit_once('<') {
-            Some((before, address)) => {
-                (without_display_name(before)?, address.trim_end_matches('>'))
-            }
-            None => (part, ""),
-        };
-        for item in list.split([',', ';']).chain([address]) {
-            let words: Vec<&str> = item.split_whitespace().collect();
-            // `anna @x.example` could be one mistyped address, or two entries.
-            if words.windows(2).any(|pair| !pair[0].contains('@') && pair[1].starts_with('@')) {
-                return Err(AmbiguousList::SpaceBeforeAt);
-            }
-            found.extend(words.into_iter().map(bare));
+        if let Some((before, address)) = part.rsplit_once('<') {
+            add_list(without_display_name(before)?, &mut found)?;
+            add_words(address.trim_end_matches('>'), &mut found)?;
+        } else {
+            add_list(part, &mut found)?;
         }
     }
     Ok(found)
 }
 
+/// Adds the entries of a list that has no display names.
+fn add_list(list: &str, found: &mut Vec<String>) -> Result<(), AmbiguousList> {
+    for item in list.split([',', ';']) {
+        add_words(item, found)?;
+    }
+    Ok(())
+}
+
+/// Adds each word as an entry.
+fn add_words(item: &str, found: &mut Vec<String>) -> Result<(), AmbiguousList> {
+    let words: Vec<&str> = item.split_whitespace().collect();
+    // `anna @x.example` could be one mistyped address, or two entries.
+    if words.windows(2).any(|pair| !pair[0].contains('@') && pair[1].starts_with('@')) {
+        return Err(AmbiguousList::SpaceBeforeAt);
+    }
+    found.extend(words.into_iter().map(bare));
+    Ok(())
+}
+
 /// Removes the display name at the end of a text, such as `Smith, Anna` or `"Shop.example"`.
 fn without_display_name(text: &str) -> Result<&str, AmbiguousList> {
-    if let Some((before, _)) = text.trim_end().strip_suffix('"').and_then(|it| it.rsplit_once('"'))
+    if let Some(unclosed) = text.trim_end().strip_suffix('"')
+        && let Some((before, _)) = unclosed.rsplit_once('"')
     {
         return Ok(before);
     }

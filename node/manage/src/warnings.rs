@@ -62,7 +62,9 @@ impl Warnings {
     fn add_limited(&mut self, mut texts: Vec<String>) {
         let omitted = texts.len().saturating_sub(LISTED_MAX);
         texts.truncate(LISTED_MAX);
-        if let Some(last) = texts.last_mut().filter(|_| omitted > 0) {
+        if omitted > 0
+            && let Some(last) = texts.last_mut()
+        {
             *last += &format!(" The same applies to {omitted} more.");
         }
         self.texts.extend(texts);
@@ -76,48 +78,18 @@ impl Warnings {
         today: Date,
     ) -> Vec<String> {
         let domain = proposal.object.name.as_str();
-
-        // Each kind of warning has its own list, because each is shortened separately.
-        let mut required_warnings = Vec::new();
-        let mut replacement_warnings = Vec::new();
-        let mut expiry_warnings = Vec::new();
-
-        // The aliases that are removed or changed, and the targets of the latter.
-        let mut removed = HashSet::new();
-        let mut changed = Vec::new();
-        let mut targets = Vec::new();
-        for EntryChange { key, before, after, .. } in proposal.changes {
-            let Some(new) = after.as_deref().map(Entry::read) else {
-                if REQUIRED.contains(&key.as_str()) {
-                    required_warnings.push(format!("Every domain should have the address {key}."));
-                }
-                removed.insert(key.as_str());
-                continue;
-            };
-            if let Some(old) = before.as_deref().map(Entry::read)
-                && !key.eq_ignore_ascii_case(proposal.edited_alias)
-            {
-                replacement_warnings.extend(replacement_warning(key, &old, &new));
-            }
-            if let Some(until) = new.until.filter(|until| *until < today) {
-                expiry_warnings.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
-            }
-            changed.push(key.as_str());
-            targets.extend(addresses_of(&new.targets).map(str::to_owned));
-        }
-
+        let edits = AliasEdits::examine(proposal, today);
         let graph = AliasGraph::new(aliases, domain);
-        let dangling_warnings = graph.dangling(&removed, domain);
-        let loops = graph.loops(&changed);
-        for texts in
-            [required_warnings, replacement_warnings, dangling_warnings, loops, expiry_warnings]
-        {
-            self.add_limited(texts);
-        }
+        self.add_limited(edits.required_warnings);
+        self.add_limited(edits.replacement_warnings);
+        self.add_limited(graph.dangling(&edits.removed, domain));
+        self.add_limited(graph.loops(&edits.changed));
+        self.add_limited(edits.expiry_warnings);
 
         // The routers still use the old table, so they are not asked about its aliases.
+        let mut targets = edits.targets;
         targets.retain(|target| match local_part_in_domain(target, domain) {
-            Some(alias) => aliases.get(&alias).is_none() && !removed.contains(alias.as_str()),
+            Some(alias) => aliases.get(&alias).is_none() && !edits.removed.contains(alias.as_str()),
             None => true,
         });
         targets
@@ -170,6 +142,48 @@ impl Warnings {
     }
 }
 
+/// The changes to aliases, and the warnings that follow from each change alone. Each kind of
+/// warning has its own list, because each is shortened separately.
+#[derive(Default)]
+struct AliasEdits<'a> {
+    removed: HashSet<&'a str>,
+    /// The aliases that are new or edited.
+    changed: Vec<&'a str>,
+    /// The addresses to which the `changed` aliases will forward.
+    targets: Vec<String>,
+    required_warnings: Vec<String>,
+    replacement_warnings: Vec<String>,
+    expiry_warnings: Vec<String>,
+}
+
+impl<'a> AliasEdits<'a> {
+    fn examine(proposal: &Proposal<'a>, today: Date) -> Self {
+        let mut edits = Self::default();
+        for EntryChange { key, before, after, .. } in proposal.changes {
+            let Some(new) = after.as_deref().map(Entry::read) else {
+                if REQUIRED.contains(&key.as_str()) {
+                    edits
+                        .required_warnings
+                        .push(format!("Every domain should have the address {key}."));
+                }
+                edits.removed.insert(key.as_str());
+                continue;
+            };
+            if let Some(old) = before.as_deref().map(Entry::read)
+                && !key.eq_ignore_ascii_case(proposal.edited_alias)
+            {
+                edits.replacement_warnings.extend(replacement_warning(key, &old, &new));
+            }
+            if let Some(until) = new.until.filter(|until| *until < today) {
+                edits.expiry_warnings.push(format!("The last day of {key}, {until}, is in the past, so it will be removed within minutes."));
+            }
+            edits.changed.push(key.as_str());
+            edits.targets.extend(addresses_of(&new.targets).map(str::to_owned));
+        }
+        edits
+    }
+}
+
 /// Returns a warning if an alias that exists already would get other targets.
 fn replacement_warning(alias: &str, old: &Entry, new: &Entry) -> Option<String> {
     if addresses_of(&old.targets).eq(addresses_of(&new.targets)) {
@@ -189,7 +203,8 @@ struct AliasGraph<'a> {
 impl<'a> AliasGraph<'a> {
     fn new(aliases: &'a Document, domain: &str) -> Self {
         let mut sources: HashMap<String, Vec<&str>> = HashMap::new();
-        let mut to_visit = Vec::new();
+        // These aliases lead directly out of the table.
+        let mut exits = Vec::new();
         for (alias, line) in aliases.entries() {
             let entry = Entry::read(line);
             let local_targets: Vec<_> = addresses_of(&entry.targets)
@@ -200,22 +215,30 @@ impl<'a> AliasGraph<'a> {
                 target.as_ref().is_some_and(|name| name != alias && aliases.get(name).is_some())
             });
             if local_targets.is_empty() || !stays_inside {
-                to_visit.push(alias);
+                exits.push(alias);
             }
             for target in local_targets.into_iter().flatten() {
                 sources.entry(target).or_default().push(alias);
             }
         }
         sources.values_mut().for_each(Vec::dedup);
+        let deliverable = Self::leading_to(exits, &sources);
+        Self { sources, deliverable }
+    }
 
-        // The search runs backwards from the aliases that lead out of the table.
+    /// Returns the `exits` and all aliases that lead to them, by searching backwards.
+    fn leading_to(
+        exits: Vec<&'a str>,
+        sources: &HashMap<String, Vec<&'a str>>,
+    ) -> HashSet<&'a str> {
+        let mut to_visit = exits;
         let mut deliverable = HashSet::new();
         while let Some(alias) = to_visit.pop() {
             if deliverable.insert(alias) {
                 to_visit.extend(sources.get(alias).into_iter().flatten());
             }
         }
-        Self { sources, deliverable }
+        deliverable
     }
 
     /// Returns a warning for each of these aliases whose mail never leaves the table.

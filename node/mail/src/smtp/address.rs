@@ -60,14 +60,30 @@ enum FinalDot {
     Removed,
 }
 
+/// The text that marks the end of an address.
+#[derive(Clone, Copy)]
+enum Terminator {
+    Bracket,
+    SpaceOrEnd,
+}
+
+impl Terminator {
+    fn is_at_start_of(self, text: &str) -> bool {
+        match self {
+            Self::Bracket => text.starts_with('>'),
+            Self::SpaceOrEnd => text.is_empty() || text.starts_with(' '),
+        }
+    }
+}
+
 /// Parses `<>`, or an address in angle brackets with an optional source route.
 fn parse_bracketed(text: &str, final_dot: FinalDot) -> Result<(Path, &str), PathError> {
     let text = text.strip_prefix('<').ok_or(PathError::NoBrackets)?;
     if let Some(rest) = text.strip_prefix('>') {
         return Ok((Path::Null, rest));
     }
-    let (path, rest) =
-        parse_address(skip_source_route(text)?, final_dot, |rest| rest.starts_with('>'))?;
+    let text = skip_source_route(text)?;
+    let (path, rest) = parse_address(text, final_dot, Terminator::Bracket)?;
     Ok((path, rest.strip_prefix('>').ok_or(PathError::Domain)?))
 }
 
@@ -77,14 +93,15 @@ pub fn parse_bare_path(text: &str) -> Result<(Path, &str), PathError> {
     if text.starts_with('<') {
         return parse_bracketed(text, FinalDot::Removed);
     }
-    let unbracketed =
-        parse_address(text, FinalDot::Removed, |rest| rest.is_empty() || rest.starts_with(' '));
-    match unbracketed {
-        // In `a@example.org <b@example.org>`, the first address is a display name.
-        Ok((_, rest)) if !rest.trim_start().starts_with('<') => unbracketed,
-        _ => skip_display_name(text)
-            .map_or(unbracketed, |path| parse_bracketed(path, FinalDot::Removed)),
+    let unbracketed = parse_address(text, FinalDot::Removed, Terminator::SpaceOrEnd);
+    // In `a@example.org <b@example.org>`, the first address is only a display name.
+    if let Ok((_, rest)) = &unbracketed
+        && !rest.trim_start().starts_with('<')
+    {
+        return unbracketed;
     }
+    let Some(bracketed) = skip_display_name(text) else { return unbracketed };
+    parse_bracketed(bracketed, FinalDot::Removed)
 }
 
 /// Parses a path that [`parse_path`] or [`parse_bare_path`] has found to lack a domain, and gives
@@ -94,11 +111,12 @@ pub(super) fn qualified_path<'a>(
     domain: &str,
 ) -> Result<(Path, &'a str), PathError> {
     let text = if text.starts_with('<') { text } else { skip_display_name(text).unwrap_or(text) };
-    let after_bracket = text.strip_prefix('<');
-    let (local, mut rest) = parse_local_part(skip_source_route(after_bracket.unwrap_or(text))?)?;
-    if after_bracket.is_some() {
-        rest = rest.strip_prefix('>').ok_or(PathError::LocalPart)?;
-    }
+    let (local, rest) = if let Some(after_bracket) = text.strip_prefix('<') {
+        let (local, rest) = parse_local_part(skip_source_route(after_bracket)?)?;
+        (local, rest.strip_prefix('>').ok_or(PathError::LocalPart)?)
+    } else {
+        parse_local_part(skip_source_route(text)?)?
+    };
 
     let address = format!("{local}@{domain}");
     if address.len() > ADDRESS_BYTES_MAX {
@@ -127,15 +145,15 @@ fn skip_display_name(text: &str) -> Option<&str> {
     None
 }
 
-/// Parses `local-part@domain` or `postmaster`. `is_at_end` tells whether the rest of the text
-/// begins after the address.
+/// Parses `local-part@domain` or `postmaster`. If the `terminator` follows the local part, the
+/// address has no domain.
 fn parse_address(
     text: &str,
     final_dot: FinalDot,
-    is_at_end: impl Fn(&str) -> bool,
+    terminator: Terminator,
 ) -> Result<(Path, &str), PathError> {
     let (local, rest) = parse_local_part(text)?;
-    if is_at_end(rest) {
+    if terminator.is_at_start_of(rest) {
         let postmaster = local.eq_ignore_ascii_case("postmaster");
         return if postmaster { Ok((Path::Postmaster, rest)) } else { Err(PathError::NoDomain) };
     }
@@ -195,7 +213,10 @@ fn quoted_string_length(text: &str) -> Option<usize> {
             '"' => return Some(at + 1),
             '\\' => {
                 // A backslash must be followed by a printable ASCII character, which is skipped.
-                characters.next().filter(|(_, c)| matches!(c, ' '..='~'))?;
+                let (_, escaped) = characters.next()?;
+                if !matches!(escaped, ' '..='~') {
+                    return None;
+                }
             }
             ' '..='~' => {}
             c if !c.is_ascii() && !c.is_control() => {}

@@ -168,13 +168,7 @@ pub fn parse_qualifying<'a>(
     is_lenient: bool,
     domain: Option<&str>,
 ) -> Result<Command<'a>, CommandError> {
-    if has_control_characters(line) {
-        return Err(CommandError::Control);
-    }
-    let line = str::from_utf8(line).map_err(|_| CommandError::NotUtf8)?;
-    let line = line.trim_end_matches([' ', '\t']);
-    let (name, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
-    let rest = rest.trim_start_matches([' ', '\t']);
+    let CommandLine { name, rest } = split_line(line)?;
     let path_parser = PathParser { is_lenient, domain };
     let hello_name = match rest.split_once([' ', '\t']) {
         Some((first_word, _)) if is_lenient => first_word,
@@ -204,6 +198,25 @@ pub fn parse_qualifying<'a>(
         }
         _ => Err(CommandError::Unknown),
     }
+}
+
+struct CommandLine<'a> {
+    /// The verb, as the client has written it.
+    name: &'a str,
+    /// The arguments, without the blanks around them.
+    rest: &'a str,
+}
+
+/// Checks the characters of a line, and splits it after its verb.
+fn split_line(line: &[u8]) -> Result<CommandLine<'_>, CommandError> {
+    if has_control_characters(line) {
+        return Err(CommandError::Control);
+    }
+    let line = str::from_utf8(line).map_err(|_| CommandError::NotUtf8)?;
+    let line = line.trim_end_matches([' ', '\t']);
+    let (name, rest) = line.split_once([' ', '\t']).unwrap_or((line, ""));
+    let rest = rest.trim_start_matches([' ', '\t']);
+    Ok(CommandLine { name, rest })
 }
 
 fn has_control_characters(line: &[u8]) -> bool {
@@ -361,6 +374,19 @@ fn set_once<T>(
     Ok(())
 }
 
+/// Records a parameter that takes no value. It is bad if it has one, or if it is repeated.
+const fn set_flag(
+    flag: &mut bool,
+    value: Option<&str>,
+    name: &'static str,
+) -> Result<(), CommandError> {
+    if value.is_some() || *flag {
+        return Err(CommandError::BadParameter(name));
+    }
+    *flag = true;
+    Ok(())
+}
+
 /// The forms of addresses that a client may use.
 #[derive(Clone, Copy)]
 struct PathParser<'a> {
@@ -410,17 +436,12 @@ fn parse_mail_parameters(rest: &str, was_bare: bool) -> Result<MailParameters, C
         match key.as_str() {
             "SIZE" => set_once(&mut parsed.size, value.and_then(parse_size), "SIZE")?,
             "BODY" => set_once(&mut parsed.eight_bit, value.and_then(parse_body_type), "BODY")?,
-            "SMTPUTF8" if value.is_none() => {
-                if parsed.smtputf8 {
-                    return Err(CommandError::RepeatedParameter("SMTPUTF8"));
-                }
-                parsed.smtputf8 = true;
+            "SMTPUTF8" if value.is_none() && parsed.smtputf8 => {
+                return Err(CommandError::RepeatedParameter("SMTPUTF8"));
             }
-            "SMTPUTF8" => return Err(CommandError::BadParameter("SMTPUTF8")),
-            "REQUIRETLS" if value.is_none() && !parsed.requires_tls => parsed.requires_tls = true,
-            "REQUIRETLS" => return Err(CommandError::BadParameter("REQUIRETLS")),
-            "PRDR" if value.is_none() && !parsed.prdr => parsed.prdr = true,
-            "PRDR" => return Err(CommandError::BadParameter("PRDR")),
+            "SMTPUTF8" => set_flag(&mut parsed.smtputf8, value, "SMTPUTF8")?,
+            "REQUIRETLS" => set_flag(&mut parsed.requires_tls, value, "REQUIRETLS")?,
+            "PRDR" => set_flag(&mut parsed.prdr, value, "PRDR")?,
             "AUTH" => {
                 let value = value.and_then(|v| parse_xtext(v, AUTH_SENDER_BYTES_MAX));
                 set_once(&mut parsed.auth, value, "AUTH")?;
@@ -464,14 +485,16 @@ fn parse_xtext(value: &str, bytes_max: usize) -> Option<String> {
     let bytes = value.as_bytes();
     let mut normalised = value.to_owned();
     for (at, byte) in bytes.iter().enumerate() {
-        match byte {
-            // Some gateways write the digits in lower case, which the next hop might refuse.
-            b'+' if bytes.get(at + 1..at + 3)?.iter().all(u8::is_ascii_hexdigit) => {
-                normalised.get_mut(at..at + 3)?.make_ascii_uppercase();
+        if *byte == b'=' || !byte.is_ascii_graphic() {
+            return None;
+        }
+        if *byte == b'+' {
+            let digits = bytes.get(at + 1..at + 3)?;
+            if !digits.iter().all(u8::is_ascii_hexdigit) {
+                return None;
             }
-            b'+' | b'=' => return None,
-            _ if !byte.is_ascii_graphic() => return None,
-            _ => {}
+            // Some gateways write the digits in lower case, which the next hop might refuse.
+            normalised.get_mut(at..at + 3)?.make_ascii_uppercase();
         }
     }
     Some(normalised)
@@ -485,7 +508,10 @@ fn parse_rcpt(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static
     if recipient == Path::Null || !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }
+    Ok(Command::Rcpt { recipient, parameters: parse_rcpt_parameters(rest, was_bare)? })
+}
 
+fn parse_rcpt_parameters(rest: &str, was_bare: bool) -> Result<RcptParameters, CommandError> {
     let mut parsed = RcptParameters { was_bare, ..RcptParameters::default() };
     for (key, value) in split_parameters(rest) {
         match key.as_str() {
@@ -494,7 +520,7 @@ fn parse_rcpt(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static
             _ => return Err(CommandError::UnknownParameter("RCPT")),
         }
     }
-    Ok(Command::Rcpt { recipient, parameters: parsed })
+    Ok(parsed)
 }
 
 /// Validates NOTIFY, and returns it in upper case.

@@ -11,12 +11,26 @@ use crate::{
 /// be parsed. Returns `None` unless the path names exactly one address.
 pub(super) fn repair_path(text: &str) -> Option<String> {
     let (tokens, parameters) = tokenize(text)?;
+    let address = join_address(address_tokens(&tokens)?)?;
 
-    // Join the tokens of the address. Blanks within it are dropped next to `@` or a dot. Anywhere
-    // else they separate two words, which cannot be one address.
+    // If the path is still invalid, its local part may need quotes.
+    let path = format!("<{address}>");
+    if parse_bare_path(&path).is_err()
+        && let Some((local, domain)) = AddrSpec::new(&address).parts()
+        && has_specials(local)
+        && !local.contains(['"', '['])
+    {
+        return Some(format!("<{}@{domain}>{parameters}", quoted(local)));
+    }
+    Some(path + parameters)
+}
+
+/// Joins the tokens of an address. Blanks within it are dropped next to `@` or a dot. Anywhere else
+/// they separate two words, which cannot be one address.
+fn join_address(tokens: &[Token<'_>]) -> Option<String> {
     let mut address = String::new();
     let mut follows_blank = false;
-    for token in address_tokens(&tokens)? {
+    for token in tokens {
         match token {
             Token::Blank => follows_blank = true,
             Token::Open | Token::Close | Token::Separator(_) => return None,
@@ -31,17 +45,7 @@ pub(super) fn repair_path(text: &str) -> Option<String> {
             }
         }
     }
-
-    // If the path is still invalid, its local part may need quotes.
-    let path = format!("<{address}>");
-    if parse_bare_path(&path).is_err()
-        && let Some((local, domain)) = AddrSpec::new(&address).parts()
-        && has_specials(local)
-        && !local.contains(['"', '['])
-    {
-        return Some(format!("<{}@{domain}>{parameters}", quoted(local)));
-    }
-    Some(path + parameters)
+    Some(address)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,41 +68,50 @@ fn tokenize(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
     let mut tokens = Vec::new();
     let mut depth = 0_usize;
     let mut rest = text;
-    while let Some(c) = rest.chars().next() {
-        let mut length = c.len_utf8();
-        tokens.push(match c {
-            ' ' | '\t' if depth == 0 => break,
-            ' ' | '\t' => Token::Blank,
-            '<' => {
-                depth += 1;
-                Token::Open
-            }
-            '>' => {
-                depth = depth.saturating_sub(1);
-                Token::Close
-            }
-            ',' | ';' => Token::Separator(c),
-            '(' => {
-                length = enclosed_length(rest, ')')?;
-                Token::Blank
-            }
-            '"' => {
-                length = enclosed_length(rest, '"')?;
-                Token::Text(&rest[..length])
-            }
-            '\\' => {
-                let escaped = rest[1..].chars().next().filter(|c| !"<>\"".contains(*c))?;
-                length += escaped.len_utf8();
-                Token::Text(&rest[1..length])
-            }
-            _ => Token::Text(&rest[..length]),
-        });
-        rest = &rest[length..];
+    while !rest.is_empty() {
+        if depth == 0 && rest.starts_with([' ', '\t']) {
+            break;
+        }
+        let (token, after_token) = next_token(rest)?;
+        match token {
+            Token::Open => depth += 1,
+            Token::Close => depth = depth.saturating_sub(1),
+            Token::Text(_) | Token::Blank | Token::Separator(_) => {}
+        }
+        tokens.push(token);
+        rest = after_token;
     }
     if depth > 0 || tokens.is_empty() {
         return None;
     }
     Some((tokens, rest))
+}
+
+/// Splits a text into its first token and the rest. Returns `None` if that token is malformed.
+fn next_token(text: &str) -> Option<(Token<'_>, &str)> {
+    let first = text.chars().next()?;
+    let (first_as_text, rest) = text.split_at(first.len_utf8());
+    Some(match first {
+        ' ' | '\t' => (Token::Blank, rest),
+        '<' => (Token::Open, rest),
+        '>' => (Token::Close, rest),
+        ',' | ';' => (Token::Separator(first), rest),
+        '(' => (Token::Blank, &text[enclosed_length(text, ')')?..]),
+        '"' => {
+            let (quoted_string, rest) = text.split_at(enclosed_length(text, '"')?);
+            (Token::Text(quoted_string), rest)
+        }
+        '\\' => {
+            // The backslash is dropped, so a bracket or quote would regain its special meaning.
+            let escaped = rest.chars().next()?;
+            if matches!(escaped, '<' | '>' | '"') {
+                return None;
+            }
+            let (escaped, rest) = rest.split_at(escaped.len_utf8());
+            (Token::Text(escaped), rest)
+        }
+        _ => (Token::Text(first_as_text), rest),
+    })
 }
 
 /// Returns the length of the comment or the quoted string at the start of a text, including its

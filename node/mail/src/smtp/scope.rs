@@ -136,10 +136,22 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
     let words = normalised_words(text);
     let is_temporary = code < 500;
     let mut rows = KNOWN_REPLIES.iter().filter(|row| is_temporary || row.limit.is_none());
-    let row = rows.find(|row| row.matches(status, &words));
+    let default = default_scope(step, status, is_temporary);
+    let Some(row) = rows.find(|row| row.matches(status, &words)) else {
+        return Meaning { scope: default, limit: None, is_known: false };
+    };
+    match row.scope {
+        Some(scope) if scope.can_be_judged_at(step) => {
+            Meaning { scope, limit: row.limit, is_known: true }
+        }
+        _ => Meaning { scope: default, limit: row.limit, is_known: false },
+    }
+}
 
+/// Returns the scope of a refusal for which [`KNOWN_REPLIES`] gives none.
+fn default_scope(step: Step, status: Option<Status>, is_temporary: bool) -> Scope {
     let is_policy = status.is_some_and(|status| status.subject_and_detail().0 == POLICY_SUBJECT);
-    let default_scope = match step {
+    match step {
         Step::Connect => Scope::Host,
         Step::Mail => Scope::Sender,
         // A policy refuses the client or the mail, whether the address exists or not
@@ -147,12 +159,6 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
         Step::Rcpt if is_policy && !is_temporary => Scope::Source,
         Step::Rcpt => Scope::Recipient,
         Step::Data => Scope::Message,
-    };
-    let known_scope = row.and_then(|row| row.scope).filter(|scope| scope.can_be_judged_at(step));
-    Meaning {
-        scope: known_scope.unwrap_or(default_scope),
-        limit: row.and_then(|row| row.limit),
-        is_known: known_scope.is_some(),
     }
 }
 
@@ -161,9 +167,6 @@ pub fn classify(step: Step, code: u16, status: Option<Status>, text: &str) -> Me
 /// rate must not be evaded.
 #[must_use]
 pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
-    // These phrases show that the refusal has a cause other than our IP address.
-    const UNRELATED_PHRASES: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
-        sending domain|your domain|content|contain|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
     // These phrases blame the connecting host, even if the reply names no IP address.
     const ADDRESS_PHRASES: &str = "client host|blocked using|dnsbl| rbl|reverse dns|ptr record|banned sender[|\
         relay access|relaying|relay not|unable to relay";
@@ -173,11 +176,7 @@ pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
 
     let words = normalised_words(text);
     let is_limit = classify(step, code, Status::find(text), text).limit.is_some();
-    if is_limit
-        || contains_any(&words, RATE_PHRASES)
-        || contains_any(&words, UNRELATED_PHRASES)
-        || contains_any(&words, UNKNOWN_USER_PHRASES)
-    {
+    if is_limit || names_another_cause(&words) {
         return false;
     }
 
@@ -190,6 +189,16 @@ pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
     let is_blocked = contains_any(&words, BLOCKING_PHRASES) && !words.contains("this message");
     let has_bad_reputation = is_permanent && words.contains("reputation");
     names_an_ip_address(text) && (is_blocked || has_bad_reputation)
+}
+
+/// Whether the words of a refusal name a cause other than our IP address.
+fn names_another_cause(words: &str) -> bool {
+    const UNRELATED_PHRASES: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\
+        sending domain|your domain|content|contain|virus| url|uribl|surbl|dbl.|spf|dkim|dmarc";
+
+    contains_any(words, RATE_PHRASES)
+        || contains_any(words, UNRELATED_PHRASES)
+        || contains_any(words, UNKNOWN_USER_PHRASES)
 }
 
 /// Whether `words` contains one of the `phrases`, which are separated by `|`.

@@ -123,10 +123,12 @@ fn read_id_and_period(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> 
     }
 
     // A queue id identifies its message, so it is searched for without a default period.
-    let ids = Vec::from_iter(message_id.take_if(|text| is_queue_id(text)));
-    let default_ms = if ids.is_empty() { default_since_ms(until_ms, now_ms) } else { NO_LIMIT };
-    let since_ms = since.unwrap_or(default_ms);
-    MailLogQuery { message_id, ids, since_ms, until_ms, ..<_>::default() }
+    if let Some(queue_id) = message_id.take_if(|text| is_queue_id(text)) {
+        let since_ms = since.unwrap_or(NO_LIMIT);
+        return MailLogQuery { ids: vec![queue_id], since_ms, until_ms, ..<_>::default() };
+    }
+    let since_ms = since.unwrap_or_else(|| default_since_ms(until_ms, now_ms));
+    MailLogQuery { message_id, since_ms, until_ms, ..<_>::default() }
 }
 
 /// Returns the default beginning of a period: a week ago, or a week before an even earlier end.
@@ -141,10 +143,12 @@ fn default_since_ms(until_ms: u64, now_ms: u64) -> u64 {
 
 /// Removes a leading `Message-ID:`, because people copy the whole line from a header.
 fn without_field_name(text: &str) -> &str {
-    let name_and_value = text
-        .split_once(':')
-        .filter(|(name, rest)| name.eq_ignore_ascii_case("message-id") && !rest.is_empty());
-    name_and_value.map_or(text, |(_, rest)| rest.trim())
+    match text.split_once(':') {
+        Some((name, rest)) if name.eq_ignore_ascii_case("message-id") && !rest.is_empty() => {
+            rest.trim()
+        }
+        _ => text,
+    }
 }
 
 fn is_queue_id(text: &str) -> bool {
@@ -215,24 +219,34 @@ async fn use_index_if_recent(site: &Site, query: MailLogQuery) -> MailLogQuery {
     let quick = received.unwrap_or(query.since_ms) + WEEK_MS + MINUTE_MS >= site.cluster.now_ms();
     let mut query = MailLogQuery { quick, ..query };
 
-    // The mail of a user may have come to another of their addresses, or to one with a suffix.
-    // An alias such as postmaster@ does not stand for all the mail of its owner.
     let configuration = site.cluster.configuration();
-    let recipient =
-        query.recipient.as_ref().filter(|address| quick && !address.contains(['+', '*']));
-    if let Some(account) = recipient.and_then(|address| configuration.account(address)) {
-        let account_addresses = unrecorded::addresses(&configuration, &account).await;
-        let addresses =
-            account_addresses.iter().chain(&query.recipient).map(|it| AddrSpec::new(it).key());
-        let addresses: BTreeSet<String> = addresses.collect();
-        query.party = Some(Party {
-            addresses: Vec::from_iter(addresses),
-            delimiters: Some(configuration.delimiters().to_owned()),
-            ..Party::default()
-        });
+    if quick
+        && let Some(recipient) = &query.recipient
+        && let Some(party) = user_as_party(&configuration, recipient).await
+    {
+        query.party = Some(party);
         query.recipient = None;
     }
     query
+}
+
+/// Returns all addresses of the user at `address`, because their mail may have come to another one,
+/// or to one with a suffix. An alias such as postmaster@ does not stand for all the mail of its
+/// owner, and neither does an address with a `+` or a wildcard.
+async fn user_as_party(configuration: &Configuration, address: &str) -> Option<Party> {
+    if address.contains(['+', '*']) {
+        return None;
+    }
+    let account = configuration.account(address)?;
+    let account_addresses = unrecorded::addresses(configuration, &account).await;
+    let mut addresses: BTreeSet<String> =
+        account_addresses.iter().map(|it| AddrSpec::new(it).key()).collect();
+    addresses.insert(AddrSpec::new(address).key());
+    Some(Party {
+        addresses: Vec::from_iter(addresses),
+        delimiters: Some(configuration.delimiters().to_owned()),
+        ..Party::default()
+    })
 }
 
 /// Builds a row of the results, in which the recipients that were searched for come first.

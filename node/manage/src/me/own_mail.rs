@@ -89,21 +89,27 @@ fn row_for_sender(events: Vec<Event>) -> Option<Row> {
 }
 
 fn outcome_for_sender(history: &MessageHistory, recipient: &Recipient) -> RecipientOutcome {
-    let detail = match recipient.end.state {
-        _ if recipient.led_to.is_empty() => &recipient.end.reply,
-        State::Bounced | State::Deferred => {
-            "This concerns at least one of the addresses to which it leads."
-        }
-        _ => "",
-    };
     // The sender must not learn that the recipient treats their mail as spam.
     let status = match DeliveryStatus::at_end(history, &recipient.end) {
         DeliveryStatus::HeldAsSpam => DeliveryStatus::Held,
         DeliveryStatus::Delivered if recipient.is_redirected => DeliveryStatus::Redirected,
         status => status,
     };
-    let detail = if status == DeliveryStatus::Held { String::new() } else { detail.to_owned() };
-    RecipientOutcome { address: recipient.given.clone(), status, detail }
+    let detail = if status == DeliveryStatus::Held { "" } else { detail_for_sender(recipient) };
+    RecipientOutcome { address: recipient.given.clone(), status, detail: detail.to_owned() }
+}
+
+/// Returns the server's reply, unless it could reveal where the address leads.
+fn detail_for_sender(recipient: &Recipient) -> &str {
+    if recipient.led_to.is_empty() {
+        return &recipient.end.reply;
+    }
+    match recipient.end.state {
+        State::Bounced | State::Deferred => {
+            "This concerns at least one of the addresses to which it leads."
+        }
+        _ => "",
+    }
 }
 
 /// Describes a message to one of its recipients. Returns `None` if it was not meant for them.
@@ -115,33 +121,49 @@ fn row_for_recipient(mut events: Vec<Event>, reader: &Reader<'_>) -> Option<Row>
     events.retain(|event| !is_attempt(event) || party.receives(event));
     let history = MessageHistory::new(events)?;
 
-    // Each result comes with whether the user knows the address at which it has occurred.
-    let mut ends: Vec<(bool, &End)> = Vec::new();
-    let mut is_diverted = false;
-    for recipient in &history.recipients {
-        // Only the user's own attempts are left, so any other recipient that has led somewhere has
-        // led to them.
-        if !party.owns(&recipient.address) && recipient.led_to.is_empty() {
-            continue;
-        }
-        is_diverted |= recipient.is_redirected || !recipient.led_to.is_empty();
-        for (address, end) in &recipient.led_to {
-            ends.push((party.owns(address) || reader.forwards_to(address), end));
-        }
-        if recipient.led_to.is_empty() {
-            ends.push((true, &recipient.end));
-        }
-    }
-
+    let OwnResults { results, is_diverted } = own_results(&history, reader);
     // Prefer an address that the user knows, because others may be those of an archive. Among
     // equals, take the state that is furthest from being delivered.
-    let (knows_address, end) =
-        ends.into_iter().min_by_key(|(knows_address, end)| (!knows_address, end.state))?;
+    let OwnResult { end, knows_address } =
+        results.into_iter().min_by_key(|result| (!result.knows_address, result.end.state))?;
     let status = status_for_recipient(&history, end, reader, is_diverted);
     let shows_reply =
         knows_address && matches!(status, DeliveryStatus::Deferred | DeliveryStatus::Bounced);
     let detail = if shows_reply { end.reply.clone() } else { String::new() };
     Some(Row { outcomes: vec![RecipientOutcome { address, status, detail }], ..base_row(&history) })
+}
+
+/// The result at one of the final addresses of the user's copy.
+struct OwnResult<'a> {
+    end: &'a End,
+    /// The address is the user's own, or the one to which they forward.
+    knows_address: bool,
+}
+
+struct OwnResults<'a> {
+    results: Vec<OwnResult<'a>>,
+    /// The user's copy was redirected, or its address has led to others.
+    is_diverted: bool,
+}
+
+/// Collects the results that concern the user. `history` must contain only their own attempts, so
+/// that any recipient that has led somewhere has led to them.
+fn own_results<'a>(history: &'a MessageHistory, reader: &Reader<'_>) -> OwnResults<'a> {
+    let mut results = Vec::new();
+    let mut is_diverted = false;
+    for recipient in &history.recipients {
+        if !recipient.led_to.is_empty() {
+            is_diverted = true;
+            for (address, end) in &recipient.led_to {
+                let knows_address = reader.party.owns(address) || reader.forwards_to(address);
+                results.push(OwnResult { end, knows_address });
+            }
+        } else if reader.party.owns(&recipient.address) {
+            is_diverted |= recipient.is_redirected;
+            results.push(OwnResult { end: &recipient.end, knows_address: true });
+        }
+    }
+    OwnResults { results, is_diverted }
 }
 
 /// Refines a result for the recipient. `is_diverted` means that their address has led to others.

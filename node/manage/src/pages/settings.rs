@@ -67,20 +67,10 @@ impl SettingsPage<'_> {
         saved: Option<i32>,
         default: SiteLimit,
     ) -> Markup {
-        let mut thresholds = THRESHOLDS.to_vec();
-        if let Some(score) = saved
-            && THRESHOLDS.iter().all(|(known, _)| *known != score)
-        {
-            thresholds.push((score, "Your own limit"));
-        }
-
-        let mut options = vec![(String::new(), default_limit_label(default))];
-        for (score, text) in thresholds {
-            options.push((score.to_string(), format!("{text} (over {score} points)")));
-        }
+        let options = threshold_options(saved, default);
         // `Field::choice` ignores the first element of each option.
         let options: Vec<_> =
-            options.iter().map(|(value, text)| ((), value.as_str(), text.as_str())).collect();
+            options.iter().map(|it| ((), it.value.as_str(), it.label.as_str())).collect();
 
         let chosen =
             self.shown_value(name, saved.map(|score| score.to_string()).unwrap_or_default());
@@ -120,8 +110,9 @@ fn forwarding_mismatch(delivery: &Delivery, chosen: Option<&Forwarding>) -> Mark
         }
     }
 
+    let ineffective = if reaches_chosen { None } else { chosen };
     html! {
-        @if let Some(chosen) = chosen.filter(|_| !reaches_chosen) {
+        @if let Some(chosen) = ineffective {
             div.notice.warn {
                 p { "Your forwarding to " bdi { (chosen.address) } " has no effect at the moment. Choose another address, or ask your help desk." }
             }
@@ -130,6 +121,30 @@ fn forwarding_mismatch(delivery: &Delivery, chosen: Option<&Forwarding>) -> Mark
             p.soft { "Ask your help desk to change a forwarding that was not set up on this page." }
         }
     }
+}
+
+/// One entry in the drop-down list for a spam threshold.
+struct ThresholdOption {
+    value: String,
+    label: String,
+}
+
+/// Lists the site's default, the usual thresholds, and the saved one if it is not among them.
+fn threshold_options(saved: Option<i32>, default: SiteLimit) -> Vec<ThresholdOption> {
+    let mut thresholds = THRESHOLDS.to_vec();
+    if let Some(score) = saved
+        && THRESHOLDS.iter().all(|(known, _)| *known != score)
+    {
+        thresholds.push((score, "Your own limit"));
+    }
+
+    let mut options =
+        vec![ThresholdOption { value: String::new(), label: default_limit_label(default) }];
+    for (score, text) in thresholds {
+        let label = format!("{text} (over {score} points)");
+        options.push(ThresholdOption { value: score.to_string(), label });
+    }
+    options
 }
 
 /// Names the administrators' limit, which applies unless the user chooses one.

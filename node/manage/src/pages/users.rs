@@ -85,7 +85,6 @@ impl UserDetails<'_> {
 
     /// Renders the user's addresses and locks, and the form to lock or unlock them.
     fn lock_section(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
-        let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
         html! {
             section {
                 h2 { bdi { (self.named.name) } }
@@ -103,10 +102,7 @@ impl UserDetails<'_> {
                     }
                 }
                 @if self.locks.is_empty() {
-                    (self.action_form(visitor, &html! {
-                        (Field { name: "reason", label: "Reason for a lock", hint, problems }.input("text", form.get("reason")))
-                        button name="action" value="lock" { "Lock" }
-                    }))
+                    (self.lock_form(visitor, form, problems))
                 } @else if self.can_unlock {
                     (self.action_form(visitor, &html! { button name="action" value="unlock" { "Unlock" } }))
                 } @else {
@@ -114,6 +110,16 @@ impl UserDetails<'_> {
                 }
             }
         }
+    }
+
+    fn lock_form(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
+        let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
+        let reason = Field { name: "reason", label: "Reason for a lock", hint, problems };
+        let content = html! {
+            (reason.input("text", form.get("reason")))
+            button name="action" value="lock" { "Lock" }
+        };
+        self.action_form(visitor, &content)
     }
 
     /// Renders the forwarding, spam choices and secrets, each with a button that removes them.
@@ -201,9 +207,9 @@ fn describe_spam_choices(record: &Record) -> Vec<String> {
     let SpamChoices { junk, hold, reject, accepted, refused } = &record.spam;
     let mut sentences = Vec::new();
     for (threshold, treatment) in [(junk, "marked as spam"), (hold, "held"), (reject, "rejected")] {
-        sentences.extend(
-            threshold.map(|points| format!("Mail with more than {points} points is {treatment}.")),
-        );
+        if let Some(points) = threshold {
+            sentences.push(format!("Mail with more than {points} points is {treatment}."));
+        }
     }
     for (senders, treatment) in [(accepted, "accepted"), (refused, "refused")] {
         if !senders.is_empty() {

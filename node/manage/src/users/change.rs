@@ -26,7 +26,7 @@ use super::{
     in_use::{self, Signs},
     mentions::{self, Mention, PASSWORDS},
     named::{NamedUser, is_erased},
-    places::{self, Role},
+    places::{self, Place, Role},
 };
 use crate::{cluster::Operation, error::PageError, services::Actor, session::User, site::Site};
 
@@ -126,6 +126,22 @@ fn rename_operation(from: &Account, to: &Account, prior_use: PriorUse) -> Operat
     })
 }
 
+/// Returns the operation that erases an account, provided that its name has not changed hands.
+fn remove_operation(account: Account) -> Operation {
+    Box::new(move |configuration, moment| {
+        check_owner(configuration, &account)?;
+        configuration.remove_account(&account, moment)
+    })
+}
+
+/// Returns the operation that restores all of these names, or fails if any cannot be restored.
+fn restore_operation(names: Vec<String>) -> Operation {
+    Box::new(move |configuration, moment| {
+        let entries = names.iter().map(|name| configuration.restore_account(name, moment));
+        Ok(entries.collect::<Result<Vec<_>, _>>()?.concat())
+    })
+}
+
 /// One command while it is carried out, with the sentences for its reply.
 struct Job<'a> {
     site: &'a Site,
@@ -167,12 +183,12 @@ impl Job<'_> {
         if !is_legacy_record(&person) {
             self.copy_lock(&person, &to).await?;
             self.edit_tables(&person, Some(&to), &prior_use.tables).await?;
-        }
-        if !is_undo && !is_legacy_record(&person) {
-            self.list_remaining_work(&person);
-            self.remaining.push(format!(
-                "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
-            ));
+            if !is_undo {
+                self.list_remaining_work(&person);
+                self.remaining.push(format!(
+                    "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
+                ));
+            }
         }
 
         let operation = rename_operation(&from, &to, prior_use);
@@ -236,12 +252,10 @@ impl Job<'_> {
     /// Erases a person's account, and takes them out of all domains and lists.
     async fn remove(&mut self, name: &str) -> Result<(), PageError> {
         let person = find_by_own_name(self.site, name)?;
-        if let Some(account) = person.account.clone().filter(|account| !is_erased(account)) {
-            let operation: Operation = Box::new(move |configuration, moment| {
-                check_owner(configuration, &account)?;
-                configuration.remove_account(&account, moment)
-            });
-            self.commit("removed a user", operation).await?;
+        if let Some(account) = person.account.clone()
+            && !is_erased(&account)
+        {
+            self.commit("removed a user", remove_operation(account)).await?;
             self.changed.push(format!(
                 "{name} has no web sessions, application passwords, forwarding, choices or rights."
             ));
@@ -287,13 +301,7 @@ impl Job<'_> {
     }
 
     async fn restore(&mut self, names: Vec<String>) -> Result<(), PageError> {
-        let names_for_operation = names.clone();
-        let operation: Operation = Box::new(move |configuration, moment| {
-            let entries =
-                names_for_operation.iter().map(|name| configuration.restore_account(name, moment));
-            Ok(entries.collect::<Result<Vec<_>, _>>()?.concat())
-        });
-        self.commit("restored users", operation).await?;
+        self.commit("restored users", restore_operation(names.clone())).await?;
         for name in names {
             self.audit(&name, "restored");
             self.changed.push(format!("{name} has their earlier choices and rights."));
@@ -339,25 +347,37 @@ impl Job<'_> {
             self.remaining.push(format!("{} still names {}.", place.path(), person.name));
         }
         for place in &places {
-            let mut draft = place.draft(self.site, person, new).await?;
-            if draft.table(Role::Manager.table()).is_some_and(|it| it.entries().is_empty()) {
-                self.remaining
-                    .push(format!("Appoint a manager for {}, which has no other.", place.object));
-            }
-            let is_moved = draft.changes().iter().any(|changed| changed.after.is_some());
-            if !self.is_dry_run {
-                draft.save(self.site, &author, None).await?;
-            }
-            self.changed.push(match new.filter(|_| is_moved) {
-                Some(new) => format!("{} names {} instead.", place.path(), new.name()),
-                None => format!("{} no longer names {}.", place.path(), person.name),
-            });
+            self.edit_table(place, person, new, &author).await?;
         }
         if places.iter().any(|place| place.role != Role::TokenOwner) {
             let text =
                 "As after a manager's edit, a push does not replace the tables that have changed.";
             self.remaining.push(text.to_owned());
         }
+        Ok(())
+    }
+
+    /// Moves or removes the person's entries in one table, and reports the result.
+    async fn edit_table(
+        &mut self,
+        place: &Place,
+        person: &NamedUser,
+        new: Option<&Account>,
+        author: &User,
+    ) -> Result<(), PageError> {
+        let mut draft = place.draft(self.site, person, new).await?;
+        if draft.table(Role::Manager.table()).is_some_and(|it| it.entries().is_empty()) {
+            self.remaining
+                .push(format!("Appoint a manager for {}, which has no other.", place.object));
+        }
+        let is_moved = draft.changes().iter().any(|changed| changed.after.is_some());
+        if !self.is_dry_run {
+            draft.save(self.site, author, None).await?;
+        }
+        self.changed.push(match new {
+            Some(new) if is_moved => format!("{} names {} instead.", place.path(), new.name()),
+            _ => format!("{} no longer names {}.", place.path(), person.name),
+        });
         Ok(())
     }
 

@@ -69,10 +69,12 @@ fn own_account_at(
 
 /// Returns the present or former account with a name, which may have a suffix.
 fn account_of(configuration: &Configuration, name: &str) -> Option<Account> {
-    if let Some(account) = configuration.account_on_file(name) {
-        return Some(account);
-    }
+    configuration.account_on_file(name).or_else(|| account_without_suffix(configuration, name))
+}
 
+/// Returns the account of `base@domain` for `base+suffix@domain`, unless somebody else owns the
+/// longer address.
+fn account_without_suffix(configuration: &Configuration, name: &str) -> Option<Account> {
     let (local, domain) = AddrSpec::new(name).parts()?;
     let owner = configuration.owner_of(name);
     // The addresses of somebody who has left have no owner, so only `+` is known to begin a suffix.
@@ -219,25 +221,40 @@ impl NamedUser {
         for object in objects {
             let text = site.cluster.read(&object.path(history::TABLE)).await;
             let text = text.map_err(PageError::Unavailable)?.unwrap_or_default();
-            // Reading backwards, each undo comes before its change. It may itself have been undone.
-            let mut undone_numbers = BTreeSet::new();
-            for line in String::from_utf8_lossy(&text).lines().rev() {
-                let Ok(record) = serde_json::from_str::<history::Record>(line) else { continue };
-                if record.at_ms < since_ms {
-                    break;
-                }
-                let is_undone = undone_numbers.contains(&record.number);
-                if !is_undone {
-                    undone_numbers.extend(record.undid);
-                }
-                let creator =
-                    record.by.strip_prefix(tokens::AUTHOR_PREFIX).and_then(tokens::creator);
-                if self.is_called(creator.unwrap_or(&record.by)) {
-                    changes.push(Change { object: object.clone(), record, is_undone });
-                }
-            }
+            self.add_own_changes(&object, &String::from_utf8_lossy(&text), since_ms, &mut changes);
         }
         changes.sort_by_key(|change| std::cmp::Reverse(change.record.number));
         Ok(changes)
+    }
+
+    /// Adds the person's changes since a time from the history of one domain or list.
+    fn add_own_changes(
+        &self,
+        object: &ManagedObject,
+        history_text: &str,
+        since_ms: u64,
+        changes: &mut Vec<Change>,
+    ) {
+        // Reading backwards, each undo comes before its change. It may itself have been undone.
+        let mut undone_numbers = BTreeSet::new();
+        for line in history_text.lines().rev() {
+            let Ok(record) = serde_json::from_str::<history::Record>(line) else { continue };
+            if record.at_ms < since_ms {
+                break;
+            }
+            let is_undone = undone_numbers.contains(&record.number);
+            if !is_undone {
+                undone_numbers.extend(record.undid);
+            }
+            if self.is_author_of(&record) {
+                changes.push(Change { object: object.clone(), record, is_undone });
+            }
+        }
+    }
+
+    /// Whether a change was made by the person, or with a token that they have created.
+    fn is_author_of(&self, record: &history::Record) -> bool {
+        let creator = record.by.strip_prefix(tokens::AUTHOR_PREFIX).and_then(tokens::creator);
+        self.is_called(creator.unwrap_or(&record.by))
     }
 }

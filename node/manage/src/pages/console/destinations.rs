@@ -106,13 +106,7 @@ fn waiting_by_reason(
     found: &QueueGroups,
     items: &[QueueItem],
 ) -> Markup {
-    let mut error_by_node = BTreeMap::new();
-    for item in items {
-        let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
-        if let Some(recipient) = deferred {
-            error_by_node.insert(item.node, &recipient.last_error);
-        }
-    }
+    let error_by_node = error_by_node(items);
     html! {
         h2 { (address(name)) ": " (found.total()) }
         (frame.groups("Reason", &found.groups, &|group| Some(queue_link(name, group))))
@@ -128,6 +122,18 @@ fn waiting_by_reason(
         }
         (command_hint(&["queue groups --by reason --domain", &shell_word(name)]))
     }
+}
+
+/// Returns one error for each node that has tried to deliver any of the `items`.
+fn error_by_node(items: &[QueueItem]) -> BTreeMap<NodeId, &str> {
+    let mut errors = BTreeMap::new();
+    for item in items {
+        let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
+        if let Some(recipient) = deferred {
+            errors.insert(item.node, recipient.last_error.as_str());
+        }
+    }
+    errors
 }
 
 fn slowed_table(all: &[Slowed]) -> Markup {

@@ -113,18 +113,6 @@ fn filter_form(
     frame: &Frame,
     QueuePage { selection, problems, found, .. }: &QueuePage<'_>,
 ) -> Markup {
-    // Each option consists of data that is not needed here, its value in the form, and its label.
-    let states = [
-        ((), "", "Any"),
-        ((), "new", "New"),
-        ((), "deferred", "Deferred"),
-        ((), "held", "Held"),
-        ((), "queued", "Not held"),
-    ];
-    let names: Vec<_> =
-        frame.members.iter().map(|it| (it.id.to_string(), frame.node(it.id))).collect();
-    let mut nodes = vec![((), "", "Any")];
-    nodes.extend(names.iter().map(|(id, name)| ((), id.as_str(), name.as_str())));
     let conditions = selection.arguments();
     html! {
         details.filter open[found.is_none()] {
@@ -139,15 +127,35 @@ fn filter_form(
                     @for (name, label, hint) in FIELDS {
                         (Field { name, label, hint, problems }.address(selection.get(name)))
                     }
-                    (Field { name: "state", label: "State", hint: "New mail has not been tried", problems }
-                        .choice(&states, selection.get("state")))
-                    (Field { name: "node", label: "Node", hint: "The one that delivers it", problems }
-                        .choice(&nodes, selection.get("node")))
+                    (state_field(selection.get("state"), problems))
+                    (node_field(frame, selection.get("node"), problems))
                 }
                 div.row { button { "Apply" } a href=(QUEUE) { "Show all" } }
             }
         }
     }
+}
+
+fn state_field(chosen: &str, problems: &[Problem]) -> Markup {
+    // Each option consists of data that is not needed here, its value in the form, and its label.
+    let states = [
+        ((), "", "Any"),
+        ((), "new", "New"),
+        ((), "deferred", "Deferred"),
+        ((), "held", "Held"),
+        ((), "queued", "Not held"),
+    ];
+    Field { name: "state", label: "State", hint: "New mail has not been tried", problems }
+        .choice(&states, chosen)
+}
+
+fn node_field(frame: &Frame, chosen: &str, problems: &[Problem]) -> Markup {
+    let names: Vec<_> =
+        frame.members.iter().map(|it| (it.id.to_string(), frame.node(it.id))).collect();
+    let mut nodes = vec![((), "", "Any")];
+    nodes.extend(names.iter().map(|(id, name)| ((), id.as_str(), name.as_str())));
+    Field { name: "node", label: "Node", hint: "The one that delivers it", problems }
+        .choice(&nodes, chosen)
 }
 
 /// Returns the link that narrows the selection to one group, and groups that in another way.

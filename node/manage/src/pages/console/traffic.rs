@@ -106,6 +106,7 @@ fn chart(traffic: &Traffic, series: &Series) -> Markup {
     let axis_max = end_of_axis(highest);
     let bar_count = series.counts.len();
     let bar_spacing = WIDTH / bar_count as f64;
+    let bars_per_tick = bar_count.div_ceil(4).max(1);
     let time_format = if traffic.interval_seconds > 3_600 { "%-d %b" } else { "%H:%M" };
     let peak_bar = series.counts.iter().position(|count| *count == highest).unwrap_or_default();
     html! {
@@ -117,22 +118,36 @@ fn chart(traffic: &Traffic, series: &Series) -> Markup {
                     line x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
                     text x="-6" y=(y + 4.0) text-anchor="end" { (value) }
                 }
-                @for bar in (0..bar_count).step_by(bar_count.div_ceil(4).max(1)) {
+                @for bar in (0..bar_count).step_by(bars_per_tick) {
                     @let x = (bar as f64 * bar_spacing).round();
                     line x1=(x) x2=(x) y1=(HEIGHT) y2=(HEIGHT + 5.0) {}
                     @let start = organisation::current().local(start_ms(traffic, bar));
                     text x=(x) y=(HEIGHT + 19.0) text-anchor="middle" { (start.strftime(time_format).to_string()) }
                 }
                 @for (bar, count) in series.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-                    @let height = (*count as f64 * HEIGHT / axis_max as f64).ceil();
-                    @let x = f64::round(bar as f64 * bar_spacing);
-                    rect x=(x) y=(HEIGHT - height) width=(bar_spacing.floor() - 1.0) height=(height) {
+                    @let Rectangle { x, y, width, height } = bar_rectangle(bar, *count, bar_spacing, axis_max);
+                    rect x=(x) y=(y) width=(width) height=(height) {
                         title { (time(start_ms(traffic, bar))) ": " (count) }
                     }
                 }
             }
         }
     }
+}
+
+/// An area of the drawing. `x` and `y` are its top left corner, and `y` grows downwards.
+struct Rectangle {
+    x: f64,
+    y: f64,
+    width: f64,
+    height: f64,
+}
+
+/// Places a bar on the time axis. Its height is rounded up, so that a small count stays visible.
+fn bar_rectangle(bar: usize, count: u64, bar_spacing: f64, axis_max: u64) -> Rectangle {
+    let height = (count as f64 * HEIGHT / axis_max as f64).ceil();
+    let x = f64::round(bar as f64 * bar_spacing);
+    Rectangle { x, y: HEIGHT - height, width: bar_spacing.floor() - 1.0, height }
 }
 
 /// Returns a round number that is at least `highest`, and whose half is round too.
