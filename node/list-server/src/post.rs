@@ -100,26 +100,27 @@ impl Job<'_> {
         }
 
         if !settings.footer.is_empty() {
-            let footer = Addition { purpose: Purpose::Footer, plain: &settings.footer, html: None };
-            let added = copy.add_to_body(self.replica, self.message, footer).await;
-            let omission = match added.map_err(ListError::content)? {
-                Ok(None) => None,
-                Ok(Some(obstacle)) => {
-                    Some(format!("adds no footer to one alternative: {obstacle}"))
-                }
-                Err(obstacle) => Some(format!("adds no footer: {obstacle}")),
-            };
-            if let Some(omission) = omission {
-                self.deps()
-                    .log
-                    .change(self.message.id, format!("list {} {omission}", self.list.name));
-            }
+            self.add_footer(&mut copy, &settings.footer).await?;
         }
 
         match author {
             Author::Kept => self.sign(copy, provenance).await,
             Author::List => Ok(copy),
         }
+    }
+
+    /// Adds the footer wherever the body allows it, and logs any omission. Only a failure to read
+    /// the post is an error.
+    async fn add_footer(&self, copy: &mut MessageCopy, text: &str) -> Result<(), ListError> {
+        let footer = Addition { purpose: Purpose::Footer, plain: text, html: None };
+        let added = copy.add_to_body(self.replica, self.message, footer).await;
+        let omission = match added.map_err(ListError::content)? {
+            Ok(None) => return Ok(()),
+            Ok(Some(obstacle)) => format!("adds no footer to one alternative: {obstacle}"),
+            Err(obstacle) => format!("adds no footer: {obstacle}"),
+        };
+        self.deps().log.change(self.message.id, format!("list {} {omission}", self.list.name));
+        Ok(())
     }
 
     /// Asks the moderators or the author whether the held copy should go out.
@@ -167,7 +168,8 @@ impl Job<'_> {
         let key_ring = self.deps().keys.current().await;
         let is_authenticated = alignment::is_proven(provenance);
         // The list's DKIM signature must not vouch for an unauthenticated author in our domains.
-        let vouching_key = key_ring.of(self.list.domain).first().filter(|_| !is_authenticated);
+        let vouching_key =
+            if is_authenticated { None } else { key_ring.of(self.list.domain).first() };
         let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
         if authors.addresses().is_empty() && (settings.changes_messages() || vouching_key.is_some())
         {
@@ -193,6 +195,23 @@ impl Job<'_> {
             return Ok(Author::List);
         }
 
+        let author_key =
+            self.signing_domain(provenance).and_then(|domain| key_ring.of(domain).first());
+        let author_signer = author_key.map(|key| &*key.domain);
+        let passes =
+            self.passes_dmarc(with_author, &strict_domains, provenance, author_signer).await?;
+        Ok(if passes { Author::Kept } else { Author::List })
+    }
+
+    /// Whether the copy that still names the author will pass DMARC for all `strict_domains`.
+    /// `author_signer` is the domain of the key with which this cluster signs for the author.
+    async fn passes_dmarc(
+        &self,
+        with_author: &MessageCopy,
+        strict_domains: &[String],
+        provenance: &Provenance,
+        author_signer: Option<&str>,
+    ) -> Result<bool, ListError> {
         // The author's SPF never covers a list, so the copy needs a valid DKIM signature. The
         // fields that each member gets may break one, so it is verified with a sample of them.
         let unsubscribe_fields = personal_fields(&self.list, Some("https://list.invalid/"));
@@ -202,25 +221,23 @@ impl Job<'_> {
             &self.deps().dns,
             &mut copy,
             &unsubscribe_fields,
-            strict_domains.clone(),
+            strict_domains.to_vec(),
             now,
         );
         let mut confirmed_domains = signers.await.map_err(ListError::content)?;
 
         // The signatures that this cluster is going to add count as well.
-        let author_key =
-            self.signing_domain(provenance).and_then(|domain| key_ring.of(domain).first());
-        confirmed_domains.extend(author_key.map(|key| key.domain.to_string()));
-        if is_authenticated {
+        confirmed_domains.extend(author_signer.map(str::to_owned));
+        if alignment::is_proven(provenance) {
             confirmed_domains.push(self.list.domain.to_owned());
         }
 
-        for domain in &strict_domains {
-            if !alignment::passes(dns, domain, &confirmed_domains).await {
-                return Ok(Author::List);
+        for domain in strict_domains {
+            if !alignment::passes(&*self.deps().dns, domain, &confirmed_domains).await {
+                return Ok(false);
             }
         }
-        Ok(Author::Kept)
+        Ok(true)
     }
 
     /// Returns the author's domain, if this cluster may sign the post for it.

@@ -62,6 +62,14 @@ const FAILURE_PHRASES: [&str; 20] = [
     "mailbox is full",
 ];
 
+/// The meaning of a message that has come to a return path.
+enum Finding {
+    /// It reports no failure, or none for which an address is to blame.
+    NoBounce,
+    /// These addresses have bounced. A report in free text may name none clearly.
+    Bounce(Vec<String>),
+}
+
 /// One recipient in a delivery status notification.
 struct ReportedRecipient {
     address: String,
@@ -81,7 +89,7 @@ pub fn is_from_mail_system(sender: &str) -> bool {
 /// anywhere in its body.
 #[must_use]
 pub fn failed_members(verp_member: &str, content: &[u8]) -> Vec<String> {
-    let Some(mut failed) = reported_failures(content) else { return Vec::new() };
+    let Finding::Bounce(mut failed) = read_report(content) else { return Vec::new() };
 
     // The VERP address takes precedence, because the report may name an address to which the
     // member forwards.
@@ -92,9 +100,8 @@ pub fn failed_members(verp_member: &str, content: &[u8]) -> Vec<String> {
     failed
 }
 
-/// Returns the addresses that have bounced, or `None` if the message reports no such failure. The
-/// list is empty if a report in free text does not say clearly whom it is about.
-fn reported_failures(content: &[u8]) -> Option<Vec<String>> {
+/// Reads a message as a delivery status notification, or else as free text.
+fn read_report(content: &[u8]) -> Finding {
     let (header, body) = header_and_body(content);
     let reports = read_status_report(header, body);
     if reports.is_empty() {
@@ -102,7 +109,7 @@ fn reported_failures(content: &[u8]) -> Option<Vec<String>> {
     }
     let bounced = reports.into_iter().filter(|report| report.has_bounced);
     let failed: Vec<String> = bounced.map(|report| report.address).collect();
-    if failed.is_empty() { None } else { Some(failed) }
+    if failed.is_empty() { Finding::NoBounce } else { Finding::Bounce(failed) }
 }
 
 /// Reads the recipients of a delivery status notification (RFC 3464).
@@ -151,39 +158,42 @@ fn blames_the_address(status: Option<Status>, reply: &str) -> bool {
     classify(Step::Rcpt, 550, status, reply).scope.is_about_address()
 }
 
-/// Reads a report in free text. Returns the addresses that it clearly names, or `None` if it
-/// reports no failure.
-fn read_free_text(header: &[u8], body: &[u8]) -> Option<Vec<String>> {
+/// Reads a report in free text, up to the message that it returns.
+fn read_free_text(header: &[u8], body: &[u8]) -> Finding {
     let text = first_text(header, body).to_lowercase();
     let lines = text.lines().take(LINES_MAX).map(str::trim);
     let lines: Vec<&str> = lines.take_while(|line| !begins_returned_message(line)).collect();
-    if quoted_reply(&lines).is_some_and(|reply| !blames_the_address(Status::find(&reply), &reply)) {
-        return None;
+    if let Some(reply) = quoted_reply(&lines)
+        && !blames_the_address(Status::find(&reply), &reply)
+    {
+        return Finding::NoBounce;
     }
 
     let listed = field_texts(header, "X-Failed-Recipients");
     if !listed.is_empty() {
-        return Some(listed.iter().flat_map(|value| value.split(',')).map(normalise).collect());
+        let addresses = listed.iter().flat_map(|value| value.split(','));
+        return Finding::Bounce(addresses.map(normalise).collect());
     }
 
     let subject = field_texts(header, "Subject").pop().unwrap_or_default().to_lowercase();
-    // The subject of the post may follow the colon.
-    let title = subject.split(':').next().unwrap_or_default();
     let is_person = Authors::of(header).addresses().iter().any(|from| !is_from_mail_system(from));
-    if is_person || has_responder_prefix(&subject) {
-        return None;
-    }
-
-    let text = lines.join(" ");
-    let is_warning = contains_any(title, &DELAY_TITLES) || contains_any(&text, &DELAY_PHRASES);
-    let has_failed = contains_any(title, &FAILURE_PHRASES) || contains_any(&text, &FAILURE_PHRASES);
-    if is_warning || !has_failed {
-        return None;
+    if is_person || has_responder_prefix(&subject) || !describes_failure(&subject, &lines) {
+        return Finding::NoBounce;
     }
 
     // qmail and Postfix begin a line with each address.
     let named = lines.iter().filter_map(|line| line.strip_prefix('<')?.split_once(">:"));
-    Some(named.map(|(address, _)| normalise(address)).collect())
+    Finding::Bounce(named.map(|(address, _)| normalise(address)).collect())
+}
+
+/// Whether a subject and text, in lower case, speak of a failure and not of a mere delay.
+fn describes_failure(subject: &str, lines: &[&str]) -> bool {
+    // The subject of the post may follow the colon.
+    let title = subject.split(':').next().unwrap_or_default();
+    let text = lines.join(" ");
+    let is_warning = contains_any(title, &DELAY_TITLES) || contains_any(&text, &DELAY_PHRASES);
+    let has_failed = contains_any(title, &FAILURE_PHRASES) || contains_any(&text, &FAILURE_PHRASES);
+    has_failed && !is_warning
 }
 
 fn begins_returned_message(line: &str) -> bool {

@@ -173,17 +173,19 @@ fn to_dns(domain: &str) -> String {
 
 /// Converts a label to its A-label. One that has none only becomes lower case.
 fn label_to_dns(label: &str) -> String {
+    a_label(label).unwrap_or_else(|| label.to_lowercase())
+}
+
+/// Returns the ASCII form of an internationalised label, such as `xn--bcher-kva` for `bücher`.
+fn a_label(label: &str) -> Option<String> {
     // `%41` would be decoded to "A", because this is the parser for URLs.
-    if !label.is_ascii() && !label.contains(['*', '%']) {
-        // The suffix keeps a numeric label from being parsed as an IPv4 address.
-        let host = Host::parse(&format!("{label}.x"));
-        if let Ok(Host::Domain(host)) = &host
-            && let Some(label) = host.strip_suffix(".x").filter(|label| !label.is_empty())
-        {
-            return label.to_owned();
-        }
+    if label.is_ascii() || label.contains(['*', '%']) {
+        return None;
     }
-    label.to_lowercase()
+    // The suffix keeps a numeric label from being parsed as an IPv4 address.
+    let Ok(Host::Domain(host)) = Host::parse(&format!("{label}.x")) else { return None };
+    let converted = host.strip_suffix(".x")?;
+    if converted.is_empty() { None } else { Some(converted.to_owned()) }
 }
 
 #[cfg(test)]

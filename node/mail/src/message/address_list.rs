@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use super::{
-    addresses::{Token, Tokens, is_local_part},
+    addresses::{Token, Tokens, Unclosed, is_local_part},
     reader::{fields, name_and_value},
 };
 
@@ -58,6 +58,13 @@ impl ListedAddress {
         self.words.iter().any(|(token, _)| *token == Token::Special(b'@'))
     }
 
+    /// Returns the range of the address in its list, if it is a local part without a domain.
+    fn bare_name_range(&self) -> Option<Range<usize>> {
+        let (_, first) = self.words.first()?;
+        let (_, last) = self.words.last()?;
+        if is_local_part(&self.words) { Some(first.start..last.end) } else { None }
+    }
+
     /// Returns the address without folds and comments. Adjacent words are separated by one space.
     fn text(self, list: &[u8]) -> String {
         let mut text = Vec::new();
@@ -102,19 +109,17 @@ pub fn qualified_header(header: &[u8], domain: &str, recipients: Recipients) -> 
 /// Copies the value of a field to `out`, and adds the commas and domains that its addresses lack.
 fn write_qualified(value: &[u8], addresses: Vec<ListedAddress>, domain: &str, out: &mut Vec<u8>) {
     let mut copied_up_to = 0;
-    for ListedAddress { words, missing_comma_at, .. } in addresses {
-        if let Some(at) = missing_comma_at {
+    for listed in addresses {
+        if let Some(at) = listed.missing_comma_at {
             out.extend_from_slice(&value[copied_up_to..at]);
             out.push(b',');
             copied_up_to = at;
         }
-        if let Some((_, last)) = words.last()
-            && is_local_part(&words)
-        {
-            out.extend_from_slice(&value[copied_up_to..last.end]);
+        if let Some(bare_name) = listed.bare_name_range() {
+            out.extend_from_slice(&value[copied_up_to..bare_name.end]);
             out.push(b'@');
             out.extend_from_slice(domain.as_bytes());
-            copied_up_to = last.end;
+            copied_up_to = bare_name.end;
         }
     }
     out.extend_from_slice(&value[copied_up_to..]);
@@ -130,12 +135,10 @@ pub fn replace_bare_names(header: &[u8], replace: impl Fn(&str) -> Option<String
             continue;
         }
         let value_start = field.range.start + colon + 1;
-        for ListedAddress { words, .. } in split_list(&header[value_start..field.range.end]) {
-            let Some((_, first)) = words.first() else { continue };
-            let Some((_, last)) = words.last() else { continue };
-            let range = value_start + first.start..value_start + last.end;
+        for listed in split_list(&header[value_start..field.range.end]) {
+            let Some(bare_name) = listed.bare_name_range() else { continue };
+            let range = value_start + bare_name.start..value_start + bare_name.end;
             if let Ok(name) = str::from_utf8(&header[range.clone()])
-                && is_local_part(&words)
                 && let Some(new) = replace(name)
             {
                 out.extend_from_slice(&header[copied_up_to..range.start]);
@@ -196,6 +199,11 @@ const fn is_word(token: Token) -> bool {
     !matches!(token, Token::Special(_))
 }
 
+/// Whether two neighbouring tokens are both words, as in `root anna`.
+const fn lacks_separator((left, _): &Word, (right, _): &Word) -> bool {
+    is_word(*left) && is_word(*right)
+}
+
 /// Splits a list into everything that may be an address.
 fn split_list(list: &[u8]) -> Vec<ListedAddress> {
     let mut splitter = Splitter::default();
@@ -207,14 +215,7 @@ fn split_list(list: &[u8]) -> Vec<ListedAddress> {
                 end = range.end;
                 splitter.push(token, range);
             }
-            // An unclosed comment hides the rest. An unclosed quote makes it a malformed address.
-            Err(_) => {
-                let rest = list[end..].trim_ascii_start();
-                if !rest.starts_with(b"(") {
-                    let start = list.len() - rest.len();
-                    splitter.push(Token::Literal, start..start + rest.trim_ascii_end().len());
-                }
-            }
+            Err(Unclosed) => splitter.push_unclosed(list, end),
         }
     }
     splitter.finish_words();
@@ -250,7 +251,9 @@ impl Splitter {
             Token::Special(b'>') => {
                 self.finish_words();
                 // If a comma turns out to be missing, it belongs after the bracket.
-                self.previous_end = self.previous_end.map(|_| range.end);
+                if let Some(previous_end) = &mut self.previous_end {
+                    *previous_end = range.end;
+                }
             }
             Token::Special(b',' | b';') if !in_source_route => {
                 self.finish_words();
@@ -262,6 +265,16 @@ impl Splitter {
                 self.has_at_sign |= token == Token::Special(b'@');
                 self.words.push((token, range));
             }
+        }
+    }
+
+    /// Takes the rest of a list after its last complete token. An unclosed comment hides that rest,
+    /// while an unclosed quote or literal makes it a malformed address.
+    fn push_unclosed(&mut self, list: &[u8], last_token_end: usize) {
+        let rest = list[last_token_end..].trim_ascii_start();
+        if !rest.starts_with(b"(") {
+            let start = list.len() - rest.len();
+            self.push(Token::Literal, start..start + rest.trim_ascii_end().len());
         }
     }
 
@@ -277,7 +290,7 @@ impl Splitter {
         let has_unquoted_name = std::mem::take(&mut self.has_unquoted_name);
         let words = std::mem::take(&mut self.words);
         self.has_at_sign = false;
-        for words in words.chunk_by(|a, b| is_in_brackets || !(is_word(a.0) && is_word(b.0))) {
+        for words in words.chunk_by(|a, b| is_in_brackets || !lacks_separator(a, b)) {
             let end = words.last().map(|(_, last)| last.end);
             let missing_comma_at = std::mem::replace(&mut self.previous_end, end);
             self.addresses.push(ListedAddress {

@@ -66,14 +66,7 @@ pub fn replace_addresses(
         let Some(entries) = entries(value, entries_left) else { continue };
         entries_left -= entries.len();
 
-        let mut edits = Vec::new();
-        for entry in &entries {
-            if let Entry::Address(located) = entry
-                && let Some(new) = replace(kind, &located.address)
-            {
-                edits.push((located, new));
-            }
-        }
+        let edits = collect_edits(&entries, |address| replace(kind, address));
         if edits.is_empty() {
             continue;
         }
@@ -128,11 +121,33 @@ pub(super) struct LocatedAddress {
     comments: Vec<Range<usize>>,
 }
 
+/// An address with the text that takes its place.
+struct Edit<'a> {
+    located: &'a LocatedAddress,
+    new: Replacement,
+}
+
+/// Calls `replace` for each valid address, and returns those that it wants to change.
+fn collect_edits(
+    entries: &[Entry],
+    mut replace: impl FnMut(&str) -> Option<Replacement>,
+) -> Vec<Edit<'_>> {
+    let mut edits = Vec::new();
+    for entry in entries {
+        if let Entry::Address(located) = entry
+            && let Some(new) = replace(&located.address)
+        {
+            edits.push(Edit { located, new });
+        }
+    }
+    edits
+}
+
 /// Applies replacements to a value. Comments inside a replaced address are moved behind it.
-fn apply_replacements(value: &[u8], edits: &[(&LocatedAddress, Replacement)]) -> Vec<u8> {
+fn apply_replacements(value: &[u8], edits: &[Edit<'_>]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 16 * edits.len());
     let mut copied_up_to = 0;
-    for (located, new) in edits {
+    for Edit { located, new } in edits {
         let place = if new.whole { &located.whole } else { &located.address_range };
         out.extend_from_slice(&value[copied_up_to..place.start]);
         out.extend_from_slice(new.address.as_bytes());
@@ -300,8 +315,8 @@ impl MailboxTokens {
         Some(self.into_address(value).map_or(Entry::Malformed, Entry::Address))
     }
 
-    /// Returns the address if the tokens form a valid one.
-    fn into_address(self, value: &[u8]) -> Option<LocatedAddress> {
+    /// Returns the range of the words, if they have the form `local@domain`.
+    fn valid_address_range(&self) -> Option<Range<usize>> {
         let at = self.words.iter().position(|(token, _)| *token == Token::Special(b'@'))?;
         let local = &self.words[..at];
         let domain = &self.words[at + 1..];
@@ -316,7 +331,12 @@ impl MailboxTokens {
 
         let (_, first) = local.first()?;
         let (_, last) = domain.last()?;
-        let address_range = first.start..last.end;
+        Some(first.start..last.end)
+    }
+
+    /// Returns the address if the tokens form a valid one.
+    fn into_address(self, value: &[u8]) -> Option<LocatedAddress> {
+        let address_range = self.valid_address_range()?;
         let mut address = Vec::with_capacity(address_range.len());
         for (_, range) in &self.words {
             address.extend_from_slice(&value[range.clone()]);
@@ -334,23 +354,22 @@ impl MailboxTokens {
 
 /// Whether the words form a local part, without a domain.
 pub(super) fn is_local_part(words: &[(Token, Range<usize>)]) -> bool {
-    is_dotted(words, true)
+    is_dotted(words, &[Token::Atom, Token::Quoted])
 }
 
 fn is_domain_name(words: &[(Token, Range<usize>)]) -> bool {
-    is_dotted(words, false)
+    is_dotted(words, &[Token::Atom])
 }
 
-/// Whether the words are separated by dots. Dots in wrong places are accepted, because such
-/// addresses exist (`a..b@docomo.ne.jp`).
-fn is_dotted(words: &[(Token, Range<usize>)], allows_quoted: bool) -> bool {
+/// Whether the words are of the `allowed` kinds, and separated by dots. Dots in wrong places are
+/// accepted, because such addresses exist (`a..b@docomo.ne.jp`).
+fn is_dotted(words: &[(Token, Range<usize>)], allowed: &[Token]) -> bool {
     let mut has_word = false;
     let mut follows_word = false;
     for (token, _) in words {
         match token {
             Token::Special(b'.') => follows_word = false,
-            Token::Quoted if !allows_quoted => return false,
-            Token::Atom | Token::Quoted if !follows_word => {
+            word if allowed.contains(word) && !follows_word => {
                 has_word = true;
                 follows_word = true;
             }

@@ -120,7 +120,8 @@ impl Authors {
         }
 
         let repaired = without_stray_quote(value);
-        if !self.add_addresses(repaired.as_deref().unwrap_or(value)) {
+        let field_form = self.add_addresses(repaired.as_deref().unwrap_or(value));
+        if field_form == FromForm::Unreadable {
             self.worsen(FromForm::Unreadable);
             self.add_claims(&decoded(value), ClaimSource::UnreadableField);
         }
@@ -129,9 +130,9 @@ impl Authors {
         }
     }
 
-    /// Adds the addresses in the value of a field. Returns false if the value is unreadable.
-    fn add_addresses(&mut self, value: &[u8]) -> bool {
-        let Some(entries) = entries(value, usize::MAX) else { return false };
+    /// Adds the addresses in the value of a field, and returns the form of that field alone.
+    fn add_addresses(&mut self, value: &[u8]) -> FromForm {
+        let Some(entries) = entries(value, usize::MAX) else { return FromForm::Unreadable };
         let mut has_address = false;
         let mut are_all_valid = true;
         for entry in entries {
@@ -153,7 +154,7 @@ impl Authors {
                 Entry::Malformed => are_all_valid = false,
             }
         }
-        has_address && are_all_valid
+        if has_address && are_all_valid { FromForm::Valid } else { FromForm::Unreadable }
     }
 
     fn add_address(&mut self, address: String) {
@@ -168,12 +169,7 @@ impl Authors {
     /// Adds the domain after each `@` of a text. In a display name, `Team @ Acme` claims nothing.
     fn add_claims(&mut self, text: &str, source: ClaimSource) {
         for after_at_sign in text.split('@').skip(1) {
-            let word = after_at_sign
-                .trim_start()
-                .split(ends_domain)
-                .next()
-                .unwrap_or_default()
-                .to_lowercase();
+            let word = first_word(after_at_sign).to_lowercase();
             let domain = longest_domain_suffix(word.trim_end_matches(|c| !is_domain_char(c)));
             let is_claim = match source {
                 ClaimSource::DisplayName => domain.contains('.'),
@@ -240,18 +236,23 @@ fn longest_domain_suffix(text: &str) -> &str {
     let mut length = 0;
     for label in text.rsplit('.') {
         let length_with_label = length + usize::from(length > 0) + label.len();
-        // The limit applies to the ASCII form, which can be shorter than the UTF-8.
-        let fits = !label.is_ascii() || label.len() <= LABEL_BYTES_MAX;
-        if label.is_empty()
-            || !fits
-            || !label.chars().all(is_domain_char)
-            || length_with_label > DOMAIN_BYTES_MAX
-        {
+        if !is_valid_label(label) || length_with_label > DOMAIN_BYTES_MAX {
             break;
         }
         length = length_with_label;
     }
     &text[text.len() - length..]
+}
+
+fn is_valid_label(label: &str) -> bool {
+    // The limit applies to the ASCII form, which can be shorter than the UTF-8.
+    let fits = !label.is_ascii() || label.len() <= LABEL_BYTES_MAX;
+    !label.is_empty() && fits && label.chars().all(is_domain_char)
+}
+
+/// Skips white space, and returns the text up to the first character that ends a domain.
+fn first_word(text: &str) -> &str {
+    text.trim_start().split(ends_domain).next().unwrap_or_default()
 }
 
 fn ends_domain(c: char) -> bool {

@@ -169,15 +169,7 @@ impl Report<'_> {
     /// Returns the report as envelope and content. The null sender prevents reports about reports.
     #[must_use]
     pub fn to_message(&self) -> (Envelope, Bytes) {
-        let subject = match self.kind {
-            Kind::Failed => "Mail delivery failed: returning message to sender",
-            Kind::Delayed { .. } => &format!("Warning: message {} is delayed", self.about),
-            Kind::Relayed => "Mail delivered to the next server",
-            Kind::Delivered | Kind::Expanded => "Mail delivered",
-        };
-        let custom_subject = self.wording.and_then(|wording| wording.subject.as_deref());
-        let subject = &self.with_deadline(custom_subject.unwrap_or(subject));
-
+        let subject = &self.subject();
         let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
         let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
         let message = OwnMessage { id, now, host_name, from, to, reply_to, subject };
@@ -187,6 +179,18 @@ impl Report<'_> {
         let mut envelope = Envelope { tls: self.envelope.tls, ..message.envelope(&bytes) };
         self.envelope.address_to_sender(&mut envelope);
         (envelope, Bytes::from(bytes))
+    }
+
+    /// Returns the site's own subject, or else the standard one for this kind of report.
+    fn subject(&self) -> String {
+        let subject = match self.kind {
+            Kind::Failed => "Mail delivery failed: returning message to sender",
+            Kind::Delayed { .. } => &format!("Warning: message {} is delayed", self.about),
+            Kind::Relayed => "Mail delivered to the next server",
+            Kind::Delivered | Kind::Expanded => "Mail delivered",
+        };
+        let custom_subject = self.wording.and_then(|wording| wording.subject.as_deref());
+        self.with_deadline(custom_subject.unwrap_or(subject))
     }
 
     /// Returns a MIME boundary that does not occur in the returned message.
@@ -209,22 +213,26 @@ impl Report<'_> {
         let mut out = header.body("This is a message in MIME format: a delivery report.\r\n");
         out += &HeaderBuilder::part(&boundary).text_content().body("");
         self.write_explanation(&mut out);
-
-        // Addresses that are not ASCII need their own content type (RFC 6533 §4), which few
-        // programs understand. Texts do not need it.
-        let mut status_part = HeaderBuilder::part(&boundary);
-        if self.recipients.iter().all(Reported::is_ascii) {
-            status_part.content(&["message/delivery-status"], "7bit");
-            out += &status_part.body(&self.status_fields(escaped_ascii));
-        } else {
-            status_part.content(&["message/global-delivery-status"], "8bit");
-            out += &status_part.body(&self.status_fields(plain));
-        }
+        out += &self.status_part(&boundary);
 
         let mut bytes = out.into_bytes();
         self.add_original(&boundary, &mut bytes);
         bytes.extend_from_slice(format!("\r\n--{boundary}--\r\n").as_bytes());
         bytes
+    }
+
+    /// Returns the second part, which is for programs, with its header.
+    fn status_part(&self, boundary: &str) -> String {
+        // Addresses that are not ASCII need their own content type (RFC 6533 §4), which few
+        // programs understand. Texts do not need it.
+        let mut status_part = HeaderBuilder::part(boundary);
+        if self.recipients.iter().all(Reported::is_ascii) {
+            status_part.content(&["message/delivery-status"], "7bit");
+            status_part.body(&self.status_fields(escaped_ascii))
+        } else {
+            status_part.content(&["message/global-delivery-status"], "8bit");
+            status_part.body(&self.status_fields(plain))
+        }
     }
 
     /// Writes the third part, which is optional (RFC 6522 §3).
@@ -343,12 +351,7 @@ impl Report<'_> {
             }
             out.push_str(&wrap(&plain(&reported.text), "    ", "    "));
             if !reported.output.trim().is_empty() {
-                out.push_str("    The program wrote:\r\n");
-                for line in reported.output.lines().take(OUTPUT_LINES_MAX) {
-                    let line = plain(line);
-                    let truncated = split_long_word(&line).first().copied().unwrap_or("");
-                    let _ = write!(out, "      {truncated}\r\n");
-                }
+                write_program_output(&reported.output, out);
             }
         }
     }
@@ -419,14 +422,7 @@ impl Report<'_> {
             let _ = write!(out, "Remote-MTA: dns; {}\r\n", sanitise(remote));
         }
 
-        // The type `smtp` is only for the exact reply of a server (RFC 3461 §9.2).
-        let text = match &reported.reply {
-            Some(reply) => format!("smtp; {}", sanitise(reply)),
-            None if reported.forwarding == Forwarding::ToSeveral => {
-                "x-ppswitch; the message has not reached every member".to_owned()
-            }
-            None => format!("x-ppswitch; {}", sanitise(&reported.text)),
-        };
+        let text = reported.diagnostic_code(sanitise);
         let _ = write!(out, "Diagnostic-Code: {}", wrap(&text, "", "    "));
         if let Kind::Delayed { until } = self.kind {
             let _ = write!(out, "Will-Retry-Until: {}\r\n", rfc5322_date(until));
@@ -449,6 +445,18 @@ impl Reported {
             + RECIPIENT_OVERHEAD_BYTES
     }
 
+    /// Returns the value of `Diagnostic-Code`.
+    fn diagnostic_code(&self, sanitise: fn(&str) -> String) -> String {
+        // The type `smtp` is only for the exact reply of a server (RFC 3461 §9.2).
+        match &self.reply {
+            Some(reply) => format!("smtp; {}", sanitise(reply)),
+            None if self.forwarding == Forwarding::ToSeveral => {
+                "x-ppswitch; the message has not reached every member".to_owned()
+            }
+            None => format!("x-ppswitch; {}", sanitise(&self.text)),
+        }
+    }
+
     /// Decodes `ORCPT=` into the type of the address and the address.
     fn original_recipient(&self) -> Option<(&str, String)> {
         let (kind, address) = self.original.split_once(';')?;
@@ -464,6 +472,16 @@ impl Reported {
     fn is_ascii(&self) -> bool {
         self.recipient.is_ascii()
             && self.original_recipient().is_none_or(|(_, address)| address.is_ascii())
+    }
+}
+
+/// Quotes the output of a program, with limits on the number and length of its lines.
+fn write_program_output(output: &str, out: &mut String) {
+    out.push_str("    The program wrote:\r\n");
+    for line in output.lines().take(OUTPUT_LINES_MAX) {
+        let line = plain(line);
+        let truncated = split_long_word(&line).first().copied().unwrap_or("");
+        let _ = write!(out, "      {truncated}\r\n");
     }
 }
 
@@ -489,19 +507,20 @@ fn escaped_ascii(text: &str) -> String {
 pub fn wrap(text: &str, first_indent: &str, continuation_indent: &str) -> String {
     let mut out = String::new();
     let mut line = first_indent.to_owned();
-    let mut is_first_word = true;
-    for word in text.split(' ').filter(|word| !word.is_empty()) {
-        for piece in split_long_word(word) {
-            if !is_first_word && line.len() + 1 + piece.len() > LINE_BYTES {
-                out.push_str(&line);
-                out.push_str("\r\n");
-                continuation_indent.clone_into(&mut line);
-            } else if !is_first_word {
-                line.push(' ');
-            }
-            line.push_str(piece);
-            is_first_word = false;
+    let words = text.split(' ').filter(|word| !word.is_empty());
+    let mut pieces = words.flat_map(split_long_word);
+    if let Some(first) = pieces.next() {
+        line.push_str(first);
+    }
+    for piece in pieces {
+        if line.len() + 1 + piece.len() > LINE_BYTES {
+            out.push_str(&line);
+            out.push_str("\r\n");
+            continuation_indent.clone_into(&mut line);
+        } else {
+            line.push(' ');
         }
+        line.push_str(piece);
     }
     out.push_str(&line);
     out.push_str("\r\n");

@@ -41,64 +41,76 @@ const LINE_BYTES_MAX: usize = 998;
 pub fn verbatim_field(name: &str, value: &[u8]) -> Vec<u8> {
     let mut field = format!("{name}:").into_bytes();
     let value = &value[..value.len().min(VERBATIM_VALUE_BYTES_MAX)];
-    let mut line_start = 0;
     for (number, line) in value.split(|byte| *byte == b'\n').enumerate() {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        // An empty line would end the header.
-        if number > 0 && !line.is_empty() {
-            field.extend_from_slice(b"\r\n");
-            line_start = field.len();
-            // A line that does not begin with white space would be a new field.
-            if !matches!(line.first(), Some(b' ' | b'\t')) {
-                field.push(b'\t');
-            }
-        }
-
-        for byte in line {
-            // Fold a line that would become too long, but not within a character. In UTF-8, the
-            // leading ones of a character's first byte give its length.
-            let character_bytes = (byte.leading_ones() as usize).clamp(1, 4);
-            if field.len() - line_start + character_bytes > LINE_BYTES_MAX {
-                field.extend_from_slice(b"\r\n ");
-                line_start = field.len() - 1;
-            }
-            field.push(if matches!(byte, 0 | b'\r') { b' ' } else { *byte });
+        if number == 0 {
+            append_folded(&mut field, 0, line);
+        } else {
+            append_continuation(&mut field, line);
         }
     }
     field.extend_from_slice(b"\r\n");
     field
 }
 
+/// Appends a further line of a value, in such a way that it remains part of the field.
+fn append_continuation(field: &mut Vec<u8>, line: &[u8]) {
+    // An empty line would end the header.
+    let Some(first) = line.first() else { return };
+    field.extend_from_slice(b"\r\n");
+    let line_start = field.len();
+    // A line that does not begin with white space would be a new field.
+    if !matches!(first, b' ' | b'\t') {
+        field.push(b'\t');
+    }
+    append_folded(field, line_start, line);
+}
+
+/// Appends to the last line of a field, which begins at `line_start`. NUL and CR become spaces.
+fn append_folded(field: &mut Vec<u8>, mut line_start: usize, text: &[u8]) {
+    for byte in text {
+        // Fold a line that would become too long, but not within a character. In UTF-8, the
+        // leading ones of a character's first byte give its length.
+        let character_bytes = (byte.leading_ones() as usize).clamp(1, 4);
+        if field.len() - line_start + character_bytes > LINE_BYTES_MAX {
+            field.extend_from_slice(b"\r\n ");
+            line_start = field.len() - 1;
+        }
+        field.push(if matches!(byte, 0 | b'\r') { b' ' } else { *byte });
+    }
+}
+
 /// Returns the server that claims to have written this value of `Authentication-Results` (RFC 8601
 /// §2.2): its first word, after any comments.
 #[must_use]
 pub fn claimed_server(value: &[u8]) -> &[u8] {
+    let text = skip_to_first_word(value);
+    if let Some(quoted) = text.strip_prefix(b"\"") {
+        return &quoted[..memchr::memchr(b'"', quoted).unwrap_or(quoted.len())];
+    }
+    let end = text.iter().position(|byte| ends_word(*byte)).unwrap_or(text.len());
+    &text[..end]
+}
+
+/// Removes leading white space, semicolons and comments, which may be nested.
+fn skip_to_first_word(value: &[u8]) -> &[u8] {
     let mut comment_depth = 0_u32;
-    // The offset of the first word, once it has begun.
-    let mut word_start = None;
     let mut escaped = false;
     for (at, byte) in value.iter().enumerate() {
         match byte {
             _ if escaped => escaped = false,
-            b'\\' if comment_depth > 0 => escaped = true,
-            b'(' if word_start.is_none() => comment_depth = comment_depth.saturating_add(1),
-            b')' if comment_depth > 0 => comment_depth -= 1,
-            _ if comment_depth > 0 => {}
-            b'"' if word_start.is_none() => {
-                let rest = &value[at + 1..];
-                return &rest[..memchr::memchr(b'"', rest).unwrap_or(rest.len())];
-            }
-            b' ' | b'\t' | b'\r' | b'\n' | b';' | b'(' => {
-                if let Some(word_start) = word_start {
-                    return &value[word_start..at];
-                }
-            }
-            _ => {
-                word_start.get_or_insert(at);
-            }
+            _ if comment_depth == 0 && !ends_word(*byte) => return &value[at..],
+            b'\\' => escaped = true,
+            b'(' => comment_depth = comment_depth.saturating_add(1),
+            b')' => comment_depth -= 1,
+            _ => {}
         }
     }
-    word_start.map_or(b"", |word_start| &value[word_start..])
+    &[]
+}
+
+const fn ends_word(byte: u8) -> bool {
+    matches!(byte, b' ' | b'\t' | b'\r' | b'\n' | b';' | b'(')
 }
 
 #[cfg(test)]

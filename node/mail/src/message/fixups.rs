@@ -105,19 +105,26 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
         } else if is_named(name, "TLS-Required") {
             facts.tls_optional |= value.trim_ascii().eq_ignore_ascii_case(b"no");
         } else if is_named(name, "Content-Type") {
-            // RFC 1847: the type of S/MIME and OpenPGP signatures.
-            let signed = b"multipart/signed";
-            let kind = value.get(..signed.len());
-            facts.signed |= kind.is_some_and(|kind| kind.eq_ignore_ascii_case(signed));
+            facts.signed |= is_multipart_signed(value);
         } else if is_named(name, "Message-ID") && !has_message_id {
             has_message_id = true;
-            facts.message_id = String::from_utf8_lossy(value).into_owned();
-            facts.message_id.retain(|c| !c.is_control());
-            let cut = facts.message_id.floor_char_boundary(MESSAGE_ID_FIELD_BYTES_MAX);
-            facts.message_id.truncate(cut);
+            facts.message_id = loggable_message_id(value);
         }
     }
     facts
+}
+
+/// Whether a type is that of S/MIME and OpenPGP signatures (RFC 1847).
+fn is_multipart_signed(content_type: &[u8]) -> bool {
+    let signed = b"multipart/signed";
+    content_type.get(..signed.len()).is_some_and(|start| start.eq_ignore_ascii_case(signed))
+}
+
+fn loggable_message_id(value: &[u8]) -> String {
+    let mut id = String::from_utf8_lossy(value).into_owned();
+    id.retain(|c| !c.is_control());
+    id.truncate(id.floor_char_boundary(MESSAGE_ID_FIELD_BYTES_MAX));
+    id
 }
 
 #[inline]
@@ -133,42 +140,26 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
     let block = Block::newest(header);
     let mut added = block.missing_fields(submitter);
 
-    // A user who sends for somebody else must be named in `Sender`. An existing `Sender` that names
-    // the user may stay, unless `From` has their login address, which makes it redundant.
+    // A user who sends for somebody else must be named in `Sender`.
     let sends_for_other = block.has(FROM) && !block.names_only_user(FROM, header, submitter);
-    let without_aliases = Submitter { own_addresses: &[], ..*submitter };
-    let is_from_login_address = block.names_only_user(FROM, header, &without_aliases);
-    let keeps_sender = submitter.sender_retain
-        || (block.has(FROM)
-            && !is_from_login_address
-            && block.names_only_user(SENDER, header, submitter));
+    let keeps_sender = submitter.sender_retain || block.has_useful_sender(header, submitter);
     if sends_for_other
         && !keeps_sender
         && let Some(user) = submitter.authenticated
     {
         added.field(&block.name(SENDER), user);
     }
-    let mut added = added.finish();
+    let added = added.finish();
 
-    // Usually nothing has to be removed from the header or inserted into it.
-    if block.prefix.is_empty() && (keeps_sender || !block.has(SENDER)) {
-        return added;
+    let removed = if keeps_sender { &[] } else { block.fields[SENDER].as_slice() };
+    if block.prefix == RESENT {
+        // New fields of a resending must be next to its other fields.
+        *header = block.edited_header(header, &added, removed);
+        return String::new();
     }
-
-    // New fields of a resending must be next to its other fields.
-    let mut repaired = header[..block.start].to_vec();
-    if !block.prefix.is_empty() {
-        repaired.extend_from_slice(std::mem::take(&mut added).as_bytes());
+    if !removed.is_empty() {
+        *header = block.edited_header(header, "", removed);
     }
-    let mut copied_up_to = block.start;
-    if !keeps_sender {
-        for old_sender in &block.fields[SENDER] {
-            repaired.extend_from_slice(&header[copied_up_to..old_sender.start]);
-            copied_up_to = old_sender.end;
-        }
-    }
-    repaired.extend_from_slice(&header[copied_up_to..]);
-    *header = repaired;
     added
 }
 
@@ -197,9 +188,10 @@ impl Block {
                     start: range.start,
                     ..Self::default()
                 });
-                // A repeated field belongs to an earlier resending.
-                has_resending_ended = !block.fields[field].is_empty();
-                if !has_resending_ended {
+                if block.has(field) {
+                    // A repeated field belongs to an earlier resending.
+                    has_resending_ended = true;
+                } else {
                     block.fields[field].push(range);
                 }
             }
@@ -236,6 +228,26 @@ impl Block {
             }
         }
         added
+    }
+
+    /// Returns the header with `inserted` before this block, and without the `removed` fields.
+    fn edited_header(&self, header: &[u8], inserted: &str, removed: &[Range<usize>]) -> Vec<u8> {
+        let mut edited = header[..self.start].to_vec();
+        edited.extend_from_slice(inserted.as_bytes());
+        let mut copied_up_to = self.start;
+        for field in removed {
+            edited.extend_from_slice(&header[copied_up_to..field.start]);
+            copied_up_to = field.end;
+        }
+        edited.extend_from_slice(&header[copied_up_to..]);
+        edited
+    }
+
+    /// Whether `Sender` names the user, and is not made redundant by their login address in `From`.
+    fn has_useful_sender(&self, header: &[u8], submitter: &Submitter<'_>) -> bool {
+        let without_aliases = Submitter { own_addresses: &[], ..*submitter };
+        let is_from_login_address = self.names_only_user(FROM, header, &without_aliases);
+        self.has(FROM) && !is_from_login_address && self.names_only_user(SENDER, header, submitter)
     }
 
     /// Whether a field names the authenticated user and nobody else.

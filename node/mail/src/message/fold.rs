@@ -62,7 +62,7 @@ impl LineFolder {
     pub fn feed<'a>(&mut self, chunk: &'a [u8]) -> (Vec<u8>, &'a [u8]) {
         let mut out = Vec::new();
         let header_length = self.skip_short_header_lines(chunk);
-        let (fields, mut rest) = chunk.split_at(header_length);
+        let (fields, rest) = chunk.split_at(header_length);
 
         // In the usual case nothing changes, and only an incomplete last line is copied.
         if !self.is_header() && self.held.is_empty() {
@@ -73,22 +73,28 @@ impl LineFolder {
             }
         }
 
-        // Otherwise the rest of the header, the held line and each long line go through the buffer.
         out.extend_from_slice(fields);
+        let unchanged = self.fold_lines(rest, &mut out);
+        (out, unchanged)
+    }
+
+    /// Sends the rest of the header, the held line and each long line through the buffer. Returns
+    /// the short lines after the last of these, which need not be copied to `out`.
+    fn fold_lines<'a>(&mut self, mut rest: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
         while self.is_header() && !rest.is_empty() {
-            rest = self.buffer_line(rest, &mut out);
+            rest = self.buffer_line(rest, out);
         }
         if !self.held.is_empty() {
-            rest = self.buffer_line(rest, &mut out);
+            rest = self.buffer_line(rest, out);
         }
         loop {
             let (lines, remainder) = rest.split_at(short_lines_length(rest));
             if remainder.len() < WHOLE_LINE_BYTES_MAX {
                 self.held.extend_from_slice(remainder);
-                return (out, lines);
+                return lines;
             }
             out.extend_from_slice(lines);
-            rest = self.buffer_line(remainder, &mut out);
+            rest = self.buffer_line(remainder, out);
         }
     }
 
@@ -183,38 +189,49 @@ impl LineFolder {
     /// Chooses where to break the held line. Returns `None` for a header line without any text.
     fn find_break(&self) -> Option<Break> {
         let line = &self.held[..];
-        if self.section == Section::QuotedPrintableBody {
-            let at = break_within_word(line, LINE_BYTES_MAX - 1);
-            return Some(Break { at, line_end: b"=\r\n", adds_space: false });
+        match self.section {
+            Section::Header | Section::QuotedPrintableHeader => header_break(line),
+            Section::Body => Some(body_break(line)),
+            Section::QuotedPrintableBody => {
+                let at = break_within_word(line, LINE_BYTES_MAX - 1);
+                Some(Break { at, line_end: b"=\r\n", adds_space: false })
+            }
         }
-
-        let text_start = line.iter().position(|byte| !matches!(byte, b' ' | b'\t'));
-        let text_start = text_start.filter(|start| *start < LINE_BYTES_MAX);
-        if let Some(start) = text_start
-            && let Some(at) = memchr::memrchr2(b' ', b'\t', &line[start + 1..=LINE_BYTES_MAX])
-        {
-            return Some(Break::plain(start + 1 + at));
-        }
-
-        if !self.is_header() {
-            let at = break_within_word(line, LINE_BYTES_MAX);
-            // Add a space only if the next line would begin with a character that may be misread.
-            return Some(if is_unsafe_line_start(line[at]) {
-                Break::with_space(at)
-            } else {
-                Break::plain(at)
-            });
-        }
-
-        // The header has no white space here, so a space must be added. Prefer a position between
-        // two items.
-        let start = text_start?;
-        let at = match memchr::memrchr2(b',', b';', &line[start..LINE_BYTES_MAX]) {
-            Some(separator) => start + separator + 1,
-            None => break_within_word(line, LINE_BYTES_MAX),
-        };
-        Some(Break::with_space(at))
     }
+}
+
+fn header_break(line: &[u8]) -> Option<Break> {
+    if let Some(at) = last_space_after_text(line) {
+        return Some(Break::plain(at));
+    }
+    // There is no white space here, so a space must be added. Prefer a position between two items.
+    let start = text_start(line)?;
+    let at = match memchr::memrchr2(b',', b';', &line[start..LINE_BYTES_MAX]) {
+        Some(separator) => start + separator + 1,
+        None => break_within_word(line, LINE_BYTES_MAX),
+    };
+    Some(Break::with_space(at))
+}
+
+fn body_break(line: &[u8]) -> Break {
+    if let Some(at) = last_space_after_text(line) {
+        return Break::plain(at);
+    }
+    let at = break_within_word(line, LINE_BYTES_MAX);
+    // Add a space only if the next line would begin with a character that may be misread.
+    if is_unsafe_line_start(line[at]) { Break::with_space(at) } else { Break::plain(at) }
+}
+
+/// Finds the last space or tab before which a long line can end without being blank or too long.
+fn last_space_after_text(line: &[u8]) -> Option<usize> {
+    let search_start = text_start(line)? + 1;
+    let offset = memchr::memrchr2(b' ', b'\t', &line[search_start..=LINE_BYTES_MAX])?;
+    Some(search_start + offset)
+}
+
+/// Returns the offset after the indentation, unless that fills a whole line.
+fn text_start(line: &[u8]) -> Option<usize> {
+    line.iter().take(LINE_BYTES_MAX).position(|byte| !matches!(byte, b' ' | b'\t'))
 }
 
 /// Returns the length of the complete lines at the start of `text`, up to the first that is too

@@ -14,7 +14,7 @@
 //! which is a short description for the policy and the log.
 
 use super::{
-    boundaries::Boundaries,
+    boundaries::{Boundaries, Delimiter},
     excerpts::{Excerpts, Section},
     file_names::{self, NAMES_MAX},
     reader::{fields, name_and_value},
@@ -139,12 +139,20 @@ struct Level {
     parent: Option<usize>,
 }
 
+/// A multipart whose closing boundary has not been read yet.
+#[derive(Debug)]
+struct OpenMultipart {
+    boundaries: Boundaries,
+    /// The level of its parts.
+    level: Level,
+}
+
 /// Reads a message in pieces. Memory holds the header of one part.
 #[derive(Debug, Default)]
 pub struct MimeScan {
     parts: Parts,
-    /// Boundaries of the open multiparts, the innermost last, each with the level of its parts.
-    open_multiparts: Vec<(Boundaries, Level)>,
+    /// The multiparts around the current line, the innermost last.
+    open_multiparts: Vec<OpenMultipart>,
     /// Level of the current part.
     level: Level,
     /// The header of the current part, until its end.
@@ -225,12 +233,7 @@ impl MimeScan {
             bytes = rest;
             self.offset += line.len();
 
-            let needs_whole_line =
-                self.header.is_some() || self.encoded_message.is_some() || self.parts.wants_lines();
-            // One byte beyond the limit is kept, so that an overlong line can be recognised.
-            let line_bytes_max =
-                if needs_whole_line { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
-            let truncated = &line[..line.len().min(line_bytes_max.saturating_sub(self.line.len()))];
+            let truncated = &line[..line.len().min(self.room_in_line())];
             if !line.ends_with(b"\n") {
                 self.line.extend_from_slice(truncated);
                 continue;
@@ -251,6 +254,15 @@ impl MimeScan {
     pub fn finish(mut self) -> Parts {
         self.end();
         self.parts
+    }
+
+    /// Returns how many more bytes of the current line are kept.
+    fn room_in_line(&self) -> usize {
+        let needs_whole_line =
+            self.header.is_some() || self.encoded_message.is_some() || self.parts.wants_lines();
+        // One byte beyond the limit is kept, so that an overlong line can be recognised.
+        let line_bytes_max = if needs_whole_line { HEADER_BYTES_MAX + 1 } else { LINE_BYTES_MAX };
+        line_bytes_max.saturating_sub(self.line.len())
     }
 
     /// Whether further lines can add to the parts.
@@ -290,7 +302,8 @@ impl MimeScan {
                 return;
             }
         }
-        if line.starts_with(b"--") && self.handle_boundary(line.trim_ascii_end()) {
+        if let Some((at, delimiter)) = self.find_boundary(line) {
+            self.handle_boundary(at, delimiter);
             if let Some(excerpts) = &mut self.parts.excerpts {
                 excerpts.add_boundary(line);
             }
@@ -327,9 +340,9 @@ impl MimeScan {
             excerpts.add_line(line);
         }
         if let Some(EncodedMessage { decoder, scan: inner }) = self.encoded_message.as_deref_mut() {
-            match decoder.decode(line).filter(|_| line.len() <= HEADER_BYTES_MAX) {
-                Some(bytes) => inner.add(&bytes),
-                None => {
+            match decoder.decode(line) {
+                Some(bytes) if line.len() <= HEADER_BYTES_MAX => inner.add(&bytes),
+                _ => {
                     inner.parts.fault.get_or_insert("an attached message that cannot be decoded");
                 }
             }
@@ -343,18 +356,26 @@ impl MimeScan {
         }
     }
 
-    /// Handles a line if it is a boundary, and returns whether it is. A boundary also ends all
-    /// multiparts inside its own.
-    fn handle_boundary(&mut self, line: &[u8]) -> bool {
-        let mut open = self.open_multiparts.iter().enumerate().rev();
-        let found = open.find_map(|(at, (boundaries, _))| Some((at, boundaries.find(&line[2..])?)));
-        let Some((at, delimiter)) = found else { return false };
+    /// Recognises a boundary line. Also returns the index of the innermost open multipart that has
+    /// this boundary.
+    fn find_boundary(&self, line: &[u8]) -> Option<(usize, Delimiter)> {
+        let text = line.strip_prefix(b"--")?.trim_ascii_end();
+        for (at, multipart) in self.open_multiparts.iter().enumerate().rev() {
+            if let Some(delimiter) = multipart.boundaries.find(text) {
+                return Some((at, delimiter));
+            }
+        }
+        None
+    }
+
+    /// Handles a boundary of the open multipart with the index `at`, which ends all those within.
+    fn handle_boundary(&mut self, at: usize, delimiter: Delimiter) {
         self.end_part();
         if let Some(part) = self.parts.list.last_mut() {
             part.body.end.get_or_insert(self.line_start);
         }
 
-        let (boundaries, level) = &mut self.open_multiparts[at];
+        let OpenMultipart { boundaries, level } = &mut self.open_multiparts[at];
         let is_consistent = boundaries.record_delimiter(delimiter);
         if !is_consistent {
             self.parts.note_container_fault(level.parent, "a multipart with two boundaries");
@@ -365,7 +386,6 @@ impl MimeScan {
         self.open_multiparts.truncate(still_open);
         self.header = if delimiter.closes { None } else { Some(Vec::new()) };
         self.header_start = self.offset;
-        true
     }
 
     /// Records a part whose header is complete, and prepares to read its body.
@@ -431,7 +451,7 @@ impl MimeScan {
         let fault = "more than 1,000 parts";
         self.parts.note_limit_reached(fault);
         // Programs may show one of the alternatives that are not read.
-        for (_, level) in &self.open_multiparts {
+        for OpenMultipart { level, .. } in &self.open_multiparts {
             let container = level.parent.and_then(|index| self.parts.containers.get(index));
             if container.is_some_and(|part| part.content_type == "multipart/alternative") {
                 self.parts.note_container_fault(level.parent, fault);
@@ -510,13 +530,24 @@ impl MimeScan {
         }
         self.parts.containers[index].body.boundaries = boundaries.open().to_vec();
         if !boundaries.is_empty() {
-            self.open_multiparts.push((boundaries, self.level));
+            self.open_multiparts.push(OpenMultipart { boundaries, level: self.level });
         }
     }
 
     fn note_header_fault(&mut self, fault: &'static str) {
         self.parts.fault.get_or_insert(fault);
         self.header_fault.get_or_insert(fault);
+    }
+
+    /// Adds the file names among the parameters of a field, and notes a fault at any limit.
+    fn collect_file_names(&mut self, value: &[u8], names: &mut Vec<String>) {
+        if value.len() > PARAMETERS_BYTES_MAX {
+            self.note_header_fault(LONG_HEADER);
+        }
+        let all_names_fit = add_names(names, file_names::in_parameters(value));
+        if !all_names_fit {
+            self.parts.fault.get_or_insert(MANY_NAMES);
+        }
     }
 
     /// Reads the header of a part. Of repeated fields, the last one counts, but all give names, and the
@@ -535,21 +566,12 @@ impl MimeScan {
                     first_media_type.get_or_insert(earlier);
                     self.note_header_fault("a part with two types");
                 }
+                self.collect_file_names(value, &mut names);
             } else if name.eq_ignore_ascii_case(b"Content-Disposition") {
                 disposition = Some(value);
-            } else {
-                if name.eq_ignore_ascii_case(b"Content-Transfer-Encoding") {
-                    encoding = Some(value);
-                }
-                continue;
-            }
-
-            if value.len() > PARAMETERS_BYTES_MAX {
-                self.note_header_fault(LONG_HEADER);
-            }
-            let all_names_fit = add_names(&mut names, file_names::in_parameters(value));
-            if !all_names_fit {
-                self.parts.fault.get_or_insert(MANY_NAMES);
+                self.collect_file_names(value, &mut names);
+            } else if name.eq_ignore_ascii_case(b"Content-Transfer-Encoding") {
+                encoding = Some(value);
             }
         }
 

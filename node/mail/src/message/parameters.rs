@@ -31,6 +31,15 @@ struct Section {
     text: Vec<u8>,
 }
 
+impl Section {
+    /// `suffix` follows the first `*` of the parameter's name. For `name*0*`, it is `0*`.
+    fn new(suffix: &str, text: Vec<u8>) -> Self {
+        let number = suffix.trim_end_matches('*').parse().ok();
+        let is_encoded = suffix.is_empty() || suffix.ends_with('*');
+        Self { number, is_encoded, text }
+    }
+}
+
 /// Removes the line breaks from a value, and keeps the white space after them (RFC 5322 §2.2.3).
 pub(super) fn unfolded(value: &[u8]) -> Vec<u8> {
     value.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect()
@@ -58,24 +67,26 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
         };
         let name = parameter_name(&parameter[..at]);
         let text = unquoted_text(&parameter[at + 1..]);
-        let Some((name, suffix)) = name.split_once('*') else {
+        if let Some((name, suffix)) = name.split_once('*') {
+            extended.entry(name.to_owned()).or_default().push(Section::new(suffix, text));
+        } else {
             if let Some(variant) = python_reading(&name, &parameter[at + 1..], &text) {
                 variants.push((name.clone(), String::from_utf8_lossy(&variant).into_owned()));
             }
             plain.push((name, String::from_utf8_lossy(&text).into_owned()));
-            continue;
-        };
-        let number = suffix.trim_end_matches('*').parse().ok();
-        let is_encoded = suffix.is_empty() || suffix.ends_with('*');
-        extended.entry(name.to_owned()).or_default().push(Section { number, is_encoded, text });
+        }
     }
+    [plain, join_extended(extended), variants]
+}
 
+/// Turns the sections of each name into complete parameters.
+fn join_extended(extended: BTreeMap<String, Vec<Section>>) -> Vec<Parameter> {
     let mut joined = Vec::new();
     for (name, mut sections) in extended {
         sections.sort_by_key(|section| section.number);
         joined.extend(section_values(&sections).map(|value| (name.clone(), value)));
     }
-    [plain, joined, variants]
+    joined
 }
 
 /// Returns what Python's `email`, which Mailman and many filters use, may make of a malformed
@@ -122,19 +133,23 @@ fn join_sections(sections: &[Section]) -> String {
         }
     }
 
-    // An encoded value has the form `charset'language'text`.
     let has_charset = sections.first().is_some_and(|first| first.is_encoded);
-    let mut pieces = bytes.splitn(3, |byte| *byte == b'\'');
-    if has_charset
-        && let Some(charset) = pieces.next()
-        && let Some(text) = pieces.nth(1)
-    {
-        return match charset_decoder(charset) {
-            Some(decode) => decode(text),
-            None => String::from_utf8_lossy(text).into_owned(),
-        };
+    if has_charset && let Some(text) = decode_with_charset(&bytes) {
+        return text;
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Decodes a value if it has the form `charset'language'text`.
+fn decode_with_charset(value: &[u8]) -> Option<String> {
+    let mut pieces = value.splitn(3, |byte| *byte == b'\'');
+    let charset = pieces.next()?;
+    let _language = pieces.next()?;
+    let text = pieces.next()?;
+    Some(match charset_decoder(charset) {
+        Some(decode) => decode(text),
+        None => String::from_utf8_lossy(text).into_owned(),
+    })
 }
 
 /// Decodes `%41`. Any other percent sign stays.
@@ -168,26 +183,32 @@ fn parameter_name(tokens: &[Token<'_>]) -> String {
 /// mean them, as in `name=setup (1).exe`.
 fn unquoted_text(tokens: &[Token<'_>]) -> Vec<u8> {
     let mut text = Vec::new();
-    // Only a token that is not a gap advances this length, so trailing gaps are cut off.
-    let mut trimmed_length = 0;
-    for token in tokens.iter().skip_while(|token| matches!(token, Token::Gap(_))) {
+    for token in trim_gaps(tokens) {
         match token {
-            Token::Gap(gap) => {
-                text.extend_from_slice(gap);
-                continue;
-            }
+            Token::Gap(gap) => text.extend_from_slice(gap),
             Token::Byte(byte) => text.push(*byte),
-            Token::Quoted(quoted) => {
-                let mut bytes = quoted.iter();
-                while let Some(byte) = bytes.next() {
-                    text.extend(if *byte == b'\\' { bytes.next() } else { Some(byte) });
-                }
-            }
+            Token::Quoted(quoted) => append_unescaped(quoted, &mut text),
         }
-        trimmed_length = text.len();
     }
-    text.truncate(trimmed_length);
     text
+}
+
+const fn trim_gaps<'a>(mut tokens: &'a [Token<'a>]) -> &'a [Token<'a>] {
+    while let [Token::Gap(_), rest @ ..] = tokens {
+        tokens = rest;
+    }
+    while let [rest @ .., Token::Gap(_)] = tokens {
+        tokens = rest;
+    }
+    tokens
+}
+
+/// Appends the content of a quoted string, without the backslashes that escape the next byte.
+fn append_unescaped(quoted: &[u8], text: &mut Vec<u8>) {
+    let mut bytes = quoted.iter();
+    while let Some(byte) = bytes.next() {
+        text.extend(if *byte == b'\\' { bytes.next() } else { Some(byte) });
+    }
 }
 
 /// Splits a value into tokens. A quoted string that is not closed takes the rest.

@@ -37,30 +37,13 @@ pub struct Trace<'a> {
 impl Trace<'_> {
     /// Returns the field with its final CRLF. It is all ASCII.
     pub fn to_field(&self) -> String {
-        let origin = self.origin;
-        let (client, port) = address_and_port(&origin.client);
-        let (server, server_port) = address_and_port(&origin.server);
-        let name = escape_comment(&origin.client_name);
-        let space = if name.is_empty() { "" } else { " " };
-
         let mut field = HeaderBuilder::with_capacity(FIELD_BYTES);
         field.begin("Received");
-        let helo = percent_escaped(helo_or_unknown(&origin.helo));
         if !self.hides_client {
-            field.word(&["from ", &helo, " (", &name, space, "[", &client, "]:", port, ")"]);
+            self.write_client(&mut field);
         }
-        let service = escape_comment(self.service_name);
-        let host = percent_escaped(self.host_name);
-        field.word(&["by ", &host, " (", &service, " [", &server, "]:", server_port, ")"]);
-
-        field.word(&["with ", &origin.protocol]);
-        let shows_user = !self.hides_client && !origin.authenticated.is_empty();
-        if shows_user && let Some(mechanism) = self.mechanism {
-            field.word(&["(", mechanism, ":", &escape_comment(&origin.authenticated), ")"]);
-        }
-        if !origin.tls.is_empty() {
-            field.word(&["(", &escape_comment(&origin.tls), ")"]);
-        }
+        self.write_server(&mut field);
+        self.write_protocol(&mut field);
 
         field.word(&["id ", &self.id.to_string(), " (ppswitch ", env!("CARGO_PKG_VERSION"), ")"]);
         if let Some(recipient) = self.recipient.and_then(ascii_address) {
@@ -69,6 +52,36 @@ impl Trace<'_> {
         field.word(&["(return-path <", &escape_comment(&escaped_address(self.sender)), ">);"]);
         field.word(&[&rfc5322_date(self.received)]);
         field.end().finish()
+    }
+
+    /// Writes `from HELO (NAME [ADDRESS]:PORT)`.
+    fn write_client(&self, field: &mut HeaderBuilder) {
+        let (client, port) = address_and_port(&self.origin.client);
+        let name = escape_comment(&self.origin.client_name);
+        let space = if name.is_empty() { "" } else { " " };
+        let helo = percent_escaped(helo_or_unknown(&self.origin.helo));
+        field.word(&["from ", &helo, " (", &name, space, "[", &client, "]:", port, ")"]);
+    }
+
+    /// Writes `by HOST (PERSONALITY [ADDRESS]:PORT)`.
+    fn write_server(&self, field: &mut HeaderBuilder) {
+        let (server, server_port) = address_and_port(&self.origin.server);
+        let service = escape_comment(self.service_name);
+        let host = percent_escaped(self.host_name);
+        field.word(&["by ", &host, " (", &service, " [", &server, "]:", server_port, ")"]);
+    }
+
+    /// Writes `with PROTOCOL`, followed by `(MECHANISM:USER)` and `(TLS)` where they apply.
+    fn write_protocol(&self, field: &mut HeaderBuilder) {
+        let origin = self.origin;
+        field.word(&["with ", &origin.protocol]);
+        let shows_user = !self.hides_client && !origin.authenticated.is_empty();
+        if shows_user && let Some(mechanism) = self.mechanism {
+            field.word(&["(", mechanism, ":", &escape_comment(&origin.authenticated), ")"]);
+        }
+        if !origin.tls.is_empty() {
+            field.word(&["(", &escape_comment(&origin.tls), ")"]);
+        }
     }
 }
 

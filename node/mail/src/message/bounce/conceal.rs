@@ -49,10 +49,7 @@ impl<'a> Secrets<'a> {
             let address = address.to_lowercase();
             let (local, domain) = AddrSpec::new(&address).parts_or("");
             if local != public_local {
-                // A server may leave out a subaddress, or the quotation marks.
-                let pieces = local.split(|c| c == '+' || !is_word_char(c));
-                local_parts.extend(pieces.map(str::to_owned));
-                local_parts.push(local.to_owned());
+                local_parts.extend(revealing_pieces(local).map(str::to_owned));
             }
             if domain != public_domain {
                 domains.push(domain.to_owned());
@@ -60,7 +57,6 @@ impl<'a> Secrets<'a> {
             addresses.push(address);
         }
 
-        local_parts.retain(|piece| !piece.is_empty() && !ORDINARY_WORDS.contains(&piece.as_str()));
         domains.retain(|name| !name.is_empty());
         Self { public_address: &reported.recipient, addresses, local_parts, domains }
     }
@@ -85,14 +81,26 @@ impl<'a> Secrets<'a> {
 
         // All other addresses are hidden too, because the next hop may have aliases of its own.
         let is_address = word.contains('@') || word.contains("%40");
-        // Parsers need the reply code, even if a user has it as a name.
-        let is_reply_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
-        let is_secret = is_address
-            || (self.local_parts.iter().any(|local| has_local_part(&word, local))
-                && !is_reply_code)
-            || self.domains.iter().any(|name| word.contains(name.as_str()));
+        let is_secret = is_address || self.reveals_local_part(&word) || self.reveals_domain(&word);
         if is_secret { Some(HIDDEN) } else { None }
     }
+
+    fn reveals_local_part(&self, word: &str) -> bool {
+        // Parsers need the reply code, even if a user has it as a name.
+        let is_reply_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+        !is_reply_code && self.local_parts.iter().any(|local| has_local_part(word, local))
+    }
+
+    fn reveals_domain(&self, word: &str) -> bool {
+        self.domains.iter().any(|name| word.contains(name.as_str()))
+    }
+}
+
+/// Returns a local part and its pieces, except for those that identify nobody.
+fn revealing_pieces(local: &str) -> impl Iterator<Item = &str> {
+    // A server may leave out a subaddress, or the quotation marks.
+    let pieces = local.split(|c| c == '+' || !is_word_char(c));
+    pieces.chain([local]).filter(|piece| !piece.is_empty() && !ORDINARY_WORDS.contains(piece))
 }
 
 fn has_local_part(word: &str, local: &str) -> bool {

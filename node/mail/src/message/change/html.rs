@@ -41,13 +41,18 @@ const ESCAPE: u8 = 0x1b;
 pub(super) fn markup(addition: &Addition<'_>, is_utf8: bool) -> String {
     let mut out = opening_tag(addition);
     let is_plain = addition.html.is_none();
-    let source = addition.html.map_or_else(|| addition.plain.to_owned(), with_own_colours);
+    let source = match addition.html {
+        Some(html) => with_own_colours(html),
+        None => addition.plain.to_owned(),
+    };
     for character in source.trim().chars() {
+        let may_not_fit_charset = !is_utf8 && !character.is_ascii();
+        let would_become_markup = is_plain && "<>&".contains(character);
         match character {
             '\r' => {}
             '\n' if is_plain => out.push_str("<br>\r\n"),
             '\n' => out.push_str("\r\n"),
-            _ if !is_utf8 && !character.is_ascii() || is_plain && "<>&".contains(character) => {
+            _ if may_not_fit_charset || would_become_markup => {
                 let _ = write!(out, "&#{};", u32::from(character));
             }
             _ => out.push(character),
@@ -143,14 +148,17 @@ fn invisible_length(text: &[u8]) -> Option<usize> {
     match name {
         b"!doctype" | b"?xml" | b"html" | b"head" | b"/head" | b"meta" | b"link" | b"base"
         | b"body" => tag_length(text),
-        b"title" | b"style" => {
-            let start = tag_length(text)?;
-            let closing = [b"</", name].concat();
-            let end = start + memmem::find(&text[start..], &closing)? + closing.len();
-            if text.get(end) == Some(&b'>') { Some(end + 1) } else { None }
-        }
+        b"title" | b"style" => element_length(text, name),
         _ => None,
     }
+}
+
+/// Returns the length of the element `name` at the start of a text, including its closing tag.
+fn element_length(text: &[u8], name: &[u8]) -> Option<usize> {
+    let start = tag_length(text)?;
+    let closing = [b"</", name].concat();
+    let end = start + memmem::find(&text[start..], &closing)? + closing.len();
+    if text.get(end) == Some(&b'>') { Some(end + 1) } else { None }
 }
 
 fn comment_length(text: &[u8]) -> Option<usize> {
@@ -196,16 +204,22 @@ impl BottomFinder {
             self.last_bytes.copy_within(1.., 0);
             self.last_bytes[5] = byte.to_ascii_lowercase();
             self.length += 1;
-            match &self.last_bytes {
-                [.., b'-', b'-', b'>'] => self.open_comment = None,
-                _ if self.open_comment.is_some() => {}
-                [.., b'<', b'!', b'-', b'-'] => {
-                    self.open_comment = Some(self.length - "<!--".len())
-                }
-                b"</body" => self.body_end = Some(self.length - "</body".len()),
-                b"</html" => self.document_end = Some(self.length - "</html".len()),
-                _ => {}
+            self.note_markup();
+        }
+    }
+
+    /// Notes a closing tag or the delimiter of a comment, if the last byte has completed one.
+    fn note_markup(&mut self) {
+        if self.open_comment.is_some() {
+            if self.last_bytes.ends_with(b"-->") {
+                self.open_comment = None;
             }
+        } else if self.last_bytes.ends_with(b"<!--") {
+            self.open_comment = Some(self.length - "<!--".len());
+        } else if self.last_bytes.ends_with(b"</body") {
+            self.body_end = Some(self.length - "</body".len());
+        } else if self.last_bytes.ends_with(b"</html") {
+            self.document_end = Some(self.length - "</html".len());
         }
     }
 

@@ -28,6 +28,9 @@ const SMTP_LINE_BYTES_MAX: usize = 998;
 /// Encoded bytes that are decoded at a time. Base64 needs a multiple of four.
 const BLOCK_BYTES: usize = 4_096;
 
+/// A line break of quoted-printable that is not part of the text.
+const SOFT_LINE_BREAK: &[u8] = b"=\r\n";
+
 /// Removes a transfer encoding, and converts to UTF-8 if it is given a character set.
 pub(super) struct Decoder {
     encoding: Encoding,
@@ -67,6 +70,19 @@ impl Decoder {
     }
 
     fn base64(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
+        self.collect_base64(chunk);
+        let leftover_bytes = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
+        let ready_bytes = self.pending.len() - leftover_bytes;
+        let mut out = Vec::new();
+        for block in self.pending[..ready_bytes].chunks(BLOCK_BYTES) {
+            self.has_failed |= BASE64.decode_vec(block, &mut out).is_err();
+        }
+        self.pending.drain(..ready_bytes);
+        out
+    }
+
+    /// Adds a chunk to the pending bytes without its white space, and measures its lines.
+    fn collect_base64(&mut self, chunk: &[u8]) {
         for byte in chunk {
             if byte.is_ascii_whitespace() {
                 self.column = 0;
@@ -76,14 +92,6 @@ impl Decoder {
                 self.longest_line = self.longest_line.max(self.column);
             }
         }
-        let leftover_bytes = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
-        let ready_bytes = self.pending.len() - leftover_bytes;
-        let mut out = Vec::new();
-        for block in self.pending[..ready_bytes].chunks(BLOCK_BYTES) {
-            self.has_failed |= BASE64.decode_vec(block, &mut out).is_err();
-        }
-        self.pending.drain(..ready_bytes);
-        out
     }
 
     fn quoted_printable(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
@@ -133,9 +141,13 @@ pub(super) fn to_utf8(charset: &mut CharsetDecoder, bytes: &[u8], is_last: bool)
 fn unescape(line: &[u8], end: usize, out: &mut Vec<u8>) -> usize {
     let mut at = 0;
     while at < end {
-        let escaped = escaped_byte(&line[at..]);
-        out.push(escaped.unwrap_or(line[at]));
-        at += if escaped.is_some() { 3 } else { 1 };
+        if let Some(byte) = escaped_byte(&line[at..]) {
+            out.push(byte);
+            at += "=00".len();
+        } else {
+            out.push(line[at]);
+            at += 1;
+        }
     }
     at
 }
@@ -188,54 +200,59 @@ impl Encoder {
     }
 
     fn quoted_printable(&mut self, is_last: bool, out: &mut Vec<u8>) {
-        const HEX_DIGITS: &[u8; 16] = b"0123456789ABCDEF";
         // The form of a byte depends on the next one, so the last byte waits for the next chunk.
         let lookahead_bytes = usize::from(!is_last);
         let ready_bytes = self.pending.len().saturating_sub(lookahead_bytes);
         let mut at = 0;
         while at < ready_bytes {
             let byte = self.pending[at];
-            let next = self.pending.get(at + 1);
-            if byte == b'\r' && next == Some(&b'\n') {
-                out.extend_from_slice(b"\r\n");
-                self.column = 0;
+            let next = self.pending.get(at + 1).copied();
+            if byte == b'\r' && next == Some(b'\n') {
+                self.end_line(b"\r\n", out);
                 at += 2;
-                continue;
-            }
-            // Break the line softly unless there is room for an escape and the final `=`.
-            if self.column + "=00=".len() > LINE_BYTES {
-                out.extend_from_slice(b"=\r\n");
-                self.column = 0;
-            }
-            if needs_no_escape(byte, next, self.column) {
-                out.push(byte);
-                self.column += 1;
             } else {
-                out.extend([
-                    b'=',
-                    HEX_DIGITS[usize::from(byte >> 4)],
-                    HEX_DIGITS[usize::from(byte & 15)],
-                ]);
-                self.column += 3;
+                self.write_quoted_byte(byte, next, out);
+                at += 1;
             }
-            at += 1;
         }
         self.pending.drain(..at);
         if is_last && self.column > 0 {
-            out.extend_from_slice(b"=\r\n");
-            self.column = 0;
+            self.end_line(SOFT_LINE_BREAK, out);
         }
+    }
+
+    /// Writes one byte as quoted-printable, on a new line if the current one is full.
+    fn write_quoted_byte(&mut self, byte: u8, next: Option<u8>, out: &mut Vec<u8>) {
+        const HEX_DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+        // The line needs room for an escape and the final `=`.
+        if self.column + "=00=".len() > LINE_BYTES {
+            self.end_line(SOFT_LINE_BREAK, out);
+        }
+        if needs_no_escape(byte, next, self.column) {
+            out.push(byte);
+            self.column += 1;
+        } else {
+            let high = HEX_DIGITS[usize::from(byte >> 4)];
+            let low = HEX_DIGITS[usize::from(byte & 15)];
+            out.extend([b'=', high, low]);
+            self.column += 3;
+        }
+    }
+
+    fn end_line(&mut self, line_break: &[u8], out: &mut Vec<u8>) {
+        out.extend_from_slice(line_break);
+        self.column = 0;
     }
 }
 
 /// Whether quoted-printable can write a byte as it is, in this column and before `next`.
-fn needs_no_escape(byte: u8, next: Option<&u8>, column: usize) -> bool {
+fn needs_no_escape(byte: u8, next: Option<u8>, column: usize) -> bool {
     match byte {
         b'=' => false,
         // At the start of a line, a hyphen could begin a MIME boundary.
         b'-' => column > 0,
         // At the end of a line, decoders would drop white space.
-        b' ' | b'\t' => next != Some(&b'\r'),
+        b' ' | b'\t' => next != Some(b'\r'),
         _ => byte.is_ascii_graphic(),
     }
 }

@@ -35,6 +35,18 @@ enum Gap {
     Line,
 }
 
+/// A character that takes part in the comparison.
+struct Collected {
+    character: char,
+    gap_before: Gap,
+}
+
+#[derive(Clone, Copy)]
+enum Format {
+    Plain,
+    Html,
+}
+
 /// Which characters are compared besides letters and digits.
 #[derive(Clone, Copy, Default)]
 struct Comparison {
@@ -57,20 +69,22 @@ pub(super) struct DisclaimerSearch {
 
 impl DisclaimerSearch {
     pub(super) fn new(addition: &Addition<'_>, charset: &'static Charset, is_html: bool) -> Self {
-        let letter_count = Normaliser::of(addition.plain, false, Comparison::default()).len();
+        let letter_count =
+            Normaliser::of(addition.plain, Format::Plain, Comparison::default()).len();
         // A disclaimer that consists only of links can only be recognised by them.
         let comparison = Comparison {
             includes_punctuation: letter_count < LONG_LETTERS_MIN,
             includes_links: letter_count == 0,
         };
-        let mut wanted = vec![Normaliser::of(addition.plain, false, comparison)];
-        wanted.extend(addition.html.map(|html| Normaliser::of(html, true, comparison)));
+        let mut wanted = vec![Normaliser::of(addition.plain, Format::Plain, comparison)];
+        wanted.extend(addition.html.map(|html| Normaliser::of(html, Format::Html, comparison)));
         wanted.retain(|characters| !characters.is_empty());
+        let format = if is_html { Format::Html } else { Format::Plain };
         Self {
             wanted,
             gap_min: if comparison.includes_punctuation { Gap::Line } else { Gap::Word },
             charset: charset.new_decoder(),
-            normaliser: Normaliser::new(is_html, comparison),
+            normaliser: Normaliser::new(format, comparison),
             searched_count: 0,
             is_found: false,
         }
@@ -96,7 +110,7 @@ impl DisclaimerSearch {
     /// Looks for a match among the new characters, and drops those that no later match can need.
     fn search(&mut self) {
         for end in self.searched_count..self.normaliser.collected.len() {
-            let (_, gap_after) = self.normaliser.collected[end];
+            let gap_after = self.normaliser.collected[end].gap_before;
             if gap_after >= self.gap_min {
                 self.is_found |= self.wanted.iter().any(|wanted| self.matches_before(end, wanted));
             }
@@ -110,16 +124,15 @@ impl DisclaimerSearch {
     /// Whether the characters before the index `end` are `wanted`, and follow a wide enough gap.
     fn matches_before(&self, end: usize, wanted: &[char]) -> bool {
         let Some(start) = end.checked_sub(wanted.len()) else { return false };
-        let (_, gap_before) = self.normaliser.collected[start];
-        let candidate =
-            self.normaliser.collected[start..end].iter().map(|(character, _)| character);
+        let gap_before = self.normaliser.collected[start].gap_before;
+        let candidate = self.normaliser.collected[start..end].iter().map(|item| &item.character);
         gap_before >= self.gap_min && candidate.eq(wanted)
     }
 }
 
 /// Collects the characters that a reader sees.
 struct Normaliser {
-    is_html: bool,
+    format: Format,
     comparison: Comparison,
     /// The beginning of the tag that is being read.
     tag: Option<String>,
@@ -132,13 +145,13 @@ struct Normaliser {
     /// The gap before the next character.
     gap: Gap,
     /// The characters to compare, each with the gap before it.
-    collected: Vec<(char, Gap)>,
+    collected: Vec<Collected>,
 }
 
 impl Normaliser {
-    const fn new(is_html: bool, comparison: Comparison) -> Self {
+    const fn new(format: Format, comparison: Comparison) -> Self {
         Self {
-            is_html,
+            format,
             comparison,
             tag: None,
             reference: String::new(),
@@ -150,19 +163,18 @@ impl Normaliser {
     }
 
     /// Returns the characters to compare of a complete text.
-    fn of(text: &str, is_html: bool, comparison: Comparison) -> Vec<char> {
-        let mut normaliser = Self::new(is_html, comparison);
+    fn of(text: &str, format: Format, comparison: Comparison) -> Vec<char> {
+        let mut normaliser = Self::new(format, comparison);
         normaliser.add(text);
         normaliser.add("\n");
-        normaliser.collected.into_iter().map(|(character, _)| character).collect()
+        normaliser.collected.into_iter().map(|item| item.character).collect()
     }
 
     fn add(&mut self, text: &str) {
         for character in text.chars() {
-            if self.is_html {
-                self.add_markup(character);
-            } else {
-                self.add_visible(character);
+            match self.format {
+                Format::Html => self.add_markup(character),
+                Format::Plain => self.add_visible(character),
             }
         }
     }
@@ -174,10 +186,7 @@ impl Normaliser {
             if continues && self.reference.len() < REFERENCE_BYTES_MAX {
                 return self.reference.push(character);
             }
-            let reference = std::mem::take(&mut self.reference) + ";";
-            for shown in html_to_text(&reference).chars() {
-                self.add_visible(shown);
-            }
+            self.end_reference();
             if character == ';' {
                 return;
             }
@@ -196,6 +205,14 @@ impl Normaliser {
             '&' => self.reference.push('&'),
             '\n' => self.add_visible(' '),
             _ => self.add_visible(character),
+        }
+    }
+
+    /// Passes on the text for which the current reference stands, even if it lacks its semicolon.
+    fn end_reference(&mut self) {
+        let reference = std::mem::take(&mut self.reference) + ";";
+        for shown in html_to_text(&reference).chars() {
+            self.add_visible(shown);
         }
     }
 
@@ -248,7 +265,7 @@ impl Normaliser {
     }
 
     fn collect_character(&mut self, character: char) {
-        self.collected.push((character, self.gap));
+        self.collected.push(Collected { character, gap_before: self.gap });
         self.gap = Gap::None;
     }
 }

@@ -146,14 +146,7 @@ impl<'a> Selection<'a> {
         subparts: Vec<Node<'a>>,
     ) -> Result<(), AdditionError> {
         for node in subparts {
-            let part = node.part;
-            let is_calendar = part.content_type == "text/calendar";
-            let is_attached = if is_calendar {
-                is_file(part) && !part.body.is_scheduling
-            } else {
-                part.body.is_attachment
-            };
-            if !is_attached {
+            if !is_attached_alternative(node.part) {
                 self.add_body_part(parts, node)?;
             }
         }
@@ -182,21 +175,32 @@ impl<'a> Selection<'a> {
             && next.part.content_type == "multipart/alternative"
             && !found.texts.iter().copied().any(is_html)
         {
-            let mut introduced = Self::default();
-            if introduced.add_body_part(parts, *next).is_ok() && introduced.claims.is_empty() {
-                found.texts.extend(introduced.texts.into_iter().filter(|text| is_html(text)));
-            }
+            found.add_html_alternatives(parts, *next);
         }
         if !found.texts.is_empty() {
             // A calendar before the text is an attachment.
             found.claims.retain(|claim| !claim.is_calendar_in(subparts[0].part.body.parent));
         }
 
-        self.texts.extend(found.texts);
-        self.claims.extend(found.claims);
-        self.obstacle = self.obstacle.or(found.obstacle);
-        self.fallback_obstacle = self.fallback_obstacle.or(found.fallback_obstacle);
+        self.merge(found);
         Ok(())
+    }
+
+    /// Adds only the HTML texts of a multipart, and none if anything in it may be protected.
+    fn add_html_alternatives(&mut self, parts: &'a Parts, multipart: Node<'a>) {
+        let mut alternatives = Self::default();
+        let outcome = alternatives.add_body_part(parts, multipart);
+        if outcome.is_ok() && alternatives.claims.is_empty() {
+            self.texts.extend(alternatives.texts.into_iter().filter(|text| is_html(text)));
+        }
+    }
+
+    /// Appends the selection from a later part. Earlier obstacles take precedence.
+    fn merge(&mut self, later: Self) {
+        self.texts.extend(later.texts);
+        self.claims.extend(later.claims);
+        self.obstacle = self.obstacle.or(later.obstacle);
+        self.fallback_obstacle = self.fallback_obstacle.or(later.fallback_obstacle);
     }
 }
 
@@ -242,6 +246,15 @@ pub(super) fn boundaries_around(parts: &Parts, part: &Part) -> Vec<Vec<u8>> {
 fn is_file(part: &Part) -> bool {
     let is_whole_page = part.body.parent.is_none() && is_html(part);
     part.body.is_attachment || part.body.is_named && !is_whole_page
+}
+
+/// Whether a part of a `multipart/alternative` is really an attachment. An invitation never is.
+fn is_attached_alternative(part: &Part) -> bool {
+    if part.content_type == "text/calendar" {
+        is_file(part) && !part.body.is_scheduling
+    } else {
+        part.body.is_attachment
+    }
 }
 
 fn is_text(part: &Part) -> bool {

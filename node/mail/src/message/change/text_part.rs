@@ -92,14 +92,7 @@ impl TextPart {
         let declared_charset = DeclaredCharset::of(body.charset.as_deref());
         // HTML has references for the characters that its character set lacks.
         let addition_text = if is_html { html::markup(addition, false) } else { addition.lines() };
-        let mut old_charset = None;
-        if declared_charset.encode(&addition_text).is_none() {
-            old_charset = Some(
-                declared_charset
-                    .decoding_charset()
-                    .ok_or(AdditionError::Text("an unknown character set"))?,
-            );
-        }
+        let old_charset = charset_to_convert_from(declared_charset, &addition_text)?;
 
         let mut disclaimer_search = None;
         if addition.purpose == Purpose::Disclaimer {
@@ -180,17 +173,12 @@ impl TextPart {
             self.check_recoding(addition.purpose)?;
         }
 
-        let mut new_header = Vec::new();
-        if self.is_whole_message {
+        let new_header = if self.is_whole_message {
             *message_header = self.updated_header(message_header, new_encoding);
+            Vec::new()
         } else {
-            let (fields, rest) = header_and_body(&self.header);
-            if !rest.is_empty() {
-                return Err(FAULTY_HEADER);
-            }
-            new_header = self.updated_header(fields, new_encoding);
-            new_header.extend_from_slice(b"\r\n");
-        }
+            self.updated_part_header(new_encoding)?
+        };
 
         Ok(Some(TextEdit {
             insert_at,
@@ -235,12 +223,8 @@ impl TextPart {
 
     /// Returns the addition in the character set of the changed text.
     fn render_addition(&self, addition: &Addition<'_>, insert_at: usize) -> Vec<u8> {
-        // Markup in UTF-8 must not turn a 7-bit text into an 8-bit one.
-        let is_unencoded = self.encoding == Encoding::Identity;
-        let takes_utf8 = self.old_charset.is_some()
-            || self.declared_charset.is_utf8() && (!is_unencoded || self.non_ascii_bytes > 0);
         let mut text = if self.is_html {
-            html::markup(addition, takes_utf8)
+            html::markup(addition, self.takes_utf8_markup())
         } else if addition.purpose == Purpose::Banner {
             format!("{}\r\n", addition.lines())
         } else if self.lacks_final_newline {
@@ -248,11 +232,10 @@ impl TextPart {
         } else {
             format!("\r\n{}", addition.lines())
         };
-        if is_unencoded {
+        if self.encoding == Encoding::Identity {
             text = with_short_lines(&text);
             // The rest of a line that is split must not become a boundary.
-            let (before, after) = self.beginning.split_at(insert_at.min(self.beginning.len()));
-            if after.starts_with(b"-") && before.last().is_some_and(|last| *last != b'\n') {
+            if self.splits_line_before_hyphen(insert_at) {
                 text.push(' ');
             }
         }
@@ -261,6 +244,18 @@ impl TextPart {
             return text.into_bytes();
         }
         self.declared_charset.encode(&text).unwrap_or_else(|| text.into_bytes())
+    }
+
+    /// Whether added HTML may contain UTF-8, which must not turn a 7-bit text into an 8-bit one.
+    fn takes_utf8_markup(&self) -> bool {
+        let is_converted = self.old_charset.is_some();
+        let is_7bit = self.encoding == Encoding::Identity && self.non_ascii_bytes == 0;
+        is_converted || (self.declared_charset.is_utf8() && !is_7bit)
+    }
+
+    fn splits_line_before_hyphen(&self, insert_at: usize) -> bool {
+        let (before, after) = self.beginning.split_at(insert_at.min(self.beginning.len()));
+        after.starts_with(b"-") && before.last().is_some_and(|last| *last != b'\n')
     }
 
     /// Returns the offset in the decoded text at which the addition goes.
@@ -296,6 +291,17 @@ impl TextPart {
     fn is_boundary(&self, line: &[u8]) -> bool {
         let Some(rest) = line.strip_prefix(b"--") else { return false };
         self.boundaries.iter().any(|boundary| rest.starts_with(boundary))
+    }
+
+    /// Returns the new header of a text within a multipart, with the empty line that ends it.
+    fn updated_part_header(&self, new_encoding: Encoding) -> Result<Vec<u8>, AdditionError> {
+        let (fields, rest) = header_and_body(&self.header);
+        if !rest.is_empty() {
+            return Err(FAULTY_HEADER);
+        }
+        let mut header = self.updated_header(fields, new_encoding);
+        header.extend_from_slice(b"\r\n");
+        Ok(header)
     }
 
     /// Returns the fields that describe the changed text.
@@ -334,6 +340,21 @@ fn check_part(part: &Part) -> Result<(), AdditionError> {
         return Err(FAULTY_HEADER);
     }
     Ok(())
+}
+
+/// Returns the character set from which a text must be converted to UTF-8, or `None` if the
+/// declared one can carry the addition.
+fn charset_to_convert_from(
+    declared: DeclaredCharset,
+    addition_text: &str,
+) -> Result<Option<&'static Charset>, AdditionError> {
+    if declared.encode(addition_text).is_some() {
+        return Ok(None);
+    }
+    let Some(charset) = declared.decoding_charset() else {
+        return Err(AdditionError::Text("an unknown character set"));
+    };
+    Ok(Some(charset))
 }
 
 /// Breaks the lines that are too long for SMTP, at a space if there is one.
