@@ -43,6 +43,25 @@ pub(super) async fn add(
     by: String,
     request: pb::AddStandingRequest,
 ) -> Result<pb::StandingRule, Status> {
+    let rule = checked_rule(context, by, request)?;
+    let added =
+        context.command_and_wait(Change::AddStanding(pb::AddStanding { rule: Some(rule) })).await?;
+    let mut rule = pb::StandingRule::decode(added)
+        .map_err(|error| Status::internal(format!("the answer is not a valid rule: {error}")))?;
+    tracing::info!(rule = rule.id, by = rule.by, reason = rule.reason, "standing rule created");
+    let stops_deliveries = rule.order.is_some() || !rule.destination.is_empty();
+    if stops_deliveries {
+        obeying::confirm(context, &mut rule).await;
+    }
+    Ok(rule)
+}
+
+/// Validates a request, and builds the rule that it asks for.
+fn checked_rule(
+    context: &Context,
+    by: String,
+    request: pb::AddStandingRequest,
+) -> Result<pb::StandingRule, Status> {
     let pb::AddStandingRequest { order, destination, reason, duration_ms, shed, soft_bounce } =
         request;
     if soft_bounce {
@@ -65,7 +84,7 @@ pub(super) async fn add(
     check_reason(&reason)?;
 
     let since_ms = context.now().0;
-    let rule = pb::StandingRule {
+    Ok(pb::StandingRule {
         // The state machine assigns the number.
         id: 0,
         order,
@@ -80,16 +99,7 @@ pub(super) async fn add(
         // The nonce lets the state machine recognise a repeated command.
         nonce: rand::random::<[u8; 16]>().to_vec().into(),
         ..pb::StandingRule::default()
-    };
-    let added =
-        context.command_and_wait(Change::AddStanding(pb::AddStanding { rule: Some(rule) })).await?;
-    let mut rule = pb::StandingRule::decode(added)
-        .map_err(|error| Status::internal(format!("the answer is not a valid rule: {error}")))?;
-    tracing::info!(rule = rule.id, by = rule.by, reason = rule.reason, "standing rule created");
-    if rule.order.is_some() || !rule.destination.is_empty() {
-        obeying::confirm(context, &mut rule).await;
-    }
-    Ok(rule)
+    })
 }
 
 fn check_duration(duration_ms: u64) -> Result<(), Status> {
@@ -155,19 +165,23 @@ fn checked_order(
             "expected hold, bounce, drop or redirect: a standing rule cannot use other verbs",
         ));
     }
-    let needs_queued_mail = !filter.ids.is_empty()
-        || filter.node != 0
-        || filter.state.is_some()
-        || filter.cause.is_some()
-        || filter.received_until_ms.is_some()
-        || filter.older_than_ms.is_some()
-        || filter.younger_than_ms.is_some();
-    if needs_queued_mail {
+    if needs_queued_mail(&filter) {
         return Err(Status::invalid_argument(
             "expected --sender, --recipient, --domain, --user or --client: a standing rule applies to future messages",
         ));
     }
     Ok(order)
+}
+
+/// Whether a filter has a condition that makes sense only for mail that is already queued.
+const fn needs_queued_mail(filter: &pb::QueueFilter) -> bool {
+    !filter.ids.is_empty()
+        || filter.node != 0
+        || filter.state.is_some()
+        || filter.cause.is_some()
+        || filter.received_until_ms.is_some()
+        || filter.older_than_ms.is_some()
+        || filter.younger_than_ms.is_some()
 }
 
 /// Returns the rule for soft bounce, if that is in force.
@@ -318,13 +332,12 @@ async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Op
     // The node number 0 selects the partitions of all nodes.
     for (node, replicas) in queue::replicas_to_ask(context, &reports, 0) {
         let request = pb::CatRequest { replicas, ..request.clone() };
-        if node == context.node {
-            match cat_here(context, &request).await {
-                Ok(chunks) => return Some(chunks),
-                Err(_) => continue,
-            }
-        }
-        if let Ok(chunks) = cat_on_node(context, node, request).await {
+        let answer = if node == context.node {
+            cat_here(context, &request).await
+        } else {
+            cat_on_node(context, node, request).await
+        };
+        if let Ok(chunks) = answer {
             return Some(chunks);
         }
     }

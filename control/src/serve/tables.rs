@@ -209,22 +209,7 @@ pub(super) async fn diff(
     request: pb::DiffRequest,
 ) -> Result<pb::DiffReply, Status> {
     let limit = (request.limit as usize).min(DIFF_ENTRIES_MAX);
-    let only = canonical_path(request.path.trim_end_matches('/')).into_owned();
-    let before;
-    let mut after;
-    if request.directory.is_empty() {
-        before = files_of(context, request.a, |path| is_compared(path, &only)).await?;
-        after = files_of(context, request.b, |path| is_compared(path, &only)).await?;
-    } else {
-        after = files_of_directory(request.directory)?;
-        after.retain(|path, _| is_compared(path, &only));
-        before = if context.state().versions.any() {
-            files_of(context, request.a, |path| is_compared(path, &only)).await?
-        } else {
-            // Before the first push, everything is new.
-            BTreeMap::new()
-        };
-    }
+    let DiffSides { before, after } = diff_sides(context, request).await?;
 
     let mut paths: Vec<&String> = before.keys().chain(after.keys()).collect();
     paths.sort_unstable();
@@ -238,6 +223,32 @@ pub(super) async fn diff(
         files.push(file_diff(context, path, old, new, limit).await?);
     }
     Ok(pb::DiffReply { files, omitted: u32::try_from(omitted).unwrap_or(u32::MAX) })
+}
+
+/// The hashes of the files that a diff compares, by path.
+struct DiffSides {
+    before: BTreeMap<String, BlobHash>,
+    after: BTreeMap<String, BlobHash>,
+}
+
+/// Collects the files of version `a`, and those of the request's directory or else of version `b`.
+async fn diff_sides(context: &Arc<Context>, request: pb::DiffRequest) -> Result<DiffSides, Status> {
+    let only = canonical_path(request.path.trim_end_matches('/')).into_owned();
+    if request.directory.is_empty() {
+        let before = files_of(context, request.a, |path| is_compared(path, &only)).await?;
+        let after = files_of(context, request.b, |path| is_compared(path, &only)).await?;
+        return Ok(DiffSides { before, after });
+    }
+
+    let mut after = files_of_directory(request.directory)?;
+    after.retain(|path, _| is_compared(path, &only));
+    let before = if context.state().versions.any() {
+        files_of(context, request.a, |path| is_compared(path, &only)).await?
+    } else {
+        // Before the first push, everything is new.
+        BTreeMap::new()
+    };
+    Ok(DiffSides { before, after })
 }
 
 /// Whether a diff of the file or directory `only` includes a path. Tables that only the cluster
@@ -307,11 +318,7 @@ pub(super) async fn files_of(
     let mut hashes = if number == 0 {
         active.manifest.with(&active.listing.hashes())
     } else {
-        let hash = active.state.versions.manifest(number);
-        let hash = hash.ok_or_else(|| Status::not_found(Refusal::UnknownVersion(number)))?;
-        let manifest = prepare::manifest(context, hash, None).await;
-        let (manifest, _) = manifest.map_err(|error| status(error.into()))?;
-        manifest.with(&BTreeMap::new())
+        pushed_files(context, &active.state, number).await?
     };
     hashes.retain(|path, _| wanted(path));
 
@@ -327,6 +334,19 @@ pub(super) async fn files_of(
     // The comparison reads blobs. Nothing refers to these, so they are removed in an hour.
     files::store(context, contents).await.map_err(status)?;
     Ok(hashes)
+}
+
+/// Returns the hashes of the files of version `number` as it was pushed, by path.
+async fn pushed_files(
+    context: &Arc<Context>,
+    state: &State,
+    number: u64,
+) -> Result<BTreeMap<String, BlobHash>, Status> {
+    let hash = state.versions.manifest(number);
+    let hash = hash.ok_or_else(|| Status::not_found(Refusal::UnknownVersion(number)))?;
+    let manifest = prepare::manifest(context, hash, None).await;
+    let (manifest, _) = manifest.map_err(|error| status(error.into()))?;
+    Ok(manifest.with(&BTreeMap::new()))
 }
 
 /// Converts an error into its gRPC status.
@@ -430,12 +450,8 @@ pub(super) fn mailing_lists(context: &Context) -> Result<pb::ListMailingListsRep
     let running = context.hooks.running();
     let running = running.ok_or_else(|| Status::unavailable("this node is starting"))?;
     let tables = running.tables();
-    let names: BTreeSet<&str> = tables
-        .iter()
-        .filter_map(|(path, _)| path.strip_prefix("lists/")?.split_once('/'))
-        .filter(|(_, table)| files::MAIN_TABLES.contains(table))
-        .map(|(name, _)| name)
-        .collect();
+    let names: BTreeSet<&str> =
+        tables.iter().filter_map(|(path, _)| list_defined_by(path)).collect();
     let lists = names.into_iter().map(|name| pb::MailingList {
         name: name.to_owned(),
         members: running.entries_of(&format!("lists/{name}/members")),
@@ -443,6 +459,12 @@ pub(super) fn mailing_lists(context: &Context) -> Result<pb::ListMailingListsRep
         managers: running.entries_of(&format!("lists/{name}/managers")),
     });
     Ok(pb::ListMailingListsReply { lists: lists.collect() })
+}
+
+/// Returns the name of a mailing list if `path` is one of its main tables.
+fn list_defined_by(path: &str) -> Option<&str> {
+    let (name, table) = path.strip_prefix("lists/")?.split_once('/')?;
+    files::MAIN_TABLES.contains(&table).then_some(name)
 }
 
 /// Maximum length of the names of tables and the key in a search.

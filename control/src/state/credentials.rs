@@ -68,27 +68,40 @@ impl State {
     /// Returns all credentials with their states.
     #[must_use]
     pub fn list_credentials(&self, now_ms: u64) -> Vec<pb::Credential> {
-        // The initial credentials may not be recorded yet. Placeholders stand in for them while the
-        // original CA is trusted, which is the only CA without a `link` to a predecessor.
-        let original = self.authorities.first().filter(|ca| ca.link.is_empty());
-        let made_by_init = INITIAL_CREDENTIALS.iter().filter(|(name, _)| {
-            let is_recorded = self.credentials.keys().any(|(recorded, _)| recorded == name);
-            !is_recorded && (self.authorities.is_empty() || original.is_some())
-        });
-        let made_by_init = made_by_init.map(|(name, role)| pb::Credential {
-            name: (*name).to_owned(),
-            role: (*role).to_owned(),
-            by: MADE_ON_A_NODE.to_owned(),
-            authority: original.map(|ca| ca.name.clone()).unwrap_or_default(),
-            ..pb::Credential::default()
-        });
-
-        let mut all: Vec<_> = made_by_init.chain(self.credentials.values().cloned()).collect();
+        let mut all = self.unrecorded_initial_credentials();
+        all.extend(self.credentials.values().cloned());
         for credential in &mut all {
             credential.state = self.credential_state(credential, now_ms).to_owned();
         }
         all.sort_by_key(key);
         all
+    }
+
+    /// Returns placeholders for the credentials from `ppswd init` that are not recorded yet. There
+    /// are none once the original CA is retired.
+    fn unrecorded_initial_credentials(&self) -> Vec<pb::Credential> {
+        let original_ca = match self.authorities.first() {
+            // No CA is listed before the first replacement.
+            None => "",
+            // Only the original CA has no link to a predecessor.
+            Some(ca) if ca.link.is_empty() => ca.name.as_str(),
+            Some(_) => return Vec::new(),
+        };
+
+        let mut placeholders = Vec::new();
+        for (name, role) in INITIAL_CREDENTIALS {
+            let is_recorded = self.credentials.keys().any(|(recorded, _)| recorded == name);
+            if !is_recorded {
+                placeholders.push(pb::Credential {
+                    name: name.to_owned(),
+                    role: role.to_owned(),
+                    by: MADE_ON_A_NODE.to_owned(),
+                    authority: original_ca.to_owned(),
+                    ..pb::Credential::default()
+                });
+            }
+        }
+        placeholders
     }
 
     fn credential_state(&self, credential: &pb::Credential, now_ms: u64) -> &'static str {
@@ -204,19 +217,11 @@ impl State {
 
         let mut revoked = self.list_credentials(*at_ms);
         revoked.retain(|credential| credential.name == *name);
-        if revoked.is_empty() && !force {
-            return Err(Refusal::UnknownCredential(name.clone()));
-        }
         if revoked.is_empty() {
-            // The name is unknown, so a placeholder has to carry the revocation.
-            check_text("name", name)?;
-            if self.credentials.len() >= CREDENTIALS_MAX {
-                return Err(Refusal::NoRoomForRevocation { max: CREDENTIALS_MAX });
+            if !force {
+                return Err(Refusal::UnknownCredential(name.clone()));
             }
-            let by = MADE_ON_A_NODE.to_owned();
-            let placeholder =
-                pb::Credential { name: name.clone(), by, ..pb::Credential::default() };
-            revoked.push(pb::Credential { created_ms: *at_ms, ..placeholder });
+            revoked.push(self.revocation_placeholder(name, *at_ms)?);
         }
         if !force {
             self.check_admin_remains(*at_ms, |credential| credential.name == *name)?;
@@ -230,6 +235,20 @@ impl State {
             credentials.insert(key(&credential), credential);
         }
         Ok(())
+    }
+
+    /// Makes a credential whose only purpose is to carry the revocation of an unknown name.
+    fn revocation_placeholder(&self, name: &str, at_ms: u64) -> Result<pb::Credential, Refusal> {
+        check_text("name", name)?;
+        if self.credentials.len() >= CREDENTIALS_MAX {
+            return Err(Refusal::NoRoomForRevocation { max: CREDENTIALS_MAX });
+        }
+        Ok(pb::Credential {
+            name: name.to_owned(),
+            by: MADE_ON_A_NODE.to_owned(),
+            created_ms: at_ms,
+            ..pb::Credential::default()
+        })
     }
 
     /// Begins to replace the CA. Both CAs are trusted until the old one is retired.

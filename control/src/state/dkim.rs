@@ -66,24 +66,31 @@ fn check_new_key(keys: &DkimKeys, key: &pb::DkimKey, rotate: bool) -> Result<(),
     }
 
     let domain = key.domain.clone();
-    let mut unretired = keys.values().filter(|stored| {
-        stored.domain == key.domain && stored.algorithm == key.algorithm && stored.retired_ms == 0
-    });
-    if let Some(waiting) = unretired.clone().find(|stored| stored.signing_ms == 0) {
+    if let Some(waiting) = predecessors(keys, key).find(|stored| stored.signing_ms == 0) {
         return Err(Refusal::DkimKeyPending { domain, selector: waiting.selector.clone() });
     }
-    match unretired.find(|stored| signs(stored)) {
-        Some(signing) if !rotate => {
-            return Err(Refusal::DkimKeyExists { domain, selector: signing.selector.clone() });
-        }
-        None if rotate => return Err(Refusal::NoDkimKey { domain }),
-        _ => {}
+    let signing = predecessors(keys, key).find(|stored| signs(stored));
+    if rotate && signing.is_none() {
+        return Err(Refusal::NoDkimKey { domain });
+    }
+    if !rotate && let Some(signing) = signing {
+        return Err(Refusal::DkimKeyExists { domain, selector: signing.selector.clone() });
     }
 
     if keys.contains_key(&key_id(key)) {
         return Err(Refusal::SelectorTaken { domain, selector: key.selector.clone() });
     }
     Ok(())
+}
+
+/// Returns the waiting and signing keys with the same domain and algorithm as `new`.
+fn predecessors<'a>(
+    keys: &'a DkimKeys,
+    new: &'a pb::DkimKey,
+) -> impl Iterator<Item = &'a pb::DkimKey> {
+    keys.values().filter(move |stored| {
+        stored.domain == new.domain && stored.algorithm == new.algorithm && stored.retired_ms == 0
+    })
 }
 
 impl State {
@@ -123,10 +130,14 @@ impl State {
             _ => return Ok(()),
         };
 
-        for (stored_id, key) in Arc::make_mut(&mut self.dkim_keys) {
-            if *stored_id == started_id {
+        let (started_domain, started_selector) = &started_id;
+        for ((domain, selector), key) in Arc::make_mut(&mut self.dkim_keys) {
+            if domain != started_domain {
+                continue;
+            }
+            if selector == started_selector {
                 key.signing_ms = at_ms;
-            } else if stored_id.0 == started_id.0 && key.algorithm == algorithm && signs(key) {
+            } else if key.algorithm == algorithm && signs(key) {
                 key.retired_ms = at_ms;
             }
         }

@@ -102,7 +102,7 @@ impl Filter {
         let state = StateCondition::parse(filter.state.as_deref().unwrap_or_default())?;
         let cause = filter.cause.as_deref().map(str::parse).transpose();
         let cause = cause.map_err(|why| Status::invalid_argument(format!("--cause: {why}")))?;
-        let until = filter.received_until_ms.map(UnixMs);
+        let received_until = latest_reception(&filter, now);
         let ids = filter.ids.iter().map(|text| parse_id(text));
 
         Ok(Self {
@@ -113,7 +113,7 @@ impl Filter {
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
             cause,
-            received_until: time_ago(now, filter.older_than_ms).into_iter().chain(until).min(),
+            received_until,
             received_from: time_ago(now, filter.younger_than_ms),
             ids: ids.collect::<Result<_, Status>>()?,
             within: None,
@@ -167,16 +167,21 @@ impl Filter {
         let all = class.recipients.iter().filter(move |_| sender_matches);
         all.filter_map(move |(recipients, count)| {
             let cause = Cause::in_class(class, recipients, is_locked);
-            let state_matches = match &self.state {
-                Some(StateCondition::Message(state)) => is_held == (*state == MessageState::Held),
-                Some(StateCondition::Recipient(state)) => recipients.state == *state,
-                None => true,
-            };
-            let matches = state_matches
-                && self.domain.as_ref().is_none_or(|pattern| pattern.matches(&recipients.domain))
-                && self.cause.is_none_or(|wanted| wanted == cause);
+            let matches = self.matches_in_class(recipients, cause, is_held);
             if matches { Some((recipients, cause, *count)) } else { None }
         })
+    }
+
+    /// Checks the conditions for the state, the domain and the cause against recipients of a class.
+    fn matches_in_class(&self, recipients: &Recipients, cause: Cause, is_held: bool) -> bool {
+        let state_matches = match &self.state {
+            Some(StateCondition::Message(state)) => is_held == (*state == MessageState::Held),
+            Some(StateCondition::Recipient(state)) => recipients.state == *state,
+            None => true,
+        };
+        state_matches
+            && self.domain.as_ref().is_none_or(|pattern| pattern.matches(&recipients.domain))
+            && self.cause.is_none_or(|wanted| wanted == cause)
     }
 
     /// Checks the conditions for the sender and the login. `user` is empty if there was no login.
@@ -275,6 +280,16 @@ fn matches_user(pattern: &Pattern, user: &str) -> bool {
 
 fn stored_pattern(text: Option<String>) -> Option<Pattern> {
     text.filter(|text| !text.is_empty()).map(|text| Pattern::new(&text))
+}
+
+/// Returns the stricter of the two limits that a minimum age and an explicit time set.
+fn latest_reception(filter: &pb::QueueFilter, now: UnixMs) -> Option<UnixMs> {
+    let by_age = time_ago(now, filter.older_than_ms);
+    let explicit = filter.received_until_ms.map(UnixMs);
+    match (by_age, explicit) {
+        (Some(by_age), Some(explicit)) => Some(by_age.min(explicit)),
+        _ => by_age.or(explicit),
+    }
 }
 
 /// Turns an age into a time of reception. An age of 0 means that there is no condition.

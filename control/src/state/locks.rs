@@ -47,16 +47,18 @@ impl Locks {
 
         // The login key is the same for all Unicode spellings of a name.
         let key = login_key(user);
-        if let Some(lock) = self.get_exact(&key, now) {
-            return Some(lock);
-        }
+        self.get_exact(&key, now).or_else(|| self.find_other_spelling(&key, now))
+    }
 
-        // The name in the lock may be spelled differently too. This needs a search, because the
-        // keys of the map must stay those that older nodes use.
-        self.0
-            .keys()
-            .filter(|name| !name.is_ascii())
-            .find_map(|name| self.get_exact(name, now).filter(|_| login_key(name) == key))
+    /// Finds a lock whose name is another Unicode spelling of the login key `key`. This needs a
+    /// search, because the keys of the map must stay those that older nodes use.
+    fn find_other_spelling(&self, key: &str, now: UnixMs) -> Option<&pb::UserLock> {
+        for (name, lock) in self.0.iter() {
+            if !name.is_ascii() && is_in_force(lock, now) && login_key(name) == key {
+                return Some(lock);
+            }
+        }
+        None
     }
 
     /// Returns the lock that is stored under exactly this name, unless it has ended.

@@ -79,29 +79,37 @@ pub(crate) fn probe_requests(
         probeable.map(|(node, _)| (*node, pb::ProbeRequest::default())).collect();
     for id in groups(state) {
         let group = group_status(id, state, reports);
-        let applied = replica_on(group.leader, id, reports).and_then(|leader| leader.applied_index);
-        for voter in &group.voters {
-            let Some(request) = requests.get_mut(voter) else { continue };
-            let others =
-                group.voters.iter().filter(|peer| *peer != voter && reports.contains_key(peer));
-            let peers: BTreeSet<NodeId> = request.peers.iter().chain(others).copied().collect();
-            request.peers = peers.into_iter().collect();
-            if let Some(index) = applied {
-                request.applied.insert(id, index);
-            }
-        }
+        add_group_to_probes(&group, reports, &mut requests);
     }
     requests
+}
+
+/// Extends the request for each voter of a group by the other voters that answer, and by the index
+/// that the leader has applied. Voters without a request cannot be probed.
+fn add_group_to_probes(
+    group: &pb::GroupStatus,
+    reports: &Reports,
+    requests: &mut BTreeMap<NodeId, pb::ProbeRequest>,
+) {
+    let applied =
+        replica_on(group.leader, group.id, reports).and_then(|leader| leader.applied_index);
+    for voter in &group.voters {
+        let Some(request) = requests.get_mut(voter) else { continue };
+        let others =
+            group.voters.iter().filter(|peer| *peer != voter && reports.contains_key(peer));
+        let peers: BTreeSet<NodeId> = request.peers.iter().chain(others).copied().collect();
+        request.peers = peers.into_iter().collect();
+        if let Some(index) = applied {
+            request.applied.insert(group.id, index);
+        }
+    }
 }
 
 /// Returns the status of a group according to its newest leader, or else its most advanced replica.
 pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::GroupStatus {
     let wanted = state.partitions.get(&id).cloned().unwrap_or_default();
     let orphaned = id != CONTROL_GROUP && state.is_orphan(id);
-    let most_reliable = replicas(id, reports).max_by_key(|(node, group)| {
-        (leads_with_majority(*node, group), group.leads, group.term, group.applied_index)
-    });
-    let Some((node, group)) = most_reliable else {
+    let Some((node, group)) = most_reliable(id, reports) else {
         return pb::GroupStatus { id, wanted, orphaned, ..pb::GroupStatus::default() };
     };
     pb::GroupStatus {
@@ -117,6 +125,14 @@ pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::Gro
         orphaned,
         joint: group.joint.clone(),
     }
+}
+
+/// Returns the replica whose report is believed. A leader with a majority comes first, and then any
+/// other leader. Ties go to the higher term, and then to the higher applied index.
+fn most_reliable(id: u32, reports: &Reports) -> Option<(NodeId, &pb::GroupReport)> {
+    replicas(id, reports).max_by_key(|(node, group)| {
+        (leads_with_majority(*node, group), group.leads, group.term, group.applied_index)
+    })
 }
 
 /// Returns all groups, the control group first.
@@ -217,10 +233,13 @@ fn stays_empty(id: PartitionId, state: &State, reports: &Reports) -> bool {
 /// Returns the highest feature level that all members support, if it is higher than the cluster's.
 /// Every member that is not lost for good must answer, because it may run an older program.
 pub(crate) fn common_level(state: &State, reports: &Reports) -> Option<u32> {
-    let started =
-        state.members.values().filter(|member| member.started && !state.is_lost(member.id));
-    let levels = started.map(|member| reports.get(&member.id).map(|report| report.feature_level));
-    let levels: Vec<u32> = levels.collect::<Option<_>>()?;
+    let mut levels = Vec::new();
+    for member in state.members.values() {
+        if member.started && !state.is_lost(member.id) {
+            let report = reports.get(&member.id)?;
+            levels.push(report.feature_level);
+        }
+    }
     let lowest = levels.into_iter().min()?;
     let common = lowest.min(FEATURE_LEVEL);
     if common > state.settings.feature_level { Some(common) } else { None }

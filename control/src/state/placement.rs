@@ -28,17 +28,20 @@ pub fn misplaced(state: &State) -> Vec<(PartitionId, Vec<NodeId>)> {
         return Vec::new();
     }
     let layout = state.layout();
-    // A partition starts with its home node, and exists until it is retired. So a node that becomes
-    // a witness keeps its partition, which others lead, and can become an ordinary node again.
-    let homes = present.iter().filter(|node| !state.is_witness(**node));
-    let home_partitions = homes.filter_map(|home| PartitionId::try_from(*home).ok());
-    let partitions: BTreeSet<PartitionId> =
-        home_partitions.chain(state.partitions.keys().copied()).collect();
-    partitions
+    needed_partitions(state, &present)
         .into_iter()
         .map(|id| (id, layout.partition_voters(id.into(), state.voters())))
         .filter(|(id, wanted)| state.partitions.get(id) != Some(wanted))
         .collect()
+}
+
+/// Returns the existing partitions, and those that the `present` nodes have yet to start.
+fn needed_partitions(state: &State, present: &BTreeSet<NodeId>) -> BTreeSet<PartitionId> {
+    // A partition starts with its home node, and exists until it is retired. So a node that becomes
+    // a witness keeps its partition, which others lead, and can become an ordinary node again.
+    let homes = present.iter().filter(|node| !state.is_witness(**node));
+    let home_partitions = homes.filter_map(|home| PartitionId::try_from(*home).ok());
+    home_partitions.chain(state.partitions.keys().copied()).collect()
 }
 
 /// Returns the next change that brings a group closer to its wanted voters. `up` holds the nodes
@@ -79,14 +82,9 @@ pub fn next_step(
         return answering.get(round % answering.len()).copied().map(Step::Add);
     }
 
-    // Step 3: remove an unwanted voter. While a wanted voter is down, the old replica is kept in
-    // its place. But a node that is being removed does not wait for one that is marked as away.
-    let all_absent_are_away = absent.iter().all(|node| state.away.contains_key(node));
+    // Step 3: remove an unwanted voter.
     for node in surplus {
-        let may_go = absent.is_empty() || (all_absent_are_away && state.is_leaving(node));
-        let remaining: Vec<NodeId> =
-            current.iter().copied().filter(|other| *other != node).collect();
-        if may_go && has_majority(&remaining, up) {
+        if !must_stand_in(node, &absent, state) && has_majority_without(node, current, up) {
             return Some(Step::Remove(node));
         }
     }
@@ -94,6 +92,22 @@ pub fn next_step(
     // Step 4: add a voter that is down. Groups of 2n and of 2n + 1 voters both need n + 1 votes.
     let has_room = current.len() < wanted.len() && current.len().is_multiple_of(2);
     if has_room { absent.first().copied().map(Step::AddAbsent) } else { None }
+}
+
+/// Whether an unwanted voter must keep its replica in place of wanted voters that are `absent`. A
+/// node that is being removed does not wait for those that are marked as away.
+fn must_stand_in(node: NodeId, absent: &[NodeId], state: &State) -> bool {
+    if state.is_leaving(node) {
+        absent.iter().any(|wanted| !state.away.contains_key(wanted))
+    } else {
+        !absent.is_empty()
+    }
+}
+
+/// Whether a majority of the remaining voters answers once `node` is removed.
+fn has_majority_without(node: NodeId, voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
+    let remaining: Vec<NodeId> = voters.iter().copied().filter(|other| *other != node).collect();
+    has_majority(&remaining, up)
 }
 
 /// Returns the voters with which an interrupted change should end. These are the wanted ones if
@@ -111,9 +125,14 @@ pub fn end_of_change<'a>(
     if !joint.iter().all(|set| has_majority(set, up)) {
         return None;
     }
-    let mut with_leader = joint.iter().map(Vec::as_slice).filter(|set| set.contains(&leader));
-    let as_wanted = with_leader.clone().find(|set| same_voters(set, wanted));
-    as_wanted.or_else(|| with_leader.next_back())
+    let mut newest_with_leader = None;
+    for voters in joint.iter().filter(|set| set.contains(&leader)) {
+        if same_voters(voters, wanted) {
+            return Some(voters.as_slice());
+        }
+        newest_with_leader = Some(voters.as_slice());
+    }
+    newest_with_leader
 }
 
 /// Whether two lists have the same voters, in any order.

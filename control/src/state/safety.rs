@@ -109,13 +109,27 @@ fn check_removal_preconditions(
         )));
     }
 
-    if answers && force {
+    if force {
+        check_may_be_given_up(node, answers)
+    } else {
+        check_can_hand_over(node, answers, state)
+    }
+}
+
+/// Refuses the forced removal of a node that still answers.
+fn check_may_be_given_up(node: NodeId, answers: bool) -> Result<(), UnsafeStop> {
+    if answers {
         return Err(UnsafeStop::Needed(format!(
             "node {node} answers, and --force is for one that never comes back: without it, the \
              node hands over what it has"
         )));
     }
-    if !answers && !force {
+    Ok(())
+}
+
+/// Refuses the ordinary removal of a node that is silent, or that alone has the CA's key.
+fn check_can_hand_over(node: NodeId, answers: bool, state: &State) -> Result<(), UnsafeStop> {
+    if !answers {
         return Err(UnsafeStop::Needed(format!(
             "node {node} does not answer, so it cannot hand anything over: start it, or use \
              --force if it never comes back"
@@ -123,7 +137,7 @@ fn check_removal_preconditions(
     }
 
     let mut others = state.staying().filter(|other| *other != node);
-    if !force && !others.any(|other| state.members[&other].signs || other == state.authority) {
+    if !others.any(|other| state.members[&other].signs || other == state.authority) {
         return Err(UnsafeStop::Needed(format!(
             "node {node} is the only one with the CA's key, and without it no machine can join: copy \
              identity/ca-key.pem of its data directory into that of another node, and restart that one"
@@ -185,28 +199,40 @@ pub(crate) fn rebuilds(
             group.voters = vec![home];
         }
         let silent = silent_voters(&group, &up);
-        if group.leader != 0 || can_commit(&group, &up) || !silent.iter().any(|it| is_lost(*it)) {
-            continue;
-        }
-
-        // If no replica has survived, any node that can lead continues with an empty partition.
-        let best_replica =
-            most_advanced(partition, reports).filter(|(_, replica)| !replica.voters.is_empty());
-        let mut candidates = group.wanted.iter().chain(&up).copied();
-        let node = match best_replica {
-            Some((node, _)) => Some(node),
-            None => candidates.find(|node| up.contains(node) && !state.is_witness(*node)),
-        };
-        if let Some(node) = node {
-            rebuilds.push(pb::RebuiltPartition {
-                partition,
-                node,
-                empty: best_replica.is_none(),
-                silent,
-            });
+        let is_stuck = group.leader == 0 && !can_commit(&group, &up);
+        if is_stuck
+            && silent.iter().any(|voter| is_lost(*voter))
+            && let Some(Heir { node, empty }) = choose_heir(&group, state, reports, &up)
+        {
+            rebuilds.push(pb::RebuiltPartition { partition, node, empty, silent });
         }
     }
     rebuilds
+}
+
+/// The node that continues a rebuilt partition.
+struct Heir {
+    node: NodeId,
+    /// Whether it starts without messages, because no replica has survived.
+    empty: bool,
+}
+
+/// Chooses the node with the most advanced replica, or else any node that answers and can lead,
+/// preferably a wanted voter.
+fn choose_heir(
+    group: &pb::GroupStatus,
+    state: &State,
+    reports: &Reports,
+    up: &BTreeSet<NodeId>,
+) -> Option<Heir> {
+    if let Some((node, replica)) = most_advanced(group.id, reports)
+        && !replica.voters.is_empty()
+    {
+        return Some(Heir { node, empty: false });
+    }
+    let mut candidates = group.wanted.iter().chain(up).copied();
+    let node = candidates.find(|node| up.contains(node) && !state.is_witness(*node))?;
+    Some(Heir { node, empty: true })
 }
 
 /// Whether a majority of a group answers. During a change, both old and new voters need one.

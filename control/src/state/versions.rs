@@ -123,26 +123,9 @@ impl Versions {
         let credit = checked_credit(&activate.id, activate.credit)?;
 
         let (kind, version) = match activate.version {
-            Some(VersionChoice::Push(content)) => {
-                if BlobHash::from_bytes(&content.manifest).is_none() {
-                    return Err(Refusal::Malformed("a version without a manifest"));
-                }
-                self.last += 1;
-                let version = pb::Version {
-                    number: self.last,
-                    content: Some(content),
-                    credit: Some(credit.clone()),
-                };
-                self.kept.insert(self.last, version);
-                (Kind::Push, self.last)
-            }
+            Some(VersionChoice::Push(content)) => (Kind::Push, self.add_version(content, &credit)?),
             Some(VersionChoice::Rollback(version)) => {
-                if version == self.active {
-                    return Err(Refusal::AlreadyActive(version));
-                }
-                if !self.kept.contains_key(&version) {
-                    return Err(Refusal::UnknownVersion(version));
-                }
+                self.check_rollback(version)?;
                 (Kind::Rollback, version)
             }
             None => return Err(Refusal::Malformed("an activation without a version")),
@@ -156,6 +139,32 @@ impl Versions {
             id: activate.id,
             ..pb::Activation::default()
         }))
+    }
+
+    /// Stores a pushed version, and returns its number.
+    fn add_version(
+        &mut self,
+        content: pb::NewVersion,
+        credit: &pb::Credit,
+    ) -> Result<u64, Refusal> {
+        if BlobHash::from_bytes(&content.manifest).is_none() {
+            return Err(Refusal::Malformed("a version without a manifest"));
+        }
+        self.last += 1;
+        let version =
+            pb::Version { number: self.last, content: Some(content), credit: Some(credit.clone()) };
+        self.kept.insert(self.last, version);
+        Ok(self.last)
+    }
+
+    fn check_rollback(&self, version: u64) -> Result<(), Refusal> {
+        if version == self.active {
+            return Err(Refusal::AlreadyActive(version));
+        }
+        if !self.kept.contains_key(&version) {
+            return Err(Refusal::UnknownVersion(version));
+        }
+        Ok(())
     }
 
     /// Changes user tables. At most `changed_max` of them may differ from the version.
@@ -175,10 +184,8 @@ impl Versions {
         let credit = checked_credit(&change.id, change.credit)?;
         let paths = change.paths;
         check_paths(&paths)?;
-        let newly_changed_count =
-            paths.iter().filter(|c| !self.changes.contains_key(&c.path)).count();
-        if change.relist.is_none() && self.changes.len() + newly_changed_count > changed_max {
-            return Err(Refusal::TooManyChangedTables(self.changes.len()));
+        if change.relist.is_none() {
+            self.check_room_for(&paths, changed_max)?;
         }
 
         let activation = pb::Activation {
@@ -196,6 +203,16 @@ impl Versions {
             None => self.store_changes(paths, source, &credit),
         }
         Ok(self.begin_generation(activation))
+    }
+
+    /// Checks that the state can name these tables too, which it must if there is no listing.
+    fn check_room_for(&self, paths: &[pb::PathChange], changed_max: usize) -> Result<(), Refusal> {
+        let newly_changed_count =
+            paths.iter().filter(|c| !self.changes.contains_key(&c.path)).count();
+        if self.changes.len() + newly_changed_count > changed_max {
+            return Err(Refusal::TooManyChangedTables(self.changes.len()));
+        }
+        Ok(())
     }
 
     /// Names each changed table in the state, for lack of a listing. An empty hash undoes a change.
@@ -351,7 +368,16 @@ pub(crate) fn describe(activation: &pb::Activation) -> String {
     } else {
         format!("{} ({})", credit.author, credit.by)
     };
-    let what = match activation.kind() {
+    let what = describe_action(activation);
+    let at =
+        i64::try_from(credit.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let at = at.map(|at| format!(" at {at:.0}")).unwrap_or_default();
+    format!("{what} by {who}{at}: {}", credit.reason)
+}
+
+/// Says what an activation did, such as "version 3 pushed".
+fn describe_action(activation: &pb::Activation) -> String {
+    match activation.kind() {
         Kind::Push => format!("version {} pushed", activation.version),
         Kind::Rollback => format!("rolled back to version {}", activation.version),
         Kind::Change | Kind::Unspecified => {
@@ -361,11 +387,7 @@ pub(crate) fn describe(activation: &pb::Activation) -> String {
                 count => format!("{first} and {} more changed", count - 1),
             }
         }
-    };
-    let at =
-        i64::try_from(credit.at_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    let at = at.map(|at| format!(" at {at:.0}")).unwrap_or_default();
-    format!("{what} by {who}{at}: {}", credit.reason)
+    }
 }
 
 /// Checks the id of a command and its credit, which says who made the change and why.

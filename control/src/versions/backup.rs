@@ -47,8 +47,16 @@ pub(crate) async fn backup(
     context: Arc<Context>,
 ) -> Result<impl Stream<Item = Result<Bytes, VersionError>> + use<>, VersionError> {
     let state = up_to_date_state(&context).await?;
+    let head = backup_head(&context, &state)?;
+    let pending = pending_files(&context, state).await?;
+    let files = stream::iter(pending).then(move |file| file_part(Arc::clone(&context), file));
+    Ok(stream::iter([Ok(head.encode_to_vec().into())]).chain(files))
+}
+
+/// Returns the first part of a backup, which has everything but the files.
+fn backup_head(context: &Context, state: &State) -> Result<pb::BackupContent, VersionError> {
     let vault = context.vault().map_err(VersionError::refused)?;
-    let head = pb::BackupContent {
+    Ok(pb::BackupContent {
         version: limits::BACKUP_VERSION,
         cluster: state.cluster.clone(),
         created_ms: context.now().0,
@@ -63,35 +71,47 @@ pub(crate) async fn backup(
             .cloned()
             .collect(),
         files: Vec::new(),
-    };
-
-    // A table that was both pushed and changed is sent twice, once with each content.
-    let mut files_to_send = Vec::new();
-    if state.versions.any() {
-        let active = Arc::new(ActiveFiles::of(&context, state).await?);
-        let mut changed = active.listing.0.clone();
-        for (path, credit) in active.edited() {
-            // The content is read later. A restore computes the hash, size and entries anew.
-            changed.insert(path.to_owned(), active.describe(path, b"", 0, credit));
-        }
-        let pushed = active.manifest.paths().map(|path| (path.to_owned(), None));
-        let changed = changed.into_iter().map(|(path, table)| (path, Some(table)));
-        files_to_send.extend(pushed.chain(changed).map(|file| (Arc::clone(&active), file)));
-    }
-    let files = stream::iter(files_to_send).then(move |(active, (path, changed))| {
-        file_part(Arc::clone(&context), active, path, changed)
-    });
-    Ok(stream::iter([Ok(head.encode_to_vec().into())]).chain(files))
+    })
 }
 
-/// Returns the part of a backup for one file. With `changed`, this is the table's current content,
-/// and otherwise the pushed one.
-async fn file_part(
-    context: Arc<Context>,
+/// A file of a backup whose content has not been read yet.
+struct PendingFile {
     active: Arc<ActiveFiles>,
     path: String,
+    /// If this is set, the table's current content is sent, and otherwise the pushed one.
     changed: Option<pb::ChangedPath>,
-) -> Result<Bytes, VersionError> {
+}
+
+/// Lists the pushed files, and then the changed tables. A table that was both pushed and changed is
+/// listed twice, once for each content.
+async fn pending_files(
+    context: &Arc<Context>,
+    state: Arc<State>,
+) -> Result<Vec<PendingFile>, VersionError> {
+    if !state.versions.any() {
+        return Ok(Vec::new());
+    }
+    let active = Arc::new(ActiveFiles::of(context, state).await?);
+    let mut changed = active.listing.0.clone();
+    for (path, credit) in active.edited() {
+        // The content is read later. A restore computes the hash, size and entries anew.
+        changed.insert(path.to_owned(), active.describe(path, b"", 0, credit));
+    }
+
+    let mut pending = Vec::new();
+    for path in active.manifest.paths() {
+        let path = path.to_owned();
+        pending.push(PendingFile { active: Arc::clone(&active), path, changed: None });
+    }
+    for (path, table) in changed {
+        pending.push(PendingFile { active: Arc::clone(&active), path, changed: Some(table) });
+    }
+    Ok(pending)
+}
+
+/// Reads one file, and returns its part of the backup.
+async fn file_part(context: Arc<Context>, file: PendingFile) -> Result<Bytes, VersionError> {
+    let PendingFile { active, path, changed } = file;
     if changed.is_none()
         && let Some(hash) = active.manifest.get(&path)
     {
@@ -160,10 +180,7 @@ pub(crate) async fn restore(
     let level = needed_level(&secrets);
     let command =
         pb::Restore { secrets: Some(secrets), locks: backup.locks, ..pb::Restore::default() };
-    if command.encoded_len() > ENTRY_BYTES_MAX - COMMAND_OVERHEAD_BYTES {
-        let why = format!("expected at most {ENTRY_BYTES_MAX} bytes of keys and fetched domains");
-        return Err(VersionError::refused(why));
-    }
+    check_fits_log_entry(&command)?;
 
     let _one_at_a_time = context.store.coordinating.lock().await;
     for _ in 0..TRIES {
@@ -185,6 +202,14 @@ pub(crate) async fn restore(
     Err(activate::gave_up())
 }
 
+fn check_fits_log_entry(command: &pb::Restore) -> Result<(), VersionError> {
+    if command.encoded_len() > ENTRY_BYTES_MAX - COMMAND_OVERHEAD_BYTES {
+        let why = format!("expected at most {ENTRY_BYTES_MAX} bytes of keys and fetched domains");
+        return Err(VersionError::refused(why));
+    }
+    Ok(())
+}
+
 fn check_format(backup: &pb::BackupContent) -> Result<(), VersionError> {
     let found = backup.version;
     let known = limits::BACKUP_VERSION;
@@ -201,15 +226,21 @@ fn needed_level(secrets: &pb::StoredSecrets) -> u32 {
     if secrets.dkim_keys.iter().any(|key| short_rsa_bits(&key.value).is_some()) {
         level = level.max(SHORT_RSA_LEVEL);
     }
-    for pb::ServerCertificate { active, next, acme, .. } in &secrets.certificates {
-        if active.iter().chain(next).any(|it| it.suggested_renewal_ms != 0)
-            || acme.iter().any(|it| !it.order_url.is_empty())
-            || acme.iter().flat_map(|it| &it.settings).any(|it| it.dns_challenge)
-        {
-            level = level.max(ACME_LEVEL);
-        }
+    if secrets.certificates.iter().any(needs_acme_level) {
+        level = level.max(ACME_LEVEL);
     }
     level
+}
+
+/// Whether a certificate uses a field that needs [`ACME_LEVEL`].
+fn needs_acme_level(certificate: &pb::ServerCertificate) -> bool {
+    let pb::ServerCertificate { active, next, acme, .. } = certificate;
+    if active.iter().chain(next).any(|issued| issued.suggested_renewal_ms != 0) {
+        return true;
+    }
+    let Some(acme) = acme else { return false };
+    !acme.order_url.is_empty()
+        || acme.settings.as_ref().is_some_and(|settings| settings.dns_challenge)
 }
 
 /// Refuses a cluster that has something which a restore would destroy.

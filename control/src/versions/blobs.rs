@@ -162,10 +162,7 @@ impl Blobs {
         for name in files::names(&self.inner.dir, "")? {
             let path = self.inner.dir.join(&name);
             let Ok(hash) = name.parse::<BlobHash>() else { continue };
-            let idle_ms = files::modified(&path).map(|at| now.0.saturating_sub(at.0));
-            let is_idle =
-                idle_ms.is_some_and(|ms| Duration::from_millis(ms) > limits::BLOB_IDLE_MAX);
-            if is_idle && !keep.contains(&hash) {
+            if is_idle(&path, now) && !keep.contains(&hash) {
                 tracing::info!(blob = %hash, "unused blob removed");
                 files::remove(&path)?;
             } else {
@@ -179,6 +176,12 @@ impl Blobs {
     fn path(&self, hash: &BlobHash) -> PathBuf {
         self.inner.dir.join(hash.to_string())
     }
+}
+
+/// Whether a blob has not been needed for a long time. One whose age is unknown counts as needed.
+fn is_idle(path: &Path, now: UnixMs) -> bool {
+    let Some(last_needed) = files::modified(path) else { return false };
+    Duration::from_millis(now.0.saturating_sub(last_needed.0)) > limits::BLOB_IDLE_MAX
 }
 
 /// A blob that is being received.
@@ -198,10 +201,11 @@ impl IncomingBlob {
     /// # Errors
     /// If the blob becomes longer than announced, or cannot be written.
     pub(crate) fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.missing_bytes =
-            self.missing_bytes.checked_sub(piece.len() as u64).ok_or_else(|| {
-                io::Error::other(format!("blob {} is longer than announced", self.hash))
-            })?;
+        let length = piece.len() as u64;
+        if length > self.missing_bytes {
+            return Err(io::Error::other(format!("blob {} is longer than announced", self.hash)));
+        }
+        self.missing_bytes -= length;
         self.hasher.update(piece);
         self.file.write(piece)
     }

@@ -25,8 +25,11 @@ use crate::{
     context::Context,
     hooks::Compiled,
     limits,
-    state::{BlobHash, is_table_path, level_of, owner_of, versions},
+    state::{BlobHash, State, is_table_path, level_of, owner_of, versions},
 };
+
+/// The new contents of tables, with `None` for a reset.
+type ContentsByPath<'a> = BTreeMap<&'a str, Option<&'a Bytes>>;
 
 /// Changes files. If another command is faster, it tries again unless the same files have changed.
 pub(crate) async fn change(
@@ -49,19 +52,7 @@ pub(super) async fn change_without_lock(
         at_ms: context.now().0,
     };
     versions::check_credit(&credit).map_err(VersionError::refused)?;
-    if new.files.is_empty() || new.files.len() > limits::CHANGE_PATHS_MAX {
-        let max = limits::CHANGE_PATHS_MAX;
-        return Err(VersionError::refused(format!("expected 1 to {max} tables")));
-    }
-    if let Some(file) = new.files.iter().find(|file| !is_table_path(&file.path)) {
-        return Err(VersionError::refused(format!(
-            "{} cannot be changed without a push: expected a table such as tables/NAME, users/NAME, domains/DOMAIN/aliases \
-             or lists/NAME/members",
-            file.path
-        )));
-    }
-    let level = new.files.iter().filter_map(|file| level_of(&file.path)).max().unwrap_or(0);
-    context.state().require_level(level).map_err(VersionError::refused)?;
+    check_paths(context, &new)?;
 
     let blobs = new.files.iter().filter_map(|file| file.content.clone()).collect();
     files::store(context, blobs).await?;
@@ -85,6 +76,23 @@ pub(super) async fn change_without_lock(
     Err(activate::gave_up())
 }
 
+/// Checks the number of files, and that each is a table which all members support.
+fn check_paths(context: &Context, new: &NewContents) -> Result<(), VersionError> {
+    if new.files.is_empty() || new.files.len() > limits::CHANGE_PATHS_MAX {
+        let max = limits::CHANGE_PATHS_MAX;
+        return Err(VersionError::refused(format!("expected 1 to {max} tables")));
+    }
+    if let Some(file) = new.files.iter().find(|file| !is_table_path(&file.path)) {
+        return Err(VersionError::refused(format!(
+            "{} cannot be changed without a push: expected a table such as tables/NAME, users/NAME, domains/DOMAIN/aliases \
+             or lists/NAME/members",
+            file.path
+        )));
+    }
+    let level = new.files.iter().filter_map(|file| level_of(&file.path)).max().unwrap_or(0);
+    context.state().require_level(level).map_err(VersionError::refused)
+}
+
 /// Makes one try at a change. Returns `None` if another change was faster.
 async fn try_change(
     context: &Arc<Context>,
@@ -99,21 +107,7 @@ async fn try_change(
         return Ok(Some(unchanged(state)));
     }
 
-    let mut listing = Listing::clone(&files.listing);
-    for (path, content) in &contents {
-        state.check_fetched(path, new.source).map_err(VersionError::refused)?;
-        listing.0.remove(*path);
-        // The number of entries is filled in after the compilation.
-        if let Some(content) = content {
-            let table = pb::ChangedPath {
-                source: new.source.into(),
-                generation: state.versions.generation + 1,
-                ..files.describe(path, content, 0, Some(credit))
-            };
-            listing.0.insert(table.path.clone(), table);
-        }
-    }
-
+    let mut listing = listing_after(files, &contents, new.source, credit)?;
     let file_set = files.file_set_with(&listing);
     let review = Review::New(contents.keys().map(|path| (*path).to_owned()).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
@@ -131,13 +125,7 @@ async fn try_change(
     people::before_files(context, files, &compiled, &replaced, credit, Cause::Change).await?;
 
     let paths = path_changes(&replaced, &mut listing, compiled.as_ref());
-    // Older programs know no listing, so it is stored only if all members support it.
-    let mut listing_hash = None;
-    if state.require_level(JOURNAL_LEVEL).is_ok() {
-        let encoded = files::blocking(move || listing.encode()).await?;
-        listing_hash = Some(BlobHash::of(&encoded));
-        files::store(context, vec![encoded]).await?;
-    }
+    let listing_hash = store_listing(context, state, listing).await?;
 
     let command = Change::ChangePaths(pb::ChangePaths {
         id: id.clone(),
@@ -151,6 +139,46 @@ async fn try_change(
     let done =
         activate::everywhere(context, state, &file_set, listing_hash.as_slice(), command).await?;
     Ok(done.map(|done| ActivationOutcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
+}
+
+/// Returns the listing with the replacements and resets of `contents` applied.
+fn listing_after(
+    files: &ActiveFiles,
+    contents: &ContentsByPath<'_>,
+    source: pb::Source,
+    credit: &pb::Credit,
+) -> Result<Listing, VersionError> {
+    let state = &files.state;
+    let mut listing = Listing::clone(&files.listing);
+    for (path, content) in contents {
+        state.check_fetched(path, source).map_err(VersionError::refused)?;
+        listing.0.remove(*path);
+        // The number of entries is filled in after the compilation.
+        if let Some(content) = content {
+            let table = pb::ChangedPath {
+                source: source.into(),
+                generation: state.versions.generation + 1,
+                ..files.describe(path, content, 0, Some(credit))
+            };
+            listing.0.insert(table.path.clone(), table);
+        }
+    }
+    Ok(listing)
+}
+
+/// Stores a listing as a blob. Returns `None` if some members are too old to know listings.
+async fn store_listing(
+    context: &Arc<Context>,
+    state: &State,
+    listing: Listing,
+) -> Result<Option<BlobHash>, VersionError> {
+    if state.require_level(JOURNAL_LEVEL).is_err() {
+        return Ok(None);
+    }
+    let encoded = files::blocking(move || listing.encode()).await?;
+    let hash = BlobHash::of(&encoded);
+    files::store(context, vec![encoded]).await?;
+    Ok(Some(hash))
 }
 
 /// Describes the replaced tables for the command, and stores their entry counts in the listing.
@@ -175,10 +203,7 @@ fn path_changes(
 
 /// Returns the new content of each file that really changes, by path, with `None` for a reset. If
 /// a reset deletes a domain or list, all of its other tables are reset too.
-fn effective_changes<'a>(
-    files: &'a ActiveFiles,
-    new: &'a NewContents,
-) -> BTreeMap<&'a str, Option<&'a Bytes>> {
+fn effective_changes<'a>(files: &'a ActiveFiles, new: &'a NewContents) -> ContentsByPath<'a> {
     let mut contents = BTreeMap::new();
     // The loop updates this to the tables that will override the pushed version after the change.
     let mut overriding_tables = files.separate_tables();
@@ -195,13 +220,23 @@ fn effective_changes<'a>(
         };
     }
 
-    // The owner of a table is its domain or list. It is deleted if no remaining table defines it.
-    let reset = new.files.iter().filter(|file| file.content.is_none());
-    let mut deleted_owners: BTreeSet<&str> =
-        reset.filter_map(|file| owner_of(&file.path)).collect();
-    deleted_owners.retain(|owner| !ActiveFiles::exists(owner, &files.manifest, &overriding_tables));
-    overriding_tables
-        .retain(|path| owner_of(path).is_some_and(|owner| deleted_owners.contains(owner)));
-    contents.extend(overriding_tables.into_iter().map(|path| (path, None)));
+    let deleted = deleted_owners(files, new, &overriding_tables);
+    for path in overriding_tables {
+        if owner_of(path).is_some_and(|owner| deleted.contains(owner)) {
+            contents.insert(path, None);
+        }
+    }
     contents
+}
+
+/// Returns the owners (domains or lists) of reset tables that no remaining table defines.
+fn deleted_owners<'a>(
+    files: &ActiveFiles,
+    new: &'a NewContents,
+    overriding_tables: &BTreeSet<&str>,
+) -> BTreeSet<&'a str> {
+    let reset = new.files.iter().filter(|file| file.content.is_none());
+    let mut owners: BTreeSet<&str> = reset.filter_map(|file| owner_of(&file.path)).collect();
+    owners.retain(|owner| !ActiveFiles::exists(owner, &files.manifest, overriding_tables));
+    owners
 }

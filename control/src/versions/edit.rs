@@ -12,7 +12,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::{OptionFuture, join_all};
+use futures::future::join_all;
 use ppsw_base::{NodeId, Review, levels::JOURNAL_LEVEL, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
@@ -72,7 +72,10 @@ pub(super) async fn try_edit(
     if files.state.require_level(JOURNAL_LEVEL).is_ok() && files.state.journal.has_room(edit) {
         return append(context, files, edit).await;
     }
-    let _one_at_a_time = OptionFuture::from(replacement_lock.map(Mutex::lock)).await;
+    let _one_at_a_time = match replacement_lock {
+        Some(lock) => Some(lock.lock().await),
+        None => None,
+    };
     replace_files(context, files, edit).await
 }
 
@@ -111,6 +114,29 @@ async fn append(
     files: &ActiveFiles,
     edit: &pb::Edit,
 ) -> Result<bool, VersionError> {
+    let CompiledEdit { edited_config, paths_naming_people } =
+        compile_edit(context, files, edit).await?;
+    if !paths_naming_people.is_empty()
+        && let Some(credit) = &edit.credit
+    {
+        people::record(context, edited_config, paths_naming_people, credit, Cause::Change).await?;
+    }
+    commit_to_journal(context, files, edit).await
+}
+
+/// The result of trying out an edit on the running configuration.
+struct CompiledEdit {
+    edited_config: Arc<dyn Compiled>,
+    /// The edited tables through which users may come or go.
+    paths_naming_people: Vec<String>,
+}
+
+/// Compiles the edited tables that gain lines or name people, without activating them.
+async fn compile_edit(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    edit: &pb::Edit,
+) -> Result<CompiledEdit, VersionError> {
     let mut edited_config = running(context)?;
     let mut paths_naming_people = Vec::new();
     for table in edit.tables.iter().filter(|table| !is_history(&table.path)) {
@@ -129,12 +155,7 @@ async fn append(
             paths_naming_people.push(table.path.clone());
         }
     }
-    if !paths_naming_people.is_empty()
-        && let Some(credit) = &edit.credit
-    {
-        people::record(context, edited_config, paths_naming_people, credit, Cause::Change).await?;
-    }
-    commit_to_journal(context, files, edit).await
+    Ok(CompiledEdit { edited_config, paths_naming_people })
 }
 
 /// Submits a checked edit, and waits until it is used. Returns false if it was not stored.
@@ -153,11 +174,12 @@ async fn commit_to_journal(
 
     // The number is 0 if the edit was not stored.
     let number = pb::Edited::decode(value).map_err(activate::unreadable)?.number;
-    if number > 0 {
-        metrics::counter!("ppsw_tables_edits_total").increment(1);
-        until_used_everywhere(context, &files.state, number).await;
+    if number == 0 {
+        return Ok(false);
     }
-    Ok(number > 0)
+    metrics::counter!("ppsw_tables_edits_total").increment(1);
+    until_used_everywhere(context, &files.state, number).await;
+    Ok(true)
 }
 
 /// Makes an edit by replacing its files, because it is large or some members are too old for the

@@ -94,13 +94,7 @@ async fn resume(context: &Arc<Context>, previous: Option<RunningVersion>) {
             );
             prepared.compiled.activate();
             context.store.set_running(previous);
-            if let Some(Some(saved_state)) =
-                access_version_record(context, "read", active::load_edits).await
-                && saved_state.versions.generation >= generation
-            {
-                // If the saved edits cannot be applied, the main loop catches up later.
-                catch_up(context, &Arc::new(saved_state)).await;
-            }
+            apply_saved_edits(context, generation).await;
             context.store.settle();
         }
         Err(error) => {
@@ -111,6 +105,17 @@ async fn resume(context: &Arc<Context>, previous: Option<RunningVersion>) {
             );
             context.store.set_error(Some(why));
         }
+    }
+}
+
+/// Applies the edits that were saved before the stop, unless they are older than `generation`.
+async fn apply_saved_edits(context: &Arc<Context>, generation: u64) {
+    let loaded = access_version_record(context, "read", active::load_edits).await;
+    // An unreadable file is treated like a missing one.
+    let Some(saved_state) = loaded.flatten() else { return };
+    if saved_state.versions.generation >= generation {
+        // If the saved edits cannot be applied, the main loop catches up later.
+        catch_up(context, &Arc::new(saved_state)).await;
     }
 }
 
@@ -176,6 +181,17 @@ async fn access_version_record<T: Send + 'static>(
         .ok()
 }
 
+/// How much of the running configuration a switch has to replace.
+#[derive(Clone, Copy)]
+enum Update<'a> {
+    /// The files are unchanged, and only the journal has grown.
+    NewEdits { old_files: &'a Arc<FileSet> },
+    /// Edits have been folded into new files.
+    FoldedEdits { old_files: &'a Arc<FileSet> },
+    /// The running configuration cannot be reused.
+    Everything,
+}
+
 /// Activates the tables of a state. Within a generation, only edited tables are read again.
 async fn switch(
     context: &Arc<Context>,
@@ -187,24 +203,28 @@ async fn switch(
     let files = ActiveFiles::of(context, Arc::clone(state)).await?;
     let is_incremental =
         previous.generation == versions.generation && previous.edit <= journal.last;
-    // The running files, if the running configuration can be updated instead of replaced.
-    let old_files = previous.file_set.as_ref().filter(|_| is_incremental);
-    let file_set = match old_files {
-        Some(old_files) if previous.listing == versions.listing => Arc::clone(old_files),
-        _ => Arc::new(files.file_set()),
+    let update = match &previous.file_set {
+        Some(old_files) if is_incremental && previous.listing == versions.listing => {
+            Update::NewEdits { old_files }
+        }
+        Some(old_files) if is_incremental => Update::FoldedEdits { old_files },
+        _ => Update::Everything,
+    };
+    let (file_set, last_applied_edit) = match update {
+        Update::NewEdits { old_files } => (Arc::clone(old_files), previous.edit),
+        Update::FoldedEdits { .. } => (Arc::new(files.file_set()), previous.edit),
+        Update::Everything => (Arc::new(files.file_set()), 0),
     };
 
-    let edits = journal.tables_since(if old_files.is_some() { previous.edit } else { 0 });
+    let edits = journal.tables_since(last_applied_edit);
     let mut paths_to_reload: BTreeSet<&str> = edits.map(|table| table.path.as_str()).collect();
-    let compiled = match old_files {
-        // The files are unchanged, so there are only new edits.
-        Some(old_files) if Arc::ptr_eq(old_files, &file_set) => edit::running(context)?,
-        // Edits have been folded into new files.
-        Some(old_files) => {
+    let compiled = match update {
+        Update::NewEdits { .. } => edit::running(context)?,
+        Update::FoldedEdits { old_files } => {
             paths_to_reload.extend(fetch_folded_tables(context, old_files, &file_set).await?);
             edit::running(context)?
         }
-        None => compile(context, &file_set).await?,
+        Update::Everything => compile(context, &file_set).await?,
     };
 
     edit::with_tables(context, &files, compiled, paths_to_reload).await?.activate();

@@ -49,30 +49,20 @@ pub(super) fn after_activation(
         return None;
     }
 
-    let queued = Sample::new(impact.queued, impact.queued_addresses.as_ref());
-    let recent = Sample::new(impact.recent, impact.recent_addresses.as_ref());
-    // The two samples overlap, so they are not added up.
-    let refuses_many = queued.meets_queued_threshold(Effect::Refused)
-        || recent.meets_recent_threshold(Effect::Refused);
-    let affects_many = queued.meets_queued_threshold(Effect::RefusedOrRerouted)
-        || recent.meets_recent_threshold(Effect::RefusedOrRerouted);
-
+    let harm = Harm::of(impact);
     // A recipient is repaired if the new version treats it as the baseline did. The period ends
     // early only if a check without gaps finds some such recipients and no unrepaired ones. Finding
     // none proves nothing, as the affected mail may merely have left the samples.
     let is_repaired = impact.repaired > 0 && impact.unrepaired == 0 && impact.gaps.is_empty();
-    if is_repaired && !refuses_many {
+    if is_repaired && !harm.refuses_many {
         return None;
     }
-    let current_rule = current_rule.filter(|_| !is_repaired);
-    if !affects_many {
+    let current_rule = if is_repaired { None } else { current_rule };
+    if !harm.affects_many {
         return current_rule.cloned();
     }
 
-    // `refuses` raises an alert. The queued mail of a single person is protected without one.
-    let refuses = recent.meets_recent_threshold(Effect::Refused)
-        || (queued.meets_queued_threshold(Effect::Refused)
-            && queued.has_many_addresses(Effect::Refused));
+    let refuses = harm.needs_alert;
     let grace = match current_rule.and_then(|rule| rule.grace) {
         // The active version is itself in doubt, so it cannot be the baseline.
         Some(earlier) => pb::PushGrace { refuses: refuses || earlier.refuses, ..earlier },
@@ -87,6 +77,32 @@ pub(super) fn after_activation(
         nonce: command_id(),
         ..pb::StandingRule::default()
     })
+}
+
+/// The verdict on a new version, from both samples.
+struct Harm {
+    refuses_many: bool,
+    /// Many recipients would be refused or rerouted.
+    affects_many: bool,
+    /// The refusals concern many addresses. One person's queued mail is protected without an alert.
+    needs_alert: bool,
+}
+
+impl Harm {
+    fn of(impact: &pb::PushImpact) -> Self {
+        let queued = Sample::new(impact.queued, impact.queued_addresses.as_ref());
+        let recent = Sample::new(impact.recent, impact.recent_addresses.as_ref());
+        let refuses_queued = queued.meets_queued_threshold(Effect::Refused);
+        let refuses_recent = recent.meets_recent_threshold(Effect::Refused);
+        // The two samples overlap, so they are not added up.
+        Self {
+            refuses_many: refuses_queued || refuses_recent,
+            affects_many: queued.meets_queued_threshold(Effect::RefusedOrRerouted)
+                || recent.meets_recent_threshold(Effect::RefusedOrRerouted),
+            needs_alert: refuses_recent
+                || (refuses_queued && queued.has_many_addresses(Effect::Refused)),
+        }
+    }
 }
 
 /// Which consequences of the new version are counted.
@@ -149,8 +165,13 @@ fn threshold(checked: u64) -> u64 {
 pub(super) struct Follower {
     /// The number of the rule that the node applies.
     applied_rule_id: Option<u64>,
-    /// The version that was loaded as the baseline, with its number.
-    baseline: Option<(u64, Arc<dyn Compiled>)>,
+    baseline: Option<Baseline>,
+}
+
+/// The version that was loaded as the baseline.
+struct Baseline {
+    version: u64,
+    compiled: Arc<dyn Compiled>,
 }
 
 impl Follower {
@@ -165,11 +186,11 @@ impl Follower {
     pub(super) async fn begin(&mut self, context: &Arc<Context>, state: &Arc<State>) {
         let Some(rule) = state.grace(context.now()) else { return };
         let version = rule.grace.unwrap_or_default().baseline;
-        if self.baseline.as_ref().is_some_and(|(loaded, _)| *loaded == version) {
+        if self.baseline.as_ref().is_some_and(|loaded| loaded.version == version) {
             return;
         }
         self.baseline = match load_baseline(context, state, version).await {
-            Ok(compiled) => Some((version, compiled)),
+            Ok(compiled) => Some(Baseline { version, compiled }),
             Err(error) => {
                 tracing::warn!(%error, "cannot load the version before the push, so all failures of queued mail are deferred");
                 None
@@ -196,7 +217,7 @@ impl Follower {
     fn apply(&mut self, context: &Context, rule: &pb::StandingRule) {
         let version = rule.grace.unwrap_or_default().version;
         let suspension = Suspension::after_push(rule.id, version, UnixMs(rule.until_ms));
-        let baseline = self.baseline.as_ref().map(|(_, compiled)| Arc::clone(compiled));
+        let baseline = self.baseline.as_ref().map(|loaded| Arc::clone(&loaded.compiled));
         context.hooks.begin_grace(suspension, baseline);
         self.applied_rule_id = Some(rule.id);
     }

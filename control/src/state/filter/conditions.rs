@@ -65,16 +65,9 @@ impl Pattern {
     /// # Errors
     /// A text that names the mistake and the expected form.
     pub fn user(text: &str) -> Result<Self, String> {
-        let why = if text.trim().is_empty() {
-            EMPTY
-        } else if text.len() > USER_BYTES_MAX {
-            "it is longer than any user name"
-        } else if text.chars().any(char::is_control) || text == "<>" {
-            "no user has this name"
-        } else {
-            return Ok(Self::new(text));
-        };
-        Err(format!("{why}; expected the name of a user as in AUTH, with * for any characters"))
+        parse_user(text).map(Self::new).map_err(|why| {
+            format!("{why}; expected the name of a user as in AUTH, with * for any characters")
+        })
     }
 
     /// Like [`Self::user`], but [`Self::NOBODY`] selects mail that was sent without a login.
@@ -90,15 +83,7 @@ impl Pattern {
     /// # Errors
     /// A text that names the mistake and the expected form.
     pub fn client(text: &str) -> Result<Self, String> {
-        let text = text.trim();
-        let name = if parse_network(text).is_some() {
-            Ok(text)
-        } else if text.contains('/') {
-            Err("it is not a network")
-        } else {
-            parse_host(text).map(|_| text)
-        };
-        name.map(Self::new).map_err(|why| {
+        parse_client(text.trim()).map(Self::new).map_err(|why| {
             format!(
                 "{why}; expected an address like 192.0.2.7, a network like 192.0.2.0/24, or a host name, with * for any \
                  characters"
@@ -164,6 +149,31 @@ fn parse_address(text: &str) -> Result<Pattern, &'static str> {
         None if text.contains('*') => Ok(Pattern::new(&text)),
         None => Err("it has no @"),
     }
+}
+
+/// Parses a pattern for user names.
+fn parse_user(text: &str) -> Result<&str, &'static str> {
+    if text.trim().is_empty() {
+        Err(EMPTY)
+    } else if text.len() > USER_BYTES_MAX {
+        Err("it is longer than any user name")
+    } else if text.chars().any(char::is_control) || text == "<>" {
+        Err("no user has this name")
+    } else {
+        Ok(text)
+    }
+}
+
+/// Parses a network or a pattern for hosts, and returns it unchanged.
+fn parse_client(text: &str) -> Result<&str, &'static str> {
+    if parse_network(text).is_some() {
+        return Ok(text);
+    }
+    if text.contains('/') {
+        return Err("it is not a network");
+    }
+    parse_host(text)?;
+    Ok(text)
 }
 
 /// Parses a pattern for the name or the address of a host.

@@ -71,6 +71,15 @@ impl World {
         self.has_majority(group, up) && self.voters[&group].iter().any(can_lead)
     }
 
+    fn all_groups_work(&self, up: &BTreeSet<NodeId>) -> bool {
+        self.voters.keys().all(|id| self.works(*id, up))
+    }
+
+    /// Returns the nodes that still run after a loss.
+    fn up_without(&self, is_lost: impl Fn(NodeId) -> bool) -> BTreeSet<NodeId> {
+        self.up.iter().copied().filter(|node| !is_lost(*node)).collect()
+    }
+
     fn wanted(&self, group: u32) -> Vec<NodeId> {
         match group {
             CONTROL_GROUP => self.state.layout().control_voters(),
@@ -80,10 +89,13 @@ impl World {
 
     /// Elects a running voter if the group has a majority. Witnesses and unwanted voters come last.
     fn leader(&self, group: u32) -> Option<NodeId> {
+        if !self.has_majority(group, &self.up) {
+            return None;
+        }
+
         let wanted = self.wanted(group);
         let running = self.voters[&group].iter().copied().filter(|node| self.up.contains(node));
-        let unfit = |node: &NodeId| (self.state.is_witness(*node), !wanted.contains(node));
-        running.min_by_key(unfit).filter(|_| self.has_majority(group, &self.up))
+        running.min_by_key(|node| (self.state.is_witness(*node), !wanted.contains(node)))
     }
 
     fn reports(&self) -> Reports {
@@ -242,38 +254,35 @@ impl World {
 
     /// Puts each claim of the cluster to the test.
     fn check(&self, status: &pb::StatusReply) {
-        // Whether the groups that `groups` selects by their voters work without the `lost` nodes.
-        let survives = |lost: &dyn Fn(NodeId) -> bool, groups: &dyn Fn(&[NodeId]) -> bool| {
-            let up = self.up.iter().copied().filter(|node| !lost(*node)).collect();
-            self.voters.iter().all(|(id, voters)| !groups(voters) || self.works(*id, &up))
-        };
         let history = &self.history;
         let survival = Survival::of(status);
 
         // Any `survival.nodes` nodes may be lost. `lost` is a bit set, with node 1 in bit 0.
         for lost in (1_u32..1 << 8).filter(|lost| lost.count_ones() as usize <= survival.nodes) {
-            let claim_holds = survives(&|node| lost >> (node - 1) & 1 == 1, &|_| true);
+            let claim_holds =
+                self.all_groups_work(&self.up_without(|node| lost >> (node - 1) & 1 == 1));
             assert!(claim_holds, "{history}: it is false that the cluster {survival}");
         }
 
         // A site may be lost if no group is said to stop without it.
         for loss in survival.sites.iter().filter(|loss| loss.stops.is_empty()) {
-            let claim_holds =
-                survives(&|node| self.state.members[&node].site == loss.site, &|_| true);
+            let up = self.up_without(|node| self.state.members[&node].site == loss.site);
+            let claim_holds = self.all_groups_work(&up);
             assert!(claim_holds, "{history}: it is false that the cluster {survival}");
         }
 
         // A node that is safe to drain may stop, together with those that are already drained.
         for node in self.up.iter().filter(|node| drain_is_safe(**node, status).is_ok()) {
-            let is_lost = |other| other == *node || self.state.drained(other);
-            let claim_holds = survives(&is_lost, &|voters| voters.contains(node));
+            let up = self.up_without(|other| other == *node || self.state.drained(other));
+            let mut its_groups = self.voters.iter().filter(|(_, voters)| voters.contains(node));
+            let claim_holds = its_groups.all(|(id, _)| self.works(*id, &up));
             assert!(claim_holds, "{history}: node {node} is called safe to stop, and is not");
         }
 
         // A cluster of its three original nodes works with any two of them.
         let has_three = self.state.next_node == 4 && self.state.staying().count() == 3;
         if has_three && self.up.len() >= 2 {
-            assert!(survives(&|_| false, &|_| true), "{history}: two of three nodes do not work");
+            assert!(self.all_groups_work(&self.up), "{history}: two of three nodes do not work");
         }
     }
 
@@ -314,6 +323,22 @@ impl World {
     }
 }
 
+/// Reconciles until a known world comes up, and queues each new one on the way.
+fn queue_until_settled(
+    mut world: World,
+    seen: &mut HashSet<Vec<u8>>,
+    next_worlds: &mut Vec<World>,
+) {
+    let mut rounds = 0;
+    while seen.insert(world.key()) {
+        next_worlds.push(world.clone());
+        world.reconcile();
+        world.history.push('.');
+        rounds += 1;
+        assert!(rounds < ROUNDS_MAX, "{}: the cluster does not settle", world.history);
+    }
+}
+
 /// Checks every state that `depth` events can lead to. The next event may come after any round of
 /// the reconciliation.
 fn explore(start: World, depth: usize) {
@@ -328,16 +353,8 @@ fn explore(start: World, depth: usize) {
             let status = world.status();
             world.check(&status);
             let events = if events_left == 0 { Vec::new() } else { world.events() };
-            for mut world in events.into_iter().filter_map(|event| world.after(event, &status)) {
-                // Reconcile until a known world comes up, and queue each new one on the way.
-                let mut rounds = 0;
-                while seen.insert(world.key()) {
-                    next_worlds.push(world.clone());
-                    world.reconcile();
-                    world.history.push('.');
-                    rounds += 1;
-                    assert!(rounds < ROUNDS_MAX, "{}: the cluster does not settle", world.history);
-                }
+            for world in events.into_iter().filter_map(|event| world.after(event, &status)) {
+                queue_until_settled(world, &mut seen, &mut next_worlds);
             }
         }
         worlds = next_worlds;

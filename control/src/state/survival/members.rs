@@ -33,6 +33,45 @@ impl Member {
     fn has_damage_in(&self, group: u32) -> bool {
         self.damaged.iter().any(|entry| entry.group == group)
     }
+
+    /// Names the most basic reason why the node does not store entries, apart from damaged ones.
+    fn storage_defect(&self) -> Option<String> {
+        if self.is_disk_low {
+            return Some("is low on disk space".to_owned());
+        }
+        let probe = self.probe.as_ref()?;
+        if probe.is_missing {
+            return Some("has not answered its probe in time".to_owned());
+        }
+        if !probe.stores {
+            return Some("does not get entries onto its disk".to_owned());
+        }
+
+        let behind: Vec<u32> =
+            probe.behind.iter().copied().filter(|group| !self.has_damage_in(*group)).collect();
+        if behind.is_empty() {
+            return None;
+        }
+        Some(format!("lacks entries of {}", group_names(&behind)))
+    }
+
+    /// Adds a text for each peer that is too far away, and one for all peers that are silent.
+    fn add_network_defects(&self, defects: &mut Vec<String>) {
+        let Some(probe) = &self.probe else { return };
+        let mut silent = Vec::new();
+        for peer in &probe.unreached {
+            match probe.too_far.get(peer) {
+                Some(ms) => defects.push(format!(
+                    "has a round trip of {ms} ms to node {peer}, which is too slow (at most {} ms)",
+                    ROUND_TRIP_MAX.as_millis()
+                )),
+                None => silent.push(*peer),
+            }
+        }
+        if !silent.is_empty() {
+            defects.push(format!("cannot reach {}", node_names(&silent)));
+        }
+    }
 }
 
 impl Members {
@@ -109,33 +148,8 @@ impl Members {
     pub(super) fn defects(&self, node: NodeId) -> Vec<String> {
         let Some(member) = self.0.get(&node) else { return Vec::new() };
         let mut defects: Vec<String> = member.damaged.iter().map(|it| it.text.clone()).collect();
-        let probe = member.probe.as_ref();
-        let behind = probe.iter().flat_map(|probe| &probe.behind).copied();
-        let behind: Vec<u32> = behind.filter(|group| !member.has_damage_in(*group)).collect();
-        if member.is_disk_low {
-            defects.push("is low on disk space".to_owned());
-        } else if probe.is_some_and(|probe| probe.is_missing) {
-            defects.push("has not answered its probe in time".to_owned());
-        } else if probe.is_some_and(|probe| !probe.stores) {
-            defects.push("does not get entries onto its disk".to_owned());
-        } else if !behind.is_empty() {
-            defects.push(format!("lacks entries of {}", group_names(&behind)));
-        }
-
-        let Some(probe) = probe else { return defects };
-        let mut silent = Vec::new();
-        for peer in &probe.unreached {
-            match probe.too_far.get(peer) {
-                Some(ms) => defects.push(format!(
-                    "has a round trip of {ms} ms to node {peer}, which is too slow (at most {} ms)",
-                    ROUND_TRIP_MAX.as_millis()
-                )),
-                None => silent.push(*peer),
-            }
-        }
-        if !silent.is_empty() {
-            defects.push(format!("cannot reach {}", node_names(&silent)));
-        }
+        defects.extend(member.storage_defect());
+        member.add_network_defects(&mut defects);
         defects
     }
 }

@@ -32,7 +32,7 @@ const PARTITIONS_NAMED_MAX: usize = 8;
 /// The losses after which all groups go on working. It is displayed as one line.
 #[derive(Clone, Debug)]
 pub struct Survival {
-    /// How many nodes may be lost, whichever they are.
+    /// The number of node losses that all groups tolerate, whichever nodes are lost.
     pub nodes: usize,
     /// The sites with a node that answers. Empty if no node names a site.
     pub sites: Vec<SiteLoss>,
@@ -112,6 +112,7 @@ impl Survival {
     pub fn without_drained(status: &pb::StatusReply) -> Self {
         let mut status = status.clone();
         for node in status.nodes.iter_mut().filter(|node| node.drain.is_some()) {
+            // A node without a report counts as down.
             node.report = None;
         }
         Self::of(&status)
@@ -122,8 +123,8 @@ impl Survival {
     pub(crate) fn despite_damage(status: &pb::StatusReply) -> Self {
         let mut status = status.clone();
         for node in &mut status.nodes {
-            let damaged =
-                node.report.as_mut().map(|it| std::mem::take(&mut it.damaged)).unwrap_or_default();
+            let Some(report) = &mut node.report else { continue };
+            let damaged = std::mem::take(&mut report.damaged);
             if let Some(probe) = &mut node.probe {
                 probe.behind.retain(|group| damaged.iter().all(|entry| entry.group != *group));
             }
@@ -167,8 +168,8 @@ impl Survival {
                 groups => format!("unreachable; it keeps its votes in {}", group_names(groups)),
             });
         }
-        if let Some(report) =
-            node.report.as_ref().filter(|it| it.feature_level < self.feature_level)
+        if let Some(report) = &node.report
+            && report.feature_level < self.feature_level
         {
             notes.push(format!(
                 "it runs ppswd {} with feature level {}, but the cluster needs level {}: upgrade it, because it may mishandle mail",
@@ -254,39 +255,28 @@ impl Survival {
         let voters = stopped.iter().flat_map(|group| group.voters());
         let others: BTreeSet<NodeId> = voters.filter(|other| *other != node).collect();
         let groups = group_names(&ids(stopped.into_iter()));
-        Err(self.explain(&format!("{groups} would have no majority without node {node}"), &others))
+        let effect = format!("{groups} would have no majority without node {node}");
+        Err(self.shortage_among(&others).into_refusal(&effect))
     }
 
-    /// Finds out why the `others` cannot do without a node. The message begins with `effect`.
-    fn explain(&self, effect: &str, others: &BTreeSet<NodeId>) -> UnsafeStop {
+    /// Finds the most serious reason why the `others` cannot do without a node.
+    fn shortage_among(&self, others: &BTreeSet<NodeId>) -> VoterShortage {
         let down = self.members.filter(others, |member| !member.answers);
         if !down.is_empty() {
-            return UnsafeStop::Needed(format!(
-                "{effect}, because {}. Start or replace what is down first",
-                are_down(&down)
-            ));
+            return VoterShortage::Down(down);
         }
-        if let Some(other) = self.members.filter(others, |member| member.is_leaving).first() {
-            return UnsafeStop::Needed(format!(
-                "{effect}, because node {other} is being removed. Wait until it has left"
-            ));
+        if let Some(&other) = self.members.filter(others, |member| member.is_leaving).first() {
+            return VoterShortage::Leaving(other);
         }
-        if let Some(other) = self.members.filter(others, |member| member.is_drained).first() {
-            return UnsafeStop::Needed(format!(
-                "{effect}, because node {other} is already drained. Run `ppswctl undrain {other}` first"
-            ));
+        if let Some(&other) = self.members.filter(others, |member| member.is_drained).first() {
+            return VoterShortage::Drained(other);
         }
         for &other in others {
-            if let Some(defect) = self.defects(other).first() {
-                return UnsafeStop::Unsettled(format!(
-                    "{effect}, because node {other} {defect}. Wait until `ppswctl status` shows a \
-                     spare voter"
-                ));
+            if let Some(defect) = self.defects(other).into_iter().next() {
+                return VoterShortage::Defective { other, defect };
             }
         }
-        UnsafeStop::TooFew(format!(
-            "{effect}, because there are too few other voters. Join another node"
-        ))
+        VoterShortage::TooFew
     }
 
     /// Returns the words that complete "too few voters are …".
@@ -301,6 +291,40 @@ impl Survival {
             "up and not drained"
         } else {
             "up"
+        }
+    }
+}
+
+/// Why the other voters of a group cannot do without a node.
+enum VoterShortage {
+    Down(Vec<NodeId>),
+    Leaving(NodeId),
+    Drained(NodeId),
+    Defective { other: NodeId, defect: String },
+    TooFew,
+}
+
+impl VoterShortage {
+    /// Puts the reason and its remedy into a message that begins with `effect`.
+    fn into_refusal(self, effect: &str) -> UnsafeStop {
+        match self {
+            Self::Down(down) => UnsafeStop::Needed(format!(
+                "{effect}, because {}. Start or replace what is down first",
+                are_down(&down)
+            )),
+            Self::Leaving(other) => UnsafeStop::Needed(format!(
+                "{effect}, because node {other} is being removed. Wait until it has left"
+            )),
+            Self::Drained(other) => UnsafeStop::Needed(format!(
+                "{effect}, because node {other} is already drained. Run `ppswctl undrain {other}` first"
+            )),
+            Self::Defective { other, defect } => UnsafeStop::Unsettled(format!(
+                "{effect}, because node {other} {defect}. Wait until `ppswctl status` shows a \
+                 spare voter"
+            )),
+            Self::TooFew => UnsafeStop::TooFew(format!(
+                "{effect}, because there are too few other voters. Join another node"
+            )),
         }
     }
 }
@@ -328,27 +352,8 @@ impl Survival {
             return write!(f, "survives no further loss: no leader has been elected in {groups}");
         }
 
-        // List the losses that are survived. "Any one site" implies "any one node".
-        let (survived, fatal): (Vec<_>, Vec<_>) =
-            self.sites.iter().partition(|loss| loss.stops.is_empty());
-        let mut losses = Vec::new();
-        let any_site = self.any_site() == Some(true);
-        match self.nodes {
-            0 => {}
-            1 if any_site => {}
-            1 => losses.push("any one node".to_owned()),
-            nodes => losses.push(format!("any {} nodes", spelled_out(nodes))),
-        }
-        if any_site {
-            losses.insert(0, "any one site".to_owned());
-        } else {
-            losses.extend(survived.iter().map(|loss| loss.name()));
-        }
-
-        // Combine them with the sites whose loss would stop a group.
-        let fatal: Vec<String> =
-            fatal.iter().map(|loss| format!("{}: {}", loss.name(), loss.why)).collect();
-        let losses = losses.join(" or ");
+        let losses = self.survived_losses().join(" or ");
+        let fatal = self.fatal_site_losses();
         if losses.is_empty() && fatal.is_empty() {
             let groups = group_names(&self.without_spare);
             write!(f, "does not survive the loss of a node: there is no spare voter in {groups}")
@@ -360,43 +365,52 @@ impl Survival {
             write!(f, "survives the loss of {losses}, but not {}", fatal.join("; not "))
         }
     }
+
+    /// Names the losses that all groups survive.
+    fn survived_losses(&self) -> Vec<String> {
+        let survives_any_site = self.any_site() == Some(true);
+        let mut losses = Vec::new();
+        if survives_any_site {
+            losses.push("any one site".to_owned());
+        }
+        match self.nodes {
+            0 => {}
+            // "Any one site" implies "any one node".
+            1 if survives_any_site => {}
+            1 => losses.push("any one node".to_owned()),
+            count => losses.push(format!("any {} nodes", spelled_out(count))),
+        }
+        if !survives_any_site {
+            let survived = self.sites.iter().filter(|loss| loss.stops.is_empty());
+            losses.extend(survived.map(SiteLoss::name));
+        }
+        losses
+    }
+
+    /// Names the sites whose loss would stop a group, each with the reason.
+    fn fatal_site_losses(&self) -> Vec<String> {
+        let fatal = self.sites.iter().filter(|loss| !loss.stops.is_empty());
+        fatal.map(|loss| format!("{}: {}", loss.name(), loss.why)).collect()
+    }
 }
 
 impl SiteLoss {
     /// Finds the groups that would stop without a site's `nodes`, and puts the reasons into words.
     fn of(site: &str, nodes: &[NodeId], survival: &Survival) -> Self {
         let mut stops = Vec::new();
-        // The groups that would stop, by the site's share of their voters.
-        let mut causes: BTreeMap<Option<VoterShare>, Vec<&Quorums>> = BTreeMap::new();
+        let mut groups_by_cause: BTreeMap<StopCause, Vec<u32>> = BTreeMap::new();
         for group in &survival.groups {
             if group.has_leader && group.works_without(|node| nodes.contains(&node)) {
                 continue;
             }
             stops.push(group.id);
-            causes.entry(blocking_share(group, nodes)).or_default().push(group);
+            groups_by_cause.entry(StopCause::of(group, nodes)).or_default().push(group.id);
         }
 
-        let has = if site.is_empty() { "they have" } else { "it has" };
-        let why = causes.into_iter().rev().map(|(share, groups)| {
-            let groups = group_names(&ids(groups.into_iter()));
-            match share {
-                None => {
-                    format!("too few other voters of {groups} are {}", survival.voter_requirement())
-                }
-                Some(VoterShare { in_site, total }) if in_site == total => {
-                    format!("{has} all voters of {groups}")
-                }
-                Some(VoterShare { in_site, total }) => {
-                    format!(
-                        "{has} {} of {} voters of {groups}",
-                        spelled_out(in_site),
-                        spelled_out(total)
-                    )
-                }
-            }
-        });
-        let why = why.collect::<Vec<_>>().join(", and ");
-        Self { site: site.to_owned(), stops, why }
+        let gravest_first = groups_by_cause.iter().rev();
+        let reasons: Vec<String> =
+            gravest_first.map(|(cause, groups)| cause.describe(site, groups, survival)).collect();
+        Self { site: site.to_owned(), stops, why: reasons.join(", and ") }
     }
 
     fn name(&self) -> String {
@@ -407,23 +421,45 @@ impl SiteLoss {
     }
 }
 
-/// How many of a group's voters are in one site.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct VoterShare {
-    in_site: usize,
-    total: usize,
+/// Why a group would stop without a site. The derived order decides the order of the texts: a cause
+/// is greater, and graver, the more voters the site has.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StopCause {
+    /// The site has less than half of the voters, so the placement is not to blame.
+    OtherVotersUnfit,
+    /// The site has at least half of the voters.
+    VotersInSite { in_site: usize, total: usize },
 }
 
-/// Returns the share of a site's `nodes` among a group's voters, if it is at least half. Otherwise,
-/// the placement is not why the group needs them.
-fn blocking_share(group: &Quorums, nodes: &[NodeId]) -> Option<VoterShare> {
-    for voters in &group.sets {
-        let in_site = voters.iter().filter(|voter| nodes.contains(voter)).count();
-        if 2 * in_site >= voters.len() {
-            return Some(VoterShare { in_site, total: voters.len() });
+impl StopCause {
+    fn of(group: &Quorums, site_nodes: &[NodeId]) -> Self {
+        for voters in &group.sets {
+            let in_site = voters.iter().filter(|voter| site_nodes.contains(voter)).count();
+            if 2 * in_site >= voters.len() {
+                return Self::VotersInSite { in_site, total: voters.len() };
+            }
+        }
+        Self::OtherVotersUnfit
+    }
+
+    /// Puts the cause into words. An empty `site` stands for the nodes without a site.
+    fn describe(self, site: &str, groups: &[u32], survival: &Survival) -> String {
+        let has = if site.is_empty() { "they have" } else { "it has" };
+        let groups = group_names(groups);
+        match self {
+            Self::OtherVotersUnfit => {
+                format!("too few other voters of {groups} are {}", survival.voter_requirement())
+            }
+            Self::VotersInSite { in_site, total } if in_site == total => {
+                format!("{has} all voters of {groups}")
+            }
+            Self::VotersInSite { in_site, total } => format!(
+                "{has} {} of {} voters of {groups}",
+                spelled_out(in_site),
+                spelled_out(total)
+            ),
         }
     }
-    None
 }
 
 fn ids<'a>(groups: impl Iterator<Item = &'a Quorums>) -> Vec<u32> {
