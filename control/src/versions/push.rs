@@ -124,13 +124,9 @@ async fn try_push(
         assessed.activate(context, state, version, &push.credit, Change::Activate).await?;
 
     let kept = previous_files.map(|files| overriding_tables(files, manifest)).unwrap_or_default();
-    let activated = activated.map(|activated| pb::ActivatedEverywhere {
-        kept,
-        entries,
-        open_relays,
-        ..activated
-    });
-    Ok(activated.map(ActivationOutcome::Activated))
+    let Some(activated) = activated else { return Ok(None) };
+    let activated = pb::ActivatedEverywhere { kept, entries, open_relays, ..activated };
+    Ok(Some(ActivationOutcome::Activated(activated)))
 }
 
 /// Makes the checks that `--force` skips: no table that the push replaces may shrink much, and
@@ -172,47 +168,59 @@ pub(crate) async fn roll_back(
     let mut initial_generation = None;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, up_to_date_state(context).await?).await?;
-        let state = &files.state;
         // A retry must not override a push or rollback that happened after the first try.
-        let generation = *initial_generation.get_or_insert(state.versions.generation);
-        check_same_version(state, generation)?;
-        let manifest = state.versions.manifest(version);
-        let manifest =
-            manifest.ok_or_else(|| VersionError::refused(Refusal::UnknownVersion(version)))?;
-        if version == state.versions.active {
-            return Ok(unchanged(state));
+        let generation = *initial_generation.get_or_insert(files.state.versions.generation);
+        check_same_version(&files.state, generation)?;
+        let outcome = try_roll_back(context, &files, version, &credit, needs_confirmation).await?;
+        if let Some(outcome) = outcome {
+            return Ok(outcome);
         }
-
-        let file_set = FileSet { manifest, ..files.file_set() };
-        // Shrunken tables and open relays were checked when the version was pushed.
-        let compiled = prepare_here(context, &file_set, Review::Stored).await?;
-        let entries = compiled.entries();
-        let revived = revived_access(context, state, &compiled).await?;
-        if needs_confirmation && !revived.items.is_empty() {
-            return Ok(ActivationOutcome::Unconfirmed(revived));
-        }
-
-        let push_credit = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
-        let cause = Cause::Rollback { pushed_ms: push_credit.map_or(0, |it| it.at_ms) };
-        let record_people = people::before_files(context, &files, &compiled, &[], &credit, cause);
-        let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
-        let kept = overriding_tables(&files, &prepare::manifest(context, manifest, None).await?.0);
-        let choice = VersionChoice::Rollback(version);
-        let activated =
-            assessed.activate(context, state, choice, &credit, Change::Activate).await?;
-        let Some(mut activated) = activated else { continue };
-
-        // Mail is withheld if its address passes to another person. It was counted before the
-        // former owners get their names back below, so the count would mislead the operator.
-        if let Some(queued) = activated.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
-            queued.withheld = 0;
-        }
-        restore_former_owners(context, compiled, version, &credit).await?;
-        let activated =
-            pb::ActivatedEverywhere { kept, entries, revived: Some(revived), ..activated };
-        return Ok(ActivationOutcome::Activated(activated));
     }
     Err(activate::gave_up())
+}
+
+/// Makes one try at a rollback. Returns `None` if a concurrent change has committed first.
+async fn try_roll_back(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    version: u64,
+    credit: &pb::Credit,
+    needs_confirmation: bool,
+) -> Result<Option<ActivationOutcome>, VersionError> {
+    let state = &files.state;
+    let Some(manifest) = state.versions.manifest(version) else {
+        return Err(VersionError::refused(Refusal::UnknownVersion(version)));
+    };
+    if version == state.versions.active {
+        return Ok(Some(unchanged(state)));
+    }
+
+    let file_set = FileSet { manifest, ..files.file_set() };
+    // Shrunken tables and open relays were checked when the version was pushed.
+    let compiled = prepare_here(context, &file_set, Review::Stored).await?;
+    let entries = compiled.entries();
+    let revived = revived_access(context, state, &compiled).await?;
+    if needs_confirmation && !revived.items.is_empty() {
+        return Ok(Some(ActivationOutcome::Unconfirmed(revived)));
+    }
+
+    let push_credit = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
+    let cause = Cause::Rollback { pushed_ms: push_credit.map_or(0, |it| it.at_ms) };
+    let record_people = people::before_files(context, files, &compiled, &[], credit, cause);
+    let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
+    let kept = overriding_tables(files, &prepare::manifest(context, manifest, None).await?.0);
+    let choice = VersionChoice::Rollback(version);
+    let activated = assessed.activate(context, state, choice, credit, Change::Activate).await?;
+    let Some(mut activated) = activated else { return Ok(None) };
+
+    // Mail is withheld if its address passes to another person. It was counted before the
+    // former owners get their names back below, so the count would mislead the operator.
+    if let Some(queued) = activated.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
+        queued.withheld = 0;
+    }
+    restore_former_owners(context, compiled, version, credit).await?;
+    let activated = pb::ActivatedEverywhere { kept, entries, revived: Some(revived), ..activated };
+    Ok(Some(ActivationOutcome::Activated(activated)))
 }
 
 /// Gives user names back to those who had them in a version that has become active again.
@@ -283,20 +291,7 @@ async fn remove_orphaned_tables(
         .collect();
 
     for owners in deleted.chunks(CLEANUP_BATCH_SIZE) {
-        // A reset of one table removes the others, if the domain or list does not exist afterwards.
-        let resets = owners.iter().map(|owner| NewContent {
-            path: format!("{owner}/managers"),
-            content: None,
-            expected: Expected::Nothing,
-        });
-        let cleanup = NewContents {
-            files: resets.collect(),
-            by: credit.by.clone(),
-            author: credit.author.clone(),
-            reason: "deleted by a push".to_owned(),
-            source: pb::Source::Edit,
-            force: true,
-        };
+        let cleanup = cleanup_change(owners, credit);
         if let Err(error) = change::change(context, cleanup).await {
             tracing::error!(
                 ?owners,
@@ -305,5 +300,23 @@ async fn remove_orphaned_tables(
                  `ppswctl domains reset`"
             );
         }
+    }
+}
+
+/// Returns the change that removes the tables of `owners`, which are deleted domains and lists.
+fn cleanup_change(owners: &[&str], credit: &pb::Credit) -> NewContents {
+    // A reset of one table removes the others, if the domain or list does not exist afterwards.
+    let resets = owners.iter().map(|owner| NewContent {
+        path: format!("{owner}/managers"),
+        content: None,
+        expected: Expected::Nothing,
+    });
+    NewContents {
+        files: resets.collect(),
+        by: credit.by.clone(),
+        author: credit.author.clone(),
+        reason: "deleted by a push".to_owned(),
+        source: pb::Source::Edit,
+        force: true,
     }
 }

@@ -133,10 +133,21 @@ impl Hasher {
     }
 
     /// Hashes the next bytes. `canonical` is a scratch buffer for their canonical form.
-    fn add(&mut self, mut bytes: &[u8], canonical: &mut Vec<u8>) {
+    fn add(&mut self, bytes: &[u8], canonical: &mut Vec<u8>) {
+        let text_end = self.canonicalize(bytes, canonical);
+        let (text, line_ends) = canonical.split_at(text_end);
+        if !text.is_empty() {
+            self.all.add(text);
+            self.up_to_last_text = self.all.clone();
+        }
+        self.all.add(line_ends);
+    }
+
+    /// Fills `canonical` with the canonical form of `bytes`. Returns the offset in it at which the
+    /// text ends, and after which there are only line ends.
+    fn canonicalize(&mut self, mut bytes: &[u8], canonical: &mut Vec<u8>) -> usize {
         canonical.clear();
         canonical.reserve(bytes.len() + 2);
-        // In `canonical`, only line ends follow this offset.
         let mut text_end = 0;
         while let Some((&first, rest)) = bytes.split_first() {
             let after_cr = std::mem::take(&mut self.has_pending_cr);
@@ -164,13 +175,7 @@ impl Hasher {
                 }
             }
         }
-
-        let (text, line_ends) = canonical.split_at(text_end);
-        if !text.is_empty() {
-            self.all.add(text);
-            self.up_to_last_text = self.all.clone();
-        }
-        self.all.add(line_ends);
+        text_end
     }
 
     /// Appends text, and returns where it ends.
@@ -205,9 +210,10 @@ fn canonical_prefix_length(bytes: &[u8], form: Form) -> usize {
     if bytes.starts_with(b"\n") {
         return 1;
     }
-    let (first_word_end, canonical_length) = match form {
-        Form::Simple => (memchr::memchr(b'\r', bytes), bytes.len()),
-        Form::Relaxed => (memchr::memchr3(b'\r', b' ', b'\t', bytes), relaxed_prefix_length(bytes)),
+    let minimum = first_word_length(bytes, form);
+    let canonical_length = match form {
+        Form::Simple => bytes.len(),
+        Form::Relaxed => relaxed_prefix_length(bytes),
     };
 
     // The prefix extends to the last byte that is neither white space nor a line end. If it ended
@@ -216,7 +222,16 @@ fn canonical_prefix_length(bytes: &[u8], form: Form) -> usize {
         .iter()
         .rposition(|byte| !matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
     let text_end = last_text.map_or(0, |last| last + 1);
-    text_end.max(first_word_end.unwrap_or(bytes.len()))
+    text_end.max(minimum)
+}
+
+/// Returns the number of bytes before the first one that `form` might change or drop.
+fn first_word_length(bytes: &[u8], form: Form) -> usize {
+    let end = match form {
+        Form::Simple => memchr::memchr(b'\r', bytes),
+        Form::Relaxed => memchr::memchr3(b'\r', b' ', b'\t', bytes),
+    };
+    end.unwrap_or(bytes.len())
 }
 
 /// Returns the length of the whole runs at the start of `bytes` that the relaxed form keeps.

@@ -11,6 +11,9 @@ use super::{
 /// Room for a command, and for those that are usually pipelined after it.
 const COMMAND_BUFFER_BYTES: usize = 192;
 
+/// The longest address that is written in a command.
+const ADDRESS_BYTES_MAX: usize = 1_000;
+
 pub(super) fn mail_command(mail: &Mail, offered: Extensions) -> String {
     let mut line = String::with_capacity(COMMAND_BUFFER_BYTES);
     line.extend(["MAIL FROM:<", &mail.sender, ">"]);
@@ -59,10 +62,15 @@ pub(super) fn rcpt_command(recipient: &Rcpt, offered: Extensions) -> String {
 /// brackets.
 pub fn is_sendable(address: &str) -> bool {
     let (local, domain) = AddrSpec::new(address).parts_or("");
-    address.len() <= 1_000
-        && (ascii::is_printable(address) || !address.contains(char::is_control))
-        && has_no_brackets_or_spaces(domain)
-        && (has_no_brackets_or_spaces(local) || is_quoted(local))
+    if address.len() > ADDRESS_BYTES_MAX || has_control_characters(address) {
+        return false;
+    }
+    has_no_brackets_or_spaces(domain) && (has_no_brackets_or_spaces(local) || is_quoted(local))
+}
+
+fn has_control_characters(text: &str) -> bool {
+    // The first test is a shortcut for the usual address, which is printable ASCII.
+    !ascii::is_printable(text) && text.contains(char::is_control)
 }
 
 fn has_no_brackets_or_spaces(text: &str) -> bool {

@@ -41,6 +41,43 @@ enum MatchKind {
     Any,
 }
 
+/// A key that names a host or a gateway.
+#[derive(Clone, Copy)]
+struct HostKey<'a> {
+    name: &'a str,
+    port: Option<&'a str>,
+}
+
+impl<'a> HostKey<'a> {
+    /// Parses `name` or `[name]`, with an optional `:port`.
+    fn parse(key: &'a str) -> Self {
+        if let Some(bracketed) = key.strip_prefix('[')
+            && let Some((name, rest)) = bracketed.split_once(']')
+        {
+            return Self { name: without_ipv6_tag(name), port: rest.strip_prefix(':') };
+        }
+        match key.split_once(':') {
+            Some((name, port)) => Self { name, port: Some(port) },
+            None => Self { name: key, port: None },
+        }
+    }
+}
+
+fn without_ipv6_tag(name: &str) -> &str {
+    match name.split_once(':') {
+        Some((tag, address)) if tag.eq_ignore_ascii_case("ipv6") => address,
+        _ => name,
+    }
+}
+
+/// An entry whose key matches the connection.
+struct MatchingEntry {
+    kind: MatchKind,
+    line_number: usize,
+    /// The text after the key, which should be `USER:PASSWORD`.
+    value: Zeroizing<String>,
+}
+
 impl CredentialQuery<'_> {
     /// Returns the way in which a key matches this connection, if it does.
     fn match_key(&self, key: &str) -> Option<MatchKind> {
@@ -50,15 +87,11 @@ impl CredentialQuery<'_> {
         if let Some((local, domain)) = AddrSpec::new(key).parts() {
             return self.match_sender(local, domain);
         }
+        self.match_host(HostKey::parse(key))
+    }
 
-        // The key is `name` or `[name]`, with an optional `:port`. `name` may begin with `ipv6:`.
-        let (name, port) = match key.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            Some((name, rest)) => (name, rest.strip_prefix(':')),
-            None => key.split_once(':').map_or((key, None), |(name, port)| (name, Some(port))),
-        };
-        let has_ipv6_prefix = name.get(..5).is_some_and(|tag| tag.eq_ignore_ascii_case("ipv6:"));
-        let name = if has_ipv6_prefix { name.get(5..)? } else { name };
-
+    fn match_host(&self, key: HostKey<'_>) -> Option<MatchKind> {
+        let HostKey { name, port } = key;
         if port.is_some_and(|port| port_number(port) != Some(self.port)) {
             None
         } else if is_same_name(name, self.host) {
@@ -114,9 +147,20 @@ pub(super) fn find(
     text: &str,
     query: CredentialQuery<'_>,
 ) -> Result<Option<(String, Zeroizing<String>)>, BadLine> {
+    let Some(MatchingEntry { line_number, value, .. }) = most_specific_entry(text, query) else {
+        return Ok(None);
+    };
+    let Some((user, password)) = value.split_once(':') else { return Err(BadLine(line_number)) };
+    if user.is_empty() || value.contains('\0') {
+        return Err(BadLine(line_number));
+    }
+    Ok(Some((user.to_owned(), Zeroizing::new(password.to_owned()))))
+}
+
+/// Returns the first of the most specific entries. A more specific [`MatchKind`] compares as less.
+fn most_specific_entry(text: &str, query: CredentialQuery<'_>) -> Option<MatchingEntry> {
     let mut lines = (1_usize..).zip(text.lines()).filter(|(_, line)| is_entry(line)).peekable();
-    // The best entry so far: its kind of match, its line number and its value.
-    let mut best: Option<(MatchKind, usize, Zeroizing<String>)> = None;
+    let mut best: Option<MatchingEntry> = None;
     while let Some((line_number, first_line)) = lines.next() {
         let mut entry = Zeroizing::new(first_line.to_owned());
         while let Some((_, continuation)) = lines.next_if(|(_, line)| line.starts_with([' ', '\t']))
@@ -135,17 +179,12 @@ pub(super) fn find(
             None if lacks_separator => MatchKind::Any,
             None => continue,
         };
-        if best.as_ref().is_none_or(|(best_kind, ..)| kind < *best_kind) {
-            best = Some((kind, line_number, Zeroizing::new(value.trim_start().to_owned())));
+        if best.as_ref().is_none_or(|best| kind < best.kind) {
+            let value = Zeroizing::new(value.trim_start().to_owned());
+            best = Some(MatchingEntry { kind, line_number, value });
         }
     }
-
-    let Some((_, line_number, value)) = best else { return Ok(None) };
-    let Some((user, password)) = value.split_once(':') else { return Err(BadLine(line_number)) };
-    if user.is_empty() || value.contains('\0') {
-        return Err(BadLine(line_number));
-    }
-    Ok(Some((user.to_owned(), Zeroizing::new(password.to_owned()))))
+    best
 }
 
 #[cfg(test)]

@@ -104,6 +104,45 @@ impl DownHost {
         !self.is_back && now < self.until + OUTAGE_RETENTION
     }
 
+    fn is_probe_due(&self, now: Instant) -> bool {
+        self.until <= now || self.early_probe_at.is_some_and(|at| at <= now)
+    }
+
+    /// Whether `name` is that of the host, or of the domain for which it was tried.
+    fn has_name(&self, name: &str) -> bool {
+        let Some(target) = &self.probe_target else { return false };
+        target.name.eq_ignore_ascii_case(name) || target.domain.eq_ignore_ascii_case(name)
+    }
+
+    /// Describes the outage for operators.
+    fn to_hint(&self, ip: &str, port: u16, now: Instant) -> pb::Remembered {
+        let host = self.probe_target.as_ref().map_or("", |target| &target.name);
+        let outage = Duration::from_secs(now.saturating_duration_since(self.since).as_secs());
+        pb::Remembered {
+            kind: "down".to_owned(),
+            subject: format!("{host} [{ip}]:{port}").trim_start().to_owned(),
+            reason: format!("{}, first {} ago", self.cause, format_duration(outage)),
+            seconds_left: self.until.saturating_duration_since(now).as_secs(),
+            node: 0,
+        }
+    }
+
+    /// Notes how and when to probe the host after a failure. Returns how long deliveries skip it.
+    fn plan_probes(&mut self, target: ProbeTarget, now: Instant, pause_max: Duration) -> Duration {
+        let pause_min = self.shortest_pause();
+        let outage = now.saturating_duration_since(self.since);
+        // One second for each minute of the outage, within the limits.
+        let own_pause = (outage / 60).min(OWN_PROBE_PAUSE_MAX).max(pause_min);
+        self.early_probe_at = if target.is_own { Some(now + own_pause) } else { None };
+        self.probe_target = Some(target);
+        if self.is_being_probed && now < self.until {
+            // A failed early probe does not extend the pause. Otherwise deliveries, which may
+            // take a new route, would never be tried again.
+            return self.until.saturating_duration_since(now);
+        }
+        probe_interval(outage).max(pause_min).min(pause_max)
+    }
+
     /// Returns the shortest pause after a failure. It doubles with each relapse: 2, 4, 8 s and on.
     fn shortest_pause(&self) -> Duration {
         (PAUSE_MIN * (1 << self.relapse_count.min(5))).min(PAUSE_SHORT_MAX)
@@ -138,6 +177,19 @@ fn probe_interval(outage: Duration) -> Duration {
     (outage / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + outage / 60
 }
 
+/// Returns the entry of a host. If there is none, adds one for an outage that begins `now`.
+fn find_or_add(
+    hosts: &mut HashMap<SocketAddr, DownHost>,
+    address: SocketAddr,
+    cause: Cause,
+    now: Instant,
+) -> &mut DownHost {
+    if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
+        evict_less_important_half(hosts, now);
+    }
+    hosts.entry(address).or_insert_with(|| DownHost::new(cause, now))
+}
+
 /// Makes room for new hosts. A general cache would let a stranger's dead domains push out our own
 /// hosts, whose mail would then have to wait for its retry time.
 fn evict_less_important_half(hosts: &mut HashMap<SocketAddr, DownHost>, now: Instant) {
@@ -170,18 +222,7 @@ impl DownHosts {
     /// than `pause_max`.
     pub fn mark_down(&self, target: ProbeTarget, cause: Cause, pause_max: Duration) {
         self.record_failure(target.connection.to, cause, |down, now| {
-            let pause_min = down.shortest_pause();
-            let outage = now.saturating_duration_since(down.since);
-            // One second for each minute of the outage, within the limits.
-            let own_pause = (outage / 60).min(OWN_PROBE_PAUSE_MAX).max(pause_min);
-            down.early_probe_at = if target.is_own { Some(now + own_pause) } else { None };
-            down.probe_target = Some(target);
-            if down.is_being_probed && now < down.until {
-                // A failed early probe does not extend the pause. Otherwise deliveries, which may
-                // take a new route, would never be tried again.
-                return down.until.saturating_duration_since(now);
-            }
-            probe_interval(outage).max(pause_min).min(pause_max)
+            down.plan_probes(target, now, pause_max)
         });
     }
 
@@ -199,10 +240,7 @@ impl DownHosts {
     ) {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
-        if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
-            evict_less_important_half(&mut hosts, now);
-        }
-        let down = hosts.entry(address).or_insert_with(|| DownHost::new(cause, now));
+        let down = find_or_add(&mut hosts, address, cause, now);
         if !down.is_outage_ongoing(now) {
             let relapse_count =
                 if now < down.until + RELAPSE_TIME { down.relapse_count + 1 } else { 0 };
@@ -270,10 +308,7 @@ impl DownHosts {
         let now = self.clock.instant();
         let address = target.connection.to;
         let mut hosts = self.hosts.locked();
-        if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
-            evict_less_important_half(&mut hosts, now);
-        }
-        let down = hosts.entry(address).or_insert_with(|| DownHost::new(Cause::Other, now));
+        let down = find_or_add(&mut hosts, address, Cause::Other, now);
         if !down.is_outage_ongoing(now) {
             *down = DownHost::new(Cause::Other, now);
         }
@@ -297,12 +332,11 @@ impl DownHosts {
         let mut running = RunningProbes::default();
         let mut due = Vec::new();
         for down in hosts.values_mut() {
-            let is_due = down.until <= now || down.early_probe_at.is_some_and(|at| at <= now);
             if down.is_being_probed {
                 if let Some(target) = &down.probe_target {
                     *running.counter_for(target) += 1;
                 }
-            } else if is_due && !down.waiting.is_empty() {
+            } else if down.is_probe_due(now) && !down.waiting.is_empty() {
                 due.push(down);
             }
         }
@@ -349,27 +383,17 @@ impl DownHosts {
     ) -> Vec<pb::Remembered> {
         let now = self.clock.instant();
         let mut found = Vec::new();
-        for (address, down) in
-            self.hosts.locked().iter_mut().filter(|(_, down)| down.is_outage_ongoing(now))
-        {
-            let (host, domain) = down
-                .probe_target
-                .as_ref()
-                .map_or(("", ""), |target| (&target.name, &target.domain));
-            let ip = address.ip().to_string();
-            if !name.is_empty()
-                && ![host, domain, &ip].iter().any(|it| it.eq_ignore_ascii_case(name))
-            {
+        for (address, down) in self.hosts.locked().iter_mut() {
+            if !down.is_outage_ongoing(now) {
                 continue;
             }
-            let outage = Duration::from_secs(now.saturating_duration_since(down.since).as_secs());
-            found.push(pb::Remembered {
-                kind: "down".to_owned(),
-                subject: format!("{host} [{ip}]:{}", address.port()).trim_start().to_owned(),
-                reason: format!("{}, first {} ago", down.cause, format_duration(outage)),
-                seconds_left: down.until.saturating_duration_since(now).as_secs(),
-                node: 0,
-            });
+            let ip = address.ip().to_string();
+            let is_selected =
+                name.is_empty() || down.has_name(name) || ip.eq_ignore_ascii_case(name);
+            if !is_selected {
+                continue;
+            }
+            found.push(down.to_hint(&ip, address.port(), now));
             if action == DestinationAction::Forget {
                 // The entry stays, so that its waiting mail is retried if the next probe succeeds.
                 down.since = now;
@@ -412,15 +436,8 @@ impl DownHosts {
             let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
             let Some(address) = address else { continue };
             let Ok(stored) = serde_json::from_slice::<StoredDownHost>(stored) else { continue };
-            let cause = STORED_CAUSES.iter().find(|(word, _)| *word == stored.cause);
-            let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
-            let age = unix_now.since(UnixMs(stored.since));
-            // A clock that was ahead must not keep a host down for ever.
-            let wait = UnixMs(stored.until).since(unix_now).min(probe_interval(age));
-            let since = now.checked_sub(age).unwrap_or(now);
-            hosts
-                .entry(address)
-                .or_insert(DownHost { until: now + wait, ..DownHost::new(cause, since) });
+            let down = stored.restore(now, unix_now);
+            hosts.entry(address).or_insert(down);
         }
     }
 }
@@ -431,6 +448,19 @@ struct StoredDownHost {
     cause: String,
     since: u64,
     until: u64,
+}
+
+impl StoredDownHost {
+    /// Converts the times back to the monotonic clock. `now` and `unix_now` are the same moment.
+    fn restore(&self, now: Instant, unix_now: UnixMs) -> DownHost {
+        let cause = STORED_CAUSES.iter().find(|(word, _)| *word == self.cause);
+        let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
+        let age = unix_now.since(UnixMs(self.since));
+        // A clock that was ahead must not keep a host down for ever.
+        let wait = UnixMs(self.until).since(unix_now).min(probe_interval(age));
+        let since = now.checked_sub(age).unwrap_or(now);
+        DownHost { until: now + wait, ..DownHost::new(cause, since) }
+    }
 }
 
 /// Causes that are kept over a restart, with their names in the store.

@@ -35,12 +35,23 @@ fn is_counted_by(session: &Session, counter: &ConnectionCounter) -> bool {
     session.connection_counter.as_ref().is_some_and(|own| own.is_same(counter))
 }
 
+struct IdleSession {
+    session: Session,
+    idle_since: Instant,
+}
+
+/// How many transactions a host has accepted over one connection before it refused more.
+#[derive(Clone, Copy)]
+struct LearnedLimit {
+    transactions: u32,
+    noticed_at: Instant,
+}
+
 pub struct SessionPool {
     clock: Arc<dyn Clock>,
-    /// The sessions with the times at which they became idle, oldest first.
-    idle: Mutex<VecDeque<(Instant, Session)>>,
-    /// Hosts that limit the transactions over one connection: the limit, and when it was noticed.
-    transaction_limits: Cache<SocketAddr, (u32, Instant)>,
+    /// The session that has been idle for the longest time comes first.
+    idle: Mutex<VecDeque<IdleSession>>,
+    transaction_limits: Cache<SocketAddr, LearnedLimit>,
 }
 
 impl SessionPool {
@@ -64,7 +75,7 @@ impl SessionPool {
 
     /// Whether there is an idle session with an address.
     pub fn has_idle_session(&self, address: SocketAddr) -> bool {
-        self.idle.locked().iter().any(|(_, session)| session.connection.to == address)
+        self.idle.locked().iter().any(|entry| entry.session.connection.to == address)
     }
 
     /// If the destination of `counter` is over its connection limit, takes its oldest idle session.
@@ -74,8 +85,8 @@ impl SessionPool {
             return None;
         }
         let mut idle = self.idle.locked();
-        let index = idle.iter().position(|(_, session)| is_counted_by(session, counter))?;
-        idle.remove(index).map(|(_, session)| session)
+        let index = idle.iter().position(|entry| is_counted_by(&entry.session, counter))?;
+        idle.remove(index).map(|entry| entry.session)
     }
 
     /// Keeps a session that may carry up to `messages_max` messages. Returns a session that the
@@ -86,9 +97,9 @@ impl SessionPool {
             return Some(session);
         }
         let mut idle = self.idle.locked();
-        idle.push_back((self.clock.instant(), session));
+        idle.push_back(IdleSession { session, idle_since: self.clock.instant() });
         if idle.len() > IDLE_CONNECTIONS_MAX {
-            return idle.pop_front().map(|(_, session)| session);
+            return idle.pop_front().map(|entry| entry.session);
         }
         None
     }
@@ -97,7 +108,7 @@ impl SessionPool {
     /// ones end in time.
     pub fn learn_limit(&self, host: SocketAddr, limit: u32) {
         let now = self.clock.instant();
-        self.transaction_limits.insert(host, (limit, now));
+        self.transaction_limits.insert(host, LearnedLimit { transactions: limit, noticed_at: now });
     }
 
     /// Returns how many transactions a host allows per connection, or `u32::MAX` if unknown.
@@ -107,14 +118,9 @@ impl SessionPool {
             return u32::MAX;
         }
         let now = self.clock.instant();
-        match self.transaction_limits.get(&host) {
-            Some((limit, since))
-                if now.saturating_duration_since(since) < TRANSACTION_LIMIT_LIFETIME =>
-            {
-                limit
-            }
-            _ => u32::MAX,
-        }
+        let Some(limit) = self.transaction_limits.get(&host) else { return u32::MAX };
+        let age = now.saturating_duration_since(limit.noticed_at);
+        if age < TRANSACTION_LIMIT_LIFETIME { limit.transactions } else { u32::MAX }
     }
 
     /// Removes sessions that were idle for too long, or whose destination has too many connections,
@@ -123,13 +129,13 @@ impl SessionPool {
         let now = self.clock.instant();
         let mut idle = self.idle.locked();
         let mut to_close = Vec::new();
-        while let Some((since, _)) = idle.front()
-            && now.saturating_duration_since(*since) > IDLE_CONNECTION_TIME
+        while let Some(oldest) = idle.front()
+            && now.saturating_duration_since(oldest.idle_since) > IDLE_CONNECTION_TIME
         {
-            to_close.extend(idle.pop_front().map(|(_, session)| session));
+            to_close.extend(idle.pop_front().map(|entry| entry.session));
         }
-        while let Some(index) = idle.iter().position(|(_, session)| is_surplus(session)) {
-            to_close.extend(idle.remove(index).map(|(_, session)| session));
+        while let Some(index) = idle.iter().position(|entry| is_surplus(&entry.session)) {
+            to_close.extend(idle.remove(index).map(|entry| entry.session));
         }
         to_close
     }
@@ -137,16 +143,16 @@ impl SessionPool {
     /// Removes all sessions. The caller ends them.
     pub fn drain(&self) -> Vec<Session> {
         let mut idle = self.idle.locked();
-        idle.drain(..).map(|(_, session)| session).collect()
+        idle.drain(..).map(|entry| entry.session).collect()
     }
 
     /// Removes the newest matching session that may carry another transaction.
     fn take_newest_match(&self, connection: &ConnectionKey) -> Option<Session> {
         let limit = self.transaction_limit(connection.to);
         let mut idle = self.idle.locked();
-        let index = idle.iter().rposition(|(_, session)| {
+        let index = idle.iter().rposition(|IdleSession { session, .. }| {
             session.connection == *connection && session.transaction_count < limit
         })?;
-        idle.remove(index).map(|(_, session)| session)
+        idle.remove(index).map(|entry| entry.session)
     }
 }

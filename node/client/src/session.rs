@@ -237,26 +237,31 @@ impl ConnectionKey {
     }
 }
 
-/// Connects by the way that `connection` names. If that is through an exit node, also returns the
-/// name with which that node introduces itself.
+struct OpenedStream {
+    stream: Box<dyn Stream>,
+    /// The name with which the exit node introduces itself, if the stream goes through one.
+    exit_helo_name: Option<String>,
+}
+
+/// Connects by the way that `connection` names.
 async fn open_stream(
     connector: &dyn Connector,
     connection: &ConnectionKey,
     limit: Duration,
-) -> io::Result<(Box<dyn Stream>, Option<String>)> {
+) -> io::Result<OpenedStream> {
     let stream = if let Some(sink) = connector.sink(connection.protocol) {
         connector.connect(None, sink, limit).await?
     } else if let Some(node) = &connection.via {
         connector.connect_via(node, connection.to, limit).await?
     } else if let Some(exit) = &connection.exit {
         let (stream, exit_helo_name) = connector.connect_from(exit, connection.to).await?;
-        return Ok((stream, Some(exit_helo_name)));
+        return Ok(OpenedStream { stream, exit_helo_name: Some(exit_helo_name) });
     } else if let Some(path) = &connection.socket {
         connector.connect_to_socket(path).await?
     } else {
         connector.connect(connection.from, connection.to, limit).await?
     };
-    Ok((stream, None))
+    Ok(OpenedStream { stream, exit_helo_name: None })
 }
 
 fn connect_error(connection: &ConnectionKey, error: &io::Error) -> SessionError {
@@ -271,6 +276,10 @@ fn connect_error(connection: &ConnectionKey, error: &io::Error) -> SessionError 
         None => connection.to.to_string(),
     };
     SessionError::Connect { text: format!("{peer}: {error}"), cause }
+}
+
+fn starttls_timeout(limit: Duration) -> SessionError {
+    SessionError::Tls(TlsFault::Handshake(format!("no reply under TLS within {limit:?}")))
 }
 
 /// An open session, between transactions.
@@ -309,27 +318,38 @@ impl Session {
         limits: impl Into<OpenLimits>,
     ) -> Result<Self, SessionError> {
         let limits = limits.into();
-        let result = match Self::connect(connector, remote, name, limits).await {
-            Err(SessionError::Tls(why)) if remote.connection.may_fall_back() => {
-                info!(peer = %remote.connection.to, %why, "STARTTLS failed, retrying in plaintext");
-                let connection = ConnectionKey { tls: Tls::Never, ..remote.connection.clone() };
-                let plain = RemoteServer { connection: &connection, ..remote };
-                let mut opened = Self::connect(connector, plain, name, limits).await;
-                if let Ok(session) = &mut opened {
-                    session.tls_fault = Some(why);
-                    // Restore the requested key, so that the pool can match the session with it.
-                    session.connection.tls = Tls::May;
-                }
-                counter!("ppsw_delivery_connections_total", "tls" => "failed").increment(1);
-                return opened;
+        match Self::connect(connector, remote, name, limits).await {
+            Ok(session) => {
+                let tls = if session.encryption.is_none() { "no" } else { "yes" };
+                counter!("ppsw_delivery_connections_total", "tls" => tls).increment(1);
+                Ok(session)
             }
-            result => result,
-        };
-        if let Ok(session) = &result {
-            let tls = if session.encryption.is_none() { "no" } else { "yes" };
-            counter!("ppsw_delivery_connections_total", "tls" => tls).increment(1);
+            Err(SessionError::Tls(why)) if remote.connection.may_fall_back() => {
+                let opened =
+                    Self::reconnect_in_plaintext(connector, remote, name, limits, why).await;
+                counter!("ppsw_delivery_connections_total", "tls" => "failed").increment(1);
+                opened
+            }
+            Err(error) => Err(error),
         }
-        result
+    }
+
+    /// Opens a session without TLS, after opportunistic TLS has failed for the reason `why`.
+    async fn reconnect_in_plaintext(
+        connector: &dyn Connector,
+        remote: RemoteServer<'_>,
+        name: &str,
+        limits: OpenLimits,
+        why: TlsFault,
+    ) -> Result<Self, SessionError> {
+        info!(peer = %remote.connection.to, %why, "STARTTLS failed, retrying in plaintext");
+        let connection = ConnectionKey { tls: Tls::Never, ..remote.connection.clone() };
+        let plain = RemoteServer { connection: &connection, ..remote };
+        let mut session = Self::connect(connector, plain, name, limits).await?;
+        session.tls_fault = Some(why);
+        // Restore the requested key, so that the pool can match the session with it.
+        session.connection.tls = Tls::May;
+        Ok(session)
     }
 
     /// Makes one attempt to open a session, without the fallback to plaintext.
@@ -346,7 +366,7 @@ impl Session {
             tap.note([Some(remote.name), None], &format!("connecting to {}", connection.to));
         }
 
-        let (stream, exit_helo_name) =
+        let OpenedStream { stream, exit_helo_name } =
             match open_stream(connector, connection, limits.connect).await {
                 Ok(opened) => opened,
                 Err(error) => {
@@ -366,25 +386,16 @@ impl Session {
         session.read_greeting().await?;
         session.send_hello(name).await?;
 
-        let mut session = match (connection.tls, session.extensions.starttls) {
-            _ if connection.implicit_tls => session,
-            (Tls::Never, _) => session,
-            (Tls::May, false) => Self { tls_fault: Some(TlsFault::NotOffered), ..session },
-            (Tls::Must | Tls::Verify, false) => {
-                return Err(SessionError::Tls(TlsFault::NotOffered));
-            }
-            (Tls::May | Tls::Must | Tls::Verify, true) => {
-                let limit =
-                    if connection.may_fall_back() { limits.optional_tls } else { Duration::MAX };
-                let Ok(started) =
-                    timeout(limit, session.starttls(remote, name, client_certificate)).await
-                else {
-                    let text = format!("no reply under TLS within {limit:?}");
-                    return Err(SessionError::Tls(TlsFault::Handshake(text)));
-                };
-                started?
-            }
-        };
+        let wants_starttls = !connection.implicit_tls && connection.tls != Tls::Never;
+        if wants_starttls && session.extensions.starttls {
+            let limit =
+                if connection.may_fall_back() { limits.optional_tls } else { Duration::MAX };
+            let started = timeout(limit, session.starttls(remote, name, client_certificate)).await;
+            let Ok(started) = started else { return Err(starttls_timeout(limit)) };
+            session = started?;
+        } else if wants_starttls {
+            session.continue_in_plaintext(TlsFault::NotOffered)?;
+        }
 
         if let Some(login) = &connection.identity.login {
             session.authenticate(login, remote.token).await?;
@@ -469,12 +480,8 @@ impl Session {
         let reply = self.command("STARTTLS", "STARTTLS\r\n").await;
         let reply = reply.map_err(|error| self.blame_starttls(error))?;
         if reply.code != 220 {
-            // The server refuses TLS, but the session can go on in plaintext.
-            let fault = TlsFault::Refused(reply.text());
-            return match remote.connection.tls {
-                Tls::Must | Tls::Verify => Err(SessionError::Tls(fault)),
-                Tls::Never | Tls::May => Ok(Self { tls_fault: Some(fault), ..self }),
-            };
+            self.continue_in_plaintext(TlsFault::Refused(reply.text()))?;
+            return Ok(self);
         }
         if !self.buffer.is_empty() {
             return Err(SessionError::Tls(TlsFault::Injected));
@@ -483,6 +490,17 @@ impl Session {
         let greeted = session.send_hello(name).await;
         greeted.map_err(|error| session.blame_starttls(error))?;
         Ok(session)
+    }
+
+    /// Notes that the server does not offer or accept `STARTTLS`. Fails if TLS is required.
+    fn continue_in_plaintext(&mut self, fault: TlsFault) -> Result<(), SessionError> {
+        match self.connection.tls {
+            Tls::Must | Tls::Verify => Err(SessionError::Tls(fault)),
+            Tls::Never | Tls::May => {
+                self.tls_fault = Some(fault);
+                Ok(())
+            }
+        }
     }
 
     /// Blames TLS for a session that ends between `STARTTLS` and the first reply under TLS. With

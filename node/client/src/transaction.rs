@@ -116,15 +116,7 @@ async fn check_and_send(
     }
 
     let mut body = PeekableBody::new(body);
-    let has_utf8_header = if mail.smtputf8 {
-        tokio::select! {
-            found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
-            () = fence.broken() => Err(SessionError::Fenced),
-        }
-    } else {
-        Ok(false)
-    };
-    let has_utf8_header = match has_utf8_header {
+    let has_utf8_header = match peek_for_utf8_header(mail, &mut body, fence).await {
         Ok(found) => found,
         Err(error) => {
             let answers = vec![result_of_error(&error, fence); recipients.len()];
@@ -147,13 +139,38 @@ async fn check_and_send(
     };
 
     // Only the recipients at the indexes `sendable` are sent, so their results must be mapped back.
-    let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
+    let answers = vec![utf8::smtputf8_refusal(); recipients.len()];
     if sendable.is_empty() {
         return TransactionOutcome::unsent(answers);
     }
     let sent =
         send_supported_recipients(session, client, &mail, &fitted_recipients, &mut body, fence)
             .await;
+    with_original_indexes(sent, &sendable, answers)
+}
+
+/// Whether a message with `SMTPUTF8` has a header that is not ASCII. Other messages are not read.
+async fn peek_for_utf8_header(
+    mail: &Mail,
+    body: &mut PeekableBody<'_>,
+    fence: &dyn Fence,
+) -> Result<bool, SessionError> {
+    if !mail.smtputf8 {
+        return Ok(false);
+    }
+    tokio::select! {
+        found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
+        () = fence.broken() => Err(SessionError::Fenced),
+    }
+}
+
+/// Turns the outcome for the recipients at the indexes `sendable` into one for all recipients. The
+/// others keep their entries in `answers`.
+fn with_original_indexes(
+    sent: TransactionOutcome,
+    sendable: &[usize],
+    mut answers: Vec<RecipientResult>,
+) -> TransactionOutcome {
     for (index, answer) in sendable.iter().zip(sent.answers) {
         answers[*index] = answer;
     }
@@ -226,7 +243,7 @@ async fn send_supported_recipients(
         () = fence.broken() => Err(SessionError::Fenced),
     };
     match prepared {
-        Ok(NextStep::FinalDot) => {}
+        Ok(NextStep::SendMessage) => {}
         Ok(NextStep::Reset) => return transaction.reset().await,
         Err(error) => return transaction.abort(&error, fence),
     }
@@ -267,10 +284,10 @@ fn no_answer() -> RecipientResult {
     RecipientResult::deferred("no answer from remote mail server")
 }
 
-/// How a transaction goes on after its envelope and content.
+/// How a transaction goes on after its envelope.
 enum NextStep {
-    /// The server waits for the end of the message.
-    FinalDot,
+    /// The server waits for the message, up to its final dot or last chunk.
+    SendMessage,
     /// All recipients have their answers, and nothing more must be sent.
     Reset,
 }
@@ -305,28 +322,41 @@ impl Transaction<'_> {
         &mut self,
         body: &mut dyn BodySource,
     ) -> Result<NextStep, SessionError> {
-        if let Some(client) = &self.mail.xforward {
-            let stage = "XFORWARD";
-            for command in client.commands(self.session.extensions.xforward) {
-                let reply = self.session.command(stage, &command).await?;
-                // The filter would take this node for the client, and might trust the message.
-                if !reply.is_positive() {
-                    return Err(SessionError::Refused { stage, reply });
-                }
-            }
-        }
-
-        if self.chunking {
-            // With `BDAT`, no command announces the data (RFC 3030), so all replies to the envelope
-            // come first. Servers with `CHUNKING` but without pipelining get `DATA`.
-            self.pipeline_envelope("").await?;
-            if self.are_all_answered() {
-                return Ok(NextStep::Reset);
-            }
+        self.send_xforward().await?;
+        let next_step = if self.chunking {
+            self.send_envelope_for_bdat().await?
+        } else {
+            self.send_envelope_for_data().await?
+        };
+        if matches!(next_step, NextStep::SendMessage) {
             self.send_content(body).await?;
-            return Ok(NextStep::FinalDot);
         }
+        Ok(next_step)
+    }
 
+    /// Tells a content filter about the original client, if the mail has these details.
+    async fn send_xforward(&mut self) -> Result<(), SessionError> {
+        let Some(client) = &self.mail.xforward else { return Ok(()) };
+        let stage = "XFORWARD";
+        for command in client.commands(self.session.extensions.xforward) {
+            let reply = self.session.command(stage, &command).await?;
+            // The filter would take this node for the client, and might trust the message.
+            if !reply.is_positive() {
+                return Err(SessionError::Refused { stage, reply });
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends `MAIL` and `RCPT`, and reads all their replies, because no command announces the data
+    /// with `BDAT` (RFC 3030). Servers with `CHUNKING` but without pipelining get `DATA` instead.
+    async fn send_envelope_for_bdat(&mut self) -> Result<NextStep, SessionError> {
+        self.pipeline_envelope("").await?;
+        Ok(if self.are_all_answered() { NextStep::Reset } else { NextStep::SendMessage })
+    }
+
+    /// Sends `MAIL`, `RCPT` and `DATA`. The reply 354 asks for the message.
+    async fn send_envelope_for_data(&mut self) -> Result<NextStep, SessionError> {
         let data_reply = if self.session.extensions.pipelining {
             self.send_envelope_pipelined().await?
         } else {
@@ -334,15 +364,7 @@ impl Transaction<'_> {
         };
         let Some(data_reply) = data_reply else { return Ok(NextStep::Reset) };
         if data_reply.code != 354 {
-            self.answer_remaining(&result_of_refusal(
-                self.session,
-                Step::Data,
-                "DATA",
-                &data_reply,
-            ));
-            if data_reply.is_permanent() {
-                self.rcpt_replies.refused_at_data();
-            }
+            self.note_data_refusal(&data_reply);
             return Ok(NextStep::Reset);
         }
         if self.are_all_answered() {
@@ -352,8 +374,7 @@ impl Transaction<'_> {
             self.session.read_reply(END_OF_DATA, REMOTE_REPLY_TIMEOUT).await?;
             return Ok(NextStep::Reset);
         }
-        self.send_content(body).await?;
-        Ok(NextStep::FinalDot)
+        Ok(NextStep::SendMessage)
     }
 
     /// Returns the reply to `DATA`, or `None` if that and all recipients were refused.
@@ -431,19 +452,24 @@ impl Transaction<'_> {
             } else {
                 stuffer.encode(&chunk, &mut self.unsent_content);
             }
-            if self.unsent_content.len() < CONTENT_HELD_BYTES {
-                continue;
-            }
-            if self.chunking {
-                self.pending_chunk_replies += 1;
-            }
-            self.has_sent_content = true;
-            let content = std::mem::take(&mut self.unsent_content);
-            if let Err(error) = self.session.send_content(content, self.chunking).await {
-                self.session.end_of_content();
-                return Err(self.refusal_or_write_error(error).await);
+            if self.unsent_content.len() >= CONTENT_HELD_BYTES {
+                self.flush_content().await?;
             }
         }
+    }
+
+    /// Sends the buffered content, which is one chunk with `BDAT`.
+    async fn flush_content(&mut self) -> Result<(), SessionError> {
+        if self.chunking {
+            self.pending_chunk_replies += 1;
+        }
+        self.has_sent_content = true;
+        let content = std::mem::take(&mut self.unsent_content);
+        if let Err(error) = self.session.send_content(content, self.chunking).await {
+            self.session.end_of_content();
+            return Err(self.refusal_or_write_error(error).await);
+        }
+        Ok(())
     }
 
     /// Prefers a reply to the error of a write: a server that refuses during the data may have said
@@ -489,15 +515,7 @@ impl Transaction<'_> {
     }
 
     async fn read_final_replies(&mut self, stage: &'static str) -> Result<(), SessionError> {
-        // The first chunk that was refused says why. The replies to later chunks do not.
-        let mut refusal = None;
-        for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
-            let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
-            if refusal.is_none() && !reply.is_positive() {
-                refusal = Some(reply);
-            }
-        }
-        if let Some(reply) = refusal {
+        if let Some(reply) = self.read_chunk_replies(stage).await? {
             self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
             // LMTP servers may send one reply for each recipient here, or one for all, so the
             // session cannot be used again.
@@ -524,6 +542,21 @@ impl Transaction<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Reads the replies to all chunks but the last. Returns the first refusal, which says why.
+    async fn read_chunk_replies(
+        &mut self,
+        stage: &'static str,
+    ) -> Result<Option<Reply>, SessionError> {
+        let mut refusal = None;
+        for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
+            let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
+            if refusal.is_none() && !reply.is_positive() {
+                refusal = Some(reply);
+            }
+        }
+        Ok(refusal)
     }
 
     /// Resets a transaction that sent nothing, so that the session can be used again.
@@ -577,6 +610,13 @@ impl Transaction<'_> {
         if !reply.is_positive() {
             let stage = format!("RCPT TO:<{}>", self.recipients[index].address);
             self.answers[index] = Some(result_of_refusal(self.session, Step::Rcpt, &stage, reply));
+        }
+    }
+
+    fn note_data_refusal(&mut self, reply: &Reply) {
+        self.answer_remaining(&result_of_refusal(self.session, Step::Data, "DATA", reply));
+        if reply.is_permanent() {
+            self.rcpt_replies.refused_at_data();
         }
     }
 

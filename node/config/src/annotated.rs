@@ -211,6 +211,29 @@ pub fn page() -> Result<Vec<u8>, toml::de::Error> {
 }
 
 impl Section {
+    /// Describes the section `name`, with the values that `example` has for it.
+    fn new(
+        name: &'static str,
+        description: &'static str,
+        form: Form,
+        example: &Table,
+    ) -> Result<Self, toml::de::Error> {
+        let mut tables = match example.get(name) {
+            Some(Value::Array(all)) => all.iter().filter_map(Value::as_table).cloned().collect(),
+            Some(Value::Table(table)) => vec![table.clone()],
+            _ => Vec::new(),
+        };
+
+        // The first example borrows the settings that only later ones have, so all have values.
+        let mut first_example = if tables.is_empty() { Table::new() } else { tables.remove(0) };
+        let mut alternatives: Table = tables.iter().flat_map(Table::clone).collect();
+        alternatives.retain(|name, _| !first_example.contains_key(name));
+        first_example.extend(alternatives.clone());
+
+        let settings = section_settings(name, &first_example)?;
+        Ok(Self { name, description, form, settings, further_examples: tables, alternatives })
+    }
+
     fn heading(&self) -> String {
         match self.form {
             Form::Table => format!("[{}]", self.name),
@@ -228,8 +251,16 @@ impl Section {
         // An uncommented heading without settings is valid: all defaults apply.
         let heading =
             if self.form == Form::List { format!("#{}", self.heading()) } else { self.heading() };
-        let prefix = if self.form == Form::RequiredList { "" } else { "#" };
         push_line(text, &heading);
+        self.write_first_example(text);
+        for table in &self.further_examples {
+            push_line(text, &format!("\n{heading}"));
+            self.write_further_example(table, text);
+        }
+    }
+
+    fn write_first_example(&self, text: &mut String) {
+        let prefix = self.setting_prefix();
         for setting in self.settings.iter().filter(|setting| !self.is_alternative(setting)) {
             push_comment(text, setting.description);
             if self.form == Form::Table && setting.kind == Kind::Optional {
@@ -237,16 +268,25 @@ impl Section {
             }
             push_line(text, &format!("{prefix}{} = {}", setting.name, setting.value));
         }
+    }
 
-        for table in &self.further_examples {
-            push_line(text, &format!("\n{heading}"));
-            for setting in &self.settings {
-                let Some(value) = table.get(setting.name) else { continue };
-                if self.is_alternative(setting) {
-                    push_comment(text, setting.description);
-                }
-                push_line(text, &format!("{prefix}{} = {value}", setting.name));
+    /// Appends the settings of `table`, and describes only those that the first example lacks.
+    fn write_further_example(&self, table: &Table, text: &mut String) {
+        let prefix = self.setting_prefix();
+        for setting in &self.settings {
+            let Some(value) = table.get(setting.name) else { continue };
+            if self.is_alternative(setting) {
+                push_comment(text, setting.description);
             }
+            push_line(text, &format!("{prefix}{} = {value}", setting.name));
+        }
+    }
+
+    /// Returns `#` if the settings of the section are commented out.
+    const fn setting_prefix(&self) -> &'static str {
+        match self.form {
+            Form::RequiredList => "",
+            Form::Table | Form::List => "#",
         }
     }
 }
@@ -283,38 +323,21 @@ fn settings_and_sections() -> Result<(Vec<Setting>, Vec<Section>), toml::de::Err
             continue;
         };
         let description = top_level.remove(index).description;
-
-        let mut tables = match example.get(name) {
-            Some(Value::Array(all)) => all.iter().filter_map(Value::as_table).cloned().collect(),
-            Some(Value::Table(table)) => vec![table.clone()],
-            _ => Vec::new(),
-        };
-
-        // The first example borrows the settings that only later ones have, so that all have values.
-        let mut first_example = if tables.is_empty() { Table::new() } else { tables.remove(0) };
-        let mut alternatives: Table = tables.iter().flat_map(Table::clone).collect();
-        alternatives.retain(|name, _| !first_example.contains_key(name));
-        first_example.extend(alternatives.clone());
-
-        let settings = match name {
-            "listener" => settings::<ListenerConfig>(&first_example, &Table::new()),
-            "source" => settings::<SourceConfig>(&first_example, &Table::new()),
-            "table_source" => settings::<TableSourceConfig>(&first_example, &Table::new()),
-            "manage" => {
-                settings::<ManageConfig>(&first_example, &defaults::<ManageConfig>(&first_example)?)
-            }
-            _ => settings::<HttpsConfig>(&first_example, &defaults::<HttpsConfig>(&first_example)?),
-        };
-        sections.push(Section {
-            name,
-            description,
-            form,
-            settings,
-            further_examples: tables,
-            alternatives,
-        });
+        sections.push(Section::new(name, description, form, &example)?);
     }
     Ok((top_level, sections))
+}
+
+/// Returns the settings of the section `name`. Sections that may be repeated show no defaults.
+fn section_settings(name: &str, example: &Table) -> Result<Vec<Setting>, toml::de::Error> {
+    Ok(match name {
+        "listener" => settings::<ListenerConfig>(example, &Table::new()),
+        "source" => settings::<SourceConfig>(example, &Table::new()),
+        "table_source" => settings::<TableSourceConfig>(example, &Table::new()),
+        "manage" => settings::<ManageConfig>(example, &defaults::<ManageConfig>(example)?),
+        // The only other section is `https_domains`.
+        _ => settings::<HttpsConfig>(example, &defaults::<HttpsConfig>(example)?),
+    })
 }
 
 /// The settings of a type, in declaration order.

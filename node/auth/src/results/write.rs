@@ -27,7 +27,16 @@ pub fn results(
     let mut field = sanitized_value(server);
     let identity = if spf.is_helo { "smtp.helo" } else { "smtp.mailfrom" };
     append_result(&mut field, "spf", spf.result.word(), &[(identity, &spf.domain)]);
+    append_dkim_results(&mut field, signatures);
+    append_dmarc_results(&mut field, dmarc);
+    if chain.result != ChainResult::None {
+        append_result(&mut field, "arc", chain.result.word(), &[]);
+    }
+    field
+}
 
+/// Adds one result for each signature, or `dkim=none`.
+fn append_dkim_results(field: &mut String, signatures: &[Signature]) {
     for signature in signatures {
         let properties = [
             ("header.d", signature.domain.as_str()),
@@ -35,30 +44,33 @@ pub fn results(
             ("header.i", &signature.identity),
             ("header.b", &signature.start),
         ];
-        append_result(&mut field, "dkim", signature.result.word(), &properties);
+        append_result(field, "dkim", signature.result.word(), &properties);
     }
     if signatures.is_empty() {
-        append_result(&mut field, "dkim", "none", &[]);
+        append_result(field, "dkim", "none", &[]);
     }
+}
 
+/// Adds one result for each domain in `From`, or `dmarc=none`.
+fn append_dmarc_results(field: &mut String, dmarc: &[Dmarc]) {
     for author in dmarc {
-        let policy = match author.result {
-            DmarcResult::Fail(applied) => applied.word(),
-            DmarcResult::PermError => "",
-            DmarcResult::TempError(_) => author.published.map_or("", Policy::word),
-            _ => author.published.unwrap_or(Policy::None).word(),
-        };
+        let policy = reported_policy(author);
         let properties = [("header.from", author.domain.as_str()), ("policy.dmarc", policy)];
-        append_result(&mut field, "dmarc", author.result.word(), &properties);
+        append_result(field, "dmarc", author.result.word(), &properties);
     }
     if dmarc.is_empty() {
-        append_result(&mut field, "dmarc", "none", &[]);
+        append_result(field, "dmarc", "none", &[]);
     }
+}
 
-    if chain.result != ChainResult::None {
-        append_result(&mut field, "arc", chain.result.word(), &[]);
+/// Returns the value of `policy.dmarc`. It is empty if the property is to be left out.
+fn reported_policy(author: &Dmarc) -> &'static str {
+    match author.result {
+        DmarcResult::Fail(applied) => applied.word(),
+        DmarcResult::PermError => "",
+        DmarcResult::TempError(_) => author.published.map_or("", Policy::word),
+        DmarcResult::None | DmarcResult::Pass => author.published.unwrap_or(Policy::None).word(),
     }
-    field
 }
 
 /// Adds a result with those of its properties that have a value.

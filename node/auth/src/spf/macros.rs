@@ -67,15 +67,14 @@ impl<'a> DomainSpec<'a> {
             return None;
         }
         let spec = Self(parse_pieces(text)?);
-        // It must end with a macro or with a top-level domain.
-        if let Piece::Literal(end) = spec.0.last()? {
-            let without_root = end.strip_suffix('.').unwrap_or(end);
-            let (_, top_label) = without_root.rsplit_once('.')?;
-            if !is_top_label(top_label) {
-                return None;
-            }
+        let has_valid_end = match spec.0.last()? {
+            Piece::Literal(end) => ends_with_top_level_domain(end),
+            Piece::Escape(_) | Piece::Macro(_) => true,
+        };
+        if !has_valid_end || spec.uses(Variable::ForExplanations) {
+            return None;
         }
-        if spec.uses(Variable::ForExplanations) { None } else { Some(spec) }
+        Some(spec)
     }
 
     /// Tells whether the expansion needs the validated name of the client, which costs queries.
@@ -97,8 +96,8 @@ impl<'a> DomainSpec<'a> {
                 Piece::Literal(literal) => text.push_str(literal),
                 Piece::Escape(literal) => text.push_str(literal),
                 Piece::Macro(macro_use) => {
-                    macro_use
-                        .write(&macro_use.variable.value(sender, domain, client_name), &mut text);
+                    let value = macro_use.variable.value(sender, domain, client_name);
+                    macro_use.write(&value, &mut text);
                 }
             }
         }
@@ -108,6 +107,12 @@ impl<'a> DomainSpec<'a> {
         }
         name::parents(&text).find(|name| name.len() <= NAME_BYTES_MAX).unwrap_or("").to_owned()
     }
+}
+
+fn ends_with_top_level_domain(literal: &str) -> bool {
+    let without_root = literal.strip_suffix('.').unwrap_or(literal);
+    let Some((_, top_label)) = without_root.rsplit_once('.') else { return false };
+    is_top_label(top_label)
 }
 
 fn is_top_label(label: &str) -> bool {
@@ -152,18 +157,7 @@ impl<'a> Macro<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let (letter, rest) = text.split_at_checked(1)?;
         let letter = letter.bytes().next()?;
-        let variable = match letter.to_ascii_lowercase() {
-            b's' => Variable::Sender,
-            b'l' => Variable::LocalPart,
-            b'o' => Variable::SenderDomain,
-            b'd' => Variable::Domain,
-            b'i' => Variable::Address,
-            b'p' => Variable::ClientName,
-            b'v' => Variable::Family,
-            b'h' => Variable::Helo,
-            b'c' | b'r' | b't' => Variable::ForExplanations,
-            _ => return None,
-        };
+        let variable = Variable::from_letter(letter)?;
 
         let (digits, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
         let parts =
@@ -209,25 +203,45 @@ fn write_url_escaped(value: &str, text: &mut String) {
 }
 
 impl Variable {
+    const fn from_letter(letter: u8) -> Option<Self> {
+        let variable = match letter.to_ascii_lowercase() {
+            b's' => Self::Sender,
+            b'l' => Self::LocalPart,
+            b'o' => Self::SenderDomain,
+            b'd' => Self::Domain,
+            b'i' => Self::Address,
+            b'p' => Self::ClientName,
+            b'v' => Self::Family,
+            b'h' => Self::Helo,
+            b'c' | b'r' | b't' => Self::ForExplanations,
+            _ => return None,
+        };
+        Some(variable)
+    }
+
     fn value(self, sender: &Sender<'_>, domain: &str, client_name: &str) -> String {
         match self {
             Self::Sender => format!("{}@{}", sender.local, sender.domain),
             Self::LocalPart => sender.local.to_owned(),
             Self::SenderDomain => sender.domain.to_owned(),
             Self::Domain => domain.to_owned(),
-            Self::Address => match sender.client {
-                IpAddr::V4(address) => address.to_string(),
-                IpAddr::V6(address) => {
-                    // An IPv6 address is written as 32 hexadecimal digits with dots between them.
-                    let nibbles = format!("{:032x}", address.to_bits());
-                    nibbles.chars().map(String::from).collect::<Vec<_>>().join(".")
-                }
-            },
+            Self::Address => dotted_address(sender.client),
             Self::ClientName => client_name.to_owned(),
             Self::Family if sender.client.is_ipv4() => "in-addr".to_owned(),
             Self::Family => "ip6".to_owned(),
             Self::Helo => sender.helo.to_owned(),
             Self::ForExplanations => String::new(),
+        }
+    }
+}
+
+fn dotted_address(client: IpAddr) -> String {
+    match client {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => {
+            // An IPv6 address is written as 32 hexadecimal digits with dots between them.
+            let nibbles = format!("{:032x}", address.to_bits());
+            nibbles.chars().map(String::from).collect::<Vec<_>>().join(".")
         }
     }
 }

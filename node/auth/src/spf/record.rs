@@ -62,32 +62,46 @@ impl<'a> Record<'a> {
     /// Parses the [`terms`] of a record. The error is the first faulty term.
     pub(super) fn parse(terms: &'a str) -> Result<Self, &'a str> {
         let mut record = Self { directives: Vec::new(), redirect: None };
-        let mut explanation = None;
+        let mut has_explanation = false;
         for term in terms.split(' ').filter(|term| !term.is_empty()) {
-            if !term.bytes().all(|byte| byte.is_ascii_graphic()) {
-                return Err(term);
+            match parse_term(term).ok_or(term)? {
+                Term::Directive(result, mechanism) => record.directives.push((result, mechanism)),
+                // Each known modifier may appear only once.
+                Term::Redirect(_) if record.redirect.is_some() => return Err(term),
+                Term::Explanation if has_explanation => return Err(term),
+                Term::Redirect(domain) => record.redirect = Some(domain),
+                Term::Explanation => has_explanation = true,
+                Term::UnknownModifier => {}
             }
-            let Some((name, value)) =
-                term.split_once('=').filter(|(name, _)| is_modifier_name(name))
-            else {
-                record.directives.push(parse_directive(term).ok_or(term)?);
-                continue;
-            };
-
-            // Only `redirect` is kept. `exp` and unknown modifiers just need a valid syntax.
-            let modifier = match name.to_ascii_lowercase().as_str() {
-                "redirect" => &mut record.redirect,
-                "exp" => &mut explanation,
-                _ if macros::is_macro_string(value) => continue,
-                _ => return Err(term),
-            };
-            // Each modifier may appear only once.
-            if modifier.is_some() {
-                return Err(term);
-            }
-            *modifier = Some(DomainSpec::parse(value).ok_or(term)?);
         }
         Ok(record)
+    }
+}
+
+/// A valid term. The values of `exp` and of unknown modifiers are checked, but never used.
+enum Term<'a> {
+    Directive(SpfResult, Mechanism<'a>),
+    Redirect(DomainSpec<'a>),
+    Explanation,
+    UnknownModifier,
+}
+
+fn parse_term(term: &str) -> Option<Term<'_>> {
+    if !term.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return None;
+    }
+    match term.split_once('=') {
+        Some((name, value)) if is_modifier_name(name) => parse_modifier(name, value),
+        _ => parse_directive(term),
+    }
+}
+
+fn parse_modifier<'a>(name: &str, value: &'a str) -> Option<Term<'a>> {
+    match name.to_ascii_lowercase().as_str() {
+        "redirect" => DomainSpec::parse(value).map(Term::Redirect),
+        "exp" => DomainSpec::parse(value).map(|_| Term::Explanation),
+        _ if macros::is_macro_string(value) => Some(Term::UnknownModifier),
+        _ => None,
     }
 }
 
@@ -97,7 +111,7 @@ fn is_modifier_name(name: &str) -> bool {
 }
 
 /// Parses `[ qualifier ] mechanism`.
-fn parse_directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
+fn parse_directive(term: &str) -> Option<Term<'_>> {
     let (result, term) = match term.split_at_checked(1)? {
         ("+", rest) => (SpfResult::Pass, rest),
         ("-", rest) => (SpfResult::Fail, rest),
@@ -105,18 +119,25 @@ fn parse_directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
         ("?", rest) => (SpfResult::Neutral, rest),
         _ => (SpfResult::Pass, term),
     };
+    Some(Term::Directive(result, parse_mechanism(term)?))
+}
 
-    // `include` and `exists` require a domain, so their second `?` rejects an absent one.
+fn parse_mechanism(term: &str) -> Option<Mechanism<'_>> {
     let (name, rest) = term.split_at(term.find([':', '/']).unwrap_or(term.len()));
     let mechanism = match name.to_ascii_lowercase().as_str() {
         "all" if rest.is_empty() => Mechanism::All,
-        "include" => Mechanism::Include(parse_target(rest)??),
-        "exists" => Mechanism::Exists(parse_target(rest)??),
-        "ptr" => Mechanism::Ptr(parse_target(rest)?),
-        "a" => parse_target_and_prefixes(rest)
-            .map(|(target, prefixes)| Mechanism::A(target, prefixes))?,
-        "mx" => parse_target_and_prefixes(rest)
-            .map(|(target, prefixes)| Mechanism::Mx(target, prefixes))?,
+        "include" => Mechanism::Include(parse_target(rest)?),
+        "exists" => Mechanism::Exists(parse_target(rest)?),
+        "ptr" if rest.is_empty() => Mechanism::Ptr(None),
+        "ptr" => Mechanism::Ptr(Some(parse_target(rest)?)),
+        "a" => {
+            let (target, prefixes) = parse_target_and_prefixes(rest)?;
+            Mechanism::A(target, prefixes)
+        }
+        "mx" => {
+            let (target, prefixes) = parse_target_and_prefixes(rest)?;
+            Mechanism::Mx(target, prefixes)
+        }
         "ip4" => {
             let (address, v4) = split_prefix_length(rest.strip_prefix(':')?, "/", Ipv4Addr::BITS)?;
             Mechanism::Ip(
@@ -133,22 +154,20 @@ fn parse_directive(term: &str) -> Option<(SpfResult, Mechanism<'_>)> {
         }
         _ => return None,
     };
-    Some((result, mechanism))
+    Some(mechanism)
 }
 
-/// Parses `[ ":" domain-spec ]`. Returns `None` if it is invalid, and `Some(None)` if it is absent.
-fn parse_target(text: &str) -> Option<Option<DomainSpec<'_>>> {
-    match text {
-        "" => Some(None),
-        _ => DomainSpec::parse(text.strip_prefix(':')?).map(Some),
-    }
+/// Parses `":" domain-spec`.
+fn parse_target(text: &str) -> Option<DomainSpec<'_>> {
+    DomainSpec::parse(text.strip_prefix(':')?)
 }
 
 /// Parses `[ ":" domain-spec ] [ dual-cidr-length ]`.
 fn parse_target_and_prefixes(text: &str) -> Option<(Option<DomainSpec<'_>>, Prefixes)> {
     let (text, v6) = split_prefix_length(text, "//", Ipv6Addr::BITS)?;
     let (text, v4) = split_prefix_length(text, "/", Ipv4Addr::BITS)?;
-    Some((parse_target(text)?, Prefixes { v4, v6 }))
+    let target = if text.is_empty() { None } else { Some(parse_target(text)?) };
+    Some((target, Prefixes { v4, v6 }))
 }
 
 /// Splits off the prefix length at the end of a text. Without one, the length is `bits`.

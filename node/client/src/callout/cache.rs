@@ -67,6 +67,27 @@ struct Entry {
     until: u64,
 }
 
+impl Entry {
+    const fn is_expired(&self, now: UnixMs) -> bool {
+        self.until <= now.0
+    }
+
+    /// Describes the entry for operators. `subject` is the address or domain that it is about.
+    fn into_hint(self, subject: &str, now: UnixMs) -> pb::Remembered {
+        let reason = match self.reply {
+            CalloutReply::Yes => "accepted".to_owned(),
+            CalloutReply::Anything => "every address is accepted".to_owned(),
+            CalloutReply::No(text) | CalloutReply::NotFrom(text) | CalloutReply::Later(text) => {
+                text
+            }
+        };
+        let kind = "callout".to_owned();
+        let subject = subject.to_owned();
+        let seconds_left = UnixMs(self.until).since(now).as_secs();
+        pb::Remembered { kind, subject, reason, seconds_left, node: 0 }
+    }
+}
+
 /// A line of the file of earlier versions.
 #[derive(Serialize, Deserialize)]
 struct LegacyLine {
@@ -119,7 +140,7 @@ impl Cache {
     pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<CalloutReply> {
         for name in [&key.reverse_path, &key.domain, &key.address] {
             if let Some(entry) = self.entries.get(name)
-                && entry.until > now.0
+                && !entry.is_expired(now)
             {
                 return Some(entry.reply);
             }
@@ -150,7 +171,7 @@ impl Cache {
     ) -> Vec<pb::Remembered> {
         let mut found = Vec::new();
         for (key, entry) in &self.entries {
-            if entry.until <= now.0 {
+            if entry.is_expired(now) {
                 continue;
             }
             // The last part of every key is the address or domain that the entry is about.
@@ -158,17 +179,7 @@ impl Cache {
             if !concerns(subject, name) {
                 continue;
             }
-            let reason = match entry.reply {
-                CalloutReply::Yes => "accepted".to_owned(),
-                CalloutReply::Anything => "every address is accepted".to_owned(),
-                CalloutReply::No(text)
-                | CalloutReply::NotFrom(text)
-                | CalloutReply::Later(text) => text,
-            };
-            let kind = "callout".to_owned();
-            let subject = subject.to_owned();
-            let seconds_left = UnixMs(entry.until).since(now).as_secs();
-            found.push(pb::Remembered { kind, subject, reason, seconds_left, node: 0 });
+            found.push(entry.into_hint(subject, now));
             if action == DestinationAction::Forget {
                 self.entries.invalidate(&*key);
             }
@@ -201,20 +212,21 @@ impl Cache {
 
     /// Adds an answer from before a restart if it is still valid, and returns whether it did.
     fn restore_entry(&self, key: String, entry: Entry, now: UnixMs) -> bool {
+        let Some(lifetime) = lifetime_of(&entry.reply) else { return false };
         // A clock that was ahead when it was written must not keep an answer for ever.
-        let latest_expiry = lifetime_of(&entry.reply).map_or(0, |lifetime| now.plus(lifetime).0);
-        let is_valid = entry.until > now.0 && entry.until <= latest_expiry;
-        if is_valid {
-            self.entries.insert(key, entry);
+        let latest_expiry = now.plus(lifetime).0;
+        if entry.is_expired(now) || entry.until > latest_expiry {
+            return false;
         }
-        is_valid
+        self.entries.insert(key, entry);
+        true
     }
 
     /// Returns the valid answers. Drops the others, which would stay until the cache is full.
     pub(super) fn dump(&self, now: UnixMs) -> Vec<Record> {
         let mut records = Vec::new();
         for (key, entry) in &self.entries {
-            if entry.until <= now.0 {
+            if entry.is_expired(now) {
                 self.entries.invalidate(&*key);
             } else if let Ok(value) = serde_json::to_vec(&entry) {
                 records.push((key.as_bytes().to_vec(), value));

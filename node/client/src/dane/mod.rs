@@ -134,6 +134,28 @@ impl TlsaVerifier {
         self.0.records.iter().filter(move |record| record.usage == usage && is_usable(record))
     }
 
+    /// Verifies that the chain leads to the authority of a DANE-TA record, and names the server.
+    fn verify_by_authority(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let authorities = self.authorities(chain);
+        if authorities.is_empty() {
+            return Err(NO_MATCH.into());
+        }
+        let parsed = signature::parse(end_entity)?;
+        if parsed.version() == X509Version::V1 && parsed.extensions().is_empty() {
+            verify_version_1(&parsed, &authorities, now)?;
+        } else {
+            chain::verify(&parsed, chain, &authorities, now)?;
+        }
+        let sent_issuers = chain.iter().map(|issuer| &**issuer);
+        self.verify_name(&parsed, sent_issuers.chain(authorities))?;
+        Ok(())
+    }
+
     /// Returns the certificates that a record names as authorities.
     fn authorities<'a>(&'a self, chain: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
         let mut authorities = Vec::new();
@@ -198,12 +220,11 @@ fn may_constrain_names(issuer: &[u8]) -> bool {
 
 /// Whether a name in a certificate stands for a host. A wildcard is the whole first label.
 fn name_matches_host(pattern: &str, host: &str) -> bool {
-    match pattern.strip_prefix("*.") {
-        Some(parent) => host
-            .split_once('.')
-            .is_some_and(|(_, host_parent)| host_parent.eq_ignore_ascii_case(parent)),
-        None => pattern.eq_ignore_ascii_case(host),
-    }
+    let Some(parent) = pattern.strip_prefix("*.") else {
+        return pattern.eq_ignore_ascii_case(host);
+    };
+    let Some((_, host_parent)) = host.split_once('.') else { return false };
+    host_parent.eq_ignore_ascii_case(parent)
 }
 
 /// Verifies a certificate of version 1, for which rustls builds no chain. One of the authorities
@@ -245,17 +266,7 @@ impl ServerCertVerifier for TlsaVerifier {
         if self.usable_records(DANE_EE).any(|record| matches_record(record, end_entity)) {
             return Ok(ServerCertVerified::assertion());
         }
-        let authorities = self.authorities(chain);
-        if authorities.is_empty() {
-            return Err(NO_MATCH.into());
-        }
-        let parsed = signature::parse(end_entity)?;
-        if parsed.version() == X509Version::V1 && parsed.extensions().is_empty() {
-            verify_version_1(&parsed, &authorities, now)?;
-        } else {
-            chain::verify(&parsed, chain, &authorities, now)?;
-        }
-        self.verify_name(&parsed, chain.iter().map(|issuer| &**issuer).chain(authorities))?;
+        self.verify_by_authority(end_entity, chain, now)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -45,6 +45,20 @@ struct DomainTlsPolicy {
     signed_mx: Result<Option<String>, DnsError>,
 }
 
+impl DomainTlsPolicy {
+    /// Checks that DNSSEC vouches for the MX hosts of a domain that has no usable MTA-STS policy.
+    fn require_signed_mx(&self) -> Result<(), HostRejection> {
+        match &self.signed_mx {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) => match &self.policy {
+                Ok(_) => Err(HostRejection::Unproven),
+                Err(why) => Err(HostRejection::Unavailable(why.clone())),
+            },
+            Err(error) => Err(HostRejection::DnssecLookupFailed(error.clone())),
+        }
+    }
+}
+
 /// TLSA records by name and port of a host.
 type TlsaRecords = BTreeMap<(String, u16), Result<Dane, DnsError>>;
 
@@ -74,16 +88,7 @@ impl TlsPolicySources<'_> {
         let records = self.look_up_tlsa_records(routed).await;
         let published = self.look_up_domain_policies(routed, &records, requires_tls).await;
 
-        // A policy file that cannot be used is a failure of the whole domain, so it names no host.
-        let mut failures = BTreeSet::new();
-        for (domain, published) in &published {
-            if let Err(Unavailable::File(Some(failure))) = published.policy {
-                let domain = domain.clone();
-                let host = String::new();
-                failures.insert(PolicyFailure { domain, host, failure });
-            }
-        }
-
+        let failures = policy_file_failures(&published);
         let mut check = TlsPolicyCheck { records, published, requires_tls, failures };
         for target in routed.iter_mut().flatten() {
             if let RouteResult::Deliver(destination) = &mut target.result
@@ -124,15 +129,8 @@ impl TlsPolicySources<'_> {
             routed.into_iter().next()
         });
 
-        // Copy the results back. A domain that has timed out has none.
         for (targets, secured) in domains.into_iter().zip(secured.await) {
-            let mut secured = secured.into_iter().flatten();
-            for target in targets {
-                target.result = match secured.next() {
-                    Some(copy) => copy.result,
-                    None => RouteResult::Defer("the domain has not answered yet".to_owned()),
-                };
-            }
+            copy_results_back(targets, secured);
         }
     }
 
@@ -205,6 +203,33 @@ impl TlsPolicySources<'_> {
     }
 }
 
+/// Gives the targets of one domain the results of their checked copies. If the check has timed out,
+/// there are no copies, and the targets are deferred.
+fn copy_results_back(targets: Vec<&mut Target>, copies: Option<Vec<Target>>) {
+    let Some(copies) = copies else {
+        for target in targets {
+            target.result = RouteResult::Defer("the domain has not answered yet".to_owned());
+        }
+        return;
+    };
+    for (target, copy) in targets.into_iter().zip(copies) {
+        target.result = copy.result;
+    }
+}
+
+/// Returns a failure for each unusable policy file. It concerns a whole domain, and names no host.
+fn policy_file_failures(policies: &BTreeMap<String, DomainTlsPolicy>) -> BTreeSet<PolicyFailure> {
+    let mut failures = BTreeSet::new();
+    for (domain, published) in policies {
+        if let Err(Unavailable::File(Some(failure))) = published.policy {
+            let domain = domain.clone();
+            let host = String::new();
+            failures.insert(PolicyFailure { domain, host, failure });
+        }
+    }
+    failures
+}
+
 /// Applies the records and policies that were looked up to the destinations of one message.
 struct TlsPolicyCheck {
     records: TlsaRecords,
@@ -234,31 +259,12 @@ impl TlsPolicyCheck {
 
         // Take all hosts out, and put back those that have no policy or satisfy it.
         let mut decisive_rejection = None;
-        for (mut host, domain) in std::mem::take(&mut destination.hosts).into_iter().zip(domains) {
-            let Some((domain, published)) = domain.and_then(|it| self.published.get_key_value(&it))
-            else {
+        for (host, domain) in std::mem::take(&mut destination.hosts).into_iter().zip(domains) {
+            let Some(domain) = domain else {
                 destination.hosts.push(host);
                 continue;
             };
-            // This node's CA file for MTA-STS applies, unless the transport has its own.
-            if let Ok(Some(policy)) = &published.policy
-                && destination.client.tls_ca_file.is_none()
-            {
-                destination.client.tls_ca_file.clone_from(&policy.ca_file);
-            }
-            let Err(rejection) = self.add_demands(&mut host, domain, published) else {
-                destination.hosts.push(host);
-                continue;
-            };
-
-            // The rejection is not reported if a host with a better MX preference remains.
-            let is_reported =
-                destination.hosts.first().is_none_or(|best| best.preference >= host.preference);
-            if is_reported && let Some(failure) = rejection.failure() {
-                let domain = domain.clone();
-                let host = host.name;
-                self.failures.insert(PolicyFailure { domain, host, failure });
-            }
+            let Err(rejection) = self.admit_host(destination, host, &domain) else { continue };
             // `Unproven` is the only permanent rejection. Any other overrides it, so that the mail
             // is deferred if some host may become usable.
             if matches!(decisive_rejection, None | Some(HostRejection::Unproven)) {
@@ -270,6 +276,39 @@ impl TlsPolicyCheck {
             Some(rejection) if destination.hosts.is_empty() => Err(rejection.into_result()),
             _ => Ok(()),
         }
+    }
+
+    /// Adds a host to `destination` if the policies of `domain` allow it. Otherwise, notes the
+    /// failure for TLS reports.
+    fn admit_host(
+        &mut self,
+        destination: &mut Destination,
+        mut host: Host,
+        domain: &str,
+    ) -> Result<(), HostRejection> {
+        let Some(published) = self.published.get(domain) else {
+            destination.hosts.push(host);
+            return Ok(());
+        };
+        // This node's CA file for MTA-STS applies, unless the transport has its own.
+        if let Ok(Some(policy)) = &published.policy
+            && destination.client.tls_ca_file.is_none()
+        {
+            destination.client.tls_ca_file.clone_from(&policy.ca_file);
+        }
+        let Err(rejection) = self.add_demands(&mut host, domain, published) else {
+            destination.hosts.push(host);
+            return Ok(());
+        };
+
+        // The rejection is not reported if a host with a better MX preference remains.
+        let is_reported =
+            destination.hosts.first().is_none_or(|best| best.preference >= host.preference);
+        if is_reported && let Some(failure) = rejection.failure() {
+            let domain = domain.to_owned();
+            self.failures.insert(PolicyFailure { domain, host: host.name, failure });
+        }
+        Err(rejection)
     }
 
     /// Sets what MTA-STS and DANE demand of a host, or returns why the host must not be used.
@@ -286,25 +325,17 @@ impl TlsPolicyCheck {
 
     /// Returns how strictly MTA-STS applies to a host.
     fn sts_demand(&self, host: &Host, published: &DomainTlsPolicy) -> Result<Sts, HostRejection> {
-        let sts = match &published.policy {
-            // A policy in testing mode is enforced too if the sender requires TLS.
-            Ok(Some(policy)) if policy.is_enforced() || self.requires_tls => {
-                if !policy.allows(&host.name) {
-                    return Err(HostRejection::Unlisted);
-                }
-                Sts::Enforced
+        let Ok(Some(policy)) = &published.policy else {
+            if self.requires_tls {
+                published.require_signed_mx()?;
             }
-            Ok(Some(_)) => Sts::Tested,
-            _ if !self.requires_tls => Sts::None,
-            // The sender requires TLS and there is no policy, so DNSSEC must vouch for the MX host.
-            policy => match (&published.signed_mx, policy) {
-                (Ok(Some(_)), _) => Sts::None,
-                (Ok(None), Ok(_)) => return Err(HostRejection::Unproven),
-                (Ok(None), Err(why)) => return Err(HostRejection::Unavailable(why.clone())),
-                (Err(error), _) => return Err(HostRejection::DnssecLookupFailed(error.clone())),
-            },
+            return Ok(Sts::None);
         };
-        Ok(sts)
+        // A policy in testing mode is enforced too if the sender requires TLS.
+        if !policy.is_enforced() && !self.requires_tls {
+            return Ok(Sts::Tested);
+        }
+        if policy.allows(&host.name) { Ok(Sts::Enforced) } else { Err(HostRejection::Unlisted) }
     }
 
     /// Returns the TLSA records and the names that a host's certificate must match.

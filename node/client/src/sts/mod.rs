@@ -80,6 +80,11 @@ struct CacheEntry {
 }
 
 impl CacheEntry {
+    fn unexpired_policy(&self, now: UnixMs) -> Option<&Arc<Policy>> {
+        let (policy, file) = self.policy.as_ref()?;
+        if now.0 < file.expires_ms { Some(policy) } else { None }
+    }
+
     fn unexpired_file(&self, now: UnixMs) -> Option<&pb::StsPolicy> {
         let (_, file) = self.policy.as_ref()?;
         if now.0 < file.expires_ms { Some(file) } else { None }
@@ -193,14 +198,7 @@ impl StsPolicies {
         if let Some(id) = &id
             && self.needs_fetch(domain, id)
         {
-            let fetch_lock = self.update_entry(domain, |entry| Arc::clone(&entry.fetch_lock));
-            let _fetch_guard = fetch_lock.lock().await;
-            // Another task may have fetched it while this one waited for the lock.
-            if self.needs_fetch(domain, id)
-                && let Err(why) = Box::pin(self.fetch(domain, id)).await
-            {
-                tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
-            }
+            self.fetch_exclusively(domain, id).await;
         }
 
         let now = self.now();
@@ -210,14 +208,13 @@ impl StsPolicies {
         };
         entry.last_used = Some(now);
         // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
-        match entry.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
-            Some((policy, _)) if policy.mode == Mode::None => Ok(None),
-            Some((policy, _)) => Ok(Some(PublishedPolicy {
-                policy: Arc::clone(policy),
-                ca_file: self.0.ca_file.clone(),
-            })),
-            None => without_policy(records.err(), id, entry.failed.as_ref()),
+        let Some(policy) = entry.unexpired_policy(now) else {
+            return without_policy(records.err(), id, entry.failed.as_ref());
+        };
+        if policy.mode == Mode::None {
+            return Ok(None);
         }
+        Ok(Some(PublishedPolicy { policy: Arc::clone(policy), ca_file: self.0.ca_file.clone() }))
     }
 
     /// Fetches a policy, bypassing the cache. The flag is true if the domain has changed its policy
@@ -227,11 +224,13 @@ impl StsPolicies {
         let (policy, text) = self.fetch_file(domain).await.map_err(|error| error.to_string())?;
         let now = self.now();
         let cached = self.lock().get(domain).and_then(|entry| entry.policy.clone());
-        let cached = cached.filter(|(_, file)| file.id == id && now.0 < file.expires_ms);
-        if cached.is_none() {
-            self.cache_and_announce(domain, id.to_owned(), policy.clone(), text);
-        }
-        let has_changed = cached.is_some_and(|(cached, _)| *cached != policy);
+        let has_changed = match cached {
+            Some((cached, file)) if file.id == id && now.0 < file.expires_ms => *cached != policy,
+            _ => {
+                self.cache_and_announce(domain, id.to_owned(), policy.clone(), text);
+                false
+            }
+        };
         Ok((policy, has_changed))
     }
 
@@ -263,6 +262,18 @@ impl StsPolicies {
         }
         let Some(failed) = &entry.failed else { return true };
         failed.id != id || now.since(failed.at) >= FETCH_PAUSE
+    }
+
+    /// Waits for other fetches for the domain, and then fetches the policy if it is still needed.
+    async fn fetch_exclusively(&self, domain: &str, id: &str) {
+        let fetch_lock = self.update_entry(domain, |entry| Arc::clone(&entry.fetch_lock));
+        let _fetch_guard = fetch_lock.lock().await;
+        // Another task may have fetched it while this one waited for the lock.
+        if self.needs_fetch(domain, id)
+            && let Err(why) = Box::pin(self.fetch(domain, id)).await
+        {
+            tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
+        }
     }
 
     /// Fetches a policy and keeps it, or notes the failure and returns its reason.
@@ -325,14 +336,7 @@ impl StsPolicies {
         let now = self.0.clock.now();
         let mut cache = self.lock();
         if cache.len() >= HOSTS_KNOWN_MAX && !cache.contains_key(domain) {
-            cache.retain(|_, entry| entry.unexpired_file(now).is_some());
-            let least_recently_used =
-                cache.iter().min_by_key(|(_, entry)| entry.last_used).map(|(name, _)| name.clone());
-            if cache.len() >= HOSTS_KNOWN_MAX
-                && let Some(least_recently_used) = least_recently_used
-            {
-                cache.remove(&least_recently_used);
-            }
+            make_room(&mut cache, now);
         }
         change(cache.entry(domain.to_owned()).or_default())
     }
@@ -341,16 +345,17 @@ impl StsPolicies {
     /// fetched at least as recently.
     fn adopt(&self, file: pb::StsPolicy) {
         let Some(policy) = Policy::parse(&file.text) else { return };
-        let is_cache_up_to_date = {
-            let cache = self.lock();
-            let cached = cache.get(&file.domain).and_then(|entry| entry.policy.as_ref());
-            cached.is_some_and(|(cached_policy, cached_file)| {
-                fetch_time(cached_policy, cached_file) >= fetch_time(&policy, &file)
-            })
-        };
-        if !is_cache_up_to_date {
+        if !self.was_fetched_since(&file.domain, fetch_time(&policy, &file)) {
             self.store(policy, file);
         }
+    }
+
+    /// Whether the cache has a policy of the domain that was fetched at `time` or later.
+    fn was_fetched_since(&self, domain: &str, time: UnixMs) -> bool {
+        let cache = self.lock();
+        let Some(entry) = cache.get(domain) else { return false };
+        let Some((policy, file)) = &entry.policy else { return false };
+        fetch_time(policy, file) >= time
     }
 
     /// Returns the policies that have not expired.
@@ -361,6 +366,19 @@ impl StsPolicies {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
         self.0.cache.locked()
+    }
+}
+
+/// Drops the entries without a valid policy, and the least recently used if that is not enough.
+fn make_room(cache: &mut HashMap<String, CacheEntry>, now: UnixMs) {
+    cache.retain(|_, entry| entry.unexpired_file(now).is_some());
+    if cache.len() < HOSTS_KNOWN_MAX {
+        return;
+    }
+    let least_recently_used =
+        cache.iter().min_by_key(|(_, entry)| entry.last_used).map(|(name, _)| name.clone());
+    if let Some(domain) = least_recently_used {
+        cache.remove(&domain);
     }
 }
 

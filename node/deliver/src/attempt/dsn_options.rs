@@ -73,11 +73,21 @@ pub(crate) fn original_recipient<'a>(
     recipients: &[u32],
     mailbox: &'a str,
 ) -> &'a str {
-    let named = recipients.iter().map(|number| reported_recipient_index(message, *number));
-    let private = named.filter(|number| !shares_given_address(message, *number));
-    let given = private.map(|number| reported_name(message, number).address);
-    // `false` sorts first, so this is `mailbox` if that is among them, and otherwise the first one.
-    given.min_by_key(|address| *address != mailbox).unwrap_or(mailbox)
+    let mut first_given = None;
+    for &number in recipients {
+        let number = reported_recipient_index(message, number);
+        if shares_given_address(message, number) {
+            continue;
+        }
+        let given = reported_name(message, number).address;
+        if given == mailbox {
+            return mailbox;
+        }
+        if first_given.is_none() {
+            first_given = Some(given);
+        }
+    }
+    first_given.unwrap_or(mailbox)
 }
 
 /// Returns the sender for a recipient: `errors-to` of the nearest list that it comes from, or the
@@ -146,6 +156,26 @@ fn shares_given_address(message: &QueuedMessage, number: u32) -> bool {
     !given.is_empty() && accepted.iter().filter(|other| other.as_given() == given).count() > 1
 }
 
+/// How well a target stands for its recipient in a report. The best rank sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum TargetRank {
+    Unchanged,
+    Redirected,
+    Copied,
+}
+
+impl TargetRank {
+    const fn of(target: &Target) -> Self {
+        if is_unchanged(target) {
+            Self::Unchanged
+        } else if target.copy.is_none() {
+            Self::Redirected
+        } else {
+            Self::Copied
+        }
+    }
+}
+
 /// Chooses the one target whose delivery counts as the success of a recipient, and returns its
 /// index. So the sender gets one report, however many members an alias has.
 pub(crate) fn target_for_success_report(
@@ -157,8 +187,7 @@ pub(crate) fn target_for_success_report(
         return None;
     }
     let visible = targets.iter().enumerate().filter(|(_, target)| !target.is_blind);
-    // Prefer the recipient's own address, and then one that is not a copy.
-    let (index, chosen) = visible.min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
+    let (index, chosen) = visible.min_by_key(|(_, target)| TargetRank::of(target))?;
     let has_others = !is_unchanged(chosen)
         && targets.iter().any(|it| !it.is_blind && it.address != chosen.address);
     let is_expanded = has_others || message.expansion_of(number).is_some();
@@ -192,14 +221,8 @@ impl NextHopDsn<'_> {
         }
         let reported = reported_name(message, recipient_index);
         let is_changed = !AddrSpec::new(reported.address).is_same(&address);
-        let original = match reported.orcpt {
-            // Without an `ORCPT` from the client, the given address serves as one. That is skipped
-            // if it is shared with another recipient, who may be a blind copy.
-            "" if is_changed && !shares_given_address(message, recipient_index) => {
-                orcpt(reported.address)
-            }
-            given => given.to_owned(),
-        };
+        let original =
+            if is_changed { self.orcpt_after_change(reported) } else { reported.orcpt.to_owned() };
         if return_path != message.envelope.sender {
             // The sender's options do not apply to another return path (RFC 3461 §5.2.7.3).
             let is_member = return_path == sender_for(message, recipient_index);
@@ -216,6 +239,19 @@ impl NextHopDsn<'_> {
             self.path,
         );
         Rcpt { address, notify, original }
+    }
+
+    /// Returns the `ORCPT` for a final address that differs from the given one.
+    fn orcpt_after_change(self, reported: ReportedName<'_>) -> String {
+        if !reported.orcpt.is_empty() {
+            return reported.orcpt.to_owned();
+        }
+        // Without an `ORCPT` from the client, the given address serves as one. That is skipped if
+        // it is shared with another recipient, who may be a blind copy.
+        if shares_given_address(self.message, self.recipient_index) {
+            return String::new();
+        }
+        orcpt(reported.address)
     }
 
     /// Whether an address has only moved to another one of our domains, such as that of a mail

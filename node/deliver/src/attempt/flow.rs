@@ -8,7 +8,10 @@
 use ppsw_base::{Blame, HopKind, NextHop, Obstacle, Owner, Status, TlsDemand};
 use ppsw_client::envelope::{DeliveryAnswer, RecipientResult};
 use ppsw_control::flow::{evidence::of_bounce, spread::mailbox_checksum};
-use ppsw_mail::{AddrSpec, smtp::scope::Step};
+use ppsw_mail::{
+    AddrSpec,
+    smtp::{ServerReply, scope::Step},
+};
 use ppsw_policy::{
     retry::Cause,
     route::{Destination, Protocol},
@@ -99,38 +102,49 @@ impl AttemptContext<'_> {
         if destination.protocol == Protocol::List {
             return None;
         }
-        let (why, cause) = match &sent.answer {
-            RecipientResult::Deferred { why, cause, .. } => (why, Some(*cause)),
-            RecipientResult::Failed(why) if !destination.client.is_content_filter => (why, None),
+        let why = match &sent.answer {
+            RecipientResult::Deferred { why, .. } => why,
+            RecipientResult::Failed(why) if !destination.client.is_content_filter => why,
             _ => return None,
         };
         if sent.is_unreached {
             return Some(Blame::Hop);
         }
-        let Some(reply) = &why.reply else {
-            return Some(match cause {
-                Some(Cause::Timeout | Cause::LostConnection) => Blame::Mailbox,
-                _ if self.message.envelope.tls == TlsDemand::Required => Blame::Message,
-                _ if sent.is_unanswered() => Blame::Hop,
-                _ => Blame::Message,
-            });
-        };
+        Some(match &why.reply {
+            Some(reply) => self.blame_for_refusal(reply, address),
+            None => self.blame_without_reply(sent),
+        })
+    }
 
-        let codes @ (subject, _) = reply.status.subject_and_detail();
+    /// Explains a failure for which the server has given no reply.
+    fn blame_without_reply(&self, sent: &DeliveryAnswer) -> Blame {
+        if let RecipientResult::Deferred { cause, .. } = &sent.answer
+            && matches!(cause, Cause::Timeout | Cause::LostConnection)
+        {
+            return Blame::Mailbox;
+        }
+        // The hop may work well for senders who do not demand TLS.
+        if self.message.envelope.tls == TlsDemand::Required {
+            return Blame::Message;
+        }
+        if sent.is_unanswered() { Blame::Hop } else { Blame::Message }
+    }
+
+    /// Explains a refusal by its status, and by the step of the dialogue at which it came.
+    fn blame_for_refusal(&self, reply: &ServerReply, address: &Address) -> Blame {
+        let (subject, detail) = reply.status.subject_and_detail();
         let is_temporary = reply.code < 500;
-        Some(match reply.step {
+        let is_caused_by_sender = CAUSED_BY_SENDERS.contains(&(subject, detail));
+        let is_deferred_by_policy = is_temporary && subject == POLICY_SUBJECT;
+        match reply.step {
             Step::Connect => Blame::Hop,
-            _ if CAUSED_BY_SENDERS.contains(&codes)
-                || is_temporary && subject == POLICY_SUBJECT =>
-            {
-                Blame::Message
-            }
+            _ if is_caused_by_sender || is_deferred_by_policy => Blame::Message,
             // Anybody can make up an address that does not exist.
             Step::Rcpt if self.is_known_mailbox(address) => Blame::Mailbox,
             // A permanent refusal of the content is the usual fate of spam.
             Step::Data if is_temporary => Blame::Mailbox,
             Step::Mail | Step::Rcpt | Step::Data => Blame::Message,
-        })
+        }
     }
 
     /// Whether an address is in our own domains, and was accepted for the account of a user.
@@ -151,22 +165,11 @@ impl AttemptContext<'_> {
         blame: Blame,
     ) -> Box<Obstacle> {
         let address = &result.address;
-        let domain = AddrSpec::new(&address.rcpt.address).canonical_domain();
-        let hop = match destination.and_then(|destination| named_hop(destination, &domain)) {
-            Some(name) => NextHop { kind: HopKind::Named, name: name.to_owned() },
-            None => {
-                let kind = kind_of_domain(self.routing.is_own_domain(&domain));
-                NextHop { kind, name: domain.into_owned() }
-            }
-        };
-        let blame = match (hop.kind, blame) {
-            // Any computer in our domains may be turned off, so only the mailboxes of our users
-            // count there.
-            (HopKind::OwnDomain, Blame::Hop | Blame::Mailbox) if self.is_known_mailbox(address) => {
-                Blame::Mailbox
-            }
-            (HopKind::OwnDomain, _) => Blame::Message,
-            _ => blame,
+        let hop = self.next_hop_of(destination, address);
+        let blame = if hop.kind == HopKind::OwnDomain {
+            self.blame_in_own_domain(blame, address)
+        } else {
+            blame
         };
         // Retries for dead domains and broken mailboxes keep failing, which says nothing new about
         // the hop. Such failures are dated back to the arrival of the message.
@@ -179,6 +182,28 @@ impl AttemptContext<'_> {
             mailbox: if blame == Blame::Hop { 0 } else { mailbox_checksum(&address.rcpt.address) },
             at: if is_fresh_evidence { self.now } else { self.message.envelope.received },
         })
+    }
+
+    /// Returns the hop that the destination names, or else the domain of the address.
+    fn next_hop_of(&self, destination: Option<&Destination>, address: &Address) -> NextHop {
+        let domain = AddrSpec::new(&address.rcpt.address).canonical_domain();
+        if let Some(destination) = destination
+            && let Some(name) = named_hop(destination, &domain)
+        {
+            return NextHop { kind: HopKind::Named, name: name.to_owned() };
+        }
+        let kind = kind_of_domain(self.routing.is_own_domain(&domain));
+        NextHop { kind, name: domain.into_owned() }
+    }
+
+    /// Narrows the blame for a failure in our own domains. Any computer there may be turned off, so
+    /// only the mailboxes of our users count.
+    fn blame_in_own_domain(&self, blame: Blame, address: &Address) -> Blame {
+        if blame != Blame::Message && self.is_known_mailbox(address) {
+            Blame::Mailbox
+        } else {
+            Blame::Message
+        }
     }
 
     /// Describes the deferral of an address for which routing has found no server.

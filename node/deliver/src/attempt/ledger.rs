@@ -39,6 +39,28 @@ pub(super) struct Ledger {
 /// The results of one outcome for one recipient, by key.
 type ResultsByKey<'a> = HashMap<&'a str, &'a AddressOutcome>;
 
+/// An unfinished recipient in the queue, with the news that an outcome has for it.
+struct OpenRecipient<'a> {
+    number: u32,
+    entry: &'a RecipientEntry,
+    /// The keys of all addresses that it leads to.
+    keys: &'a [String],
+    results: &'a ResultsByKey<'a>,
+}
+
+impl OpenRecipient<'_> {
+    /// Whether the outcome delivers or fails an address.
+    fn has_final_result(&self, key: &str) -> bool {
+        self.results.get(key).is_some_and(|result| result.is_final())
+    }
+
+    /// Whether the queue keeps waits for this recipient, or will do so after the outcome.
+    fn uses_waits(&self) -> bool {
+        !self.entry.waits.is_empty()
+            || self.results.values().any(|result| needs_separate_waits(result))
+    }
+}
+
 /// Returns an outcome with these results, which finishes no recipient and has no reports.
 pub(crate) fn outcome_of(message: MessageId, results: &[AddressResult]) -> AttemptOutcome {
     let mut outcome = AttemptOutcome { message, ..AttemptOutcome::default() };
@@ -112,52 +134,53 @@ impl Ledger {
             let entry = message.recipients.get(number as usize);
             let Some(entry) = entry.filter(|entry| entry.is_open()) else { continue };
             let results = by_recipient.get(&number).unwrap_or(&no_results);
-            if keys.iter().all(|key| self.has_ended(key, entry, results)) {
+            let recipient = OpenRecipient { number, entry, keys, results };
+            if keys.iter().all(|key| self.has_ended(key, &recipient)) {
                 finished.push(number);
-            } else if !entry.waits.is_empty()
-                || results.values().any(|result| needs_separate_waits(result))
-            {
-                self.append_obsolete_waits(number, entry, keys, results, obsolete);
+            } else if recipient.uses_waits() {
+                self.append_obsolete_waits(&recipient, obsolete);
             }
         }
     }
 
     /// Whether an address is finished: by this outcome, by an earlier delivery, or in the queue.
-    fn has_ended(&self, key: &str, entry: &RecipientEntry, results: &ResultsByKey<'_>) -> bool {
-        results.get(key).is_some_and(|result| result.is_final())
+    fn has_ended(&self, key: &str, recipient: &OpenRecipient<'_>) -> bool {
+        recipient.has_final_result(key)
             || self.delivered_keys.contains(key)
-            || entry.done.contains(key)
+            || recipient.entry.done.contains(key)
     }
 
-    /// Appends the waits that an unfinished recipient no longer needs. `keys` are its addresses.
+    /// Whether an unfinished address has its own wait: by this outcome, in the queue, or by an
+    /// earlier outcome of this attempt.
+    fn has_own_wait(&self, key: &str, recipient: &OpenRecipient<'_>) -> bool {
+        recipient.results.contains_key(key)
+            || recipient.entry.waits.contains_key(key)
+            || self.recorded_keys.contains(key)
+    }
+
+    /// Appends the waits that an unfinished recipient no longer needs.
     fn append_obsolete_waits(
         &self,
-        recipient: u32,
-        entry: &RecipientEntry,
-        keys: &[String],
-        results: &ResultsByKey<'_>,
+        recipient: &OpenRecipient<'_>,
         obsolete: &mut Vec<FinalAddress>,
     ) {
+        let OpenRecipient { number, entry, keys, results } = *recipient;
         let mut open_keys: HashSet<&str> = keys.iter().map(String::as_str).collect();
-        open_keys.retain(|key| !self.has_ended(key, entry, results));
-        let others = FinalAddress::others(recipient);
+        open_keys.retain(|key| !self.has_ended(key, recipient));
+        let others = FinalAddress::others(number);
 
         // A wait is obsolete if the alias has lost this member, or another recipient has delivered
         // to it. An address with a final result in this outcome need not be listed.
         for key in entry.waits.keys().filter(|key| **key != others.address) {
-            let is_ending = results.get(key.as_str()).is_some_and(|result| result.is_final());
-            if !open_keys.contains(key.as_str()) && !is_ending {
-                obsolete.push(FinalAddress { recipient, address: key.clone() });
+            if !open_keys.contains(key.as_str()) && !recipient.has_final_result(key) {
+                obsolete.push(FinalAddress { recipient: number, address: key.clone() });
             }
         }
 
         // The wait for the other addresses is obsolete once every open address has its own.
-        let all_have_waits = open_keys.into_iter().all(|key| {
-            results.contains_key(key)
-                || entry.waits.contains_key(key)
-                || self.recorded_keys.contains(key)
-        });
-        if all_have_waits && (!results.is_empty() || entry.waits.contains_key(&others.address)) {
+        let all_have_waits = open_keys.into_iter().all(|key| self.has_own_wait(key, recipient));
+        let may_have_others_wait = !results.is_empty() || entry.waits.contains_key(&others.address);
+        if all_have_waits && may_have_others_wait {
             obsolete.push(others);
         }
     }

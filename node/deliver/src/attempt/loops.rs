@@ -30,8 +30,11 @@ const FIELD: &str = "Ppswitch-Passed";
 /// How many of the newest fields with marks are examined.
 const FIELDS_MAX: usize = 20;
 
-/// The total weight of marks that proves a loop. A mark of a shared or resent copy weighs 1.
+/// The total weight of marks that proves a loop.
 const PROOF_WEIGHT: u32 = 2;
+
+/// The weight of a mark of a shared or resent copy.
+const WEAK_WEIGHT: u32 = 1;
 
 const MARK_BYTES: usize = 6;
 
@@ -78,32 +81,22 @@ impl LoopGuard {
             return fields;
         }
 
-        // The copy is shared if its addresses come from more than one original recipient.
         let salt = message.id.to_string();
-        let mut marked_recipients = BTreeSet::new();
-        let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
-        let mut originals = numbers.map(|number| original_address(message, *number));
-        let first = originals.next();
-        let is_shared = originals.any(|other| Some(other) != first);
+        let is_shared = is_shared_copy(message, delivery);
         let hashed_salt = if is_shared { &salt_for_shared_copy(&salt) } else { &salt };
 
-        // One redirection of each recipient is enough to recognise it. The padding is random.
+        // One redirection of each recipient is enough to recognise it.
+        let mut marked_recipients = BTreeSet::new();
         let mut marks: BTreeSet<String> = BTreeSet::new();
         for (recipient, to) in redirected {
             if marked_recipients.insert(recipient) {
                 marks.insert(self.loop_mark([hashed_salt, recipient, to]));
             }
         }
-        while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
-            marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
+        if message.envelope.recipients.len() > 1 {
+            pad_with_random_marks(&mut marks);
         }
-
-        // The field is folded after the first mark, and then after every `MARKS_STEP` marks.
-        let mut field = format!("{FIELD}: {salt}");
-        for (number, mark) in marks.iter().enumerate() {
-            field.push_str(if number % MARKS_STEP == 1 { "\r\n " } else { " " });
-            field.push_str(mark);
-        }
+        let field = folded_field(&salt, &marks);
         [field.as_bytes(), b"\r\n", &fields].concat().into()
     }
 
@@ -140,18 +133,19 @@ impl LoopGuard {
         // Recompute the mark of each planned redirection with the salt of each field, both as an
         // unshared and as a shared copy, and add up the weights of the matches by recipient.
         let is_resent = !field_texts(header, "Resent-From").is_empty();
+        let unshared_weight = if is_resent { WEAK_WEIGHT } else { PROOF_WEIGHT };
         let mut evidence: BTreeMap<&str, u32> = BTreeMap::new();
         for field in field_texts(header, FIELD).iter().take(FIELDS_MAX) {
             let Some((salt, marks)) = field.trim_start().split_once(char::is_whitespace) else {
                 continue;
             };
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
-            let unshared_weight = if is_resent { 1 } else { PROOF_WEIGHT };
-            for (hashed_salt, weight) in [(salt, unshared_weight), (&salt_for_shared_copy(salt), 1)]
-            {
-                for recipient in self.marked_recipients(message, plan, hashed_salt, &marks) {
-                    *evidence.entry(recipient).or_default() += weight;
-                }
+            let shared_salt = salt_for_shared_copy(salt);
+            for recipient in self.marked_recipients(message, plan, salt, &marks) {
+                *evidence.entry(recipient).or_default() += unshared_weight;
+            }
+            for recipient in self.marked_recipients(message, plan, &shared_salt, &marks) {
+                *evidence.entry(recipient).or_default() += WEAK_WEIGHT;
             }
         }
         evidence.retain(|_, weight| *weight >= PROOF_WEIGHT);
@@ -176,6 +170,30 @@ impl LoopGuard {
     }
 }
 
+/// Whether the addresses of a delivery come from more than one original recipient.
+fn is_shared_copy(message: &QueuedMessage, delivery: &Delivery) -> bool {
+    let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
+    let mut originals = numbers.map(|number| original_address(message, *number));
+    let first = originals.next();
+    originals.any(|other| Some(other) != first)
+}
+
+fn pad_with_random_marks(marks: &mut BTreeSet<String>) {
+    while !marks.len().is_multiple_of(MARKS_STEP) {
+        marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
+    }
+}
+
+/// Returns the field, folded after the first mark and then after every [`MARKS_STEP`] marks.
+fn folded_field(salt: &str, marks: &BTreeSet<String>) -> String {
+    let mut field = format!("{FIELD}: {salt}");
+    for (number, mark) in marks.iter().enumerate() {
+        field.push_str(if number % MARKS_STEP == 1 { "\r\n " } else { " " });
+        field.push_str(mark);
+    }
+    field
+}
+
 /// Fails the addresses of a plan to which only `looping` recipients lead.
 fn fail_addresses(message: &QueuedMessage, plan: &mut Plan, looping: &BTreeSet<&str>) {
     // `reported` holds the recipients that need no further bounce. It starts with the planned
@@ -195,7 +213,8 @@ fn fail_addresses(message: &QueuedMessage, plan: &mut Plan, looping: &BTreeSet<&
         for mut address in failed {
             let recipient =
                 address.recipients.first().map_or("", |number| original_address(message, *number));
-            address.is_blind = !reported.insert(recipient.to_ascii_lowercase());
+            let needs_bounce = reported.insert(recipient.to_ascii_lowercase());
+            address.is_blind = !needs_bounce;
             let text = format!("mail forwarding loop: the message has already passed {recipient}");
             unsent.push(UnsentAddress {
                 address,
