@@ -152,6 +152,18 @@ impl Address {
         [&*AddrSpec::new(spec).meaning(), rest].concat()
     }
 
+    /// Takes over the recipients of another route to the same address.
+    fn merge(&mut self, other: Self) {
+        self.recipients.extend(other.recipients);
+        if !other.success_recipients.is_empty() && asks(&self.rcpt.notify, Event::Success) {
+            // The next hop can report only one of them, so we report all.
+            self.rcpt.notify = notify_without_success(&self.rcpt.notify);
+        }
+        self.success_recipients.extend(other.success_recipients);
+        self.has_sibling_addresses |= other.has_sibling_addresses;
+        self.alias_size = self.alias_size.max(other.alias_size);
+    }
+
     fn is_redirected(&self, message: &QueuedMessage) -> bool {
         !self.parents.is_empty()
             || self.recipients.iter().any(|number| message.expansion_of(*number).is_some())
@@ -197,6 +209,30 @@ impl Plan {
         sent.chain(self.unsent.iter().map(|unsent| &unsent.address))
     }
 
+    /// Moves an address that cannot be sent now into `unsent`. Returns any other address, together
+    /// with its destination.
+    fn keep_if_unsent(
+        &mut self,
+        address: Address,
+        route: RouteResult,
+    ) -> Option<(Box<Destination>, Address)> {
+        if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) {
+            let why = "the address cannot be written in SMTP";
+            let text = format!("{} {why}", Status::BAD_SYNTAX);
+            self.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Failed));
+            return None;
+        }
+        let unsent = match route {
+            RouteResult::Deliver(destination) => return Some((destination, address)),
+            RouteResult::Fail(text) => UnsentAddress::new(address, &text, UnsentReason::Failed),
+            RouteResult::Defer(text) => UnsentAddress::new(address, &text, UnsentReason::Deferred),
+            // `Expansions::absorb` has already taken all expansions.
+            RouteResult::Expand(_) => return None,
+        };
+        self.unsent.push(unsent);
+        None
+    }
+
     /// Removes the addresses with these normalised keys, because another round has them.
     pub(crate) fn subtract(&mut self, taken: &HashSet<String>) {
         if taken.is_empty() {
@@ -226,12 +262,7 @@ pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
 pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed: Routed) -> Plan {
     let Routed { at: routed_at, recipients: due, targets: mut targets_by_recipient, is_whole } =
         routed;
-    // Trust in the return path decides which requests for notifications are passed on.
-    let path = match provenance::return_path(&message.envelope) {
-        Some(recorded) => recorded,
-        None if has_dsn_requests(message) => routing.return_path(&message.envelope).await,
-        None => ReturnPath::Plausible,
-    };
+    let path = trust_in_return_path(message, routing).await;
     let delivered_keys = delivered_keys(message);
     let mut plan = Plan { routed_at, delivered_keys, ..Plan::default() };
     super::duplicates::unify_spellings(&mut targets_by_recipient, &plan.delivered_keys);
@@ -286,30 +317,15 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             let (address, result) =
                 planned_address(next_hop_dsn, target, key, return_path, success_recipient);
             let address = Address { alias_size, schedule, ..address };
-            match result {
-                _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
-                    let why = "the address cannot be written in SMTP";
-                    let text = format!("{} {why}", Status::BAD_SYNTAX);
-                    plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Failed));
-                }
-                // A content filter sends the message back, and the sender is only tagged then.
-                RouteResult::Deliver(filter) if filter.client.is_content_filter => {
-                    deliveries.add(filter, address);
-                }
-                RouteResult::Deliver(destination) => {
-                    let tagged_sender =
-                        next_sender.tagged(recipient_index, &address, &destination).await;
-                    deliveries.add(destination, Address { tagged_sender, ..address });
-                }
-                RouteResult::Fail(text) => {
-                    plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Failed));
-                }
-                RouteResult::Defer(text) => {
-                    plan.unsent.push(UnsentAddress::new(address, &text, UnsentReason::Deferred));
-                }
-                // `absorb` has already taken all expansions.
-                RouteResult::Expand(_) => {}
+            let Some((destination, mut address)) = plan.keep_if_unsent(address, result) else {
+                continue;
+            };
+            // A content filter sends the message back, and the sender is only tagged then.
+            if !destination.client.is_content_filter {
+                address.tagged_sender =
+                    next_sender.tagged(recipient_index, &address, &destination).await;
             }
+            deliveries.add(destination, address);
         }
     }
 
@@ -323,6 +339,16 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
         plan.deliveries.sort_by_key(|delivery| sort_position(order, delivery));
     }
     plan
+}
+
+/// Returns how far the sender's address can be trusted, which decides which requests for
+/// notifications are passed on. Without such requests, nothing is looked up.
+async fn trust_in_return_path(message: &QueuedMessage, routing: &dyn Routing) -> ReturnPath {
+    match provenance::return_path(&message.envelope) {
+        Some(recorded) => recorded,
+        None if has_dsn_requests(message) => routing.return_path(&message.envelope).await,
+        None => ReturnPath::Plausible,
+    }
 }
 
 /// Position of the first domain of a delivery in `remote_sort_domains`. Domains that are not listed
@@ -370,39 +396,43 @@ fn has_delivered_own_address(entry: &RecipientEntry) -> bool {
 struct DeliveryGrouper {
     /// The addresses of each delivery.
     addresses_by_delivery: Vec<Vec<Address>>,
-    /// By sender and destination: the index of the delivery.
-    by_destination: BTreeMap<(String, Box<Destination>), usize>,
-    /// By key: the index of the delivery, and the index of the address in it.
-    positions_by_address: HashMap<String, (usize, usize)>,
+    /// The index of each group in `addresses_by_delivery`.
+    by_destination: BTreeMap<GroupKey, usize>,
+    /// The position of each address, by its key.
+    positions_by_address: HashMap<String, AddressPosition>,
+}
+
+/// Addresses can share a transaction only if they have these in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupKey {
+    return_path: String,
+    destination: Box<Destination>,
+}
+
+struct AddressPosition {
+    delivery_index: usize,
+    address_index: usize,
 }
 
 impl DeliveryGrouper {
     /// Adds an address. Two recipients that lead to the same address get one copy.
     fn add(&mut self, destination: Box<Destination>, address: Address) {
-        if let Some((delivery_index, address_index)) = self.positions_by_address.get(&address.key) {
-            let existing = &mut self.addresses_by_delivery[*delivery_index][*address_index];
-            existing.recipients.extend(address.recipients);
-            if !address.success_recipients.is_empty() && asks(&existing.rcpt.notify, Event::Success)
-            {
-                // The next hop can report only one of them, so we report all.
-                existing.rcpt.notify = notify_without_success(&existing.rcpt.notify);
-            }
-            existing.success_recipients.extend(address.success_recipients);
-            existing.has_sibling_addresses |= address.has_sibling_addresses;
-            existing.alias_size = existing.alias_size.max(address.alias_size);
+        if let Some(position) = self.positions_by_address.get(&address.key) {
+            let existing =
+                &mut self.addresses_by_delivery[position.delivery_index][position.address_index];
+            existing.merge(address);
             return;
         }
 
-        let group_key = (address.sender().to_owned(), destination);
+        let group_key = GroupKey { return_path: address.sender().to_owned(), destination };
         let delivery_index =
             *self.by_destination.entry(group_key).or_insert(self.addresses_by_delivery.len());
         if delivery_index == self.addresses_by_delivery.len() {
             self.addresses_by_delivery.push(Vec::with_capacity(1));
         }
-        self.positions_by_address.insert(
-            address.key.clone(),
-            (delivery_index, self.addresses_by_delivery[delivery_index].len()),
-        );
+        let address_index = self.addresses_by_delivery[delivery_index].len();
+        let position = AddressPosition { delivery_index, address_index };
+        self.positions_by_address.insert(address.key.clone(), position);
         self.addresses_by_delivery[delivery_index].push(address);
     }
 
@@ -411,16 +441,10 @@ impl DeliveryGrouper {
         let mut groups = Vec::from_iter(self.by_destination);
         groups.sort_unstable_by_key(|(_, delivery_index)| *delivery_index);
         let mut deliveries = Vec::with_capacity(groups.len());
-        for (((return_path, destination), _), addresses) in
-            groups.into_iter().zip(self.addresses_by_delivery)
-        {
-            // A program gets one address at a time, as in Exim, because its environment names the
-            // address.
-            let recipients_max = match destination.program {
-                Some(_) => 1,
-                None if destination.protocol == Protocol::List => 1,
-                None => destination.client.max_recipients.max(1).into(),
-            };
+        let keys = groups.into_iter().map(|(key, _)| key);
+        for (key, addresses) in keys.zip(self.addresses_by_delivery) {
+            let GroupKey { return_path, destination } = key;
+            let recipients_max = recipients_per_transaction(&destination);
             let mut rest = addresses.into_iter();
             while rest.len() > recipients_max {
                 let destination = (*destination).clone();
@@ -438,11 +462,31 @@ impl DeliveryGrouper {
     }
 }
 
+fn recipients_per_transaction(destination: &Destination) -> usize {
+    // A program gets one address at a time, as in Exim, because its environment names the address.
+    if destination.program.is_some() || destination.protocol == Protocol::List {
+        return 1;
+    }
+    destination.client.max_recipients.max(1).into()
+}
+
 /// Returns a value of `NOTIFY` without its request for a report of success.
 fn notify_without_success(notify: &str) -> String {
     let others = notify.split(',').filter(|word| !asks(word, Event::Success));
     let others = others.collect::<Vec<_>>().join(",");
     if others.is_empty() { "NEVER".to_owned() } else { others }
+}
+
+/// Whether a message takes an expansion.
+enum Admission {
+    /// It does, and this entry must be recorded.
+    Accepted(Expand),
+    /// Another recipient leads to the same list.
+    Duplicate,
+    TooLarge {
+        from: Expansion,
+        why: String,
+    },
 }
 
 /// The expansions of one attempt.
@@ -503,11 +547,12 @@ impl<'a> Expansions<'a> {
         };
         let from = Expansion { recipient, address, parents, errors_to };
         match self.add(from, into, reports_success) {
-            Ok(expand) => {
-                to_record.extend(expand);
+            Admission::Accepted(expand) => {
+                to_record.push(expand);
                 None
             }
-            Err((from, why)) => Some(Target {
+            Admission::Duplicate => None,
+            Admission::TooLarge { from, why } => Some(Target {
                 address: from.address,
                 copy: None,
                 is_blind: false,
@@ -566,16 +611,10 @@ impl<'a> Expansions<'a> {
         new_members
     }
 
-    /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
-    /// says why the message cannot take the expansion.
-    fn add(
-        &mut self,
-        from: Expansion,
-        into: Vec<String>,
-        reports_success: bool,
-    ) -> Result<Option<Expand>, (Expansion, String)> {
+    /// Counts the new members of an expansion against the limits of the message.
+    fn add(&mut self, from: Expansion, into: Vec<String>, reports_success: bool) -> Admission {
         if self.newly_expanded.contains(&from.address) {
-            return Ok(None);
+            return Admission::Duplicate;
         }
         let new_members = self.register_members(&from, into, reports_success);
 
@@ -595,21 +634,21 @@ impl<'a> Expansions<'a> {
                 from.address,
                 new_members.len()
             );
-            return Err((from, why));
+            return Admission::TooLarge { from, why };
         }
 
         let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
         self.expanded_bytes = expanded_bytes;
         self.recipient_count = count;
         self.newly_expanded.insert(from.address.clone());
-        Ok(Some(Expand {
+        Admission::Accepted(Expand {
             message: self.message.id,
             from,
             into: new_members,
             due: self.message.envelope.received,
             first,
             partial: false,
-        }))
+        })
     }
 }
 

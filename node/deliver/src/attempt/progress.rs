@@ -158,6 +158,43 @@ fn needs_report(attempted: &AttemptContext<'_>, result: &AddressResult) -> bool 
     !attempted.reports(std::slice::from_ref(result)).is_empty()
 }
 
+/// Spaces the partial outcomes of a round. Each costs time in proportion to the message's
+/// recipients, and a long list must not spend all its time on that.
+struct OutcomePacing {
+    pause: Duration,
+    last_recorded_at: Option<Instant>,
+    recording: Recording,
+}
+
+#[derive(PartialEq, Eq)]
+enum Recording {
+    Idle,
+    UnderWay,
+    /// A partial outcome could not be recorded, so the round tries no further one.
+    Failed,
+}
+
+impl OutcomePacing {
+    const fn new() -> Self {
+        Self { pause: OUTCOME_GATHER, last_recorded_at: None, recording: Recording::Idle }
+    }
+
+    /// Returns when the plain results are due. The pause begins with the oldest of them or with the
+    /// last record, whichever is later.
+    fn deadline(&self, first_plain_at: Instant) -> Instant {
+        match self.last_recorded_at {
+            Some(recorded_at) => recorded_at.max(first_plain_at) + self.pause,
+            None => first_plain_at + self.pause,
+        }
+    }
+
+    fn note_recorded(&mut self, took: Duration, now: Instant) {
+        self.pause = (took * OUTCOME_PAUSE_FACTOR).clamp(OUTCOME_GATHER, OUTCOME_GATHER_MAX);
+        self.last_recorded_at = Some(now);
+        self.recording = Recording::Idle;
+    }
+}
+
 /// Runs all deliveries of a round in parallel.
 pub(super) async fn transmit(
     attempt: &Attempt<'_>,
@@ -198,20 +235,13 @@ pub(super) async fn transmit(
     let mut order = TransactionOrder::new(&plan.deliveries);
     let mut events = PendingEvents::new();
     transactions.start_next(&mut order, &events);
-    // Recording progress costs time in proportion to the message's recipients: a long list must not
-    // spend all its time on that.
-    let mut pause = OUTCOME_GATHER;
-    let mut last_recorded_at = None;
-    // This is false while a partial outcome is being recorded, and stays false if that fails.
-    let mut may_record = true;
+    let mut pacing = OutcomePacing::new();
     loop {
-        // The pause begins with the oldest plain result or the last record, whichever is later.
-        let plain_deadline = progress
-            .first_plain_at
-            .map(|since| last_recorded_at.unwrap_or(since).max(since) + pause);
+        let plain_deadline = progress.first_plain_at.map(|since| pacing.deadline(since));
+        let may_record = pacing.recording == Recording::Idle && unfinished_count > 0;
         let event = tokio::select! {
             biased;
-            () = progress.wait_until_outcome_due(plain_deadline, clock.instant(), cancellation), if may_record && unfinished_count > 0 => {
+            () = progress.wait_until_outcome_due(plain_deadline, clock.instant(), cancellation), if may_record => {
                 Some(ProgressEvent::Gathered)
             }
             event = events.next() => event,
@@ -234,25 +264,16 @@ pub(super) async fn transmit(
                 transactions.start_next(&mut order, &events);
             }
             Some(ProgressEvent::Gathered) => {
-                let started_at = clock.instant();
-                let includes_reports =
-                    cancellation.is_cancelled() || progress.reports_are_due(started_at);
-                let results =
-                    progress.take(&context.attempt_context(message, routing), includes_reports);
-                may_record = false;
-                events.push(Box::pin(async move {
-                    if !attempt.record_early(round, routing, &results).await {
-                        return ProgressEvent::NotRecorded(results);
-                    }
-                    ProgressEvent::Recorded(clock.instant().saturating_duration_since(started_at))
-                }));
+                transactions.start_partial_outcome(&mut progress, &events);
+                pacing.recording = Recording::UnderWay;
             }
             Some(ProgressEvent::Recorded(took)) => {
-                pause = (took * OUTCOME_PAUSE_FACTOR).clamp(OUTCOME_GATHER, OUTCOME_GATHER_MAX);
-                last_recorded_at = Some(clock.instant());
-                may_record = true;
+                pacing.note_recorded(took, clock.instant());
             }
-            Some(ProgressEvent::NotRecorded(results)) => progress.keep(results),
+            Some(ProgressEvent::NotRecorded(results)) => {
+                pacing.recording = Recording::Failed;
+                progress.keep(results);
+            }
         }
     }
 }
@@ -281,6 +302,23 @@ impl Transactions<'_> {
             let run = self.run(index, position);
             events.push(run.map(move |result| ProgressEvent::Ended(index, result)).boxed());
         }
+    }
+
+    /// Takes the results that have been gathered for long enough, and starts to record them.
+    fn start_partial_outcome<'s>(&'s self, progress: &mut Progress, events: &PendingEvents<'s>) {
+        let Self { attempt, message, routing, round, cancellation, .. } = *self;
+        let context = attempt.context;
+        let clock = &context.deps.clock;
+        let started_at = clock.instant();
+        let includes_reports = cancellation.is_cancelled() || progress.reports_are_due(started_at);
+        let results = progress.take(&context.attempt_context(message, routing), includes_reports);
+
+        events.push(Box::pin(async move {
+            if !attempt.record_early(round, routing, &results).await {
+                return ProgressEvent::NotRecorded(results);
+            }
+            ProgressEvent::Recorded(clock.instant().saturating_duration_since(started_at))
+        }));
     }
 
     fn run(&self, index: usize, position: Position) -> impl Future<Output = TransactionResult> {
@@ -379,13 +417,7 @@ fn sent_results(
     for (address, sent) in delivery.addresses.iter().zip(sent) {
         let transport = transport_label(delivery.destination.protocol);
         let is_local = matches!(delivery.destination.protocol, Protocol::Pipe | Protocol::List);
-        let status = match &sent.answer {
-            RecipientResult::Failed(why) if is_local => Some(why.status.unwrap_or(Status::SYSTEM)),
-            RecipientResult::Deferred { why, .. } if is_local => {
-                Some(why.status.unwrap_or(Status::SYSTEM).in_class(4))
-            }
-            _ => None,
-        };
+        let status = if is_local { local_error_status(&sent.answer) } else { None };
 
         let blame = attempted.blame(&delivery.destination, address, &sent);
         let decision = attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status);
@@ -431,6 +463,17 @@ fn sent_results(
         has_earlier_delivery |= delivered;
     }
     results
+}
+
+/// Returns the status code for an error of a program or a list, which need not have given one.
+fn local_error_status(answer: &RecipientResult) -> Option<Status> {
+    match answer {
+        RecipientResult::Failed(why) => Some(why.status.unwrap_or(Status::SYSTEM)),
+        RecipientResult::Deferred { why, .. } => {
+            Some(why.status.unwrap_or(Status::SYSTEM).in_class(4))
+        }
+        _ => None,
+    }
 }
 
 const fn transport_label(protocol: Protocol) -> &'static str {

@@ -9,7 +9,7 @@ use std::sync::{Arc, atomic::Ordering};
 
 use metrics::counter;
 use ppsw_base::Reason;
-use ppsw_spool::queue::{AddressStatus, QueuedMessage};
+use ppsw_spool::queue::{AddressStatus, AttemptOutcome, QueuedMessage};
 use ppsw_sys::limits::RECORD_DEADLINE;
 use tracing::{error, warn};
 
@@ -61,12 +61,7 @@ impl Attempt<'_> {
         progress: Progress,
     ) -> AttemptEnd {
         let mut ledger = self.ledger.lock().await;
-        let mut moment = Moment::EndOfRound;
-        if self.open_rounds.load(Ordering::Relaxed) == 1 {
-            // The last outcome removes the attempt mark, on which a further round would rely.
-            self.is_closing.store(true, Ordering::Relaxed);
-            moment = Moment::EndOfAttempt;
-        }
+        let moment = self.close_if_last_round();
         let (mut results, waiting_indexes) = progress.into_results();
         let waiting =
             waiting_indexes.iter().filter_map(|number| round.plan.deliveries.get(*number));
@@ -82,6 +77,17 @@ impl Attempt<'_> {
             Ok(()) => attempt_end,
             Err(why) => self.report_unrecorded(&why).await,
         }
+    }
+
+    /// Forbids further rounds if no other is open, and returns whether the attempt ends with this
+    /// round.
+    fn close_if_last_round(&self) -> Moment {
+        if self.open_rounds.load(Ordering::Relaxed) != 1 {
+            return Moment::EndOfRound;
+        }
+        // The last outcome removes the attempt mark, on which a further round would rely.
+        self.is_closing.store(true, Ordering::Relaxed);
+        Moment::EndOfAttempt
     }
 
     /// Returns the message with all outcomes of this attempt.
@@ -145,21 +151,9 @@ impl Attempt<'_> {
             context.log(&attempted, results);
         }
 
-        let mut outcome = outcome_of(message.id, results);
-        ledger.conclude(&message, &mut outcome);
-        // After a handover, the mark belongs to the attempts of the new leader.
-        let was_handed_over = self.running.is_parked() && replica.leading_term().is_none();
-        outcome.partial = moment != Moment::EndOfAttempt || was_handed_over;
-        let is_empty =
-            results.is_empty() && outcome.finished.is_empty() && outcome.obsolete.is_empty();
-        let has_mark_to_remove = !outcome.partial
-            && ledger.has_partial_outcome
-            && !ledger.is_complete
-            && replica.may_deliver();
-        if is_empty && !has_mark_to_remove {
+        let Some(mut outcome) = self.outcome_to_record(ledger, &message, results, moment) else {
             return Ok(());
-        }
-
+        };
         let reported = context.add_reports(replica, &attempted, results, &mut outcome).await;
         reported.map_err(|why| OutcomeNotRecorded::Refused(why.to_string()))?;
         let is_complete = completes(&message, &outcome);
@@ -180,6 +174,31 @@ impl Attempt<'_> {
         }
         results.iter().for_each(|result| self.schedule_retry(result));
         Ok(())
+    }
+
+    /// Builds the outcome, without its reports. Returns `None` if it would change nothing.
+    fn outcome_to_record(
+        &self,
+        ledger: &Ledger,
+        message: &QueuedMessage,
+        results: &[AddressResult],
+        moment: Moment,
+    ) -> Option<AttemptOutcome> {
+        let mut outcome = outcome_of(message.id, results);
+        ledger.conclude(message, &mut outcome);
+        // After a handover, the mark belongs to the attempts of the new leader.
+        let was_handed_over = self.running.is_parked() && self.replica.leading_term().is_none();
+        outcome.partial = moment != Moment::EndOfAttempt || was_handed_over;
+        let is_empty =
+            results.is_empty() && outcome.finished.is_empty() && outcome.obsolete.is_empty();
+        let has_mark_to_remove = !outcome.partial
+            && ledger.has_partial_outcome
+            && !ledger.is_complete
+            && self.replica.may_deliver();
+        if is_empty && !has_mark_to_remove {
+            return None;
+        }
+        Some(outcome)
     }
 
     /// Makes sure that a recorded deferral is followed by a retry, even if its reason has ended

@@ -124,6 +124,13 @@ pub(crate) struct RetryDecision {
     pub(crate) reply: Option<Arc<ServerReply>>,
 }
 
+/// The parts of a [`RetryDecision`] that depend on the retry rules.
+struct Judgement {
+    verdict: AddressStatus,
+    text: String,
+    status: Status,
+}
+
 /// The step of an attempt that has given an address its answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AnswerSource {
@@ -231,54 +238,85 @@ impl AttemptContext<'_> {
             _ => Cause::Other,
         };
         let error = DeliveryError { cause, mx };
-        let remote_status = answer.diagnostic().and_then(|why| why.status);
         let reply = answer.diagnostic().and_then(|why| why.reply.clone());
         let reason = reason_of(&answer, cause, status);
 
-        let (verdict, text, status) = match answer {
-            RecipientResult::Fenced => return None,
-            RecipientResult::Delivered(diagnostic) => (
-                AddressStatus::Delivered,
-                diagnostic.text,
-                remote_status.unwrap_or(Status::SUCCESS),
-            ),
-            RecipientResult::Failed(why) => (
-                AddressStatus::Failed,
-                why.text,
-                status.or(remote_status).unwrap_or(Status::UNDEFINED),
-            ),
-            RecipientResult::Unread(text) => {
-                let wait = self.retry_wait(address, &error).unwrap_or(UNREADABLE_RETRY);
-                (self.retry_after(wait), text, Status::SYSTEM.in_class(4))
-            }
-            RecipientResult::Suspended { text, until, .. } => {
-                let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
-                (AddressStatus::Deferred { next_due }, text, Status::NOT_ACCEPTING)
-            }
-            RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
-                let status = status.or(remote_status).unwrap_or_else(|| default_status(cause));
-                match self.retry_wait(address, &error) {
-                    Some(wait) => (self.retry_after_rounded(address, wait), text, status),
-                    None if self.is_soft_bounce_on() => {
-                        (self.retry_after(SOFT_BOUNCE_RETRY), text, status.in_class(4))
-                    }
-                    None => {
-                        // The host's own status code, or a permanent reason, says more than that
-                        // the time is over.
-                        let is_specific = remote_status.is_some() || status.is_permanent();
-                        let status = if is_specific { status } else { Status::EXPIRED };
-                        let text = format!("retry timeout exceeded; last: {text}");
-                        (AddressStatus::Failed, text, status)
-                    }
-                }
-            }
-        };
-
+        let Judgement { verdict, text, status } =
+            self.judge_answer(address, answer, &error, status)?;
         let decision = RetryDecision { verdict, text: printable(&text), status, reason, reply };
         if decision.verdict != AddressStatus::Failed {
             return Some(decision);
         }
         Some(self.postpone_failure(decision, address, &error))
+    }
+
+    /// Judges an answer, before any failure is postponed. `local_status` overrides the status code
+    /// of a failure or deferral.
+    fn judge_answer(
+        &self,
+        address: &Address,
+        answer: RecipientResult,
+        error: &DeliveryError,
+        local_status: Option<Status>,
+    ) -> Option<Judgement> {
+        let remote_status = answer.diagnostic().and_then(|why| why.status);
+        let judgement = match answer {
+            RecipientResult::Fenced => return None,
+            RecipientResult::Delivered(diagnostic) => Judgement {
+                verdict: AddressStatus::Delivered,
+                text: diagnostic.text,
+                status: remote_status.unwrap_or(Status::SUCCESS),
+            },
+            RecipientResult::Failed(why) => Judgement {
+                verdict: AddressStatus::Failed,
+                text: why.text,
+                status: local_status.or(remote_status).unwrap_or(Status::UNDEFINED),
+            },
+            RecipientResult::Unread(text) => {
+                let wait = self.retry_wait(address, error).unwrap_or(UNREADABLE_RETRY);
+                Judgement {
+                    verdict: self.retry_after(wait),
+                    text,
+                    status: Status::SYSTEM.in_class(4),
+                }
+            }
+            RecipientResult::Suspended { text, until, .. } => {
+                let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
+                Judgement {
+                    verdict: AddressStatus::Deferred { next_due },
+                    text,
+                    status: Status::NOT_ACCEPTING,
+                }
+            }
+            RecipientResult::Deferred { why, .. } => {
+                self.retry_or_expire(address, why, error, local_status)
+            }
+        };
+        Some(judgement)
+    }
+
+    /// Schedules the retry after a temporary error, or fails the address if its retries have ended.
+    fn retry_or_expire(
+        &self,
+        address: &Address,
+        why: Diagnostic,
+        error: &DeliveryError,
+        local_status: Option<Status>,
+    ) -> Judgement {
+        let Diagnostic { text, status: remote_status, .. } = why;
+        let status = local_status.or(remote_status).unwrap_or_else(|| default_status(error.cause));
+        if let Some(wait) = self.retry_wait(address, error) {
+            return Judgement { verdict: self.retry_after_rounded(address, wait), text, status };
+        }
+        if self.is_soft_bounce_on() {
+            let verdict = self.retry_after(SOFT_BOUNCE_RETRY);
+            return Judgement { verdict, text, status: status.in_class(4) };
+        }
+        // The host's own status code, or a permanent reason, says more than that the time is over.
+        let is_specific = remote_status.is_some() || status.is_permanent();
+        let status = if is_specific { status } else { Status::EXPIRED };
+        let text = format!("retry timeout exceeded; last: {text}");
+        Judgement { verdict: AddressStatus::Failed, text, status }
     }
 
     /// Returns a deferral if the address must not fail yet, and otherwise the failure itself.
@@ -354,6 +392,15 @@ impl AttemptContext<'_> {
         if self.routing.options().soft_bounce {
             return None;
         }
+        let lifetime = self.longest_open_lifetime()?;
+        let earliest_after_outage = self.outage_end.plus(expiry_extension(lifetime));
+        let expiry = self.message.envelope.received.plus(lifetime).max(earliest_after_outage);
+        Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
+    }
+
+    /// Returns the age at which the last open recipient is given up. Returns `None` if there is no
+    /// such recipient, or for a bounce whose last error has no status code.
+    fn longest_open_lifetime(&self) -> Option<Duration> {
         let mut longest_lifetime: Option<Duration> = None;
         for entry in &self.message.recipients {
             if !entry.is_open() {
@@ -367,10 +414,7 @@ impl AttemptContext<'_> {
             };
             longest_lifetime = longest_lifetime.max(Some(lifetime));
         }
-        let lifetime = longest_lifetime?;
-        let earliest_after_outage = self.outage_end.plus(expiry_extension(lifetime));
-        let expiry = self.message.envelope.received.plus(lifetime).max(earliest_after_outage);
-        Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
+        longest_lifetime
     }
 }
 

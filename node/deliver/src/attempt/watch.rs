@@ -6,7 +6,7 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use ppsw_base::{MutexExt as _, Reason};
@@ -44,10 +44,14 @@ impl Attempt<'_> {
         } else {
             self.replica.may_prepare()
         };
-        has_lease
-            && !self.context.is_stopping.load(Ordering::Acquire)
-            && self.context.user_lock(&self.first.envelope.origin.authenticated).is_none()
-            && !self.cancel_if_standing_rule_applies()
+        if !has_lease || self.context.is_stopping.load(Ordering::Acquire) {
+            return false;
+        }
+        if self.context.user_lock(&self.first.envelope.origin.authenticated).is_some() {
+            return false;
+        }
+        let is_cancelled = self.cancel_if_standing_rule_applies();
+        !is_cancelled
     }
 
     /// Cancels the current rounds and returns true if a standing rule, which is a lasting order of
@@ -79,9 +83,7 @@ impl Attempt<'_> {
             let instant = clock.instant();
             if !self.may_go_on() {
                 self.running.cancel(self.now());
-            } else if self.running.review_at().is_some_and(|at| at <= self.now())
-                && instant >= last_round_at + self.round_pause()
-            {
+            } else if self.is_further_round_due(last_round_at, instant) {
                 last_round_at = instant;
                 self.review.notify_one();
             }
@@ -98,6 +100,12 @@ impl Attempt<'_> {
                 park_at = Some(instant + PARK_AFTER);
             }
         }
+    }
+
+    /// Whether a further round has been asked for by now, and the pause after the last one is over.
+    fn is_further_round_due(&self, last_round_at: Instant, now: Instant) -> bool {
+        let Some(review_at) = self.running.review_at() else { return false };
+        review_at <= self.now() && now >= last_round_at + self.round_pause()
     }
 
     fn round_pause(&self) -> Duration {
@@ -126,15 +134,7 @@ impl Attempt<'_> {
     /// send it again. When their answers arrive, the results are forwarded to that leader.
     async fn park(&self) {
         let mut ledger = self.ledger.lock().await;
-        let verdict = AddressStatus::Deferred { next_due: self.now().plus(PARKING_DEFERRAL) };
-        let mut results = Vec::new();
-        for round in self.running.rounds() {
-            for address in round.unrecorded_after_final_dot() {
-                let text = PARKING_TEXT.to_owned();
-                let result = AddressResult::without_host(address.clone(), verdict.clone(), text);
-                results.push(AddressResult { reason: Reason::Unanswered, ..result });
-            }
-        }
+        let results = self.parking_deferrals();
         if results.is_empty() {
             return;
         }
@@ -145,5 +145,19 @@ impl Attempt<'_> {
             return;
         }
         self.running.note_parked();
+    }
+
+    /// Returns a deferral for each address that has had its final dot, but has no recorded result.
+    fn parking_deferrals(&self) -> Vec<AddressResult> {
+        let verdict = AddressStatus::Deferred { next_due: self.now().plus(PARKING_DEFERRAL) };
+        let mut results = Vec::new();
+        for round in self.running.rounds() {
+            for address in round.unrecorded_after_final_dot() {
+                let text = PARKING_TEXT.to_owned();
+                let result = AddressResult::without_host(address.clone(), verdict.clone(), text);
+                results.push(AddressResult { reason: Reason::Unanswered, ..result });
+            }
+        }
+        results
     }
 }

@@ -49,6 +49,19 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) was_too_large: bool,
 }
 
+/// The DMARC result of a forwarded message when it first came to us.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DmarcOnArrival {
+    Passed,
+    Unproven,
+}
+
+impl DmarcOnArrival {
+    const fn new(has_passed: bool) -> Self {
+        if has_passed { Self::Passed } else { Self::Unproven }
+    }
+}
+
 impl Outgoing<'_> {
     /// Returns the copy with all additions. If it gets a new author, so does the provenance.
     pub(super) async fn with_additions(
@@ -57,12 +70,14 @@ impl Outgoing<'_> {
         provenance: &mut Provenance,
     ) -> Result<MessageCopy, LogError> {
         let client = &self.delivery.destination.client;
-        // A journal copy (`names_envelope`) is evidence of what was received, so it gets no
-        // additions.
-        let changes = client.changes.as_ref().filter(|_| !client.names_envelope);
-        let Some((changes, configuration)) = changes.zip(self.routing.configuration()) else {
+        let Some(configuration) = self.routing.configuration() else {
             return Ok(rewritten.into_copy());
         };
+        let Some(changes) = &client.changes else { return Ok(rewritten.into_copy()) };
+        if client.names_envelope {
+            // A journal copy is evidence of what was received, so it gets no additions.
+            return Ok(rewritten.into_copy());
+        }
 
         let mut header = Header::new(rewritten.fields.clone());
         self.add_fields(changes, provenance, &mut header);
@@ -83,11 +98,10 @@ impl Outgoing<'_> {
         }
 
         if let Some(address) = &changes.forward_from
-            && let Some(has_passed_dmarc) =
-                self.passed_dmarc_before_forwarding(&copy, provenance).await?
+            && let Some(on_arrival) = self.dmarc_before_forwarding(&copy, provenance).await?
             && self.would_fail_dmarc(&copy, provenance).await?
         {
-            is_changed |= self.rewrite_from(&mut copy, provenance, address, has_passed_dmarc).await;
+            is_changed |= self.rewrite_from(&mut copy, provenance, address, on_arrival).await;
         }
         // Unchanged copies share their signatures.
         Ok(if is_changed { copy } else { rewritten.into_copy() })
@@ -171,16 +185,16 @@ impl Outgoing<'_> {
 
     /// Returns whether a forwarded message is known to have passed DMARC when it first came to us.
     /// `None`: it is not forwarded.
-    async fn passed_dmarc_before_forwarding(
+    async fn dmarc_before_forwarding(
         self,
         copy: &MessageCopy,
         provenance: &Provenance,
-    ) -> Result<Option<bool>, LogError> {
+    ) -> Result<Option<DmarcOnArrival>, LogError> {
         if provenance.kind == SenderKind::Stranger {
             if !self.delivery.is_forwarded(self.message) {
                 return Ok(None);
             }
-            return Ok(Some(alignment::is_proven(provenance)));
+            return Ok(Some(DmarcOnArrival::new(alignment::is_proven(provenance))));
         }
         // A mailbox server may be forwarding a message that we delivered to it. Our ARC seal on
         // that message then tells whether it passed DMARC.
@@ -189,11 +203,16 @@ impl Outgoing<'_> {
             && self.delivery.destination.protocol == Protocol::Smtp
             && !self.routing.is_own_domain(domain)
             && !self.can_sign(domain).await;
-        let Some(dns) = self.routing.dns().filter(|_| may_carry_our_seal) else { return Ok(None) };
+        let Some(dns) = self.routing.dns() else { return Ok(None) };
+        if !may_carry_our_seal {
+            return Ok(None);
+        }
         let key_ring = self.context.deps.dkim_keys.current().await;
         let mut reader = copy.reader(self.replica, self.message);
         let now = self.context.deps.clock.now();
-        alignment::has_own_witness(dns, &mut reader, domain, &key_ring, now).await
+        let has_passed =
+            alignment::has_own_witness(dns, &mut reader, domain, &key_ring, now).await?;
+        Ok(has_passed.map(DmarcOnArrival::new))
     }
 
     /// Whether the author's domain wants this copy refused or quarantined.
@@ -220,25 +239,38 @@ impl Outgoing<'_> {
         copy: &mut MessageCopy,
         provenance: &mut Provenance,
         address: &str,
-        has_passed_dmarc: bool,
+        on_arrival: DmarcOnArrival,
     ) -> bool {
         let domain = AddrSpec::new(address).domain();
-        let obstacle = if !has_passed_dmarc {
-            "the message is not known to have passed DMARC on arrival".to_owned()
-        } else if provenance.filters >= FilterVerdict::Spam {
-            "the message is spam".to_owned()
-        } else if !self.can_sign(domain).await {
-            format!("{domain} has no active DKIM key, or is not in dkim_domains")
-        } else {
-            let new = NewAuthor { address, via: domain, sender: &self.message.envelope.sender };
-            copy.edit_header(|header| replace_author(header, new));
-            self.log("rewrites From, because of the DMARC policy of the author");
-            address.clone_into(&mut provenance.author);
-            provenance.signs = true;
-            return true;
-        };
-        self.log(format_args!("does not rewrite From: {obstacle}"));
-        false
+        if let Some(obstacle) = self.obstacle_to_new_author(provenance, domain, on_arrival).await {
+            self.log(format_args!("does not rewrite From: {obstacle}"));
+            return false;
+        }
+        let new = NewAuthor { address, via: domain, sender: &self.message.envelope.sender };
+        copy.edit_header(|header| replace_author(header, new));
+        self.log("rewrites From, because of the DMARC policy of the author");
+        address.clone_into(&mut provenance.author);
+        provenance.signs = true;
+        true
+    }
+
+    /// Returns why the message must not be sent under the name of our `domain`, if it must not.
+    async fn obstacle_to_new_author(
+        self,
+        provenance: &Provenance,
+        domain: &str,
+        on_arrival: DmarcOnArrival,
+    ) -> Option<String> {
+        if on_arrival == DmarcOnArrival::Unproven {
+            return Some("the message is not known to have passed DMARC on arrival".to_owned());
+        }
+        if provenance.filters >= FilterVerdict::Spam {
+            return Some("the message is spam".to_owned());
+        }
+        if !self.can_sign(domain).await {
+            return Some(format!("{domain} has no active DKIM key, or is not in dkim_domains"));
+        }
+        None
     }
 
     async fn can_sign(self, domain: &str) -> bool {

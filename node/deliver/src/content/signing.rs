@@ -28,7 +28,7 @@ use tokio::sync::OnceCell;
 use super::{
     additions::Outgoing, copy::MessageCopy, journal, rewriting::Editor, short_domains::ShortDomains,
 };
-use crate::traits::Routing;
+use crate::{attempt::plan::Address, traits::Routing};
 
 /// Caches the signatures that the deliveries of a round share. There is one for each [`Form`], that
 /// is, for each combination of stripping NUL bytes and folding long lines.
@@ -42,6 +42,12 @@ pub(crate) struct Signatures {
     /// those for the members of a list, can reuse it.
     body_hash: SharedHash,
     short_domains: ShortDomains,
+}
+
+struct ChosenSigner<'a> {
+    signer: Signer<'a>,
+    /// The place for the signature, if other deliveries can use it too.
+    cache: Option<&'a OnceCell<Bytes>>,
 }
 
 impl Signatures {
@@ -108,28 +114,17 @@ impl Signatures {
             None => Box::pin(stored_or_inferred_provenance(replica, message, routing)).await?,
         };
 
-        // Choose the signer, and the cache for its signature if other deliveries can use it too.
         let author_domain = signing_domain(&provenance).map(canonical);
-        let (signer, cache) = if let Some(domain) = author_domain.as_deref()
+        let choice = if let Some(domain) = author_domain.as_deref()
             && routing.dkim_signs_for(domain)
             && !key_ring.of(domain).is_empty()
         {
-            (Signer::Dkim(domain, extra_fields), Some(&self.by_author[form.index()]))
+            let signer = Signer::Dkim(domain, extra_fields);
+            Some(ChosenSigner { signer, cache: Some(&self.by_author[form.index()]) })
         } else {
-            let authentication = match &provenance.authentication {
-                Some(authentication) if !authentication.results.is_empty() => authentication,
-                _ => return Ok(Bytes::new()),
-            };
-            if let Some(domain) = &destination.client.arc_seal {
-                (Signer::Arc(domain, authentication), None)
-            } else if let Some(domain) = &routing.options().srs_domain
-                && delivery.is_forwarded(message)
-            {
-                (Signer::Arc(domain, authentication), Some(&self.by_forwarder[form.index()]))
-            } else {
-                return Ok(Bytes::new());
-            }
+            self.choose_sealer(outgoing, &provenance, form)
         };
+        let Some(ChosenSigner { signer, cache }) = choice else { return Ok(Bytes::new()) };
 
         let sign_copy = async |signer: Signer<'_>| {
             let mut body = copy.reader(replica, message);
@@ -143,6 +138,30 @@ impl Signatures {
             }
             _ => sign_copy(signer).await,
         }
+    }
+
+    /// Chooses the domain for an ARC seal. A seal vouches for the results of authentication, so a
+    /// message without any gets none.
+    fn choose_sealer<'a>(
+        &'a self,
+        outgoing: Outgoing<'a>,
+        provenance: &'a Provenance,
+        form: Form,
+    ) -> Option<ChosenSigner<'a>> {
+        let Outgoing { message, routing, delivery, .. } = outgoing;
+        let authentication = provenance.authentication.as_ref()?;
+        if authentication.results.is_empty() {
+            return None;
+        }
+        if let Some(domain) = &delivery.destination.client.arc_seal {
+            return Some(ChosenSigner { signer: Signer::Arc(domain, authentication), cache: None });
+        }
+        let domain = routing.options().srs_domain.as_ref()?;
+        if !delivery.is_forwarded(message) {
+            return None;
+        }
+        let cache = Some(&self.by_forwarder[form.index()]);
+        Some(ChosenSigner { signer: Signer::Arc(domain, authentication), cache })
     }
 }
 
@@ -187,13 +206,7 @@ async fn fields_for_list_member(
 ) -> Result<Bytes, LogError> {
     let Outgoing { context, replica, message, routing, delivery, .. } = outgoing;
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
-    let mut member = None;
-    if first.tagged_sender.is_some()
-        && let Some(number) = first.recipients.first()
-        && let Some(entry) = message.recipients.get(*number as usize)
-    {
-        member = Some(entry.recipient.address.as_str());
-    }
+    let member = if first.tagged_sender.is_some() { member_address(message, first) } else { None };
     let fields = Bytes::from(context.deps.list_processor.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
@@ -206,8 +219,10 @@ async fn fields_for_list_member(
         sign(&key_ring, Signer::Dkim(&domain, extra_fields), &mut body, form, hash, now).await?;
     // A disclaimer breaks the signature that the list has made for the author.
     let mut author_signature = Bytes::new();
-    if let Some(provenance) = message.envelope.provenance.as_ref().filter(|_| copy.changes_body())
-        && let Some(domain) = signing_domain(provenance).filter(|it| routing.dkim_signs_for(it))
+    if copy.changes_body()
+        && let Some(provenance) = &message.envelope.provenance
+        && let Some(domain) = signing_domain(provenance)
+        && routing.dkim_signs_for(domain)
     {
         let mut body = copy.reader(replica, message);
         author_signature =
@@ -217,4 +232,11 @@ async fn fields_for_list_member(
         return Ok(fields);
     }
     Ok([list_signature, fields, author_signature].concat().into())
+}
+
+/// Returns the member as the list knows it, before routing has led to the final `address`.
+fn member_address<'a>(message: &'a QueuedMessage, address: &Address) -> Option<&'a str> {
+    let number = *address.recipients.first()?;
+    let entry = message.recipients.get(number as usize)?;
+    Some(entry.recipient.address.as_str())
 }

@@ -24,7 +24,7 @@ use ppsw_mail::{
     },
 };
 use ppsw_policy::{Options, retry::DeliveryError};
-use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created};
+use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created, QueuedMessage};
 
 use crate::attempt::{
     dsn_options::{ReportedName, notify_of, reported_name, sender_for},
@@ -61,9 +61,17 @@ pub(crate) struct NoMessageId;
 struct ReportCollector {
     /// By kind and addressee.
     reports: BTreeMap<(Kind, String), RequestedReport>,
-    /// The kind, addressee and recipient name of each entry so far. A report names an alias once,
-    /// however many of its members it is about.
-    reported_aliases: BTreeSet<(Kind, String, String)>,
+    /// The entries so far. A report names an alias once, however many of its members it is about.
+    reported_aliases: BTreeSet<EntryKey>,
+}
+
+/// Identifies one recipient in one report.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EntryKey {
+    kind: Kind,
+    to: String,
+    /// The recipient's address and its `ORCPT`.
+    identity: String,
 }
 
 /// Returns the size of the largest message that a report returns with its body.
@@ -73,6 +81,35 @@ pub(crate) fn return_limit(options: &Options) -> usize {
 }
 
 impl ReportCollector {
+    /// Adds the recipients whose success this result decides to the reports for the sender.
+    fn add_successes(&mut self, message: &QueuedMessage, result: &AddressResult) {
+        let sender = &message.envelope.sender;
+        for success_recipient in &result.address.success_recipients {
+            let Some(kind) = success_kind(result, success_recipient.is_expanded) else {
+                continue;
+            };
+            let number = success_recipient.recipient;
+            self.add(kind, sender, reported_name(message, number), number, result);
+        }
+    }
+
+    /// Adds a failure or a delay to the report for the return path, as far as that is asked for.
+    fn add_problem(&mut self, kind: Kind, message: &QueuedMessage, result: &AddressResult) {
+        let address = &result.address;
+        let to = &address.return_path;
+        for number in address.recipients.iter().copied() {
+            let (name, notify) = if *to == sender_for(message, number) {
+                (reported_name(message, number), notify_of(message, number))
+            } else {
+                // The owner of an alias has to know which of its members has failed.
+                (ReportedName { address: &address.rcpt.address, orcpt: "" }, "")
+            };
+            if asks(notify, kind.event()) {
+                self.add(kind, to, name, number, result);
+            }
+        }
+    }
+
     /// Adds the result for the recipient `number` to the report of this kind for `to`.
     fn add(
         &mut self,
@@ -83,7 +120,7 @@ impl ReportCollector {
         result: &AddressResult,
     ) {
         let identity = format!("{} {}", name.address, name.orcpt);
-        if !self.reported_aliases.insert((kind, to.to_owned(), identity)) {
+        if !self.reported_aliases.insert(EntryKey { kind, to: to.to_owned(), identity }) {
             return;
         }
         let requested = self.reports.entry((kind, to.to_owned())).or_insert_with(|| {
@@ -148,7 +185,6 @@ impl AttemptContext<'_> {
             return Vec::new();
         }
         let message = self.message;
-        let sender = &message.envelope.sender;
         let is_warning_due =
             !message.warned && self.known_age() >= self.routing.options().delay_warning;
         let delayed = if is_warning_due {
@@ -164,30 +200,13 @@ impl AttemptContext<'_> {
                 continue;
             }
 
-            for success_recipient in &address.success_recipients {
-                let Some(kind) = success_kind(result, success_recipient.is_expanded) else {
-                    continue;
-                };
-                let number = success_recipient.recipient;
-                collector.add(kind, sender, reported_name(message, number), number, result);
-            }
-
-            let kind = match (&result.verdict, delayed) {
-                (AddressStatus::Failed, _) => Kind::Failed,
-                (AddressStatus::Deferred { .. }, Some(delayed)) => delayed,
-                _ => continue,
-            };
-            let to = &address.return_path;
-            for number in address.recipients.iter().copied() {
-                let (name, notify) = if *to == sender_for(message, number) {
-                    (reported_name(message, number), notify_of(message, number))
-                } else {
-                    // The owner of an alias has to know which of its members has failed.
-                    (ReportedName { address: &address.rcpt.address, orcpt: "" }, "")
-                };
-                if asks(notify, kind.event()) {
-                    collector.add(kind, to, name, number, result);
+            collector.add_successes(message, result);
+            match (&result.verdict, delayed) {
+                (AddressStatus::Failed, _) => collector.add_problem(Kind::Failed, message, result),
+                (AddressStatus::Deferred { .. }, Some(delayed)) => {
+                    collector.add_problem(delayed, message, result);
                 }
+                _ => {}
             }
         }
         collector.reports.into_values().collect()
@@ -214,55 +233,64 @@ impl AttemptContext<'_> {
         original: &ReturnedMessage,
         new_id: &dyn Fn() -> Option<MessageId>,
     ) -> Result<(), NoMessageId> {
-        let options = self.routing.options();
-        let envelope = &self.message.envelope;
-        for RequestedReport { kind, to, recipients, keys } in requested {
-            if kind.event() == Event::Delay {
+        for report in requested {
+            if report.kind.event() == Event::Delay {
                 // This is set even if no warning is sent, so that the decision is made only once.
                 outcome.warned = true;
                 if !wants_warning(&original.first_bytes) {
                     continue;
                 }
             }
-            // Only the sender can be forged. Any other addressee comes from our own policy.
-            let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
-            let Some(extent) = entitlement(kind.event(), envelope, path) else { continue };
-            let mut returned = Returned::of(
-                &original.first_bytes,
-                original.is_whole,
-                extent,
-                return_limit(options),
-            );
-            // Mail that we have sent may have come back, and nobody else would remove our tag.
-            let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
-            let to = untagged.unwrap_or(to);
+            self.write_if_entitled(outcome, report, original, new_id)?;
+        }
+        Ok(())
+    }
 
-            let mut keys = keys.into_iter();
-            // Too many recipients for one report are spread over several.
-            for recipients in divide(&recipients) {
-                let id = new_id().ok_or(NoMessageId)?;
-                let report = Report {
-                    kind,
-                    id,
-                    to: &to,
-                    reporter: self.own_hostname,
-                    domain: &options.qualify_domain,
-                    reply_to: options.errors_reply_to.as_deref(),
-                    wording: options.texts.wording(kind),
-                    about: self.message.id,
-                    envelope,
-                    recipients,
-                    returned: &returned,
-                    now: self.now,
-                };
-                let (envelope, content) = report.to_message();
-                let mut created = Created::new(id, envelope, content);
-                created.about = keys.by_ref().take(recipients.len()).collect();
-                outcome.creates.push(created);
-                if returned.bytes().len() > RETURNED_MESSAGE_BYTES_MAX {
-                    // A long list may need hundreds of reports, which are all in memory at once.
-                    returned = Returned::Nothing;
-                }
+    /// Writes one report into an outcome, with as much of the original as its addressee may get.
+    fn write_if_entitled(
+        &self,
+        outcome: &mut AttemptOutcome,
+        requested: RequestedReport,
+        original: &ReturnedMessage,
+        new_id: &dyn Fn() -> Option<MessageId>,
+    ) -> Result<(), NoMessageId> {
+        let RequestedReport { kind, to, recipients, keys } = requested;
+        let options = self.routing.options();
+        let envelope = &self.message.envelope;
+        // Only the sender can be forged. Any other addressee comes from our own policy.
+        let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
+        let Some(extent) = entitlement(kind.event(), envelope, path) else { return Ok(()) };
+        let mut returned =
+            Returned::of(&original.first_bytes, original.is_whole, extent, return_limit(options));
+        // Mail that we have sent may have come back, and nobody else would remove our tag.
+        let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
+        let to = untagged.unwrap_or(to);
+
+        let mut keys = keys.into_iter();
+        // Too many recipients for one report are spread over several.
+        for recipients in divide(&recipients) {
+            let id = new_id().ok_or(NoMessageId)?;
+            let report = Report {
+                kind,
+                id,
+                to: &to,
+                reporter: self.own_hostname,
+                domain: &options.qualify_domain,
+                reply_to: options.errors_reply_to.as_deref(),
+                wording: options.texts.wording(kind),
+                about: self.message.id,
+                envelope,
+                recipients,
+                returned: &returned,
+                now: self.now,
+            };
+            let (envelope, content) = report.to_message();
+            let mut created = Created::new(id, envelope, content);
+            created.about = keys.by_ref().take(recipients.len()).collect();
+            outcome.creates.push(created);
+            if returned.bytes().len() > RETURNED_MESSAGE_BYTES_MAX {
+                // A long list may need hundreds of reports, which are all in memory at once.
+                returned = Returned::Nothing;
             }
         }
         Ok(())

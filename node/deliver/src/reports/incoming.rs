@@ -79,28 +79,17 @@ pub(crate) async fn import_dmarc_and_tls_reports(
     }
 
     let mut body = BodyReader::new(Arc::clone(replica), message);
-    let mut content = Vec::new();
-    // A read error is ignored here, because the delivery that follows will report it.
-    while content.len() as u64 <= MESSAGE_BYTES_MAX
-        && let Ok(Some(bytes)) = body.next().await
-    {
-        content.extend_from_slice(&bytes);
-    }
-
-    let author = envelope.provenance.as_ref().map_or("", |it| it.author.as_str());
-    let sender =
-        sanitise(AddrSpec::new(if author.is_empty() { &envelope.sender } else { author }).domain());
+    let content = read_up_to_limit(&mut body).await;
+    let sender = reporter_domain(envelope);
     let reports = blocking::run(move || parse_attachments(&content)).await;
     if reports.is_empty() {
         tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
     }
     for report in reports {
-        let parent = report.domain.split_once('.').map_or("", |(_, parent)| parent);
         // Strangers cannot relay, so the domain of a stranger's recipient is ours as well.
-        if routing.is_own_domain(&report.domain)
-            || routing.is_own_domain(parent)
-            || (kind == SenderKind::Stranger && has_recipient_in(envelope, &report.domain))
-        {
+        let is_ours = is_own_domain_or_child(routing, &report.domain)
+            || (kind == SenderKind::Stranger && has_recipient_in(envelope, &report.domain));
+        if is_ours {
             let sender = sender.clone();
             let is_verified = dmarc == Some(AuthResult::Pass);
             let arrived_ms = envelope.received.0;
@@ -114,6 +103,31 @@ pub(crate) async fn import_dmarc_and_tls_reports(
             tracing::info!(%id, domain = report.domain, "ignoring a report about a domain that is not ours");
         }
     }
+}
+
+async fn read_up_to_limit(body: &mut BodyReader) -> Vec<u8> {
+    let mut content = Vec::new();
+    // A read error is ignored here, because the delivery that follows will report it.
+    while content.len() as u64 <= MESSAGE_BYTES_MAX
+        && let Ok(Some(bytes)) = body.next().await
+    {
+        content.extend_from_slice(&bytes);
+    }
+    content
+}
+
+/// Returns the domain of the author, or else that of the envelope sender.
+fn reporter_domain(envelope: &Envelope) -> String {
+    let address = match &envelope.provenance {
+        Some(provenance) if !provenance.author.is_empty() => provenance.author.as_str(),
+        _ => envelope.sender.as_str(),
+    };
+    sanitise(AddrSpec::new(address).domain())
+}
+
+fn is_own_domain_or_child(routing: &dyn Routing, domain: &str) -> bool {
+    let parent = domain.split_once('.').map_or("", |(_, parent)| parent);
+    routing.is_own_domain(domain) || routing.is_own_domain(parent)
 }
 
 fn dmarc_result(envelope: &Envelope) -> Option<AuthResult> {
@@ -175,16 +189,13 @@ fn parse_dmarc_report(xml: &str) -> Option<pb::ReceivedReport> {
 }
 
 fn dmarc_source(record: &feedback::Record) -> pb::ReportedSource {
-    let (failed, problem) = match (record.passes_dkim, record.passes_spf) {
-        (true, true) => (0, String::new()),
-        (true, false) => (0, "SPF fails".to_owned()),
-        (false, true) => (0, "DKIM fails".to_owned()),
-        (false, false) if record.spf_domain.is_empty() => {
-            (record.count, "SPF and DKIM fail".to_owned())
-        }
-        (false, false) => {
-            (record.count, sanitise(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)))
-        }
+    let failed = if record.passes_dkim || record.passes_spf { 0 } else { record.count };
+    let problem = match (record.passes_dkim, record.passes_spf) {
+        (true, true) => String::new(),
+        (true, false) => "SPF fails".to_owned(),
+        (false, true) => "DKIM fails".to_owned(),
+        (false, false) if record.spf_domain.is_empty() => "SPF and DKIM fail".to_owned(),
+        (false, false) => sanitise(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)),
     };
     let source = match record.source {
         Some(address) => address.to_string(),
@@ -199,6 +210,13 @@ fn dmarc_source(record: &feedback::Record) -> pb::ReportedSource {
     }
 }
 
+/// The results of all policies of one domain in a TLS report.
+struct TlsResults {
+    /// The index of the domain's first policy, which gives each domain a different report id.
+    first_policy: usize,
+    sources: Vec<pb::ReportedSource>,
+}
+
 /// Reads a TLS report (RFC 8460 §4), which may be about several domains.
 fn parse_tls_report(json: &str) -> Vec<pb::ReceivedReport> {
     /// JSON takes many times its size in memory.
@@ -207,22 +225,23 @@ fn parse_tls_report(json: &str) -> Vec<pb::ReceivedReport> {
         return Vec::new();
     }
     let Ok(report) = serde_json::from_str::<Value>(json) else { return Vec::new() };
-    // The number of each domain's first policy, and the results of all its policies.
-    let mut by_domain: BTreeMap<&str, (usize, Vec<pb::ReportedSource>)> = BTreeMap::new();
+    let mut by_domain: BTreeMap<&str, TlsResults> = BTreeMap::new();
     let organization = text_of(&report["organization-name"]);
     for (number, policy) in elements_of(&report["policies"]).iter().enumerate() {
         let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
         let source = tls_source(&organization, policy);
-        let (_, sources) = by_domain.entry(domain).or_insert_with(|| (number, Vec::new()));
-        sources.push(source);
+        let results = by_domain
+            .entry(domain)
+            .or_insert_with(|| TlsResults { first_policy: number, sources: Vec::new() });
+        results.sources.push(source);
     }
     let id = text_of(&report["report-id"]);
     let mut reports = Vec::with_capacity(by_domain.len());
-    for (domain, (number, sources)) in by_domain {
+    for (domain, TlsResults { first_policy, sources }) in by_domain {
         reports.push(received_report(
             "tls",
             domain,
-            &format!("{number} {id}"),
+            &format!("{first_policy} {id}"),
             sources.into_iter(),
         ));
     }

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::PartitionId;
+use ppsw_base::{MessageId, PartitionId};
 use ppsw_client::{down::MessageKey, session::quit_all};
 use ppsw_spool::queue::{MessageState, QueueChange, Replica, Turn};
 use ppsw_sys::contain::{Suspects, Work};
@@ -115,31 +115,14 @@ impl Dispatcher {
             }
         }
         scheduler.run_timers(clock.instant());
-        // Suspects come first, or a busy node would never have room for them.
-        round.start_suspects(&mut scheduler, &turns);
-        for &turn in &turns {
-            round.start_ready(&mut scheduler, turn);
-            for replica in &led_replicas {
-                round.borrow_and_start(&mut scheduler, replica, turn);
-            }
-        }
+        round.start_all(&mut scheduler, &turns);
         round.pending
     }
 
     /// Holds the messages that have caused crashes, whether they are due or not.
     fn hold_poison_messages(self: &Arc<Self>, led_replicas: &[Arc<Replica>]) {
         for id in self.containment.suspects.convicted() {
-            let Some(replica) = led_replicas.iter().find(|replica| replica.get(id).is_some())
-            else {
-                continue;
-            };
-            let state = self.claims.scheduler().state((replica.id(), id));
-            if matches!(state, Some(State::Waiting(Event::Backoff { .. }))) {
-                continue;
-            }
-            let Some(mut claim) = self.claims.claim_for_delivery(replica, id, Turn::First) else {
-                continue;
-            };
+            let Some(mut claim) = self.claim_poison_message(led_replicas, id) else { continue };
             let dispatcher = Arc::clone(self);
             self.attempts.spawn(async move {
                 let Self { containment, context, .. } = &*dispatcher;
@@ -149,6 +132,16 @@ impl Dispatcher {
                 drop(claim);
             });
         }
+    }
+
+    /// Claims a poison message, unless it is not in these partitions or is waiting out a backoff.
+    fn claim_poison_message(&self, led_replicas: &[Arc<Replica>], id: MessageId) -> Option<Claim> {
+        let replica = led_replicas.iter().find(|replica| replica.get(id).is_some())?;
+        let state = self.claims.scheduler().state((replica.id(), id));
+        if matches!(state, Some(State::Waiting(Event::Backoff { .. }))) {
+            return None;
+        }
+        self.claims.claim_for_delivery(replica, id, Turn::First)
     }
 
     /// Returns the turns that may start at the current load of the machine (`queue_only_load`,
@@ -264,8 +257,8 @@ impl Dispatcher {
         }
     }
 
-    /// Waits until there may be something to start.
-    async fn wait_for_work(&self, replicas: &[Arc<Replica>], watchers: &mut Watchers) {
+    /// Returns the time until the next round, if no event comes first.
+    fn longest_pause(&self, replicas: &[Arc<Replica>]) -> Duration {
         let has_suspects = self.claims.scheduler().has_suspects();
         let mut pause = if has_suspects { SUSPECTS_INTERVAL } else { TIMER_INTERVAL };
         let now = self.context.deps.clock.now();
@@ -278,6 +271,12 @@ impl Dispatcher {
                 pause = pause.min(due.since(now));
             }
         }
+        pause
+    }
+
+    /// Waits until there may be something to start.
+    async fn wait_for_work(&self, replicas: &[Arc<Replica>], watchers: &mut Watchers) {
+        let pause = self.longest_pause(replicas);
         tokio::select! {
             () = self.claims.wakeup.notified() => {}
             () = any_change(watchers) => {}
@@ -296,6 +295,18 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Fills the room of the allowed `turns`. Messages that are borrowed already precede new ones.
+    fn start_all(&mut self, scheduler: &mut Scheduler, turns: &[Turn]) {
+        // Suspects come first, or a busy node would never have room for them.
+        self.start_suspects(scheduler, turns);
+        for &turn in turns {
+            self.start_ready(scheduler, turn);
+            for replica in self.led_replicas {
+                self.borrow_and_start(scheduler, replica, turn);
+            }
+        }
+    }
+
     /// Starts the suspects that have room in one of the allowed `turns`. The others wait again.
     fn start_suspects(&mut self, scheduler: &mut Scheduler, turns: &[Turn]) {
         for (key, turn) in scheduler.take_suspects() {

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use ppsw_base::{MessageId, Reason, UnixMs};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Protocol, RouteResult};
-use ppsw_spool::queue::{FinalAddress, Replica, Schedule};
+use ppsw_spool::queue::{FinalAddress, QueuedMessage, RecipientEntry, Replica, Schedule};
 use ppsw_sys::{
     contain::{Task, Work},
     limits::FENCE_POLL,
@@ -35,8 +35,6 @@ pub(super) async fn watch_hosts(
     replica: Arc<Replica>,
     messages: Vec<MessageId>,
 ) {
-    let context = &dispatcher.context;
-    let suspects = &dispatcher.containment.suspects;
     let term = replica.leading_term();
     let mut remaining = messages;
     while !remaining.is_empty() {
@@ -45,27 +43,36 @@ pub(super) async fn watch_hosts(
             if replica.leading_term() != term {
                 return;
             }
-            let mut routings = Vec::new();
-            for &id in batch {
-                // Routing a message may be what has crashed the last leader, so a suspect waits for
-                // its turn.
-                match suspects.begin(id, context.deps.clock.instant()) {
-                    Some(journal_entry) => routings.push(watch_hosts_catching_panics(
-                        context,
-                        &replica,
-                        id,
-                        journal_entry,
-                    )),
-                    None => postponed.push(id),
-                }
-            }
-            if !routings.is_empty() {
-                suspects.write_journal().await;
-                join_all(routings).await;
-            }
+            watch_batch(&dispatcher, &replica, batch, &mut postponed).await;
         }
         remaining = postponed;
         sleep(FENCE_POLL).await;
+    }
+}
+
+/// Routes messages at the same time, and adds those that may not begin yet to `postponed`.
+async fn watch_batch(
+    dispatcher: &Dispatcher,
+    replica: &Replica,
+    batch: &[MessageId],
+    postponed: &mut Vec<MessageId>,
+) {
+    let context = &dispatcher.context;
+    let suspects = &dispatcher.containment.suspects;
+    let mut routings = Vec::new();
+    for &id in batch {
+        // Routing a message may be what has crashed the last leader, so a suspect waits for
+        // its turn.
+        match suspects.begin(id, context.deps.clock.instant()) {
+            Some(journal_entry) => {
+                routings.push(watch_hosts_catching_panics(context, replica, id, journal_entry))
+            }
+            None => postponed.push(id),
+        }
+    }
+    if !routings.is_empty() {
+        suspects.write_journal().await;
+        join_all(routings).await;
     }
 }
 
@@ -85,12 +92,7 @@ async fn watch_hosts_catching_panics(
 async fn watch_hosts_of(context: &DeliveryContext, replica: &Replica, id: MessageId) {
     let Some(message) = replica.get(id) else { return };
     let now = context.deps.clock.now();
-    let mut recipient_indexes = Vec::new();
-    for (index, recipient_state) in (0..).zip(&message.recipients).filter(|it| it.1.is_open()) {
-        if recipient_state.schedules().any(|(_, schedule)| waits_for_host(schedule, now)) {
-            recipient_indexes.push(index);
-        }
-    }
+    let recipient_indexes = recipients_waiting_for_hosts(&message, now);
     let routing = context.deps.router.current();
     let routed = routing.route(&message, &recipient_indexes).await;
     for (recipient, targets) in recipient_indexes.into_iter().zip(routed) {
@@ -103,12 +105,7 @@ async fn watch_hosts_of(context: &DeliveryContext, replica: &Replica, id: Messag
             {
                 continue;
             }
-            // Name the final address only if the recipient has separate schedules for its
-            // addresses.
-            let mut address = FinalAddress::others(recipient);
-            if !recipient_state.waits.is_empty() {
-                address.address = key;
-            }
+            let address = address_in_queue(recipient, recipient_state, key);
             let domain = AddrSpec::new(&target.address).domain();
             let is_own = destination.protocol != Protocol::Smtp || routing.is_own_domain(domain);
             let transmitter = &context.transmitter;
@@ -116,5 +113,26 @@ async fn watch_hosts_of(context: &DeliveryContext, replica: &Replica, id: Messag
                 transmitter.down_hosts().inherit(probe, (replica.id(), id), address.clone());
             }
         }
+    }
+}
+
+/// Returns the indexes of the open recipients that have an address whose host was unreachable.
+fn recipients_waiting_for_hosts(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
+    let mut indexes = Vec::new();
+    for (index, entry) in (0..).zip(&message.recipients) {
+        if entry.is_open() && entry.schedules().any(|(_, schedule)| waits_for_host(schedule, now)) {
+            indexes.push(index);
+        }
+    }
+    indexes
+}
+
+/// Identifies a final address to the queue. Its key is used only if the recipient has separate
+/// schedules for its addresses.
+fn address_in_queue(recipient: u32, entry: &RecipientEntry, key: String) -> FinalAddress {
+    if entry.waits.is_empty() {
+        FinalAddress::others(recipient)
+    } else {
+        FinalAddress { recipient, address: key }
     }
 }

@@ -80,11 +80,16 @@ impl DmarcReporter {
         }
 
         for (domain, report) in reports {
-            for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
-                let Some(to) = self.authorised_report_address(&domain, uri).await else { continue };
-                if let Err(why) = self.mail.send(|id, now| report.to_message(to, id, now)).await {
-                    tracing::warn!(domain, to, why, "cannot send a DMARC report");
-                }
+            self.send_report(&domain, &report).await;
+        }
+    }
+
+    /// Sends a report to the addresses in the DMARC record of `domain`.
+    async fn send_report(&self, domain: &str, report: &Report<'_>) {
+        for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
+            let Some(to) = self.authorised_report_address(domain, uri).await else { continue };
+            if let Err(why) = self.mail.send(|id, now| report.to_message(to, id, now)).await {
+                tracing::warn!(domain, to, why, "cannot send a DMARC report");
             }
         }
     }
@@ -94,8 +99,27 @@ impl DmarcReporter {
         &self,
         counts: &[(Subject, u32)],
     ) -> Option<(Published, Vec<Record>)> {
+        let (first, _) = counts.first()?;
+        let author = &first.domain;
+        let published = self.policy_wanting_reports(author).await?;
+        let mut records = Vec::new();
+        for (subject, count) in counts {
+            let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };
+            let passes_spf = self.is_aligned_pass(author, &row.spf, published.is_spf_strict).await;
+            let mut passes_dkim = false;
+            for check in &row.dkim {
+                passes_dkim |= self.is_aligned_pass(author, check, published.is_dkim_strict).await;
+            }
+            let source = subject.host.clone();
+            let author = author.clone();
+            records.push(Record { source, author, count: *count, passes_spf, passes_dkim, row });
+        }
+        Some((published, records))
+    }
+
+    /// Looks up the DMARC policy of an author domain, and returns it if it asks for reports.
+    async fn policy_wanting_reports(&self, author: &str) -> Option<Published> {
         let dns = Records(&*self.dns);
-        let author = &counts.first()?.0.domain;
         // The domain appears in the header of the report.
         if !author.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
             return None;
@@ -110,26 +134,15 @@ impl DmarcReporter {
         if published.report_to.is_empty() {
             return None;
         }
+        Some(published)
+    }
 
-        // For DMARC, SPF and DKIM pass only with a domain that is aligned with the author's.
-        let mut records = Vec::new();
-        for (subject, count) in counts {
-            let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };
-            let [domain, _, result] = &row.spf;
-            let passes_spf = result == "pass"
-                && dmarc::is_aligned(&dns, author, domain, published.is_spf_strict).await
-                    == Ok(true);
-            let mut passes_dkim = false;
-            for [domain, _, result] in &row.dkim {
-                passes_dkim |= result == "pass"
-                    && dmarc::is_aligned(&dns, author, domain, published.is_dkim_strict).await
-                        == Ok(true);
-            }
-            let source = subject.host.clone();
-            let author = author.clone();
-            records.push(Record { source, author, count: *count, passes_spf, passes_dkim, row });
-        }
-        Some((published, records))
+    /// Whether an SPF or DKIM check of a [`Row`] counts for DMARC: it must have passed, with a
+    /// domain that is aligned with the author's.
+    async fn is_aligned_pass(&self, author: &str, check: &[String; 3], is_strict: bool) -> bool {
+        let [domain, _, result] = check;
+        let dns = Records(&*self.dns);
+        result == "pass" && dmarc::is_aligned(&dns, author, domain, is_strict).await == Ok(true)
     }
 
     /// Returns the address in a URI. Another organisation must have agreed to get the reports about

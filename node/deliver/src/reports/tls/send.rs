@@ -74,13 +74,8 @@ impl Reporter {
 
         let published = self.sts.published(domain).await;
         let mut sessions = sessions.to_vec();
-        // An MTA-STS policy in testing mode lets mail go to hosts that it does not list. Such a
-        // session was counted as a success (an empty result), but is reported as a failure.
-        for (subject, _) in sessions.iter_mut().filter(|(subject, _)| !subject.dane) {
-            let is_listed = published.as_ref().is_none_or(|policy| policy.allows(&subject.host));
-            if !is_listed && subject.result.is_empty() {
-                TlsResultType::Validation.name().clone_into(&mut subject.result);
-            }
+        if let Some(policy) = &published {
+            fail_unlisted_hosts(&mut sessions, policy);
         }
 
         let dane = self.dane_policy(&sessions).await;
@@ -91,23 +86,24 @@ impl Reporter {
         let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
 
         for to in destinations.iter().take(DESTINATIONS_MAX) {
-            let sent = match to.strip_prefix("mailto:") {
-                Some(address) => {
-                    let address = address.split('?').next().unwrap_or_default();
-                    if !is_plain(address) {
-                        continue;
-                    }
-                    self.mail.send(|id, now| report.to_message(address, id, now)).await.map(|_| ())
-                }
-                None => {
-                    let content = report.compressed().into();
-                    self.web.post(to, MEDIA_TYPE, content, "").await.map(|_| ())
-                }
-            };
-            if let Err(why) = sent {
+            if let Err(why) = self.send_to(to, &report).await {
                 tracing::info!(domain, to, why, "cannot send a TLS report");
             }
         }
+    }
+
+    /// Sends a report to a `mailto:` or HTTPS URI. An unusual mail address is skipped silently.
+    async fn send_to(&self, uri: &str, report: &Report<'_>) -> Result<(), String> {
+        if let Some(address_and_query) = uri.strip_prefix("mailto:") {
+            let address = address_and_query.split('?').next().unwrap_or_default();
+            if is_plain(address) {
+                self.mail.send(|id, now| report.to_message(address, id, now)).await?;
+            }
+        } else {
+            let content = report.compressed().into();
+            self.web.post(uri, MEDIA_TYPE, content, "").await?;
+        }
+        Ok(())
     }
 
     /// Looks up the current TLSA records of the hosts whose sessions have used DANE.
@@ -122,6 +118,17 @@ impl Reporter {
             }
         }
         policy
+    }
+}
+
+/// Turns successful sessions with hosts that an MTA-STS policy does not list into failures. Such
+/// sessions take place while the policy is in testing mode.
+fn fail_unlisted_hosts(sessions: &mut [(Subject, u32)], policy: &sts::PublishedPolicy) {
+    for (subject, _) in sessions {
+        let has_succeeded = subject.result.is_empty();
+        if !subject.dane && !policy.allows(&subject.host) && has_succeeded {
+            TlsResultType::Validation.name().clone_into(&mut subject.result);
+        }
     }
 }
 

@@ -98,6 +98,14 @@ enum State {
     Missed,
 }
 
+/// Whether a transaction that is not waiting in a queue may overtake the mail that is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Precedence {
+    Newcomer,
+    /// It has reached the front before, but has missed its slot.
+    HasHadTurn,
+}
+
 /// The time limit for taking a reserved slot.
 #[derive(Debug)]
 struct Reservation {
@@ -184,18 +192,24 @@ impl SlotAllocator {
             _ => None,
         };
         let enqueued_at = entry.map_or(now, |entry| entry.enqueued_at);
-        if !matches!(state, Some(State::Waiting | State::Reserved(_))) {
-            self.remove_entry(request.key, now);
-            let has_had_turn = matches!(state, Some(State::Missed));
-            if let Some(slot) = self.start_at_once(&name, request, has_had_turn, now) {
-                return SlotAnswer::Start(name, slot);
+        let precedence = match state {
+            Some(State::Waiting | State::Reserved(_)) => {
+                return self.take_reservation_or_wait(name, request, now);
             }
-            if !request.may_enqueue && !has_had_turn {
-                return SlotAnswer::NotQueued;
-            }
-            self.enqueue(&name, request, enqueued_at);
-            self.serve_queue(&name, now);
+            Some(State::Missed) => Precedence::HasHadTurn,
+            None => Precedence::Newcomer,
+        };
+
+        // Any old entry has missed its slot, or is for another destination.
+        self.remove_entry(request.key, now);
+        if let Some(slot) = self.start_at_once(&name, request, precedence, now) {
+            return SlotAnswer::Start(name, slot);
         }
+        if !request.may_enqueue && precedence == Precedence::Newcomer {
+            return SlotAnswer::NotQueued;
+        }
+        self.enqueue(&name, request, enqueued_at);
+        self.serve_queue(&name, now);
         self.take_reservation_or_wait(name, request, now)
     }
 
@@ -234,18 +248,19 @@ impl SlotAllocator {
         SlotAnswer::Wait { notify: Arc::clone(entry.notify.get_or_insert_default()), is_short }
     }
 
-    /// Takes a slot if no limit forbids it. Only with `has_had_turn` may it overtake queued mail.
+    /// Takes a slot if no limit forbids it.
     fn start_at_once(
         &mut self,
         name: &str,
         request: &SlotRequest<'_>,
-        has_had_turn: bool,
+        precedence: Precedence,
         now: Instant,
     ) -> Option<Slot> {
         let queue = self.queues.get_mut(name)?;
         queue.limiter.configure(request.limits, now);
         let load = queue.load(self.is_only_node, now);
-        let may_start = (has_had_turn || !queue.has_mail_queued_ahead(&request.mail))
+        let may_overtake = precedence == Precedence::HasHadTurn;
+        let may_start = (may_overtake || !queue.has_mail_queued_ahead(&request.mail))
             && queue.has_room(request.is_large)
             && queue.limiter.time_until_allowed(load).is_zero()
             && queue.blocking_throttle(&request.mail, request.is_retry, load).is_none();
@@ -424,12 +439,7 @@ impl SlotAllocator {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             queue.is_backlogged = queue.waiting > 0;
             if !queue.is_backlogged {
-                // Only void items are left.
-                queue.unthrottled = FairQueues::default();
-                queue.following_transactions = HashMap::new();
-                for throttle in &mut queue.throttles.throttles {
-                    throttle.waiting = FairQueues::default();
-                }
+                drop_void_items(queue);
             } else if has_granted {
                 served.push(name);
             } else {
@@ -450,9 +460,6 @@ impl SlotAllocator {
     }
 
     /// Reserves a slot for the next transaction of a queue, and returns whether there was one.
-    ///
-    /// There is a fair queue for each combination of fresh or retried, small or large, and
-    /// throttle. They are searched in an order that rotates with each slot, so that none starves.
     /// If a limit holds the mail back, a round is scheduled for when it may have passed.
     fn grant_next_slot(&mut self, name: &str, now: Instant) -> bool {
         let Some(queue) = self.queues.get_mut(name) else { return false };
@@ -461,9 +468,6 @@ impl SlotAllocator {
         }
         queue.throttles.remove_ended(now);
         let load = queue.load(self.is_only_node, now);
-        // Large messages get one turn in three, which is independent of the turns of retries.
-        let size_order =
-            if queue.total_slots_granted % 3 == 0 { [true, false] } else { [false, true] };
         if !queue.has_room(false) && !queue.has_room(true) {
             return false;
         }
@@ -474,70 +478,99 @@ impl SlotAllocator {
         }
 
         let mut delay = ROUND_INTERVAL_MAX;
-        let retries_first = is_turn_of_retries(queue);
-        let group_count = queue.throttles.throttles.len() + 1;
-        let slots_granted = queue.total_slots_granted;
-        for is_retry in [retries_first, !retries_first] {
-            for is_large in size_order {
-                if !queue.has_room(is_large) {
-                    continue;
-                }
-                let fair_queue = fair_queue_index(is_retry, is_large);
-                for step in 0..group_count {
-                    // The mail without a throttle takes turns with that of each throttle.
-                    // With two throttles, the cycle is `None`, `Some(0)`, `Some(1)`.
-                    let throttle = ((slots_granted + step) % group_count).checked_sub(1);
-                    if let Some(wait) = throttle_delay(queue, throttle, fair_queue, is_retry, load)
-                    {
-                        delay = delay.min(wait);
-                        continue;
-                    }
-
-                    let first =
-                        first_unblocked(queue, &self.entries, throttle, fair_queue, is_retry, load);
-                    let Some(key) = first else { continue };
-                    let Some(entry) = self.entries.get_mut(&key) else { continue };
-                    let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
-                    let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
-
-                    // Reserve the slot, and wake the waiting attempt or ask for a new one.
-                    queue.fair_queues(throttle)[fair_queue].pop();
-                    queue.waiting -= 1;
-                    queue.total_slots_granted = slots_granted.wrapping_add(1);
-                    queue.start(&entry.mail.unpack(), slot, load);
-                    entry.state = State::Reserved(slot);
-                    self.reservations.push_back(Reservation {
-                        lapses_at: now + RESERVATION_TIME,
-                        key,
-                        entry_number: entry.number,
-                    });
-                    match &entry.notify {
-                        Some(notify) => notify.notify_one(),
-                        None => self.granted_messages.push((entry.partition, key.0)),
-                    }
-                    return true;
-                }
+        for lane in lanes_in_turn(queue) {
+            if !queue.has_room(lane.is_large) {
+                continue;
             }
+            if let Some(wait) = throttle_delay(queue, lane, load) {
+                delay = delay.min(wait);
+                continue;
+            }
+
+            let Some(key) = first_unblocked(queue, &self.entries, lane, load) else { continue };
+            let Some(entry) = self.entries.get_mut(&key) else { continue };
+            let Lane { is_retry, is_large, throttle } = lane;
+            let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
+            let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
+
+            // Reserve the slot, and wake the waiting attempt or ask for a new one.
+            queue.fair_queues(throttle)[lane.fair_queue()].pop();
+            queue.waiting -= 1;
+            queue.total_slots_granted = queue.total_slots_granted.wrapping_add(1);
+            queue.start(&entry.mail.unpack(), slot, load);
+            entry.state = State::Reserved(slot);
+            self.reservations.push_back(Reservation {
+                lapses_at: now + RESERVATION_TIME,
+                key,
+                entry_number: entry.number,
+            });
+            match &entry.notify {
+                Some(notify) => notify.notify_one(),
+                None => self.granted_messages.push((entry.partition, key.0)),
+            }
+            return true;
         }
         self.schedule_round(delay, now);
         false
     }
 }
 
-/// Returns how long the throttle with this index holds back one of its fair queues. Returns `None`
-/// if there is no throttle, no mail in that queue, or no delay.
-fn throttle_delay(
-    queue: &DestinationQueue,
-    throttle: Option<usize>,
-    fair_queue: usize,
+/// Frees the memory of a queue in which nothing waits, so that all remaining items are void.
+fn drop_void_items(queue: &mut DestinationQueue) {
+    queue.unthrottled = FairQueues::default();
+    queue.following_transactions = HashMap::new();
+    for throttle in &mut queue.throttles.throttles {
+        throttle.waiting = FairQueues::default();
+    }
+}
+
+/// Identifies one of the fair queues of a destination.
+#[derive(Clone, Copy)]
+struct Lane {
     is_retry: bool,
-    load: QueueLoad,
-) -> Option<Duration> {
-    let throttle = &queue.throttles.throttles[throttle?];
-    if throttle.waiting[fair_queue].is_empty() {
+    is_large: bool,
+    /// The index of a throttle, or `None` for the unthrottled mail.
+    throttle: Option<usize>,
+}
+
+impl Lane {
+    /// Returns its index among the fair queues of its throttle, or of the unthrottled mail.
+    fn fair_queue(self) -> usize {
+        fair_queue_index(self.is_retry, self.is_large)
+    }
+}
+
+/// Returns all lanes of a queue, in an order that rotates with each slot, so that none starves.
+fn lanes_in_turn(queue: &DestinationQueue) -> impl Iterator<Item = Lane> + use<> {
+    let turn = queue.total_slots_granted;
+    let retries_first = is_turn_of_retries(queue);
+    // Large messages get one turn in three, which is independent of the turns of retries.
+    let large_first = turn.is_multiple_of(3);
+    let kinds = [
+        (retries_first, large_first),
+        (retries_first, !large_first),
+        (!retries_first, large_first),
+        (!retries_first, !large_first),
+    ];
+    let group_count = queue.throttles.throttles.len() + 1;
+    kinds.into_iter().flat_map(move |(is_retry, is_large)| {
+        (0..group_count).map(move |step| {
+            // The mail without a throttle takes turns with that of each throttle.
+            // With two throttles, the cycle is `None`, `Some(0)`, `Some(1)`.
+            let throttle = ((turn + step) % group_count).checked_sub(1);
+            Lane { is_retry, is_large, throttle }
+        })
+    })
+}
+
+/// Returns how long a lane is held back by its throttle. Returns `None` if it has no throttle, no
+/// mail, or no delay.
+fn throttle_delay(queue: &DestinationQueue, lane: Lane, load: QueueLoad) -> Option<Duration> {
+    let throttle = &queue.throttles.throttles[lane.throttle?];
+    if throttle.waiting[lane.fair_queue()].is_empty() {
         return None;
     }
-    let delay = throttle.delay(is_retry, load);
+    let delay = throttle.delay(lane.is_retry, load);
     if delay.is_zero() { None } else { Some(delay) }
 }
 
@@ -554,11 +587,11 @@ fn is_turn_of_retries(queue: &DestinationQueue) -> bool {
 fn first_unblocked(
     queue: &mut DestinationQueue,
     entries: &BTreeMap<TransactionKey, Box<QueueEntry>>,
-    throttle: Option<usize>,
-    fair_queue: usize,
-    is_retry: bool,
+    lane: Lane,
     load: QueueLoad,
 ) -> Option<TransactionKey> {
+    let Lane { throttle, is_retry, .. } = lane;
+    let fair_queue = lane.fair_queue();
     loop {
         let (key, number) = *queue.fair_queues(throttle)[fair_queue].first()?;
         let Some(entry) = entries.get(&key).filter(|it| it.number == number) else {

@@ -54,6 +54,17 @@ const fn is_subset(inner: PartMask, outer: PartMask) -> bool {
     inner & outer == inner
 }
 
+/// Returns the parts that a throttle must keep after a reply with this scope, or `None` if such a
+/// reply leads to no throttle.
+const fn parts_fixed_by(scope: Scope) -> Option<PartMask> {
+    match scope {
+        Scope::Message | Scope::Recipient => None,
+        Scope::Sender => Some(mask_of_part(SENDER)),
+        Scope::Domain => Some(TO_DOMAIN),
+        Scope::Host | Scope::Source | Scope::Provider => Some(0),
+    }
+}
+
 /// The codes by which refusals of the same kind are recognised. Their texts differ, because they
 /// contain ids and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,19 +116,15 @@ impl Deferral {
     ) -> Option<Self> {
         let ServerReply { step, code, status, .. } = *reply;
         let meaning = reply.meaning();
-        let fixed_parts = match meaning.scope {
-            _ if !meaning.is_known => 0,
-            Scope::Message | Scope::Recipient => return None,
-            Scope::Sender => mask_of_part(SENDER),
-            Scope::Domain => TO_DOMAIN,
-            Scope::Host | Scope::Source | Scope::Provider => 0,
-        };
+        let fixed_parts = if meaning.is_known { parts_fixed_by(meaning.scope)? } else { 0 };
         let is_connection_refusal =
             step == Step::Connect || meaning.limit == Some(Limit::Connections);
-        let seen_parts = match step {
-            _ if is_connection_refusal => mask_of_part(HOST),
-            Step::Mail => mask_of_part(HOST) | mask_of_part(SENDER),
-            _ => PartMask::MAX,
+        let seen_parts = if is_connection_refusal {
+            mask_of_part(HOST)
+        } else if step == Step::Mail {
+            mask_of_part(HOST) | mask_of_part(SENDER)
+        } else {
+            PartMask::MAX
         };
         Some(Self {
             mail_pattern: mail.keeping_only_parts(seen_parts),
@@ -200,9 +207,39 @@ impl RecentDeferrals {
     fn justifies_extent(&self, new: &Deferral, extent_index: usize) -> bool {
         let extent = EXTENTS[extent_index];
         let pattern = new.mail_pattern.keeping_only_parts(extent);
+        let evidence = self.evidence_for(&pattern, new.codes, extent_index);
+
+        let open_parts = new.mail_pattern.mask() & !extent;
+        if open_parts == 0 {
+            // One refusal may be about the message itself, so it takes a second message, unless the
+            // reply is clearly about a limit or a connection.
+            return new.is_limit
+                || new.is_connection_refusal
+                || evidence.unrefuted.iter().any(|it| it.message != new.message);
+        }
+
+        for part in 0..PARTS {
+            if open_parts & mask_of_part(part) == 0 {
+                continue;
+            }
+            if evidence.count_distinct_values(part) < DISTINCT_VALUES_MIN {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Collects the refusals with these codes within `pattern` that may be about this extent.
+    fn evidence_for<'a>(
+        &'a self,
+        pattern: &'a MailPattern,
+        codes: ReplyCodes,
+        extent_index: usize,
+    ) -> Evidence<'a> {
+        let extent = EXTENTS[extent_index];
         let mut unrefuted: Vec<&Deferral> = Vec::new();
         let mut refuted: Vec<&Deferral> = Vec::new();
-        for deferral in self.deferrals_within(&pattern, new.codes) {
+        for deferral in self.deferrals_within(pattern, codes) {
             if !is_subset(deferral.fixed_parts, extent) {
                 continue;
             }
@@ -212,40 +249,36 @@ impl RecentDeferrals {
                 refuted.push(deferral);
             }
         }
-
-        let open_parts = new.mail_pattern.mask() & !extent;
-        if open_parts == 0 {
-            // One refusal may be about the message itself, so it takes a second message, unless the
-            // reply is clearly about a limit or a connection.
-            return new.is_limit
-                || new.is_connection_refusal
-                || unrefuted.iter().any(|it| it.message != new.message);
-        }
-
-        for part in 0..PARTS {
-            if open_parts & mask_of_part(part) == 0 {
-                continue;
-            }
-            let mut distinct_values = BTreeSet::new();
-            for deferral in &unrefuted {
-                // A value that was deferred while other mail passed is throttled by itself, so it
-                // is no evidence for this wider extent.
-                if let Some(value) = deferral.mail_pattern.part(part)
-                    && refuted.iter().all(|it| it.mail_pattern.part(part) != Some(value))
-                {
-                    distinct_values.insert(value);
-                }
-            }
-            if distinct_values.len() < DISTINCT_VALUES_MIN {
-                return false;
-            }
-        }
-        true
+        Evidence { unrefuted, refuted }
     }
 
     fn forget_old(&mut self, now: Instant) {
         while self.deferrals.front().is_some_and(|it| now >= it.at + DEFERRAL_LIFETIME) {
             self.deferrals.pop_front();
         }
+    }
+}
+
+/// The recent refusals within one extent.
+struct Evidence<'a> {
+    unrefuted: Vec<&'a Deferral>,
+    /// Other mail within the extent has succeeded since these.
+    refuted: Vec<&'a Deferral>,
+}
+
+impl Evidence<'_> {
+    /// Counts the different values of a part, such as the senders, that speak for the extent.
+    fn count_distinct_values(&self, part: usize) -> usize {
+        let mut distinct_values = BTreeSet::new();
+        for deferral in &self.unrefuted {
+            // A value that was deferred while other mail passed is throttled by itself, so it
+            // is no evidence for this wider extent.
+            if let Some(value) = deferral.mail_pattern.part(part)
+                && self.refuted.iter().all(|it| it.mail_pattern.part(part) != Some(value))
+            {
+                distinct_values.insert(value);
+            }
+        }
+        distinct_values.len()
     }
 }

@@ -84,6 +84,20 @@ struct Peer {
     last_announcement: Instant,
 }
 
+/// The connections that this node claimed in its last two announcements.
+#[derive(Clone, Copy, Debug, Default)]
+struct Claims {
+    previous: u32,
+    latest: u32,
+}
+
+impl Claims {
+    /// Returns the smaller claim, because the other nodes may have heard only the previous one.
+    fn usable(self) -> u32 {
+        self.previous.min(self.latest)
+    }
+}
+
 /// A count in which each event weighs less by a factor of e every second. With a steady stream of
 /// events, it approaches their number per second.
 #[derive(Clone, Copy, Debug)]
@@ -101,8 +115,7 @@ pub(super) struct RateLimiter {
     slowdown: Option<Slowdown>,
     /// The other nodes that use the destination, by node id.
     peers: BTreeMap<u64, Peer>,
-    /// The connections that this node claimed in its last two announcements.
-    claimed_connections: [u32; 2],
+    claims: Claims,
     /// The time by which the rate would have allowed all messages that the nodes have started.
     rate_used_until: Instant,
     /// When this node started its last message.
@@ -122,7 +135,7 @@ impl RateLimiter {
             configured: Limits::default(),
             slowdown: None,
             peers: BTreeMap::new(),
-            claimed_connections: [0; 2],
+            claims: Claims::default(),
             rate_used_until: now,
             last_start: None,
             recent_deliveries: DecayingCount { count: 0.0, computed_at: now },
@@ -214,11 +227,7 @@ impl RateLimiter {
 
     /// Returns the connections that this node may have now.
     pub(super) fn connections(&self, limits: Limits, is_only_node: bool, now: Instant) -> u32 {
-        let claimed = if is_only_node {
-            CONNECTIONS_MAX
-        } else {
-            self.claimed_connections[0].min(self.claimed_connections[1])
-        };
+        let claimed = if is_only_node { CONNECTIONS_MAX } else { self.claims.usable() };
         claimed.min(self.unclaimed_connections(limits, now))
     }
 
@@ -311,7 +320,7 @@ impl RateLimiter {
             let share = self.own_share(limits, node, demand, unix_seconds / TURN_SECONDS);
             claim = share.min(self.unclaimed_connections(limits, now));
         }
-        self.claimed_connections = [self.claimed_connections[1], claim];
+        self.claims = Claims { previous: self.claims.latest, latest: claim };
 
         // One more announcement follows the last demand, and gives the share back.
         let was_announcement_due =
@@ -433,31 +442,57 @@ impl RateLimiter {
 /// `wanted` maps node ids to the connections that they want. If there are too few for each to get
 /// one, `turn` decides which node is served first.
 fn share_connections(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u64) -> u32 {
-    let mut order: Vec<(u64, u32)> = wanted.iter().map(|(node, wants)| (*node, *wants)).collect();
-    let nodes = order.len() as u64;
-    if order.iter().filter(|(_, wants)| *wants > 0).count() > limit as usize {
-        order.rotate_left((turn % nodes) as usize);
-    }
+    let order = dealing_order(limit, wanted, turn);
     let mut remaining = limit;
     let mut share = 0;
-    for deals_spare in [false, true] {
+    for pass in [Pass::Wanted, Pass::Spare] {
         for round in 0..CONNECTIONS_MAX {
-            for (candidate, wants) in &order {
+            for candidate in order.iter().filter(|it| it.is_served(pass, round)) {
                 if remaining == 0 {
                     return share;
                 }
-                let is_spare = round >= *wants;
-                if is_spare != deals_spare {
-                    continue;
-                }
                 remaining -= 1;
-                if *candidate == node {
+                if candidate.node == node {
                     share += 1;
                 }
             }
         }
     }
     share
+}
+
+/// Returns the nodes by their ids, rotated by `turn` if some of them will get no connection.
+fn dealing_order(limit: u32, wanted: &BTreeMap<u64, u32>, turn: u64) -> Vec<Candidate> {
+    let mut order: Vec<_> =
+        wanted.iter().map(|(&node, &wants)| Candidate { node, wants }).collect();
+    let nodes = order.len() as u64;
+    if order.iter().filter(|it| it.wants > 0).count() > limit as usize {
+        order.rotate_left((turn % nodes) as usize);
+    }
+    order
+}
+
+/// The connections that one pass of [`share_connections`] deals.
+#[derive(Clone, Copy)]
+enum Pass {
+    Wanted,
+    Spare,
+}
+
+/// A node, and the number of connections that it wants.
+struct Candidate {
+    node: u64,
+    wants: u32,
+}
+
+impl Candidate {
+    /// Whether it gets a connection in this round, which serves the nodes that have `round` so far.
+    const fn is_served(&self, pass: Pass, round: u32) -> bool {
+        match pass {
+            Pass::Wanted => round < self.wants,
+            Pass::Spare => round >= self.wants,
+        }
+    }
 }
 
 /// Converts seconds to a duration of at most a year, which is far longer than any rate in a policy

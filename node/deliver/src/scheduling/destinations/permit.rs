@@ -43,6 +43,30 @@ struct DeferredAnswer<'a> {
     reply: &'a str,
 }
 
+/// How the destination has treated a transaction as a whole.
+#[derive(Clone, Copy)]
+enum Response {
+    Silence,
+    ConnectionLimit,
+    /// No address has a final answer, and a deferral may concern other mail too.
+    Deferral,
+    Ordinary,
+}
+
+impl Response {
+    fn adjust_window(self, queue: &mut DestinationQueue) {
+        match self {
+            Self::Silence => {
+                queue.is_answering = false;
+                queue.halve_window();
+            }
+            Self::ConnectionLimit => queue.halve_window(),
+            Self::Deferral => {}
+            Self::Ordinary => queue.widen_window(),
+        }
+    }
+}
+
 impl<'a> Permit<'a> {
     pub(super) fn new(
         queues: &'a DestinationQueues,
@@ -85,29 +109,21 @@ impl<'a> Permit<'a> {
         let request = &self.request;
         let answers = &*answers;
         // The first address with a final answer, and the first deferral, speak for the transaction.
-        let mut first_finished: Option<&Address> = None;
-        let mut deferred: Option<DeferredAnswer<'_>> = None;
-        for (address, sent) in request.delivery.addresses.iter().zip(answers) {
-            let is_final =
-                matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_));
-            if is_final && first_finished.is_none() {
-                first_finished = Some(address);
-            }
-            if deferred.is_none() {
-                deferred = self.deferral_of(address, sent);
-            }
-        }
-        // Collect all addresses that got the same codes, so that they can be retried together.
-        if let Some(DeferredAnswer { deferral, .. }) = &mut deferred {
-            for (address, sent) in request.delivery.addresses.iter().zip(answers) {
-                let reason = sent.answer.diagnostic().map(|why| why.reason());
-                if reason.and_then(ReplyCodes::from_reason) == Some(deferral.codes) {
-                    deferral.addresses.extend(address.in_queue());
-                }
-            }
-        }
+        let first_finished = first_finished(&request.delivery.addresses, answers);
+        let deferred = self.first_deferral(answers);
 
-        let is_silent = answers.iter().all(DeliveryAnswer::is_unanswered);
+        let response = if answers.iter().all(DeliveryAnswer::is_unanswered) {
+            Response::Silence
+        } else if let Some(DeferredAnswer { deferral, .. }) = &deferred
+            && deferral.is_connection_refusal
+            && deferral.is_limit
+        {
+            Response::ConnectionLimit
+        } else if deferred.is_some() && first_finished.is_none() {
+            Response::Deferral
+        } else {
+            Response::Ordinary
+        };
         let is_throttled = answers.iter().any(DeliveryAnswer::is_throttled);
         if is_throttled {
             counter!("ppsw_delivery_throttled_total").increment(1);
@@ -115,17 +131,7 @@ impl<'a> Permit<'a> {
 
         self.queues.with_allocator(|allocator, now| {
             let Some(queue) = allocator.queues.get_mut(&self.queue) else { return };
-            if is_silent {
-                queue.is_answering = false;
-                queue.halve_window();
-            } else if let Some(DeferredAnswer { deferral, .. }) = &deferred
-                && deferral.is_connection_refusal
-                && deferral.is_limit
-            {
-                queue.halve_window();
-            } else if deferred.is_none() || first_finished.is_some() {
-                queue.widen_window();
-            }
+            response.adjust_window(queue);
             if let Some(address) = first_finished {
                 let mail = request.pattern(std::slice::from_ref(address));
                 let message = (request.partition, request.message.id);
@@ -160,6 +166,22 @@ impl<'a> Permit<'a> {
         }
     }
 
+    /// Returns the first deferral that may concern other mail. It lists all addresses that got the
+    /// same codes, so that they can be retried together.
+    fn first_deferral<'s>(&self, answers: &'s [DeliveryAnswer]) -> Option<DeferredAnswer<'s>> {
+        let addresses = &self.request.delivery.addresses;
+        let mut answered = addresses.iter().zip(answers);
+        let mut first = answered.find_map(|(address, sent)| self.deferral_of(address, sent))?;
+        for (address, sent) in addresses.iter().zip(answers) {
+            if let Some(why) = sent.answer.diagnostic()
+                && ReplyCodes::from_reason(why.reason()) == Some(first.deferral.codes)
+            {
+                first.deferral.addresses.extend(address.in_queue());
+            }
+        }
+        Some(first)
+    }
+
     /// Returns `None` unless a host has deferred the address in a way that may concern other mail.
     fn deferral_of<'s>(
         &self,
@@ -192,4 +214,14 @@ impl Drop for Permit<'_> {
         self.queues
             .with_allocator(|allocator, now| allocator.release_slot(&self.queue, self.slot, now));
     }
+}
+
+/// Returns the first address that was delivered or has failed.
+fn first_finished<'a>(addresses: &'a [Address], answers: &[DeliveryAnswer]) -> Option<&'a Address> {
+    for (address, sent) in addresses.iter().zip(answers) {
+        if matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_)) {
+            return Some(address);
+        }
+    }
+    None
 }

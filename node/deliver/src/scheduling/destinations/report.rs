@@ -47,7 +47,8 @@ impl DestinationQueues {
             let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
             slowed.extend(describe_limits(|| name.to_string(), &queue.limiter, waiting, now));
             for (index, throttle) in queue.throttles.throttles.iter().enumerate() {
-                let count = waiting_by_throttle.get(&(name, index)).copied().unwrap_or(0);
+                let id = ThrottleId { queue: name, index };
+                let count = waiting_by_throttle.get(&id).copied().unwrap_or(0);
                 // A throttle that holds back the whole queue is also charged with the transactions
                 // that are not queued yet.
                 let count = if count > 0 && count >= queue.waiting { waiting } else { count };
@@ -95,45 +96,62 @@ impl DestinationQueues {
         name: &str,
         action: DestinationAction,
     ) -> Vec<pb::Remembered> {
+        let selection = if name.is_empty() { Selection::All } else { Selection::Named(name) };
+        let forgets = action == DestinationAction::Forget;
+        let retries_early = forgets && selection != Selection::All;
         self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
             for (queue_name, queue) in &mut allocator.queues {
-                // The name can select a whole queue, with all its throttles.
-                let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
-                let is_queue_selected = name.is_empty()
-                    || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
+                let is_queue_selected = selection.includes_queue(queue_name);
                 if is_queue_selected {
                     let subject = queue_name.to_string();
                     found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, action, now));
                 }
 
-                // It can also select single throttles by their host, domain or recipient.
                 let mut is_anything_selected = is_queue_selected;
                 for throttle in &mut queue.throttles.throttles {
-                    let mut parts = [HOST, DOMAIN, RECIPIENT]
-                        .into_iter()
-                        .filter_map(|part| throttle.pattern.part(part));
-                    if is_queue_selected || parts.any(|part| part.eq_ignore_ascii_case(name)) {
-                        is_anything_selected = true;
-                        let subject = throttle.pattern.describe(queue_name);
-                        found.extend(list_or_clear_slowdown(
-                            subject,
-                            &mut throttle.limiter,
-                            action,
-                            now,
-                        ));
-                        if action == DestinationAction::Forget && !name.is_empty() {
-                            allocator.early_retries.extend(throttle.take_early_retries(now));
-                        }
+                    if !is_queue_selected && !selection.includes_throttle(throttle) {
+                        continue;
+                    }
+                    is_anything_selected = true;
+                    let subject = throttle.pattern.describe(queue_name);
+                    let limiter = &mut throttle.limiter;
+                    found.extend(list_or_clear_slowdown(subject, limiter, action, now));
+                    if retries_early {
+                        allocator.early_retries.extend(throttle.take_early_retries(now));
                     }
                 }
 
-                if is_anything_selected && action == DestinationAction::Forget {
+                if is_anything_selected && forgets {
                     queue.throttles.forget_deferrals();
                 }
             }
             found
         })
+    }
+}
+
+/// The slowdowns that an operator's command is about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Selection<'a> {
+    All,
+    Named(&'a str),
+}
+
+impl Selection<'_> {
+    /// Whether it selects a queue with all its throttles, by the queue's name or its first word.
+    fn includes_queue(self, queue_name: &str) -> bool {
+        let Self::Named(name) = self else { return true };
+        let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
+        first_word.eq_ignore_ascii_case(name) || queue_name.eq_ignore_ascii_case(name)
+    }
+
+    /// Whether it selects a single throttle, by its host, domain or recipient.
+    fn includes_throttle(self, throttle: &Throttle) -> bool {
+        let Self::Named(name) = self else { return true };
+        let mut values =
+            [HOST, DOMAIN, RECIPIENT].into_iter().filter_map(|part| throttle.pattern.part(part));
+        values.any(|value| value.eq_ignore_ascii_case(name))
     }
 }
 
@@ -159,12 +177,18 @@ fn list_or_clear_slowdown(
     Some(remembered)
 }
 
-/// Attributes each waiting transaction to its strictest throttle. The key is the name of the queue
-/// and the index of the throttle.
+#[derive(PartialEq, Eq, Hash)]
+struct ThrottleId<'a> {
+    queue: &'a str,
+    /// The position among the throttles of that queue.
+    index: usize,
+}
+
+/// Attributes each waiting transaction to its strictest throttle.
 fn count_waiting_by_throttle(
     allocator: &SlotAllocator,
     now: Instant,
-) -> HashMap<(&str, usize), usize> {
+) -> HashMap<ThrottleId<'_>, usize> {
     let mut counts = HashMap::new();
     let mut queues = allocator.queues.values();
     if !queues.any(|queue| queue.waiting > 0 && !queue.throttles.throttles.is_empty()) {
@@ -172,7 +196,7 @@ fn count_waiting_by_throttle(
     }
     for entry in allocator.entries() {
         if let Some((index, _)) = strictest_throttle(allocator, entry, now) {
-            *counts.entry((&*entry.queue, index)).or_default() += 1;
+            *counts.entry(ThrottleId { queue: &entry.queue, index }).or_default() += 1;
         }
     }
     counts

@@ -67,16 +67,32 @@ struct DeferredMessage {
     at: Instant,
     /// It may still get an early retry.
     awaits_retry: bool,
-    /// Its success would say nothing about the rate: it is outside the pattern, or may have
-    /// outlasted greylisting.
-    is_unrelated: bool,
+    relevance: Relevance,
+}
+
+/// Whether the success of a deferred message would say something about the rate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Relevance {
+    Related,
+    /// The message is outside the pattern, or may have outlasted greylisting.
+    Unrelated,
+}
+
+/// The meaning of a successful transaction for a throttle.
+enum SuccessEvidence {
+    /// This very message got these codes a moment ago, so they were about the rate.
+    RateLimit(ReplyCodes),
+    /// The transaction began before the first refusal, so it proves nothing.
+    Outdated,
+    /// The destination takes such mail, and the reason for its refusals stays unknown.
+    MailPasses,
 }
 
 impl From<&Deferral> for DeferredMessage {
     fn from(deferral: &Deferral) -> Self {
         let Deferral { message, codes, at, awaits_retry, .. } = *deferral;
         let addresses = deferral.addresses.iter().cloned().collect();
-        Self { message, addresses, codes, at, awaits_retry, is_unrelated: false }
+        Self { message, addresses, codes, at, awaits_retry, relevance: Relevance::Related }
     }
 }
 
@@ -108,6 +124,51 @@ impl Throttle {
         }
     }
 
+    /// Slows this mail down after a refusal. Returns whether that begins a slowdown.
+    fn tighten(&mut self, deferral: &Deferral, reply: &str, open_connections: u32) -> bool {
+        let now = deferral.at;
+        self.remember_deferral(deferral, Relevance::Related);
+        if self.trial_ends.is_some_and(|ends| now >= ends) {
+            self.trial_ends = None;
+        }
+        let cause = SlowdownCause {
+            codes: Some(deferral.codes),
+            is_about_source_ip: deferral.is_about_source_ip,
+        };
+        self.limiter.slow_down(
+            (reply, cause),
+            deferral.is_connection_refusal,
+            open_connections,
+            now,
+        )
+    }
+
+    fn interpret_success(
+        &self,
+        message: MessageKey,
+        started_at: Instant,
+        now: Instant,
+    ) -> SuccessEvidence {
+        let deferrals = &self.deferred_messages;
+        let own_deferral = deferrals.iter().find(|it| it.message == message && it.at <= started_at);
+        if let Some(deferred) = own_deferral
+            && now < deferred.at + QUICK_SUCCESS_TIME
+            && deferred.relevance == Relevance::Related
+        {
+            return SuccessEvidence::RateLimit(deferred.codes);
+        }
+        match deferrals.iter().find(|it| it.relevance == Relevance::Related) {
+            Some(first) if started_at < first.at => SuccessEvidence::Outdated,
+            _ => SuccessEvidence::MailPasses,
+        }
+    }
+
+    fn begin_trial_if_tentative(&mut self, now: Instant) {
+        if self.is_tentative(now) {
+            self.trial_ends.get_or_insert(now + TRIAL_TIME);
+        }
+    }
+
     /// Lifts the slowdown if its trial has passed without evidence of a rate limit.
     fn end_trial_if_over(&mut self, now: Instant) {
         if self.trial_ends.is_some_and(|ends| now >= ends) {
@@ -136,8 +197,8 @@ impl Throttle {
     }
 
     /// Remembers a deferred message, merged with its earlier deferrals.
-    fn remember_deferral(&mut self, deferral: &Deferral, is_unrelated: bool) {
-        let mut deferred = DeferredMessage { is_unrelated, ..deferral.into() };
+    fn remember_deferral(&mut self, deferral: &Deferral, relevance: Relevance) {
+        let mut deferred = DeferredMessage { relevance, ..deferral.into() };
         // The other transactions of a list may have been deferred too.
         for earlier in self.deferred_messages.iter_mut().filter(|it| it.message == deferral.message)
         {
@@ -158,8 +219,12 @@ impl Throttle {
         let all_mail = deferral.mail_pattern.keeping_only_parts(0);
         let mut deferred_messages = Vec::new();
         for recent in recent_deferrals.deferrals_within(&all_mail, deferral.codes) {
-            let is_unrelated = !self.pattern.matches(&recent.mail_pattern);
-            deferred_messages.push(DeferredMessage { is_unrelated, ..recent.into() });
+            let relevance = if self.pattern.matches(&recent.mail_pattern) {
+                Relevance::Related
+            } else {
+                Relevance::Unrelated
+            };
+            deferred_messages.push(DeferredMessage { relevance, ..recent.into() });
         }
         self.deferred_messages = deferred_messages;
     }
@@ -172,7 +237,9 @@ impl Throttle {
     ) -> impl Iterator<Item = (MessageKey, Vec<FinalAddress>)> + use<'_> {
         let is_tentative = self.is_tentative(now);
         self.deferred_messages.iter_mut().filter_map(move |deferred| {
-            if !deferred.awaits_retry || (is_tentative && deferred.is_unrelated) {
+            if !deferred.awaits_retry
+                || (is_tentative && deferred.relevance == Relevance::Unrelated)
+            {
                 return None;
             }
             deferred.awaits_retry = false;
@@ -206,48 +273,49 @@ impl Throttles {
         let explaining_index = self.narrowest_explaining(&deferral);
         // The host may object to this message, which is no reason to slow down others again.
         if is_repeated && !deferral.is_limit && !deferral.is_connection_refusal {
-            self.throttles[explaining_index?].remember_deferral(&deferral, true);
+            if let Some(index) = explaining_index {
+                self.throttles[index].remember_deferral(&deferral, Relevance::Unrelated);
+            }
             return None;
         }
 
-        // Choose the throttle: a new one if the recent refusals justify it, or else the existing
-        // one.
         let is_limit = deferral.is_limit || is_learned;
-        let explaining_extent = explaining_index.map(|index| self.throttles[index].pattern.mask());
-        let new_pattern = self.recent_deferrals.note_deferral(&deferral, |extent| {
-            deserves_throttle(extent, explaining_extent, &deferral)
-        });
-        let index =
-            new_pattern.as_ref().and_then(|pattern| self.find_or_add(pattern, queue_limiter, now));
-        let Some(index) = index.or(explaining_index) else {
+        let justified_index =
+            self.count_towards_throttle(&deferral, explaining_index, queue_limiter);
+        let Some(index) = justified_index.or(explaining_index) else {
             // If the reply turns out to be about the rate, this message must not be the only one
             // that waits.
             let with_same_codes =
                 self.throttles.iter_mut().find(|it| it.reply_codes(now) == Some(deferral.codes));
-            with_same_codes?.remember_deferral(&deferral, true);
+            if let Some(throttle) = with_same_codes {
+                throttle.remember_deferral(&deferral, Relevance::Unrelated);
+            }
             return None;
         };
 
         let throttle = &mut self.throttles[index];
-        throttle.remember_deferral(&deferral, false);
-        throttle.trial_ends = throttle.trial_ends.filter(|ends| now < *ends);
-        let cause = SlowdownCause {
-            codes: Some(deferral.codes),
-            is_about_source_ip: deferral.is_about_source_ip,
-        };
-        if !throttle.limiter.slow_down(
-            (reply, cause),
-            deferral.is_connection_refusal,
-            open_connections,
-            now,
-        ) {
+        let is_new_slowdown = throttle.tighten(&deferral, reply, open_connections);
+        if !is_new_slowdown {
             return None;
         }
-
-        // The slowdown is new.
         throttle.limiter.set_tentative(!is_limit);
         throttle.take_over_deferrals(&self.recent_deferrals, &deferral);
         Some(&throttle.pattern)
+    }
+
+    /// Adds a deferral to the recent ones. If they now justify a throttle other than the one that
+    /// explains it already, finds or adds that throttle and returns its index.
+    fn count_towards_throttle(
+        &mut self,
+        deferral: &Deferral,
+        explaining_index: Option<usize>,
+        queue_limiter: &RateLimiter,
+    ) -> Option<usize> {
+        let explaining_extent = explaining_index.map(|index| self.throttles[index].pattern.mask());
+        let pattern = self.recent_deferrals.note_deferral(deferral, |extent| {
+            deserves_throttle(extent, explaining_extent, deferral)
+        })?;
+        self.find_or_add(&pattern, queue_limiter, deferral.at)
     }
 
     /// Returns the index of the narrowest throttle that explains a deferral.
@@ -282,27 +350,17 @@ impl Throttles {
         self.recent_deferrals.note_success(mail, now);
         for throttle in self.throttles.iter_mut().filter(|it| it.pattern.matches(mail)) {
             throttle.limiter.note_delivery(now);
-            let deferrals = &throttle.deferred_messages;
-            if let Some(deferred) =
-                deferrals.iter().find(|it| it.message == message && it.at <= started_at)
-                && now < deferred.at + QUICK_SUCCESS_TIME
-                && !deferred.is_unrelated
-            {
-                // This very message was refused a moment ago, so the reply was about the rate.
-                let codes = deferred.codes;
-                if throttle.pattern.part(RECIPIENT).is_none() {
-                    self.rate_limit_replies.retain(|(known, _)| *known != codes);
-                    self.rate_limit_replies.push((codes, now + LEARNED_TIME));
+            match throttle.interpret_success(message, started_at, now) {
+                SuccessEvidence::Outdated => continue,
+                SuccessEvidence::RateLimit(codes) => {
+                    if throttle.pattern.part(RECIPIENT).is_none() {
+                        self.rate_limit_replies.retain(|(known, _)| *known != codes);
+                        self.rate_limit_replies.push((codes, now + LEARNED_TIME));
+                    }
+                    throttle.limiter.set_tentative(false);
+                    throttle.trial_ends = None;
                 }
-                throttle.limiter.set_tentative(false);
-                throttle.trial_ends = None;
-            } else if let Some(first) = deferrals.iter().find(|it| !it.is_unrelated)
-                && started_at < first.at
-            {
-                // The transaction began before the first refusal, so its success proves nothing.
-                continue;
-            } else if throttle.is_tentative(now) {
-                throttle.trial_ends.get_or_insert(now + TRIAL_TIME);
+                SuccessEvidence::MailPasses => throttle.begin_trial_if_tentative(now),
             }
             if throttle.limiter.slowdown(now).is_some() {
                 early_retries.extend(throttle.take_early_retries(now));
