@@ -40,6 +40,16 @@ fn has_host_names(list: &str) -> bool {
     items.any(|item| cidr::network(item.trim_start_matches('!')).is_none())
 }
 
+/// Whether IPv4 is in use, and the parameter `name` is not its wildcard address.
+fn binds_ipv4_address(parameters: Parameters<'_>, name: &str) -> bool {
+    parameters.text("inet_protocols") != "ipv6" && parameters.text(name) != "0.0.0.0"
+}
+
+/// Whether IPv6 is in use, and the parameter `name` is not its wildcard address.
+fn binds_ipv6_address(parameters: Parameters<'_>, name: &str) -> bool {
+    parameters.text("inet_protocols") != "ipv4" && !matches!(&*parameters.text(name), "::" | "[::]")
+}
+
 impl Site<'_> {
     /// Returns the reason why Postfix does the same without a parameter, if that is certain.
     pub(super) fn lack_of_effect(
@@ -69,15 +79,10 @@ impl Site<'_> {
                 (self.may_use_mx_records(), "all mail goes to a relay host without an MX lookup")
             }
             "smtp_bind_address" | "lmtp_bind_address" => {
-                let is_used = parameters.text("inet_protocols") != "ipv6";
-                (is_used && parameters.text(name) != "0.0.0.0", "it restricts no connection")
+                (binds_ipv4_address(parameters, name), "it restricts no connection")
             }
             "smtp_bind_address6" | "lmtp_bind_address6" => {
-                let is_used = parameters.text("inet_protocols") != "ipv4";
-                (
-                    is_used && !matches!(&*parameters.text(name), "::" | "[::]"),
-                    "it restricts no connection",
-                )
+                (binds_ipv6_address(parameters, name), "it restricts no connection")
             }
             "mailbox_transport_maps"
             | "fallback_transport_maps"
@@ -92,14 +97,7 @@ impl Site<'_> {
                 "there are no milters",
             ),
             "internal_mail_filter_classes" => {
-                let checks = [
-                    "non_smtpd_milters",
-                    "header_checks",
-                    "mime_header_checks",
-                    "nested_header_checks",
-                    "body_checks",
-                ];
-                (self.any_has_value(&checks), "nothing checks the content of local mail")
+                (self.checks_local_content(), "nothing checks the content of local mail")
             }
             "default_filter_nexthop" => {
                 (self.any_has_value(&["content_filter"]), "there is no content filter")
@@ -109,15 +107,28 @@ impl Site<'_> {
             }
             "unknown_address_tempfail_action"
             | "unknown_helo_hostname_tempfail_action"
-            | "reject_tempfail_action" => (
-                self.has_callouts
-                    || self.out.mentions("reject_unknown_")
-                    || self.out.mentions("-access="),
-                "no restriction looks up a name",
-            ),
+            | "reject_tempfail_action" => {
+                (self.may_look_up_names(), "no restriction looks up a name")
+            }
             _ => (!self.names_empty_tables(name, parameters), "its tables are empty"),
         };
         if has_effect { None } else { Some(reason) }
+    }
+
+    /// Whether a translated restriction may verify an address or look up a name in the DNS.
+    fn may_look_up_names(&self) -> bool {
+        self.has_callouts || self.out.mentions("reject_unknown_") || self.out.mentions("-access=")
+    }
+
+    fn checks_local_content(&self) -> bool {
+        let checks = [
+            "non_smtpd_milters",
+            "header_checks",
+            "mime_header_checks",
+            "nested_header_checks",
+            "body_checks",
+        ];
+        self.any_has_value(&checks)
     }
 
     /// Whether a parameter that is empty by default names only tables without entries.

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{
+    Parameters,
     catalogue::{self, Class, Review},
     site::Site,
 };
@@ -42,13 +43,8 @@ struct Leftover<'a> {
 impl Site<'_> {
     /// Reports all unread settings and unknown programs. This must be the last step.
     pub(super) fn report_leftovers(&self, main: &Settings) {
-        let overrides = self.services.iter().map(|service| (Some(service), &service.overrides));
         // Reporting reads further settings, so the unread ones are collected first.
-        let mut leftovers = Vec::new();
-        for (service, settings) in std::iter::once((None, main)).chain(overrides) {
-            let unread = settings.0.iter().filter(|(_, setting)| !setting.read.get());
-            leftovers.extend(unread.map(|(name, setting)| Leftover { service, name, setting }));
-        }
+        let leftovers = self.unread_settings(main);
 
         let mut unknown = Vec::new();
         for Leftover { service, name, setting } in leftovers {
@@ -66,6 +62,17 @@ impl Site<'_> {
 
         self.report_different_defaults();
         self.report_unknown_programs();
+    }
+
+    /// Returns the leftovers of `main.cf`, and then those of each service.
+    fn unread_settings<'s>(&'s self, main: &'s Settings) -> Vec<Leftover<'s>> {
+        let overrides = self.services.iter().map(|service| (Some(service), &service.overrides));
+        let mut leftovers = Vec::new();
+        for (service, settings) in std::iter::once((None, main)).chain(overrides) {
+            let unread = settings.0.iter().filter(|(_, setting)| !setting.read.get());
+            leftovers.extend(unread.map(|(name, setting)| Leftover { service, name, setting }));
+        }
+        leftovers
     }
 
     fn report_unknown_programs(&self) {
@@ -132,6 +139,17 @@ impl Site<'_> {
             return;
         }
 
+        self.report_by_review(&Leftover { service, name, setting }, parameters, review);
+    }
+
+    /// Adds the finding for a leftover. Its review and its effect at this site decide the severity.
+    fn report_by_review(
+        &self,
+        leftover: &Leftover<'_>,
+        parameters: Parameters<'_>,
+        review: Review,
+    ) {
+        let Leftover { service, name, setting } = *leftover;
         let what = format!("{name} was not translated");
         let origin = &setting.origin;
         if self.affects_no_mail(service, name, setting) {
@@ -165,11 +183,7 @@ impl Site<'_> {
     /// Whether a setting is one for a program that gets no mail, or that ignores it.
     fn affects_no_mail(&self, service: Option<&Service>, name: &str, setting: &Setting) -> bool {
         let Some(service) = service else {
-            return name.starts_with("lmtp_")
-                && !self
-                    .services
-                    .iter()
-                    .any(|agent| agent.program == "lmtp" && self.has_transport_for(agent));
+            return name.starts_with("lmtp_") && !self.has_lmtp_transport();
         };
         match service.program.as_str() {
             "smtp" => !self.has_transport_for(service) || name.starts_with("lmtp_"),
@@ -183,6 +197,10 @@ impl Site<'_> {
                 .is_ok_and(|limit: u64| (1..=limit).contains(&self.main.number(name))),
             _ => false,
         }
+    }
+
+    fn has_lmtp_transport(&self) -> bool {
+        self.services.iter().any(|agent| agent.program == "lmtp" && self.has_transport_for(agent))
     }
 
     /// Names the differences that concern parameters which no line sets.

@@ -53,6 +53,13 @@ struct ListEntry {
     is_exception: bool,
 }
 
+impl ListEntry {
+    /// Whether this entry gives the opposite answer for everything that a later one matches.
+    fn overrules(&self, later: &Self) -> bool {
+        self.is_exception != later.is_exception && later.member.is_within(&self.member)
+    }
+}
+
 impl Member {
     /// Whether another item matches everything that this one does.
     fn is_within(&self, other: &Self) -> bool {
@@ -109,6 +116,11 @@ impl Site<'_> {
             return self.host_list(parameters, "mynetworks");
         }
 
+        Some(self.default_mynetworks(parameters))
+    }
+
+    /// Defines the trusted clients according to `mynetworks_style`, and returns `+NAME`.
+    fn default_mynetworks(&mut self, parameters: Parameters<'_>) -> String {
         let style = parameters.text("mynetworks_style");
         if style != "host"
             && self.main.words("inet_interfaces").iter().all(|word| is_loopback(word))
@@ -116,7 +128,7 @@ impl Site<'_> {
             let comment = "mynetworks (default): the networks of inet_interfaces";
             let name =
                 self.out.define(Kind::Hosts, "mynetworks", comment, r#" "127.0.0.0/8" "::1""#);
-            return Some(format!("+{name}"));
+            return format!("+{name}");
         }
         if style != "host" {
             let what = "mynetworks is not set, so Postfix trusts the networks of its machine";
@@ -127,7 +139,7 @@ impl Site<'_> {
         let comment = "mynetworks (default): the machine itself";
         // `@[]` stands for the node's own addresses.
         let body = r#" "127.0.0.1" "::1" "@[]""#;
-        Some(format!("+{}", self.out.define(Kind::Hosts, "mynetworks", comment, body)))
+        format!("+{}", self.out.define(Kind::Hosts, "mynetworks", comment, body))
     }
 
     /// Defines the list of hosts in the parameter `name`. Returns `+NAME`, unless it is empty.
@@ -163,6 +175,26 @@ impl Site<'_> {
         name: &str,
         subdomains: Subdomains,
     ) -> Option<String> {
+        let mut members = self.list_entries(parameters, kind, name, subdomains);
+
+        // In a policy, a list that ends with an exception contains everything else. In Postfix,
+        // such exceptions have no effect, so they are dropped.
+        while members.pop_if(|entry| entry.is_exception).is_some() {}
+        if members.is_empty() {
+            return None;
+        }
+        let body = members_on_one_line(&members).unwrap_or_else(|| members_in_block(&members));
+        Some(format!("+{}", self.out.define(kind, name, &cite(parameters, name), &body)))
+    }
+
+    /// Translates the items of a parameter, except those that an earlier item overrules.
+    fn list_entries(
+        &mut self,
+        parameters: Parameters<'_>,
+        kind: Kind,
+        name: &str,
+        subdomains: Subdomains,
+    ) -> Vec<ListEntry> {
         let text = parameters.text(name);
         let origin = parameters.origin(name);
         let mut members: Vec<ListEntry> = Vec::new();
@@ -175,29 +207,18 @@ impl Site<'_> {
                 self.text_members(&item, kind, name, subdomains)
             };
             for member in item_members {
-                let mut opposite =
-                    members.iter().filter(|entry| entry.is_exception != item.negated);
-                let is_shadowed =
-                    has_exceptions && opposite.any(|earlier| member.is_within(&earlier.member));
-                if is_shadowed {
+                let entry = ListEntry { member, is_exception: item.negated };
+                if has_exceptions && members.iter().any(|earlier| earlier.overrules(&entry)) {
                     let what = format!("{name}: an earlier item decides about {}", item.text);
                     let advice =
                         "It has no effect in Postfix, and was left out. Put exceptions first.";
                     self.report.note(&item.origin, &what, advice);
                 } else {
-                    members.push(ListEntry { member, is_exception: item.negated });
+                    members.push(entry);
                 }
             }
         }
-
-        // In a policy, a list that ends with an exception contains everything else. In Postfix,
-        // such exceptions have no effect, so they are dropped.
-        while members.pop_if(|entry| entry.is_exception).is_some() {}
-        if members.is_empty() {
-            return None;
-        }
-        let body = members_on_one_line(&members).unwrap_or_else(|| members_in_block(&members));
-        Some(format!("+{}", self.out.define(kind, name, &cite(parameters, name), &body)))
+        members
     }
 
     /// Translates an item that is a table. An unreadable one is reported and left out.

@@ -37,6 +37,13 @@ const LUSER_MACROS: [(&str, &str); 5] = [
     ("recipient", "{local_part}{suffix}@{domain}"),
 ];
 
+/// The translated tables of `alias_maps` or `local_recipient_maps`.
+struct LocalTables {
+    tables: Vec<String>,
+    /// False if a table is missing, or has patterns that the postmaster must adapt.
+    are_all_usable: bool,
+}
+
 /// How Postfix treats the recipients in `mydestination`.
 struct LocalDelivery {
     /// Whether `local_transport` names the local delivery agent.
@@ -82,13 +89,12 @@ impl Site<'_> {
         let agent = self.agent(transport.split(':').next().unwrap_or_default());
         let uses_local_agent = agent.is_some_and(|agent| agent.program == "local");
 
-        let (aliases, has_all_aliases) = self.local_tables("alias_maps", Role::LocalAliases);
-        let (mut recipient_tables, has_all_recipient_tables) =
+        let LocalTables { tables: aliases, are_all_usable: has_all_aliases } =
+            self.local_tables("alias_maps", Role::LocalAliases);
+        let LocalTables { tables: mut recipient_tables, are_all_usable: has_all_recipient_tables } =
             self.local_tables("local_recipient_maps", Role::Members);
         if !has_all_aliases || !has_all_recipient_tables {
-            let router = self.deferring_router("local_unfinished", class.conditions, UNFINISHED);
-            let comment = "TODO: a table of alias_maps or local_recipient_maps is missing or unfinished. Correct it, and remove this router.";
-            self.out.routers.push(commented(comment, &router));
+            self.defer_local_domains(class);
         }
 
         let fallback = if uses_local_agent {
@@ -132,6 +138,13 @@ impl Site<'_> {
             accepts_only_aliases,
             message,
         }
+    }
+
+    /// Adds the router that defers all mail for `mydestination`, because a table is unusable.
+    fn defer_local_domains(&mut self, class: AddressClass<'_>) {
+        let router = self.deferring_router("local_unfinished", class.conditions, UNFINISHED);
+        let comment = "TODO: a table of alias_maps or local_recipient_maps is missing or unfinished. Correct it, and remove this router.";
+        self.out.routers.push(commented(comment, &router));
     }
 
     /// Adds the routers for accepted mail: the aliases, the accounts, and then the fallback.
@@ -216,7 +229,7 @@ impl Site<'_> {
     }
 
     /// Returns the tables of a parameter, and whether all could be read.
-    fn local_tables(&mut self, name: &str, role: Role) -> (Vec<String>, bool) {
+    fn local_tables(&mut self, name: &str, role: Role) -> LocalTables {
         let origin = self.main.origin(name);
         let mut tables = Vec::new();
         let mut are_all_usable = true;
@@ -244,7 +257,7 @@ impl Site<'_> {
                 }
             }
         }
-        (tables, are_all_usable)
+        LocalTables { tables, are_all_usable }
     }
 
     /// Returns the option that keeps local targets from the virtual aliases, which Postfix applies
@@ -282,23 +295,28 @@ impl Site<'_> {
             self.skip_virtual_aliases_option()
         );
         if self.main.is_yes("owner_request_special") && self.has_alias_owners() {
-            let owner_options =
-                property("lookup", &format!("{{search:exact:{tables}:owner-{{local_part}}}}"))
-                    + &property("errors-to", "owner-{local_part}@{qualify_domain}");
-            let router =
-                format!("aliases \"owned_aliases\"{conditions}{options} \\\n   {owner_options}");
-            let comment = "The bounces of an alias NAME go to owner-NAME, if that exists.";
-            self.out.routers.push(commented(comment, &router));
-            let extension = self.extension_condition();
-            if !extension.is_empty() {
-                let no_alias_with_extension =
-                    quoted(&format!("!{{search:exact:{tables}:{{local_part}}{{suffix}}}}"));
-                self.out.routers.push(format!(
-                    "aliases \"owned_extensions\"{conditions}{options}{extension} \\\n   {owner_options} {{ lookup {no_alias_with_extension}; }}"
-                ));
-            }
+            self.add_owned_alias_routers(conditions, &tables, &options);
         }
         self.add_router("alias_maps", &format!("aliases \"aliases\"{conditions}{options}"));
+    }
+
+    /// Adds the routers for aliases with an owner, for addresses without and with an extension.
+    fn add_owned_alias_routers(&mut self, conditions: &str, tables: &str, options: &str) {
+        let owner_options =
+            property("lookup", &format!("{{search:exact:{tables}:owner-{{local_part}}}}"))
+                + &property("errors-to", "owner-{local_part}@{qualify_domain}");
+        let router =
+            format!("aliases \"owned_aliases\"{conditions}{options} \\\n   {owner_options}");
+        let comment = "The bounces of an alias NAME go to owner-NAME, if that exists.";
+        self.out.routers.push(commented(comment, &router));
+        let extension = self.extension_condition();
+        if !extension.is_empty() {
+            let no_alias_with_extension =
+                quoted(&format!("!{{search:exact:{tables}:{{local_part}}{{suffix}}}}"));
+            self.out.routers.push(format!(
+                "aliases \"owned_extensions\"{conditions}{options}{extension} \\\n   {owner_options} {{ lookup {no_alias_with_extension}; }}"
+            ));
+        }
     }
 
     /// Discards the mail for the addresses that Postfix accepts although they have no alias.
@@ -344,10 +362,19 @@ impl Site<'_> {
         }
         self.add_router(name, &format!("redirect \"{name}\"{conditions}{extension}{options}"));
 
+        self.report_unaliased_root();
+    }
+
+    /// Reports that root's mail now goes to `luser_relay`, if it has neither alias nor mailbox.
+    fn report_unaliased_root(&self) {
         let has_alias = self.alias_keys.contains(&("root".to_owned(), Role::LocalAliases));
         if self.choices.no_local_mailboxes && !has_alias {
             let what = "root has no alias and, by --no-local-mailboxes, no mailbox";
-            self.report.note(&self.main.origin(name), what, "Its mail now follows luser_relay.");
+            self.report.note(
+                &self.main.origin("luser_relay"),
+                what,
+                "Its mail now follows luser_relay.",
+            );
             self.report
                 .need("An alias for root in the policy, unless luser_relay may get its mail.");
         }

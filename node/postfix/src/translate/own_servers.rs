@@ -34,13 +34,20 @@ fn permits_itself(server: Parameters<'_>) -> bool {
     let networks = server.words("mynetworks");
     let mut networks = networks.iter().filter_map(|word| cidr::network(word));
     let is_trusted = !server.is_set("mynetworks") || networks.any(|net| net.contains(&LOOPBACK));
-    RESTRICTION_SUBJECTS.iter().all(|subject| {
+    for subject in RESTRICTION_SUBJECTS {
         let list = server.words(&format!("smtpd_{subject}_restrictions"));
-        match list.iter().map(String::as_str).find(|word| *word != "reject_unauth_pipelining") {
+        let first =
+            list.iter().map(String::as_str).find(|word| *word != "reject_unauth_pipelining");
+        let permits = match first {
             None | Some("permit") => true,
-            Some(first) => first == "permit_mynetworks" && is_trusted,
+            Some("permit_mynetworks") => is_trusted,
+            Some(_) => false,
+        };
+        if !permits {
+            return false;
         }
-    })
+    }
+    true
 }
 
 impl<'a> Site<'a> {
@@ -108,16 +115,10 @@ impl<'a> Site<'a> {
 
     /// Whether a server neither checks nor changes mail that another one has accepted.
     fn is_transparent(&self, server: Parameters<'_>) -> bool {
-        let cleanup = self.cleanup_of(server);
-        let checks = ["header_checks", "mime_header_checks", "nested_header_checks", "body_checks"];
-        let checks_content = !server.has_word("receive_override_options", "no_header_body_checks")
-            && checks.iter().any(|name| !cleanup.text(name).is_empty());
+        let checks_content = self.applies_content_checks(server);
         let has_milters = !server.has_word("receive_override_options", "no_milters")
             && !server.text("smtpd_milters").is_empty();
-        let servers_skipping_aliases =
-            self.smtp_servers().into_iter().filter(|other| skips_aliases(*other)).count();
-        // If the server that first accepted the mail skips the aliases too, they never apply.
-        let loses_aliases = skips_aliases(server) && servers_skipping_aliases > 1;
+        let loses_aliases = self.may_lose_aliases(server);
         let needs_tls = server.keyword("smtpd_tls_security_level") == "encrypt"
             || server.is_yes("smtpd_tls_wrappermode");
 
@@ -126,6 +127,22 @@ impl<'a> Site<'a> {
             && server.text("smtpd_proxy_filter").is_empty()
             && size_limit(server) == size_limit(self.main)
             && permits_itself(server)
+    }
+
+    /// Whether a server's mail goes through header or body checks.
+    fn applies_content_checks(&self, server: Parameters<'_>) -> bool {
+        let cleanup = self.cleanup_of(server);
+        let checks = ["header_checks", "mime_header_checks", "nested_header_checks", "body_checks"];
+        !server.has_word("receive_override_options", "no_header_body_checks")
+            && checks.iter().any(|name| !cleanup.text(name).is_empty())
+    }
+
+    /// Whether both this server and another one skip the aliases.
+    fn may_lose_aliases(&self, server: Parameters<'_>) -> bool {
+        let servers_skipping_aliases =
+            self.smtp_servers().into_iter().filter(|other| skips_aliases(*other)).count();
+        // If the server that first accepted the mail skips the aliases too, they never apply.
+        skips_aliases(server) && servers_skipping_aliases > 1
     }
 
     pub(super) fn report_requeuing(&self, target: &str, origin: &Origin) {

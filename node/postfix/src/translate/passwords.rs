@@ -43,7 +43,8 @@ impl Site<'_> {
         }
         let mechanism = self.auth_mechanism(parameters, protocol);
         let parameter = format!("{protocol}_sasl_password_maps");
-        let path = mechanism.and_then(|_| self.password_file(parameters, &parameter));
+        let path =
+            if mechanism.is_some() { self.password_file(parameters, &parameter) } else { None };
         let options = property("auth", mechanism.unwrap_or("plain"))
             + &property("auth-credentials-file", path.as_deref().unwrap_or(MISSING_FILE));
         let by_sender = parameters.is_yes(&format!("{protocol}_sender_dependent_authentication"));
@@ -66,6 +67,16 @@ impl Site<'_> {
             return None;
         }
 
+        self.mechanism_from_filter(parameters, protocol)
+    }
+
+    /// Returns the first of `plain` and `login` that the mechanism filter allows. Reports a filter
+    /// that allows neither or names a mechanism with tokens, and returns `None` for it.
+    fn mechanism_from_filter(
+        &self,
+        parameters: Parameters<'_>,
+        protocol: &str,
+    ) -> Option<&'static str> {
         let name = format!("{protocol}_sasl_mechanism_filter");
         let text = parameters.text(&name).to_ascii_lowercase();
         let filter = words(&text);
@@ -125,14 +136,7 @@ impl Site<'_> {
             // Without a type, the word may be the rest of a password that contains a comma.
             _ if !spec.contains(':') => return Err(PasswordTableError::NoType),
             ("static", pair) => {
-                if self.main.text("relayhost").is_empty()
-                    || !self.main.text("transport_maps").is_empty()
-                {
-                    let what = "a static: password goes to every next hop, and mail waits for those without TLS and AUTH";
-                    let advice =
-                        "Name its host, as in inline:{ [HOST]=USER:PASSWORD }, and import again.";
-                    self.report.attention(origin, what, advice);
-                }
+                self.review_static_password(origin);
                 format!("* {}", unbraced(pair))
             }
             ("inline", entries) => inline_passwords(entries)?,
@@ -146,6 +150,15 @@ impl Site<'_> {
 
         self.report_malformed_passwords(&text, file_name.as_deref(), origin);
         Ok(text)
+    }
+
+    /// Reports a `static:` password if mail may go to other hosts than `relayhost`.
+    fn review_static_password(&self, origin: &Origin) {
+        if self.main.text("relayhost").is_empty() || !self.main.text("transport_maps").is_empty() {
+            let what = "a static: password goes to every next hop, and mail waits for those without TLS and AUTH";
+            let advice = "Name its host, as in inline:{ [HOST]=USER:PASSWORD }, and import again.";
+            self.report.attention(origin, what, advice);
+        }
     }
 
     /// Reports the entries that lack `USER:PASSWORD`. Without a file, they are reported at

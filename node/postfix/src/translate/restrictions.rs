@@ -115,6 +115,29 @@ pub(super) struct StandIn {
     pub(super) rule: String,
 }
 
+/// One restriction of a list.
+struct Restriction<'t> {
+    /// Its spelling in the list.
+    word: &'t str,
+    /// Its name in lower case.
+    name: String,
+    /// Empty if it has no argument.
+    argument: &'t str,
+}
+
+impl<'t> Restriction<'t> {
+    /// Parses the restriction that begins with `word`, and takes its argument from `rest`.
+    fn parse(word: &'t str, rest: &mut impl Iterator<Item = &'t str>, implied: &str) -> Self {
+        // A word with a colon is a bare table, such as `hash:/etc/postfix/access`.
+        if word.contains(':') {
+            return Self { word, name: implied.to_owned(), argument: word };
+        }
+        let name = word.to_ascii_lowercase();
+        let argument = if takes_argument(&name) { rest.next().unwrap_or_default() } else { "" };
+        Self { word, name, argument }
+    }
+}
+
 /// A list of restrictions that is being translated.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'c> {
@@ -153,7 +176,7 @@ impl Site<'_> {
     ) -> Vec<String> {
         let mut rules: Vec<String> = Vec::new();
         let mut has_relay_control = false;
-        let mut rest = words(text).into_iter().peekable();
+        let mut rest = words(text).into_iter();
         while let Some(mut word) = rest.next() {
             if rules.last().is_some_and(|rule| is_final(rule)) {
                 let what = format!("{}: {word} and all after it are never reached", context.name);
@@ -184,15 +207,8 @@ impl Site<'_> {
                 word = "permit_auth_destination";
             }
 
-            // A word with a colon is a bare table, such as `hash:/etc/postfix/access`.
-            let (name, argument) = if word.contains(':') {
-                (context.implied.to_owned(), word)
-            } else {
-                let name = word.to_ascii_lowercase();
-                let argument = rest.next_if(|_| takes_argument(&name)).unwrap_or_default();
-                (name, argument)
-            };
-            if is_about_absent_certificates(&name, context.parameters) {
+            let restriction = Restriction::parse(word, &mut rest, context.implied);
+            if is_about_absent_certificates(&restriction.name, context.parameters) {
                 self.report_no_effect(
                     word,
                     "no client has a certificate that it could match",
@@ -201,21 +217,20 @@ impl Site<'_> {
                 continue;
             }
 
-            for rule in self.translate_restriction(word, &name, argument, context) {
+            for rule in self.translate_restriction(&restriction, context) {
                 rules.push(if only_warns { as_warning(&rule) } else { rule });
             }
         }
         rules
     }
 
-    /// Translates the restriction `name`, which the list spells as `word`.
+    /// Translates a restriction as a lookup, a test or a restriction class, whichever fits first.
     fn translate_restriction(
         &mut self,
-        word: &str,
-        name: &str,
-        argument: &str,
+        restriction: &Restriction<'_>,
         context: Context<'_>,
     ) -> Vec<String> {
+        let Restriction { word, name, argument } = restriction;
         if let Some(rules) = self.translate_lookup(name, argument, context) {
             return rules;
         }
@@ -644,6 +659,18 @@ impl Site<'_> {
             let lookup = search("address", &self.canonical_recipients, "address");
             rules.push(format!("accept{}", property("lookup", &lookup)));
         }
+        self.add_custom_code_refusals(&mut rules);
+        let verify = r#"require verify="recipient""#.to_owned();
+        if rules.is_empty() {
+            return verify;
+        }
+        rules.extend([verify, "accept".to_owned()]);
+        let comment = "reject_unlisted_recipient: the routers must know the address.";
+        format!("require acl=\"{}\"", self.define_acl("listed_recipient", comment, &rules))
+    }
+
+    /// Adds a rule for each address class whose code for unknown recipients is not 550.
+    fn add_custom_code_refusals(&self, rules: &mut Vec<String>) {
         for (domains, name) in [
             (&self.classes.local, "unknown_local_recipient_reject_code"),
             (&self.classes.virtual_alias, "unknown_virtual_alias_reject_code"),
@@ -661,13 +688,6 @@ impl Site<'_> {
                 ));
             }
         }
-        let verify = r#"require verify="recipient""#.to_owned();
-        if rules.is_empty() {
-            return verify;
-        }
-        rules.extend([verify, "accept".to_owned()]);
-        let comment = "reject_unlisted_recipient: the routers must know the address.";
-        format!("require acl=\"{}\"", self.define_acl("listed_recipient", comment, &rules))
     }
 
     /// Returns the rule that refuses unknown senders.

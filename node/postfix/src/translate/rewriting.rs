@@ -268,6 +268,15 @@ impl Site<'_> {
             rules.push(format!("qualify {}", quoted(&domain)));
         }
 
+        self.add_domain_completion_rules(scope, &mut rules);
+        self.add_source_route_rules(scope, &mut rules);
+        rules
+    }
+
+    /// Adds the rules for `append_dot_mydomain`.
+    fn add_domain_completion_rules(&self, scope: Scope, rules: &mut Vec<String>) {
+        let main = self.main;
+        let is_remote = scope.header == Some(Client::Remote);
         // The header of a remote client is completed with another domain than all other addresses.
         for (name, for_remote) in [("mydomain", false), (REMOTE_DOMAIN, true)] {
             let flags =
@@ -279,9 +288,12 @@ impl Site<'_> {
                 rules.push(commented(&cite(main, "append_dot_mydomain"), &rule));
             }
         }
+    }
 
-        // These turn `user%domain` and `domain!user` at a local domain into `user@domain`. That
-        // opens no relay, because the relay restrictions see the original address.
+    /// Adds the rules that turn `user%domain` and `domain!user` at a local domain into
+    /// `user@domain`. That opens no relay, because the relay restrictions see the original address.
+    fn add_source_route_rules(&self, scope: Scope, rules: &mut Vec<String>) {
+        let main = self.main;
         for (name, separator, to) in
             [("allow_percent_hack", '%', "{1}@{2}"), ("swap_bangpath", '!', "{2}@{1}")]
         {
@@ -293,7 +305,6 @@ impl Site<'_> {
                 rules.push(commented(&cite(main, name), &rule));
             }
         }
-        rules
     }
 
     fn canonical_rules(&mut self, cleanup: Parameters<'_>, scope: Scope) -> Vec<String> {

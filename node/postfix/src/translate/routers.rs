@@ -14,6 +14,7 @@ use super::{
     transports::Target,
     values::{DISCARDED, WAITING},
 };
+use crate::read::parameters::Parameters;
 
 /// Postfix asks the DNS only when it delivers, and bounces mail to a host that does not exist.
 const NEXT_HOP_OPTIONS: &str = r#"verify-targets=#false host-find-failed="fail""#;
@@ -32,6 +33,13 @@ pub(super) struct AddressClass<'c> {
     pub(super) conditions: &'c str,
     /// The parameter that names its transport.
     pub(super) parameter: &'c str,
+}
+
+/// Whether a later router can deliver locally the mail that a `nexthop` router passes on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LocalFallback {
+    Available,
+    Absent,
 }
 
 /// The parameters of an address class whose recipients are listed in tables.
@@ -241,7 +249,7 @@ impl Site<'_> {
         let options = property("transport", transport)
             + &property("relayhost", hop)
             + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &tls_tables));
-        let self_action = self.own_host_action(false);
+        let self_action = self.own_host_action(LocalFallback::Absent);
         format!(
             "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
         )
@@ -250,12 +258,7 @@ impl Site<'_> {
     /// Adds a router for the addresses of a class to which a table gives another transport.
     pub(super) fn add_exceptions_router(&mut self, class: AddressClass<'_>) {
         let main = self.main;
-        let parameters = ["transport_maps", "sender_dependent_default_transport_maps"];
-        let parameters = if class.name == "default" { &parameters[..] } else { &parameters[..1] };
-        let mut citations = Vec::new();
-        for name in parameters.iter().filter(|name| !main.text(name).is_empty()) {
-            citations.push(cite(main, name));
-        }
+        let citations = cite_transport_tables(main, class);
         let has_routes =
             !self.translate_tables(main, "transport_maps", Role::Transports).is_empty();
         if !has_routes && self.sender_transports(class).is_empty() {
@@ -265,7 +268,9 @@ impl Site<'_> {
         let options =
             self.plain_smtp_option() + &self.next_hop_table_options(class) + " tables-only=#true";
         // Only in the local class does the next router deliver locally if this one passes.
-        let self_action = self.own_host_action(class.name == "local");
+        let fallback =
+            if class.name == "local" { LocalFallback::Available } else { LocalFallback::Absent };
+        let self_action = self.own_host_action(fallback);
         let AddressClass { name, conditions, .. } = class;
         let statement = format!(
             "nexthop \"{name}_exceptions\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
@@ -297,30 +302,38 @@ impl Site<'_> {
         options += &self.next_hop_table_options(class);
 
         let AddressClass { name, conditions, .. } = class;
-        let self_action = self.own_host_action(true);
+        let self_action = self.own_host_action(LocalFallback::Available);
         let statement = format!(
             "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{self_action}\""
         );
         self.out.routers.push(commented(&comment, &statement));
         if self_action == "pass" {
-            let to =
-                property("to", &format!("{{local_part}}@{}", literal(&main.text("myhostname"))));
-            self.add_router(
-                "best_mx_transport",
-                &format!("redirect \"{name}_best_mx\"{conditions}{to}"),
-            );
+            self.add_best_mx_router(class);
         }
     }
 
-    /// Returns the option `self`, for the mail whose best host is the server itself. `may_pass`
-    /// says that a later router can deliver that mail locally.
-    fn own_host_action(&self, may_pass: bool) -> &'static str {
+    /// Adds the router that redirects mail to `myhostname` if its best MX host is this server.
+    fn add_best_mx_router(&mut self, class: AddressClass<'_>) {
+        let AddressClass { name, conditions, .. } = class;
+        let to =
+            property("to", &format!("{{local_part}}@{}", literal(&self.main.text("myhostname"))));
+        self.add_router(
+            "best_mx_transport",
+            &format!("redirect \"{name}_best_mx\"{conditions}{to}"),
+        );
+    }
+
+    /// Returns the option `self`, for the mail whose best host is the server itself.
+    fn own_host_action(&self, fallback: LocalFallback) -> &'static str {
         let best_mx_transport = self.main.text("best_mx_transport");
         if best_mx_transport.is_empty() {
             return "fail";
         }
         let is_local = best_mx_transport.split(':').next() == Some("local");
-        if may_pass && is_local && self.is_local_domain(&self.main.text("myhostname")) {
+        if fallback == LocalFallback::Available
+            && is_local
+            && self.is_local_domain(&self.main.text("myhostname"))
+        {
             return "pass";
         }
         self.report.attention(
@@ -412,6 +425,17 @@ impl Site<'_> {
             }
         }
     }
+}
+
+/// Cites the parameters whose tables can override the transport of a class.
+fn cite_transport_tables(main: Parameters<'_>, class: AddressClass<'_>) -> Vec<String> {
+    let parameters = ["transport_maps", "sender_dependent_default_transport_maps"];
+    let parameters = if class.name == "default" { &parameters[..] } else { &parameters[..1] };
+    let mut citations = Vec::new();
+    for name in parameters.iter().filter(|name| !main.text(name).is_empty()) {
+        citations.push(cite(main, name));
+    }
+    citations
 }
 
 /// Writes the placeholder `{search:ORDER:TABLES:{KEY}}`, which searches tables for the value of the

@@ -163,14 +163,7 @@ impl<'a> Site<'a> {
         self.add_local_milters();
 
         // Only now is it known whether anything essential is missing.
-        if let Relaying::Stopped(example) = &self.corrections.relaying {
-            let what = format!("the configuration is an open relay: {example}");
-            self.report.blocker(
-                &Origin::new("main.cf", 0),
-                &what,
-                "Restrict mynetworks and the lists of domains.",
-            );
-        }
+        self.report_open_relay();
 
         // These come first, because a refusal that rests on a missing table would bounce good mail.
         let blockers: Vec<_> = self.report.blockers().iter().map(|what| unfinished(what)).collect();
@@ -187,6 +180,18 @@ impl<'a> Site<'a> {
             // The last personality takes all remaining sessions.
             let selectors = if index + 1 < servers.len() { selectors.as_str() } else { "" };
             self.add_personality(server, &acl, selectors);
+        }
+    }
+
+    /// Reports a blocker if the policy was an open relay even with [`RELAY_GUARD`].
+    fn report_open_relay(&self) {
+        if let Relaying::Stopped(example) = &self.corrections.relaying {
+            let what = format!("the configuration is an open relay: {example}");
+            self.report.blocker(
+                &Origin::new("main.cf", 0),
+                &what,
+                "Restrict mynetworks and the lists of domains.",
+            );
         }
     }
 
@@ -212,15 +217,7 @@ impl<'a> Site<'a> {
         let service_parameters = self.main.with(&service.overrides);
         let (parameters, postscreen) = match service.program.as_str() {
             "smtpd" => (service_parameters, None),
-            "postscreen" => {
-                let name = service_parameters.text("smtpd_service_name");
-                let smtpd =
-                    self.services.iter().find(|other| other.kind == "pass" && other.name == name);
-                (
-                    smtpd.map_or(self.main, |smtpd| self.main.with(&smtpd.overrides)),
-                    Some(service_parameters),
-                )
-            }
+            "postscreen" => (self.smtpd_behind(service_parameters), Some(service_parameters)),
             program => {
                 let what =
                     format!("the service {} runs {program}, which has no equivalent", service.name);
@@ -244,13 +241,24 @@ impl<'a> Site<'a> {
         }
 
         let address = listening_address(host);
-        if !self.is_distinct(service, host, port) {
+        let first = self.services.iter().find(|other| listens_on(other, host, port));
+        if let Some(first) = first
+            && first.name != service.name
+        {
+            self.skip_duplicate_service(service, first);
             return None;
         }
         let place =
             if self.has_master_cf { service.origin.to_string() } else { "default".to_owned() };
         let comment = format!("The service {} ({place})", service.name);
         Some(Server { parameters, postscreen, address, port, comment })
+    }
+
+    /// Returns the parameters of the SMTP server to which a postscreen hands its sessions.
+    fn smtpd_behind(&self, postscreen: Parameters<'_>) -> Parameters<'a> {
+        let name = postscreen.text("smtpd_service_name");
+        let smtpd = self.services.iter().find(|other| other.kind == "pass" && other.name == name);
+        smtpd.map_or(self.main, |smtpd| self.main.with(&smtpd.overrides))
     }
 
     fn report_unusual_port(&self, service: &Service, parameters: Parameters<'_>, port: u16) {
@@ -283,13 +291,9 @@ impl<'a> Site<'a> {
         servers
     }
 
-    /// Whether a service needs a personality of its own. Reports one whose sessions cannot be told
-    /// from those of an earlier one, because only the machine of Postfix knows the address of a
-    /// name.
-    fn is_distinct(&self, service: &Service, host: &str, port: u16) -> bool {
-        let first = self.services.iter().find(|other| listens_on(other, host, port));
-        let Some(first) = first.filter(|first| first.name != service.name) else { return true };
-
+    /// Leaves out a service whose sessions cannot be told from those of `first`, because only the
+    /// machine of Postfix knows the address of a name. Reports a blocker if the two differ.
+    fn skip_duplicate_service(&self, service: &Service, first: &Service) {
         if first.program != service.program
             || significant_overrides(first) != significant_overrides(service)
         {
@@ -307,7 +311,6 @@ impl<'a> Site<'a> {
         for setting in service.overrides.0.values() {
             setting.read.set(true);
         }
-        false
     }
 
     /// Returns a list of restrictions. A configuration without any relay control can only be that
@@ -317,16 +320,25 @@ impl<'a> Site<'a> {
         if name != "smtpd_relay_restrictions" || parameters.is_set(name) || !text.is_empty() {
             return text;
         }
+        if self.has_recipient_relay_control(parameters) {
+            text
+        } else {
+            OLD_RELAY_DEFAULT.to_owned()
+        }
+    }
+
+    /// Whether the recipient restrictions, or a class in them, have one of the [`RELAY_CONTROLS`].
+    fn has_recipient_relay_control(&self, parameters: Parameters<'_>) -> bool {
         let recipient = "smtpd_recipient_restrictions";
         let mut lists = self.main.words("smtpd_restriction_classes");
         lists.retain(|class| parameters.has_word(recipient, class));
         lists.push(recipient.to_owned());
         for list in &lists {
             if RELAY_CONTROLS.iter().any(|word| parameters.has_word(list, word)) {
-                return text;
+                return true;
             }
         }
-        OLD_RELAY_DEFAULT.to_owned()
+        false
     }
 
     /// Adds the personality that applies `acl` to the sessions that match `selectors`.

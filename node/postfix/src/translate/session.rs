@@ -9,7 +9,12 @@ use super::{
     output::{block, commented, duration, except_hosts, property, quoted, refusal},
     site::{Site, cite},
 };
-use crate::read::{cidr, parameters::Parameters, table::Key, text::words};
+use crate::read::{
+    cidr,
+    parameters::Parameters,
+    table::{Entry, Key},
+    text::words,
+};
 
 /// The EHLO keywords that a policy can hide. ppswitch never offers the others.
 const KEYWORDS: [&str; 10] = [
@@ -101,19 +106,24 @@ impl Site<'_> {
                 continue;
             }
 
-            let exceptions = "smtpd_client_event_limit_exceptions";
-            let old_name = "smtpd_client_connection_limit_exceptions";
-            let exempt = if parameters.is_set(exceptions) || parameters.is_set(old_name) {
-                self.host_list(parameters, exceptions)
-            } else {
-                self.mynetworks(parameters)
-            };
+            let exempt = self.rate_limit_exemptions(parameters);
             let rate =
                 format!("{count}/{}", duration(self.main.seconds("anvil_rate_time_unit").max(1)));
             let conditions = except_hosts(exempt.as_deref()) + &property("rate-over", &rate);
             let code = if stage == "connect" { 421 } else { 450 };
             let rule = refusal(code, "7.1", &conditions, "Too many requests from {client}");
             stages.add(stage, commented(&cite(parameters, &name), &rule));
+        }
+    }
+
+    /// Returns a reference to the list of clients without rate limits, unless there are none.
+    fn rate_limit_exemptions(&mut self, parameters: Parameters<'_>) -> Option<String> {
+        let exceptions = "smtpd_client_event_limit_exceptions";
+        let old_name = "smtpd_client_connection_limit_exceptions";
+        if parameters.is_set(exceptions) || parameters.is_set(old_name) {
+            self.host_list(parameters, exceptions)
+        } else {
+            self.mynetworks(parameters)
         }
     }
 
@@ -151,8 +161,23 @@ impl Site<'_> {
     fn hide_by_client_address(&mut self, parameters: Parameters<'_>, selectors: &str) {
         let name = "smtpd_discard_ehlo_keyword_address_maps";
         let entries = self.entries_of(parameters, name);
+        let networks = self.keywords_by_network(&entries);
+
+        let values: BTreeSet<_> = networks.iter().map(|(_, value)| *value).collect();
+        for value in values {
+            let hosts = property("hosts", &hosts_with_value(&networks, value));
+            self.add_hidden_keywords_option(
+                value,
+                &format!("{selectors}{hosts}"),
+                &cite(parameters, name),
+            );
+        }
+    }
+
+    /// Returns the network of each entry, with the keywords that it hides. Reports other keys.
+    fn keywords_by_network<'e>(&self, entries: &'e [Entry]) -> Vec<(IpNet, &'e str)> {
         let mut networks = Vec::new();
-        for entry in &entries {
+        for entry in entries {
             let net = match &entry.key {
                 Key::Comment => continue,
                 Key::Network(net) => Some(*net),
@@ -169,16 +194,7 @@ impl Site<'_> {
             };
             networks.push((net, entry.value.as_str()));
         }
-
-        let values: BTreeSet<_> = networks.iter().map(|(_, value)| *value).collect();
-        for value in values {
-            let hosts = property("hosts", &hosts_with_value(&networks, value));
-            self.add_hidden_keywords_option(
-                value,
-                &format!("{selectors}{hosts}"),
-                &cite(parameters, name),
-            );
-        }
+        networks
     }
 
     /// Adds `smtp_hide_extensions` for those of `keywords` that a policy can hide, if there are

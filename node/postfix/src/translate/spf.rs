@@ -101,6 +101,15 @@ impl SpfCheck {
         Some(())
     }
 
+    /// Returns the rule that sets `variable` for all clients that are not exempt.
+    fn marking_rule(&self, variable: &str) -> String {
+        let mut exempt = Vec::new();
+        for network in self.skipped_networks.iter().chain(&self.allowed_networks) {
+            exempt.push(format!("!{network}"));
+        }
+        format!("warn{} {{ set \"{variable}\" \"yes\"; }}", property("hosts", &exempt.join(" ")))
+    }
+
     /// Returns the rules for the stage `data`, which apply if `variable` is set. There is always a
     /// first one, which records the result in the header.
     fn rules(&self, variable: &str) -> Vec<String> {
@@ -191,14 +200,7 @@ impl<'a> Site<'a> {
         rules[0] =
             commented(&format!("The service {} ({})", service.name, service.origin), &rules[0]);
 
-        let mut exempt = Vec::new();
-        for network in check.skipped_networks.iter().chain(&check.allowed_networks) {
-            exempt.push(format!("!{network}"));
-        }
-        let rule = format!(
-            "warn{} {{ set \"{variable}\" \"yes\"; }}",
-            property("hosts", &exempt.join(" "))
-        );
+        let rule = check.marking_rule(&variable);
         self.spf_rules.insert(variable, rules);
         rule
     }
@@ -208,15 +210,27 @@ impl<'a> Site<'a> {
         let mut check = SpfCheck::default();
         let (name, arguments) = spf_program(service).unwrap_or_default();
         if name == PERL_PROGRAM {
-            for path in EXEMPTION_PATHS.into_iter().filter(|path| self.directory.has(path)) {
-                let what = format!("the exceptions in {path} were not translated");
-                let advice = "Add them to the rule that sets the variable for SPF.";
-                self.report.attention(&service.origin, &what, advice);
-            }
+            self.report_spf_exemptions(service);
             return SpfCheck { defers_temperror: true, ..check };
         }
 
-        let Some(file) = self.spf_settings(service, arguments) else { return check };
+        if let Some(file) = self.spf_settings(service, arguments) {
+            self.apply_spf_settings(&file, &mut check);
+        }
+        check
+    }
+
+    /// Reports the files with exceptions for the program in Perl.
+    fn report_spf_exemptions(&self, service: &Service) {
+        for path in EXEMPTION_PATHS.into_iter().filter(|path| self.directory.has(path)) {
+            let what = format!("the exceptions in {path} were not translated");
+            let advice = "Add them to the rule that sets the variable for SPF.";
+            self.report.attention(&service.origin, &what, advice);
+        }
+    }
+
+    /// Applies each line of a settings file, and reports those without an equivalent.
+    fn apply_spf_settings(&self, file: &File, check: &mut SpfCheck) {
         for (index, line) in file.text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or_default().trim();
             if line.is_empty() {
@@ -230,7 +244,6 @@ impl<'a> Site<'a> {
                 self.report.attention(&Origin::new(&file.name, index + 1), &what, advice);
             }
         }
-        check
     }
 
     /// Reads the settings file that the first argument names, or else the one at a usual place.

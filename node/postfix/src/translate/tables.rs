@@ -33,6 +33,18 @@ const KEY_WIDTH_MAX: usize = 48;
 const NETWORKS_NOTE: &str =
     "The most specific network counts now, whatever the order of the lines. From";
 
+/// A file of the policy that serves a source in one role already.
+struct EarlierFile {
+    path: String,
+    role: Role,
+}
+
+/// The finding for a key that no lookup of Postfix matches.
+struct UnreachableKey {
+    what: String,
+    advice: &'static str,
+}
+
 /// A line of a translated table. A comment or a condition is a key with an empty value.
 struct Row {
     key: String,
@@ -119,12 +131,7 @@ impl Site<'_> {
 
         let syntax = if role == Role::LocalAliases { Syntax::Aliases } else { Syntax::Map };
         let table = table::load(spec, syntax, origin, self.directory, self.report)?;
-        let mut earlier_files = Vec::new();
-        for ((other, other_role), name) in &self.tables {
-            if is_file && *other == identity {
-                earlier_files.push((table_path(name), *other_role));
-            }
-        }
+        let earlier_files = if is_file { self.files_from_source(&identity) } else { Vec::new() };
         let (path, is_new) = match self.find_shareable_file(&table, role, &earlier_files) {
             Some(path) => (path, false),
             None if is_file => (self.new_file(table.form, stem(base_name(source))), true),
@@ -134,7 +141,7 @@ impl Site<'_> {
         self.tables.insert((identity, role), name.clone());
 
         self.add_to_heading(&path, table.form, parameter, spec);
-        if is_new && let Some((first, _)) = earlier_files.first() {
+        if is_new && let Some(EarlierFile { path: first, .. }) = earlier_files.first() {
             let what = format!(
                 "{parameter} reads {source} in another way, so it became both {first} and {path}"
             );
@@ -155,6 +162,17 @@ impl Site<'_> {
             }
         }
         Ok(name)
+    }
+
+    /// Returns the files into which a source has been translated so far, once for each role.
+    fn files_from_source(&self, identity: &str) -> Vec<EarlierFile> {
+        let mut earlier_files = Vec::new();
+        for ((other, other_role), name) in &self.tables {
+            if other == identity {
+                earlier_files.push(EarlierFile { path: table_path(name), role: *other_role });
+            }
+        }
+        earlier_files
     }
 
     /// Adds a parameter to the first line of a file, which names all those that it serves.
@@ -183,14 +201,13 @@ impl Site<'_> {
     }
 
     /// Finds an earlier translation of the same source that can also serve in this role.
-    /// `earlier_files` has the path and the role of each.
     fn find_shareable_file(
         &mut self,
         table: &Table,
         role: Role,
-        earlier_files: &[(String, Role)],
+        earlier_files: &[EarlierFile],
     ) -> Option<String> {
-        for (path, other) in earlier_files {
+        for EarlierFile { path, role: other } in earlier_files {
             let mut entries = table.entries.iter();
             if entries.any(|entry| is_skipped(entry, role) != is_skipped(entry, *other)) {
                 continue;
@@ -340,34 +357,10 @@ impl Site<'_> {
 
     /// Translates the key of an indexed table. Reports an unusable key, and returns `None` for it.
     fn translate_key(&self, key: &str, entry: &Entry, role: Role) -> Option<String> {
-        let is_network = key.contains('/') && key.parse::<ipnet::IpNet>().is_ok();
         let abbreviated =
             cidr::abbreviated(key).filter(|net| net.prefix_len() < net.max_prefix_len());
-        if is_network || role == Role::Hosts && abbreviated.is_some() {
-            let what = format!("Postfix never finds the network {key} in this kind of table");
-            let advice = "The line is now a comment. Remove the # if you want it to take effect.";
-            self.report.note(&entry.origin, &what, advice);
-            return None;
-        }
-        if role == Role::LocalAliases && key.contains('@') {
-            let what =
-                format!("Postfix never finds {key}, because it looks up only the local part");
-            let advice = "The line is now a comment. Remove the # if you want it to take effect.";
-            self.report.note(&entry.origin, &what, advice);
-            return None;
-        }
-
-        let feature = match role {
-            Role::Access | Role::EarlyAccess => "smtpd_access_maps",
-            Role::Members => "relay_domains",
-            _ => "",
-        };
-        if key.starts_with('.') && self.matches_subdomains(feature) {
-            let what = format!(
-                "Postfix never finds {key}, because parent_domain_matches_subdomains names {feature}"
-            );
-            let advice =
-                "The line is now a comment. A key without the dot matches the subdomains too.";
+        if let Some(UnreachableKey { what, advice }) = self.unreachable_key(key, abbreviated, role)
+        {
             self.report.note(&entry.origin, &what, advice);
             return None;
         }
@@ -386,6 +379,43 @@ impl Site<'_> {
             return None;
         }
         Some(key.to_owned())
+    }
+
+    /// Explains why Postfix never finds a key, or returns `None` if it can. `abbreviated` is the
+    /// network that a key such as `10.1` stands for.
+    fn unreachable_key(
+        &self,
+        key: &str,
+        abbreviated: Option<ipnet::IpNet>,
+        role: Role,
+    ) -> Option<UnreachableKey> {
+        let is_network = key.contains('/') && key.parse::<ipnet::IpNet>().is_ok();
+        if is_network || role == Role::Hosts && abbreviated.is_some() {
+            let what = format!("Postfix never finds the network {key} in this kind of table");
+            let advice = "The line is now a comment. Remove the # if you want it to take effect.";
+            return Some(UnreachableKey { what, advice });
+        }
+        if role == Role::LocalAliases && key.contains('@') {
+            let what =
+                format!("Postfix never finds {key}, because it looks up only the local part");
+            let advice = "The line is now a comment. Remove the # if you want it to take effect.";
+            return Some(UnreachableKey { what, advice });
+        }
+
+        let feature = match role {
+            Role::Access | Role::EarlyAccess => "smtpd_access_maps",
+            Role::Members => "relay_domains",
+            _ => "",
+        };
+        if key.starts_with('.') && self.matches_subdomains(feature) {
+            let what = format!(
+                "Postfix never finds {key}, because parent_domain_matches_subdomains names {feature}"
+            );
+            let advice =
+                "The line is now a comment. A key without the dot matches the subdomains too.";
+            return Some(UnreachableKey { what, advice });
+        }
+        None
     }
 }
 

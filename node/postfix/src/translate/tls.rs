@@ -59,6 +59,35 @@ impl Verification {
     }
 }
 
+/// The CAs that a client of Postfix trusts.
+struct TrustedCas {
+    /// The name of its parameter `*_tls_CAfile`.
+    parameter: String,
+    /// The value of its parameter `*_tls_CApath`.
+    folder: String,
+    /// The files and directories with other CAs than the public ones.
+    sources: Vec<String>,
+    trusts_public_cas: bool,
+}
+
+impl TrustedCas {
+    fn read(parameters: Parameters<'_>, protocol: &str, attributes: &[(&str, &str)]) -> Self {
+        // Trust anchors, if there are any, replace all other CAs.
+        let default_anchors = parameters.words(&format!("{protocol}_tls_trust_anchor_file"));
+        let mut sources = attribute_values(attributes, "tafile").unwrap_or(default_anchors);
+        let parameter = format!("{protocol}_tls_CAfile");
+        let folder = parameters.text(&format!("{protocol}_tls_CApath"));
+        let mut trusts_public_cas = false;
+        if sources.is_empty() {
+            sources.extend([parameters.text(&parameter), folder.clone()]);
+            trusts_public_cas = parameters.is_yes("tls_append_default_CA");
+        }
+        trusts_public_cas |= sources.iter().any(|path| holds_public_cas(path));
+        sources.retain(|path| !path.is_empty() && !holds_public_cas(path));
+        Self { parameter, folder, sources, trusts_public_cas }
+    }
+}
+
 /// The paths of a client certificate and of its key. Either may be empty.
 struct CertificateFiles {
     /// The parameter that names the certificate.
@@ -106,14 +135,7 @@ impl Site<'_> {
     ) -> Vec<String> {
         let origin = parameters.origin(&format!("{protocol}_tls_security_level"));
         let postfix_level = security_level(parameters, protocol);
-        let has_implicit_tls = parameters.is_yes(&format!("{protocol}_tls_wrappermode"));
-        let level = match postfix_level.as_str() {
-            "none" | "may" | "dane" if has_implicit_tls => "must",
-            "none" if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) => "never",
-            "none" | "may" | "dane" => "may",
-            "encrypt" => "must",
-            _ => "verify",
-        };
+        let level = transport_level(parameters, protocol, &postfix_level);
 
         let mut options = vec![property("tls", level)];
         if level == "verify" {
@@ -176,18 +198,8 @@ impl Site<'_> {
         attributes: &[(&str, &str)],
         origin: &Origin,
     ) -> Option<String> {
-        // Trust anchors, if there are any, replace all other CAs.
-        let default_anchors = parameters.words(&format!("{protocol}_tls_trust_anchor_file"));
-        let mut sources = attribute_values(attributes, "tafile").unwrap_or(default_anchors);
-        let parameter = format!("{protocol}_tls_CAfile");
-        let folder = parameters.text(&format!("{protocol}_tls_CApath"));
-        let mut trusts_public_cas = false;
-        if sources.is_empty() {
-            sources.extend([parameters.text(&parameter), folder.clone()]);
-            trusts_public_cas = parameters.is_yes("tls_append_default_CA");
-        }
-        trusts_public_cas |= sources.iter().any(|path| holds_public_cas(path));
-        sources.retain(|path| !path.is_empty() && !holds_public_cas(path));
+        let TrustedCas { parameter, folder, sources, trusts_public_cas } =
+            TrustedCas::read(parameters, protocol, attributes);
 
         let ca_file = match &sources[..] {
             [] => String::new(),
@@ -400,6 +412,22 @@ impl Site<'_> {
                 Vec::new()
             }
         }
+    }
+}
+
+/// Returns the value of the option `tls` for a security level of Postfix.
+fn transport_level(
+    parameters: Parameters<'_>,
+    protocol: &str,
+    postfix_level: &str,
+) -> &'static str {
+    let has_implicit_tls = parameters.is_yes(&format!("{protocol}_tls_wrappermode"));
+    match postfix_level {
+        "none" | "may" | "dane" if has_implicit_tls => "must",
+        "none" if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) => "never",
+        "none" | "may" | "dane" => "may",
+        "encrypt" => "must",
+        _ => "verify",
     }
 }
 

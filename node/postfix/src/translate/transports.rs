@@ -106,15 +106,8 @@ impl<'a> Site<'a> {
             "retry" => Target::Defer(reply.to_owned()),
             "discard" => Target::Discard,
             "local" => Target::Local,
-            "smtp" | "lmtp" => {
-                let kind = if program == "smtp" { Kind::Smtp } else { Kind::Lmtp };
-                if next_hop.starts_with("unix:") {
-                    let socket = self.server_address(next_hop, origin);
-                    let transport = self.define_client_with_socket(kind, name, service, &socket);
-                    return Target::Transport(transport, String::new());
-                }
-                Target::Transport(self.define_client(kind, name, service), next_hop.to_owned())
-            }
+            "smtp" => self.client_target(Kind::Smtp, name, service, next_hop, origin),
+            "lmtp" => self.client_target(Kind::Lmtp, name, service, next_hop, origin),
             "pipe" if let Some(service) = service => self.define_pipe(service, next_hop),
             "virtual" => self.report_unfinished_target(
                 origin,
@@ -127,6 +120,24 @@ impl<'a> Site<'a> {
                 "Correct the name, and import again.",
             ),
         }
+    }
+
+    /// Returns the target for SMTP or LMTP. A Unix socket becomes an option of the transport, and
+    /// leaves the next hop empty.
+    fn client_target(
+        &mut self,
+        kind: Kind,
+        name: &str,
+        service: Option<&'a Service>,
+        next_hop: &str,
+        origin: &Origin,
+    ) -> Target {
+        if next_hop.starts_with("unix:") {
+            let socket = self.server_address(next_hop, origin);
+            let transport = self.define_client_with_socket(kind, name, service, &socket);
+            return Target::Transport(transport, String::new());
+        }
+        Target::Transport(self.define_client(kind, name, service), next_hop.to_owned())
     }
 
     /// Guesses the program of a transport that has no service. It is empty if there can be none.
@@ -173,6 +184,27 @@ impl<'a> Site<'a> {
             return existing_name.clone();
         }
 
+        let mut options = self.delivery_agent_options(kind, name, service);
+
+        let customized_service = service.filter(|service| !service.overrides.0.is_empty());
+        let comment = customized_service.map(|service| service.origin.to_string());
+        options.push(property("socket", socket));
+        let preferred_name =
+            if socket.is_empty() { name.to_owned() } else { format!("{name}_socket") };
+        let transport_name =
+            self.out.define(kind, &preferred_name, &comment.unwrap_or_default(), &options.concat());
+        self.transports.insert(key, transport_name.clone());
+        self.translate_pacing(name, &transport_name);
+        transport_name
+    }
+
+    /// Translates the parameters of the delivery agent `name` into options of its transport.
+    fn delivery_agent_options(
+        &mut self,
+        kind: Kind,
+        name: &str,
+        service: Option<&'a Service>,
+    ) -> Vec<String> {
         let parameters = service.map_or(self.main, |service| self.main.with(&service.overrides));
         let protocol = if kind == Kind::Smtp { "smtp" } else { "lmtp" };
         let mut options = self.tls_options(parameters, protocol);
@@ -186,17 +218,7 @@ impl<'a> Site<'a> {
                 options.push(format!(" max-recipients={limit}"));
             }
         }
-
-        let customized_service = service.filter(|service| !service.overrides.0.is_empty());
-        let comment = customized_service.map(|service| service.origin.to_string());
-        options.push(property("socket", socket));
-        let preferred_name =
-            if socket.is_empty() { name.to_owned() } else { format!("{name}_socket") };
-        let transport_name =
-            self.out.define(kind, &preferred_name, &comment.unwrap_or_default(), &options.concat());
-        self.transports.insert(key, transport_name.clone());
-        self.translate_pacing(name, &transport_name);
-        transport_name
+        options
     }
 
     /// Returns the name of the parameter that sets a limit for a delivery agent, if any does.

@@ -120,26 +120,42 @@ impl Site<'_> {
                 {
                     include_count += 1;
                     pending.extend(included_lines(&file).into_iter().rev());
-                } else if is_local && unquoted == "/dev/null" {
-                    targets.push(self.reserved_address(DISCARDED));
-                } else if is_local && unquoted.starts_with(['|', '/', ':']) {
-                    let what = format!(
-                        "the alias {key} delivers to {unquoted}, a program or a file that is not available"
-                    );
-                    let advice = "Its mail waits. Give it an address, and a router with a pipe transport for a program.";
-                    self.report.attention(&origin, &what, advice);
-                    targets.push(self.reserved_address(WAITING));
                 } else {
-                    // A line without `@` in its key may only declare a virtual alias domain.
-                    let is_declaration = !is_local && key.contains('.') && !key.contains('@');
-                    let origin = if is_declaration { None } else { Some(&origin) };
-                    targets.push(self.complete_target(item, role, origin));
+                    targets.push(self.translate_alias_target(key, item, role, &origin));
                 }
             }
         }
 
         self.record_local_alias(key, role, &targets);
         targets.join(", ")
+    }
+
+    /// Returns the address for one target of the alias `key`. An `:include:` gets here only if it
+    /// was not expanded.
+    fn translate_alias_target(
+        &mut self,
+        key: &str,
+        item: &str,
+        role: Role,
+        origin: &Origin,
+    ) -> String {
+        let is_local = role == Role::LocalAliases;
+        let unquoted = item.trim_matches('"');
+        if is_local && unquoted == "/dev/null" {
+            self.reserved_address(DISCARDED)
+        } else if is_local && unquoted.starts_with(['|', '/', ':']) {
+            let what = format!(
+                "the alias {key} delivers to {unquoted}, a program or a file that is not available"
+            );
+            let advice = "Its mail waits. Give it an address, and a router with a pipe transport for a program.";
+            self.report.attention(origin, &what, advice);
+            self.reserved_address(WAITING)
+        } else {
+            // A line without `@` in its key may only declare a virtual alias domain.
+            let is_declaration = !is_local && key.contains('.') && !key.contains('@');
+            let origin = if is_declaration { None } else { Some(origin) };
+            self.complete_target(item, role, origin)
+        }
     }
 
     /// Records in `alias_keys` that a local address has an alias, unless it is its own target.
@@ -209,11 +225,15 @@ fn split_unquoted(text: &str, is_separator: fn(char) -> bool) -> impl Iterator<I
 fn split_alias_targets(text: &str) -> Vec<&str> {
     let mut found = Vec::new();
     for piece in split_unquoted(text, |c| c == ',') {
-        match piece.strip_suffix('>').and_then(|piece| piece.rsplit_once('<')) {
+        if piece.starts_with(['|', ':']) {
             // A command or an `:include:` may contain spaces, so it stays in one piece.
-            _ if piece.starts_with(['|', ':']) => found.push(piece),
-            Some((_, address)) => found.push(address),
-            None => found.extend(split_unquoted(piece, char::is_whitespace)),
+            found.push(piece);
+        } else if let Some(unclosed) = piece.strip_suffix('>')
+            && let Some((_name, address)) = unclosed.rsplit_once('<')
+        {
+            found.push(address);
+        } else {
+            found.extend(split_unquoted(piece, char::is_whitespace));
         }
     }
     found

@@ -89,11 +89,14 @@ async fn activate_if_ready(
 
     // The wait for caches begins when all records are first seen to fit. Until then, its end is
     // stored as 0. Later checks keep that end, unless there is no longer a reason to wait.
-    let use_from_ms = match certificate.use_from_ms {
-        _ if unmet_need.is_some() => 0,
-        0 => now.plus(cache_delay).0,
-        stored_ms if cache_delay.is_zero() => stored_ms.min(now.0),
-        stored_ms => stored_ms,
+    let use_from_ms = if unmet_need.is_some() {
+        0
+    } else if certificate.use_from_ms == 0 {
+        now.plus(cache_delay).0
+    } else if cache_delay.is_zero() {
+        certificate.use_from_ms.min(now.0)
+    } else {
+        certificate.use_from_ms
     };
     let waits_for = unmet_need.unwrap_or_else(|| reason_to_wait(next, use_from_ms, now.0));
     let is_ready = waits_for.is_empty();
@@ -101,12 +104,25 @@ async fn activate_if_ready(
         return Ok(());
     }
 
+    store_progress(plane, certificate, next, &waits_for, use_from_ms).await
+}
+
+/// Stores the reason why `next` waits, or activates it if `waits_for` is empty. Nothing is stored
+/// if another certificate has taken its place in the meantime.
+async fn store_progress(
+    plane: &Plane,
+    certificate: &pb::ServerCertificate,
+    next: &pb::IssuedCertificate,
+    waits_for: &str,
+    use_from_ms: u64,
+) -> Result<(), PlaneError> {
+    let is_ready = waits_for.is_empty();
     let store = plane.certificates();
     let changed = store.change(&certificate.name, |stored| {
         if stored.next.as_ref() != Some(next) {
             return false;
         }
-        stored.waits_for = waits_for.clone();
+        waits_for.clone_into(&mut stored.waits_for);
         stored.use_from_ms = use_from_ms;
         if is_ready {
             stored.active = stored.next.take();

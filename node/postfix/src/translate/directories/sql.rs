@@ -30,6 +30,13 @@ const SINGLE_ROW_FUNCTIONS: [&str; 7] =
 const MYSQL_PASSWORD_FILE: &str = "/etc/ppswd/mysql.cnf";
 const POSTGRESQL_PASSWORD_FILE: &str = "/etc/ppswd/pgpass";
 
+/// The parts of `SELECT result FROM tables WHERE filter`.
+struct Clauses<'a> {
+    result: &'a str,
+    tables: &'a str,
+    filter: &'a str,
+}
+
 /// Returns the call of `mysql` that lists a table. With `keys_only`, only its keys matter.
 pub(super) fn from_mysql(settings: &Settings, keys_only: bool) -> Result<Export, QueryError> {
     let (query, mut export) = query_for_all_rows(settings, keys_only)?;
@@ -98,7 +105,16 @@ fn query_for_all_rows(
     keys_only: bool,
 ) -> Result<(String, Export), QueryError> {
     settings.reject_unknown(KNOWN_SETTINGS)?;
-    let query = match settings.get("query") {
+    let query = configured_query(settings);
+    if query.len() > QUERY_BYTES_MAX {
+        return Err(QueryError::TooComplex);
+    }
+    rewrite(query.trim_end_matches([';', ' ']), keys_only).ok_or(QueryError::TooComplex)
+}
+
+/// Returns the query for one key. Old configurations give its parts as separate settings.
+fn configured_query(settings: &Settings) -> String {
+    match settings.get("query") {
         Some(query) => query.to_owned(),
         None => format!(
             "SELECT {} FROM {} WHERE {} = '%s' {}",
@@ -107,28 +123,13 @@ fn query_for_all_rows(
             settings.get("where_field").unwrap_or_default(),
             settings.get("additional_conditions").unwrap_or_default()
         ),
-    };
-    if query.len() > QUERY_BYTES_MAX {
-        return Err(QueryError::TooComplex);
     }
-    rewrite(query.trim_end_matches([';', ' ']), keys_only).ok_or(QueryError::TooComplex)
 }
 
 /// Removes the comparisons with the key from a query, and selects the compared fields instead.
 /// Returns `None` if that might change the answers.
 fn rewrite(query: &str, keys_only: bool) -> Option<(String, Export)> {
-    // `LIMIT 1` makes no difference if only the existence of a row matters.
-    let query = match split(query, "limit")[..] {
-        [query, "1"] if keys_only => query,
-        _ => query,
-    };
-    let ["", rest] = split(query, "select")[..] else { return None };
-    let [result, rest] = split(rest, "from")[..] else { return None };
-    let [tables, filter] = split(rest, "where")[..] else { return None };
-    let has_unknown_syntax = [";", "\\", "--", "/*", "#"].iter().any(|mark| query.contains(mark));
-    if has_unknown_syntax || has_unsupported_word(result) || has_unsupported_word(filter) {
-        return None;
-    }
+    let Clauses { result, tables, filter } = parse_clauses(query, keys_only)?;
 
     let mut matches = Vec::new();
     let mut conditions = Vec::new();
@@ -153,6 +154,24 @@ fn rewrite(query: &str, keys_only: bool) -> Option<(String, Export)> {
     }
     let export = Export { command: Vec::new(), matches, results, password_advice: String::new() };
     Some((query.replace("%%", "%"), export))
+}
+
+/// Cuts a query into its clauses. Returns `None` if it has another shape or unsupported syntax.
+fn parse_clauses(query: &str, keys_only: bool) -> Option<Clauses<'_>> {
+    // `LIMIT 1` makes no difference if only the existence of a row matters.
+    let query = match split(query, "limit")[..] {
+        [query, "1"] if keys_only => query,
+        _ => query,
+    };
+    let ["", rest] = split(query, "select")[..] else { return None };
+    let [result, rest] = split(rest, "from")[..] else { return None };
+    let [tables, filter] = split(rest, "where")[..] else { return None };
+    let has_unknown_syntax = [";", "\\", "--", "/*", "#"].iter().any(|mark| query.contains(mark));
+    if has_unknown_syntax || has_unsupported_word(result) || has_unsupported_word(filter) {
+        return None;
+    }
+
+    Some(Clauses { result, tables, filter })
 }
 
 /// Returns the expressions after `SELECT`, without `DISTINCT` and column aliases. Returns `None`

@@ -171,8 +171,7 @@ impl OrderAttempt<'_> {
         chain.map_err(|_| AcmeError::Timeout)?
     }
 
-    /// Signs in, and tries in turn the stored order, a new order that names the certificate which
-    /// it replaces, and a plain new order.
+    /// Signs in, and returns the stored order if it is still usable, or else a new one.
     async fn find_or_create(&self) -> Result<Order, AcmeError> {
         let ca_pem = self.settings.ca_pem.clone();
         let transport = Transport { web: Arc::clone(&self.web), ca_pem, registration: None };
@@ -185,6 +184,11 @@ impl OrderAttempt<'_> {
             return Ok(order);
         }
 
+        self.create_order(&account).await
+    }
+
+    /// Opens a new order, which names the certificate that it replaces if the CA allows that.
+    async fn create_order(&self, account: &Account) -> Result<Order, AcmeError> {
         let names = Vec::from_iter(self.settings.names.iter().cloned().map(Identifier::Dns));
         if let Some(old) = self.replaces.and_then(renewal_info::identifier) {
             // The CA refuses this if an abandoned order has claimed the certificate, for example.
@@ -203,18 +207,7 @@ impl OrderAttempt<'_> {
         records: &mut DnsRecords<'_>,
     ) -> Result<String, AcmeError> {
         if matches!(order.refresh().await?.status, OrderStatus::Pending | OrderStatus::Invalid) {
-            if self.settings.dns_challenge {
-                self.publish_dns_challenges(order, records).await?;
-            }
-            match self.validate(order).await {
-                Ok(OrderStatus::Ready) => {}
-                Err(error) if error.is_temporary() => return Err(error),
-                failed => {
-                    // Prefer the error of a challenge, which names the host that has failed.
-                    self.check_challenges(order).await?;
-                    failed?;
-                }
-            }
+            self.prove_control(order, records).await?;
         }
 
         if order.state().status == OrderStatus::Ready {
@@ -223,6 +216,27 @@ impl OrderAttempt<'_> {
             order.finalize_csr(&csr).await?;
         }
         Ok(order.poll_certificate(&POLLING).await?)
+    }
+
+    /// Answers the challenges of an order, and waits for the CA's verdict.
+    async fn prove_control(
+        &self,
+        order: &mut Order,
+        records: &mut DnsRecords<'_>,
+    ) -> Result<(), AcmeError> {
+        if self.settings.dns_challenge {
+            self.publish_dns_challenges(order, records).await?;
+        }
+        match self.validate(order).await {
+            Ok(OrderStatus::Ready) => {}
+            Err(error) if error.is_temporary() => return Err(error),
+            failed => {
+                // Prefer the error of a challenge, which names the host that has failed.
+                self.check_challenges(order).await?;
+                failed?;
+            }
+        }
+        Ok(())
     }
 
     /// Publishes a TXT record for each pending authorization of the order.
@@ -295,11 +309,12 @@ impl OrderAttempt<'_> {
 /// error is passed on.
 fn unless_refused(result: Result<Order, Error>) -> Result<Option<Order>, AcmeError> {
     match result.map_err(AcmeError::from) {
-        Err(error) if !error.is_temporary() => {
+        Ok(order) => Ok(Some(order)),
+        Err(error) if error.is_temporary() => Err(error),
+        Err(error) => {
             tracing::info!(error = error.to_string(), "falling back to a new ACME order");
             Ok(None)
         }
-        result => result.map(Some),
     }
 }
 
