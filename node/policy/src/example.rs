@@ -140,35 +140,44 @@ fn routes_to_sink(routes: &str, sink: SocketAddr) -> String {
 /// Changes the port, DNS lists, limits and filters in the example's policy.
 fn policy(smtp_port: u16, filters: &[(&str, &str)]) -> io::Result<String> {
     let mut document = KdlDocument::parse_v2(POLICY).map_err(io::Error::other)?;
-    if let Some(block) = document.get_mut("filters") {
-        let mut text = String::new();
-        for (kind, server) in filters {
-            let _ =
-                writeln!(text, "    {kind} {kind:?} server={server:?} timeout={FILTER_TIMEOUT:?}");
-        }
-        if !filters.is_empty() {
-            let inner = KdlDocument::parse_v2(&format!("\n{text}")).map_err(io::Error::other)?;
-            block.set_children(inner);
-        }
+    if !filters.is_empty()
+        && let Some(block) = document.get_mut("filters")
+    {
+        block.set_children(filter_definitions(filters)?);
     }
     visit_nodes(&mut document, &mut |node| adapt_node(node, smtp_port, filters));
     Ok(without_missing_filters(document.to_string(), filters))
+}
+
+/// Returns the content of the block `filters`. Each filter is named after its kind.
+fn filter_definitions(filters: &[(&str, &str)]) -> io::Result<KdlDocument> {
+    let mut text = "\n".to_owned();
+    for (kind, server) in filters {
+        let _ = writeln!(text, "    {kind} {kind:?} server={server:?} timeout={FILTER_TIMEOUT:?}");
+    }
+    KdlDocument::parse_v2(&text).map_err(io::Error::other)
+}
+
+/// Returns the new value for a statement, if it is a limit that has to be raised.
+fn raised_limit(statement: &str) -> Option<i128> {
+    if statement == "smtp_accept_max_per_relay_host" {
+        Some(CONNECTIONS_PER_RELAY_HOST)
+    } else if LOAD_LIMITS.contains(&statement) {
+        // All nodes, their clients and maybe a compiler share one machine.
+        Some(UNREACHABLE_LOAD)
+    } else {
+        None
+    }
 }
 
 /// Replaces the values in one statement that depend on the site.
 fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
     let name = node.name().value().to_owned();
     let has_value = node.entry(0).is_some();
-    if name == "smtp_accept_max_per_relay_host" && has_value {
-        node.entries_mut().iter_mut().for_each(|entry| {
-            set_value(entry, KdlValue::Integer(CONNECTIONS_PER_RELAY_HOST));
-        });
-    }
-    if LOAD_LIMITS.contains(&name.as_str()) && has_value {
-        // All nodes, their clients and maybe a compiler share one machine.
-        node.entries_mut().iter_mut().for_each(|entry| {
-            set_value(entry, KdlValue::Integer(UNREACHABLE_LOAD));
-        });
+    if has_value && let Some(limit) = raised_limit(&name) {
+        for entry in node.entries_mut() {
+            set_value(entry, KdlValue::Integer(limit));
+        }
     }
     for entry in node.entries_mut() {
         match (name.as_str(), entry.name().map(|name| name.value())) {
@@ -192,14 +201,13 @@ fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
 /// KDL's `/-`, so that people still see how to use them.
 fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String {
     let has_scores = filters.iter().any(|(kind, _)| SPAM_FILTER_KINDS.contains(kind));
-    for (has_needed_filter, start) in [
-        (!filters.is_empty(), "filters {"),
-        (!filters.is_empty(), "require passes=\"virus spam\""),
-        (has_scores, "deny    score-over="),
-    ] {
-        if !has_needed_filter {
-            text = text.replace(start, &format!("/- {start}"));
-        }
+    if filters.is_empty() {
+        text = text
+            .replace("filters {", "/- filters {")
+            .replace("require passes=\"virus spam\"", "/- require passes=\"virus spam\"");
+    }
+    if !has_scores {
+        text = text.replace("deny    score-over=", "/- deny    score-over=");
     }
     if running_filters("virus", filters).is_empty() {
         text = text

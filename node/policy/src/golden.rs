@@ -134,6 +134,15 @@ impl Checks for Checked {
     }
 }
 
+/// The outcome of a simulated session.
+struct Outcome {
+    /// The last reply, as the golden files show it.
+    reply: String,
+    /// The decision of the last stage that ran.
+    decision: Decision,
+    explanations: Vec<Explanation>,
+}
+
 /// Runs the stages of one message. Returns the first refusal.
 async fn reply(
     configuration: &Configuration,
@@ -142,7 +151,7 @@ async fn reply(
     recipient: &str,
     eval_context: &EvaluationContext,
 ) -> (String, Decision) {
-    let (reply, decision, _) =
+    let Outcome { reply, decision, .. } =
         explained_reply(configuration, connection, sender, &[recipient], None, eval_context).await;
     (reply, decision)
 }
@@ -156,7 +165,7 @@ async fn explained_reply(
     recipients: &[&str],
     checks: Option<Arc<dyn Checks>>,
     eval_context: &EvaluationContext,
-) -> (String, Decision, Vec<Explanation>) {
+) -> Outcome {
     let mut decision = Decision::default();
     let mut explanations = Vec::new();
     let mut delay = Duration::ZERO;
@@ -173,7 +182,7 @@ async fn explained_reply(
         let transaction = Transaction {
             sender: sender.to_owned(),
             recipient: recipient.map(str::to_owned),
-            content_checks: checks.clone().filter(|_| stage == Stage::Data),
+            content_checks: if stage == Stage::Data { checks.clone() } else { None },
             settings: decision.recipient_settings.clone(),
             ..Transaction::default()
         };
@@ -183,7 +192,12 @@ async fn explained_reply(
         explanations.push(explanation);
         delay += decision.delay;
     }
-    let mut text = match &decision.verdict {
+    Outcome { reply: shown_reply(&decision.verdict, delay), decision, explanations }
+}
+
+/// Formats a reply and the total delay of its session as one line.
+fn shown_reply(verdict: &Verdict, delay: Duration) -> String {
+    let mut text = match verdict {
         Verdict::Accept => "250".to_owned(),
         Verdict::Discard => "250 discarded".to_owned(),
         Verdict::Deny(text) => format!("550 {text}"),
@@ -193,7 +207,7 @@ async fn explained_reply(
     if delay > Duration::ZERO {
         let _ = write!(text, " [{}s]", delay.as_secs());
     }
-    (text.replace('\n', " | "), decision, explanations)
+    text.replace('\n', " | ")
 }
 
 /// Names the rule that decided, and the rule of an auxiliary ACL that caused it.
@@ -245,6 +259,36 @@ fn cambridge() -> Arc<Configuration> {
         .unwrap()
 }
 
+/// The input of one case in a golden file.
+struct Case<'a> {
+    connection: Connection,
+    sender: &'a str,
+    recipients: Vec<&'a str>,
+    queue: u64,
+    checks: Option<Arc<dyn Checks>>,
+}
+
+impl<'a> Case<'a> {
+    /// Parses `CLIENT SERVER HELO USER SENDER RECIPIENTS [q=QUEUE] [c=CHECK:RESULT]`.
+    fn parse(line: &'a str) -> Self {
+        let mut words: Vec<&str> = line.split_whitespace().collect();
+        let checks =
+            words.pop_if(|word| word.starts_with("c=")).map(|word| Checked::parse(&word[2..]));
+        let queue = words.pop_if(|word| word.starts_with("q="));
+        let queue = queue.map_or(0, |word| word[2..].parse().unwrap());
+        let [client, server, helo, user, sender, recipients] = *words.as_slice() else {
+            panic!("expected six words: {line}");
+        };
+        Self {
+            connection: connection(client, server, helo, user),
+            sender: without_brackets(sender),
+            recipients: recipients.split(',').map(without_brackets).collect(),
+            queue,
+            checks,
+        }
+    }
+}
+
 /// Runs all cases of a file. Returns the file with actual results, and how often each rule and
 /// condition was used.
 async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (String, Coverage) {
@@ -259,21 +303,12 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
             // Skip the expected result of the case before.
             continue;
         }
-        let mut words: Vec<&str> = line.split_whitespace().collect();
-        let checks =
-            words.pop_if(|word| word.starts_with("c=")).map(|word| Checked::parse(&word[2..]));
-        let queue = words.pop_if(|word| word.starts_with("q="));
-        let queue = queue.map_or(0, |word| word[2..].parse().unwrap());
-        let [client, server, helo, user, sender, recipients] = *words.as_slice() else {
-            panic!("expected six words: {line}");
-        };
-        let recipients: Vec<&str> = recipients.split(',').map(without_brackets).collect();
-        let mut connection = connection(client, server, helo, user);
+        let Case { mut connection, sender, recipients, queue, checks } = Case::parse(line);
         let eval_context = EvaluationContext { dns: Arc::new(dns.clone()), ..eval_context(queue) };
-        let (reply, decision, explanations) = explained_reply(
+        let Outcome { reply, decision, explanations } = explained_reply(
             configuration,
             &mut connection,
-            without_brackets(sender),
+            sender,
             &recipients,
             checks,
             &eval_context,
@@ -284,11 +319,7 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
         if decision.verdict == Verdict::Accept {
             let recipient = recipients.last().unwrap();
             let personality = configuration.personality_of(connection.ends()).acl;
-            let context = MessageContext {
-                sender: without_brackets(sender),
-                personality: &personality,
-                ..<_>::default()
-            };
+            let context = MessageContext { sender, personality: &personality, ..<_>::default() };
             // Queued recipients are rewritten already, and `explain` does the same here.
             let (targets, _) =
                 route::explain(configuration.routes(), dns, &context, recipient, false).await;

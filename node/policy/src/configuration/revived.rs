@@ -24,9 +24,11 @@ impl Configuration {
     fn revived_passwords(&self, earlier: &Self) -> Vec<String> {
         let mut descriptions = Vec::new();
         for (user, hash, _) in earlier.tables().entries(PASSWORDS) {
+            let is_disabled = hash.starts_with(['*', '!']);
+            if is_disabled {
+                continue;
+            }
             match self.tables().get(PASSWORDS, user) {
-                // A disabled password gives no access.
-                _ if hash.starts_with(['*', '!']) => {}
                 Some(current_hash) if current_hash == hash => {}
                 Some(_) => descriptions.push(format!("an earlier password of {user}")),
                 None => descriptions.push(format!("the removed password of {user}")),
@@ -61,27 +63,37 @@ impl Configuration {
     async fn revived_networks(&self, earlier: &Self) -> Vec<String> {
         let mut descriptions = Vec::new();
         for personality in earlier.personality_names() {
-            let current_networks = self.networks(&personality);
-            let earlier_networks = earlier.networks(&personality);
-            // An exception that disappears opens its network too.
-            let mut changed: Vec<&IpNet> =
-                earlier_networks.symmetric_difference(&current_networks).collect();
-            changed.sort();
-            if changed.len() > NETWORKS_MAX {
-                let count = changed.len() - NETWORKS_MAX;
-                descriptions
-                    .push(format!("perhaps relaying for {count} networks that were not checked"));
-            }
-            let unchanged = earlier_networks.intersection(&current_networks);
-            for network in changed.into_iter().chain(unchanged).take(NETWORKS_MAX) {
-                if self.is_opened_by(earlier, &personality, *network).await {
-                    descriptions.push(format!("relaying for {network}"));
-                }
-            }
+            self.add_revived_networks(earlier, &personality, &mut descriptions).await;
         }
         descriptions.sort();
         descriptions.dedup();
         descriptions
+    }
+
+    /// Describes the networks for which one personality would relay again.
+    async fn add_revived_networks(
+        &self,
+        earlier: &Self,
+        personality: &str,
+        descriptions: &mut Vec<String>,
+    ) {
+        let current_networks = self.networks(personality);
+        let earlier_networks = earlier.networks(personality);
+        // An exception that disappears opens its network too.
+        let mut changed: Vec<&IpNet> =
+            earlier_networks.symmetric_difference(&current_networks).collect();
+        changed.sort();
+        if changed.len() > NETWORKS_MAX {
+            let count = changed.len() - NETWORKS_MAX;
+            descriptions
+                .push(format!("perhaps relaying for {count} networks that were not checked"));
+        }
+        let unchanged = earlier_networks.intersection(&current_networks);
+        for network in changed.into_iter().chain(unchanged).take(NETWORKS_MAX) {
+            if self.is_opened_by(earlier, personality, *network).await {
+                descriptions.push(format!("relaying for {network}"));
+            }
+        }
     }
 
     fn networks(&self, personality: &str) -> HashSet<IpNet> {

@@ -175,8 +175,7 @@ impl Configuration {
         authors: Authors,
     ) -> (SenderKind, Signing) {
         let origin = &envelope.origin;
-        let Some((client, server)) = origin.client.parse().ok().zip(origin.server.parse().ok())
-        else {
+        let (Ok(client), Ok(server)) = (origin.client.parse(), origin.server.parse()) else {
             return (SenderKind::Stranger, Signing::Stranger);
         };
         let mut connection = Connection {
@@ -218,6 +217,12 @@ impl Configuration {
             }
             lines.push(line);
         }
+        lines.push(self.summary_of_allowed_authors());
+        lines
+    }
+
+    /// Describes the `From` addresses for which users and relay hosts get a signature.
+    fn summary_of_allowed_authors(&self) -> String {
         let lists = &self.definitions.option_lists;
         let relay = match lists.relay_signed_domains {
             Some(_) => "the domains in dkim_relay_domains",
@@ -225,12 +230,11 @@ impl Configuration {
         };
         let limit =
             if lists.signed_domains.is_some() { " and a place in dkim_domains" } else { "" };
-        lines.push(format!(
+        format!(
             "Users may use their own addresses, their aliases, the domain of their envelope sender \
              and the addresses in {SEND_AS}. Relay hosts may use {relay}. The domain needs a DKIM \
              key{limit}. Mail of other clients is never signed."
-        ));
-        lines
+        )
     }
 
     /// Returns the end of the summary's sentence about an ACL, with examples of its relay hosts.
@@ -288,6 +292,27 @@ impl Configuration {
         acl: &str,
         certificate_name: Option<&str>,
     ) -> Option<IpAddr> {
+        let mut clients = self.candidate_clients(acl);
+        if certificate_name.is_some() {
+            clients.extend(STRANGERS);
+        }
+
+        for client in clients {
+            for connection in self.connections_to(acl, client) {
+                let relays = match certificate_name {
+                    Some(name) => self.relays_only_with_certificate(connection, name).await,
+                    None => self.becomes_relay_host(connection).await,
+                };
+                if relays {
+                    return Some(client);
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the addresses that are worth trying as relay hosts of an ACL.
+    fn candidate_clients(&self, acl: &str) -> Vec<IpAddr> {
         let mut clients = Vec::new();
         let choices = self.definitions.server.choices.iter().filter(|it| it.personality.acl == acl);
         for list in choices.filter_map(|choice| choice.selector.hosts.as_ref()) {
@@ -297,27 +322,16 @@ impl Configuration {
         for list in evaluate::host_lists(self.acls(), acl) {
             self.add_example_hosts(list, &mut clients);
         }
-        if certificate_name.is_some() {
-            clients.extend(STRANGERS);
-        }
+        clients
+    }
 
-        for client in clients {
-            for without_certificate in self.connections_to(acl, client) {
-                let mut connection = without_certificate.clone();
-                if let Some(name) = certificate_name {
-                    let names = vec![name.to_owned()];
-                    connection.tls = Some(CIPHER.to_owned());
-                    connection.certificate = Some(ClientCertificate { names, ..<_>::default() });
-                }
-                if self.becomes_relay_host(connection).await
-                    && (certificate_name.is_none()
-                        || !self.becomes_relay_host(without_certificate).await)
-                {
-                    return Some(client);
-                }
-            }
-        }
-        None
+    /// Whether a client is a relay host with a certificate for `name`, but not without one.
+    async fn relays_only_with_certificate(&self, plain: Connection, name: &str) -> bool {
+        let mut certified = plain.clone();
+        let names = vec![name.to_owned()];
+        certified.tls = Some(CIPHER.to_owned());
+        certified.certificate = Some(ClientCertificate { names, ..<_>::default() });
+        self.becomes_relay_host(certified).await && !self.becomes_relay_host(plain).await
     }
 
     /// Whether a new client gets as far as RCPT, and is a relay host there.

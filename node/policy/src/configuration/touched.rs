@@ -1,5 +1,7 @@
 //! Finds the addresses whose table entries differ between two configurations. Their owners may have
 //! changed, which the module `turnover` then examines.
+//!
+//! An account's *stored record* is its entry in the tables below `accounts/`.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -28,60 +30,96 @@ pub(super) struct Change<'a> {
     pub(super) after: &'a Configuration,
 }
 
-impl Change<'_> {
+/// The owner of those keys of a table that have no domain of their own.
+#[derive(Clone, Copy)]
+enum KeyScope<'a> {
+    /// The keys are names of users, in any of the user domains.
+    Users,
+    /// The keys are aliases in this domain.
+    Domain(&'a str),
+}
+
+/// An entry that the change removes or gives another value.
+struct ChangedEntry<'a> {
+    key: &'a str,
+    old_value: &'a str,
+    scope: KeyScope<'a>,
+}
+
+impl<'a> Change<'a> {
     /// Returns the addresses whose entries change. If `edited` is empty, all tables are compared.
     /// Routers are not compared, so that a mistake in them cannot make anybody count as having left.
     pub(super) fn touched(self, edited: &[String]) -> BTreeSet<String> {
-        let old = self.before.tables();
-        let new = self.after.tables();
-        let mut tables: BTreeSet<&str> = edited.iter().map(String::as_str).collect();
-        if tables.is_empty() {
-            tables.extend(old.names().chain(new.names()).filter(|it| !old.shares(new, it)));
-        }
+        let tables = if edited.is_empty() {
+            self.tables_that_may_differ()
+        } else {
+            edited.iter().map(String::as_str).collect()
+        };
 
-        // Collect the added, changed and removed keys. Bulk changes of aliases are set aside in
-        // `bulk_aliases`, and filtered afterwards.
         let mut addresses = BTreeSet::new();
         let mut bulk_aliases = Vec::new();
         for table in tables {
-            // Skip tables that cannot list people. Only a domain's aliases imply a domain for their
-            // keys.
-            let domain = match *table.split('/').collect::<Vec<_>>().as_slice() {
-                ["domains", domain, "aliases"] => Some(domain),
-                ["users", _] => None,
-                [_] if self.is_about_people(table) => None,
-                _ => continue,
-            };
+            let Some(scope) = self.key_scope(table) else { continue };
             for key in self.added_keys(table) {
-                addresses.extend(self.addresses_of(key, domain));
+                addresses.extend(self.addresses_of(key, scope));
             }
-            let changed: Vec<_> = old
-                .entries(table)
-                .filter(|(key, value, _)| new.get(table, key) != Some(*value))
-                .collect();
-            if changed.len() > EXAMINED_KEYS_MAX && (domain.is_some() || self.is_alias_table(table))
-            {
-                bulk_aliases
-                    .extend(changed.into_iter().map(|(key, value, _)| (key, value, domain)));
-                continue;
-            }
-            for (key, ..) in changed {
-                addresses.extend(self.addresses_of(key, domain));
+            let changed = self.changed_entries(table, scope);
+            if changed.len() > EXAMINED_KEYS_MAX && self.holds_aliases(table, scope) {
+                bulk_aliases.extend(changed);
+            } else {
+                addresses.extend(changed.iter().flat_map(|it| self.addresses_of(it.key, scope)));
             }
         }
+        self.add_bulk_aliases(&bulk_aliases, &mut addresses);
 
-        if !bulk_aliases.is_empty() {
-            let alias_filter = AliasFilter::new(self.before, &addresses);
-            for (key, _, domain) in
-                bulk_aliases.iter().filter(|(key, value, _)| alias_filter.selects(key, value))
-            {
-                addresses.extend(self.addresses_of(key, *domain));
-            }
-        }
         if self.before.options().user_domains() != self.after.options().user_domains() {
-            addresses.extend(Account::stored_ids(old).flat_map(|id| self.addresses_of(&id, None)));
+            for id in Account::stored_ids(self.before.tables()) {
+                addresses.extend(self.addresses_of(&id, KeyScope::Users));
+            }
         }
         addresses
+    }
+
+    /// Returns the tables for which the two sides do not share one parsed file.
+    fn tables_that_may_differ(self) -> BTreeSet<&'a str> {
+        let old = self.before.tables();
+        let new = self.after.tables();
+        old.names().chain(new.names()).filter(|table| !old.shares(new, table)).collect()
+    }
+
+    /// Classifies a table by its path. Returns `None` if it cannot list people.
+    fn key_scope(self, table: &str) -> Option<KeyScope<'_>> {
+        let path: Vec<&str> = table.split('/').collect();
+        match *path.as_slice() {
+            ["domains", domain, "aliases"] => Some(KeyScope::Domain(domain)),
+            ["users", _] => Some(KeyScope::Users),
+            [_] if self.is_about_people(table) => Some(KeyScope::Users),
+            _ => None,
+        }
+    }
+
+    fn changed_entries(self, table: &str, scope: KeyScope<'a>) -> Vec<ChangedEntry<'a>> {
+        let mut changed = Vec::new();
+        for (key, old_value, _) in self.before.tables().entries(table) {
+            if self.after.tables().get(table, key) != Some(old_value) {
+                changed.push(ChangedEntry { key, old_value, scope });
+            }
+        }
+        changed
+    }
+
+    /// Adds those aliases of a bulk change that are worth examining. `addresses` must already have
+    /// the changes of all other tables, because these tell who may be leaving.
+    fn add_bulk_aliases(self, aliases: &[ChangedEntry<'_>], addresses: &mut BTreeSet<String>) {
+        if aliases.is_empty() {
+            return;
+        }
+        let filter = AliasFilter::new(self.before, addresses);
+        for alias in aliases {
+            if filter.selects(alias.key, alias.old_value) {
+                addresses.extend(self.addresses_of(alias.key, alias.scope));
+            }
+        }
     }
 
     /// Returns the new keys of a table. After a bulk import, only those with a stored record count.
@@ -107,8 +145,11 @@ impl Change<'_> {
         })
     }
 
-    /// Whether a router has taken the values of a table as new addresses.
-    fn is_alias_table(self, table: &str) -> bool {
+    /// Whether a table has a domain's aliases, or a router has taken its values as new addresses.
+    fn holds_aliases(self, table: &str, scope: KeyScope<'_>) -> bool {
+        if matches!(scope, KeyScope::Domain(_)) {
+            return true;
+        }
         self.before.routing.routers.iter().any(|router| match &router.action {
             Action::Redirect { to: To::Text(to), .. } => is_value_in(to.pieces(), table),
             Action::Aliases(mapping) => mapping.search.tables.iter().any(|name| **name == *table),
@@ -116,19 +157,27 @@ impl Change<'_> {
         })
     }
 
-    /// Returns the address of a key. For a user, this is the same local part in every user domain,
-    /// because the account ids of these namesakes may depend on each other.
-    fn addresses_of(self, key: &str, domain: Option<&str>) -> Vec<String> {
-        let (local, domain) = AddrSpec::new(key).parts_or(domain.unwrap_or_default());
-        let routes_of_both_sides = [self.before.routes(), self.after.routes()];
-        if domain.is_empty()
-            || routes_of_both_sides.iter().any(|routes| routes.is_user_domain(domain))
-        {
-            let addresses: BTreeSet<_> =
-                routes_of_both_sides.iter().flat_map(|routes| routes.namesakes(local)).collect();
-            return addresses.into_iter().collect();
-        }
-        vec![format!("{local}@{domain}")]
+    /// Returns the addresses that a change of this key affects.
+    fn addresses_of(self, key: &str, scope: KeyScope<'_>) -> Vec<String> {
+        let (local, domain) = match (AddrSpec::new(key).parts(), scope) {
+            (Some(parts), _) => parts,
+            (None, KeyScope::Domain(domain)) => (key, domain),
+            (None, KeyScope::Users) => return self.in_all_user_domains(key),
+        };
+        // A key such as `anna@` counts as a bare user name.
+        let is_user = domain.is_empty()
+            || self.before.routes().is_user_domain(domain)
+            || self.after.routes().is_user_domain(domain);
+        if is_user { self.in_all_user_domains(local) } else { vec![format!("{local}@{domain}")] }
+    }
+
+    /// Returns the addresses with this local part in the user domains of both sides. They are
+    /// examined together, because their account ids may depend on each other.
+    fn in_all_user_domains(self, local: &str) -> Vec<String> {
+        let mut addresses = BTreeSet::new();
+        addresses.extend(self.before.routes().namesakes(local));
+        addresses.extend(self.after.routes().namesakes(local));
+        addresses.into_iter().collect()
     }
 }
 

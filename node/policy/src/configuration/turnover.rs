@@ -90,6 +90,13 @@ struct Turnover<'a> {
     references: OnceCell<References<'a>>,
 }
 
+/// A person whose mailbox moves to another user domain.
+struct MovingHolder {
+    id: String,
+    /// The address that becomes their alias.
+    former_address: String,
+}
+
 impl Turnover<'_> {
     /// Updates the history of one address. `is_touched` says whether its table entries change.
     fn update(&self, address: &str, history: &mut History, is_touched: bool) {
@@ -127,14 +134,15 @@ impl Turnover<'_> {
         if let Some(old) = &old
             && let Some(id) = before.holder(old)
         {
-            match new.filter(|new| after.still_has(new, before.standing(old))) {
-                Some(new) if is_touched => {
+            if let Some(new) = new
+                && after.still_has(&new, before.standing(old))
+            {
+                if is_touched {
                     self.record_password_loss(history, address, &id);
-                    self.record_stay(history, old, id, &new);
                 }
-                Some(new) => self.record_stay(history, old, id, &new),
-                None if is_touched => self.record_departure(history, old, id),
-                None => {}
+                self.record_stay(history, old, id, &new);
+            } else if is_touched {
+                self.record_departure(history, old, id);
             }
             return;
         }
@@ -157,19 +165,24 @@ impl Turnover<'_> {
         is_touched: bool,
     ) {
         let was_listed = old.is_some_and(Mailbox::is_listed);
-        let has_arrived = history.periods.last().map_or(is_touched, |last| {
-            let may_begin = is_touched || last.until_ms > 0 || last.is_pending;
-            let is_new_store = new.is_listed() && !was_listed;
-            may_begin && (is_new_store || self.after.routes().knows_as_before(new, last.presence))
-        });
-        if has_arrived {
-            // Version 0.5.0 recorded a departure for a lost password, although the mailbox stayed.
-            let inherits_mail =
-                was_listed && history.periods.last().is_some_and(Period::may_have_lost_password);
-            self.record_arrival(history, new);
-            if let Some(last) = history.periods.last_mut() {
-                last.inherits_mail = inherits_mail && last.is_of_new_person();
+        let has_arrived = match history.periods.last() {
+            None => is_touched,
+            Some(last) => {
+                let may_begin = is_touched || last.until_ms > 0 || last.is_pending;
+                let is_new_store = new.is_listed() && !was_listed;
+                may_begin
+                    && (is_new_store || self.after.routes().knows_as_before(new, last.presence))
             }
+        };
+        if !has_arrived {
+            return;
+        }
+        // Version 0.5.0 recorded a departure for a lost password, although the mailbox stayed.
+        let inherits_mail =
+            was_listed && history.periods.last().is_some_and(Period::may_have_lost_password);
+        self.record_arrival(history, new);
+        if let Some(last) = history.periods.last_mut() {
+            last.inherits_mail = inherits_mail && last.is_of_new_person();
         }
     }
 
@@ -287,7 +300,7 @@ impl Turnover<'_> {
                 && !Account::of_record(&last.id).has_record(self.before.tables())
         });
         let mut moved_holder = None;
-        if let Some((id, former_address)) = self.holder_moving_to(new) {
+        if let Some(MovingHolder { id, former_address }) = self.holder_moving_to(new) {
             history.inherit_lost_passwords(self.before.routes().lost_passwords(&former_address));
             moved_holder = Some(id);
         }
@@ -318,9 +331,7 @@ impl Turnover<'_> {
             .inherited_grants
             .get_or_init(|| Grants::new(self.before.tables(), self.after.routes()));
         let mut void_grants = inherited_grants.held_by(&new.address);
-        let own_period = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
-        let held_grants =
-            own_period.map(|own_period| own_period.held_grants.clone()).unwrap_or_default();
+        let held_grants = grants_last_held(history, &id).to_vec();
         void_grants.retain(|grant| !held_grants.contains(grant));
         void_grants.extend(self.revived_grants(history, &new.address, &id));
         Period {
@@ -343,15 +354,13 @@ impl Turnover<'_> {
         if !is_rollback || grants_of_others.is_empty() {
             return Vec::new();
         }
-        let own_period = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
         let old_grants = self.old_grants(address);
         let new_grants =
             self.new_grants.get_or_init(|| Grants::new(self.after.tables(), self.after.routes()));
         let mut grants = new_grants.held_by(address);
         grants.retain(|grant| grants_of_others.contains(grant) && !old_grants.contains(grant));
-        grants.retain(|grant| {
-            own_period.is_none_or(|own_period| !own_period.held_grants.contains(grant))
-        });
+        let own_grants = grants_last_held(history, id);
+        grants.retain(|grant| !own_grants.contains(grant));
         grants
     }
 
@@ -389,21 +398,25 @@ impl Turnover<'_> {
         let (_, hash) = routes.login_entry(&new.address)?;
         let counts = self.hash_counts.get_or_init(|| count_password_hashes(self.after));
         let is_personal = hash.starts_with(['$', '{']) && counts.get(hash) == Some(&1);
-        let period = history
-            .periods
-            .iter()
-            .rfind(|it| is_personal && it.password_digest == password_digest(hash))?;
+        if !is_personal {
+            return None;
+        }
+        let period =
+            history.periods.iter().rfind(|it| it.password_digest == password_digest(hash))?;
         Some(period.id.clone())
     }
 
-    /// Returns the person whose mailbox moves here from another domain, and the address that
-    /// becomes their alias.
-    fn holder_moving_to(&self, new: &Mailbox) -> Option<(String, String)> {
+    /// Returns the person whose mailbox moves here from another domain.
+    fn holder_moving_to(&self, new: &Mailbox) -> Option<MovingHolder> {
         let before = self.before.routes();
         before.namesakes(new.local()).iter().filter(|it| **it != new.address).find_map(|address| {
             let id = before.holder(&before.own_mailbox(address)?)?;
             let leads_here = self.after.routes().mailbox(address)?.address == new.address;
-            if leads_here { Some((id, address.clone())) } else { None }
+            if leads_here {
+                Some(MovingHolder { id, former_address: address.clone() })
+            } else {
+                None
+            }
         })
     }
 
@@ -427,7 +440,8 @@ impl Turnover<'_> {
         let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);
         let goes_to_new_account = may_be_login
             && new.is_some_and(|new| new.address != address && self.is_newly_listed(&new));
-        if (!has_same_mailbox && (before.is_routed(address) || goes_to_new_account)) || is_deleted {
+        let is_redirected = !has_same_mailbox && (before.is_routed(address) || goes_to_new_account);
+        if is_redirected || is_deleted {
             let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
             history.hand_over(Handover { id, at_ms: self.moment.now_ms, goes_to_new_account });
         }
@@ -439,6 +453,15 @@ impl Turnover<'_> {
         mailbox.is_listed()
             && !before.own_mailbox(&mailbox.address).is_some_and(|old| old.is_listed())
     }
+}
+
+/// Returns the grants that are recorded for the latest period of the person `id`.
+fn grants_last_held<'a>(history: &'a History, id: &str) -> &'a [String] {
+    if id == NOBODY {
+        return &[];
+    }
+    let Some(period) = history.periods.iter().rfind(|it| it.id == id) else { return &[] };
+    &period.held_grants
 }
 
 /// Returns how many users have each password hash.

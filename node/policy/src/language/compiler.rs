@@ -124,13 +124,7 @@ impl<'t> Compiler<'t> {
             "list" => {
                 child.only(&[], &mut self.errors);
                 for entry in &child.values {
-                    let Some(word) = text(entry, "a list's name", &mut self.errors) else {
-                        continue;
-                    };
-                    let (negated, name) = negation(word);
-                    let matcher = self.resolve_list_name(kind, name, entry.span());
-                    let text = format!("{}+{name}", if negated { "!" } else { "" });
-                    items.extend(matcher.map(|matcher| Item::new(&text, matcher)));
+                    items.extend(self.list_reference(kind, entry));
                 }
             }
             "item" => {
@@ -152,6 +146,15 @@ impl<'t> Compiler<'t> {
                 self.errors.unknown(child.span, "kind of list item", other, known);
             }
         }
+    }
+
+    /// Compiles one name of `list "NAME"` in the block of a list.
+    fn list_reference(&mut self, kind: Kind, entry: &KdlEntry) -> Option<Item> {
+        let word = text(entry, "a list's name", &mut self.errors)?;
+        let (negated, name) = negation(word);
+        let matcher = self.resolve_list_name(kind, name, entry.span())?;
+        let item_text = format!("{}+{name}", if negated { "!" } else { "" });
+        Some(Item::new(&item_text, matcher))
     }
 
     /// Makes a list, and reports its items that can have no effect.
@@ -269,7 +272,9 @@ impl<'t> Compiler<'t> {
 
     fn note_use(&mut self, table: &str, usage: Use) {
         self.table_uses.add(table, usage);
-        if let Some(references) = self.of_routers.as_mut().filter(|_| usage.finds_recipients()) {
+        if let Some(references) = &mut self.of_routers
+            && usage.finds_recipients()
+        {
             references.tables.insert(table.into());
         }
     }
@@ -350,20 +355,10 @@ impl<'t> Compiler<'t> {
 
     /// Compiles an item that is written out: an expression, a template, a network or a pattern.
     fn literal_matcher(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
-        if word.starts_with('^') {
-            match Expression::new(word) {
-                Ok(expression) => {
-                    let fault = item_syntax::expression_fault(kind, &expression);
-                    let fault =
-                        fault.map(str::to_owned).or_else(|| item_syntax::loose_dot(&expression));
-                    self.warn(entry.span(), word, fault);
-                    return Some(Matcher::Expression(expression));
-                }
-                // Stored policies may contain such an item, and must still load.
-                Err(error) => {
-                    self.errors.doubt(entry.span(), format!("{word:?} never matches: {error}"))
-                }
-            }
+        if word.starts_with('^')
+            && let Some(expression) = self.item_expression(kind, word, entry.span())
+        {
+            return Some(Matcher::Expression(expression));
         }
 
         if word.contains('{') {
@@ -382,6 +377,28 @@ impl<'t> Compiler<'t> {
             return Some(Matcher::Glob(NamePattern::new(word)));
         }
 
+        self.check_plain_item(kind, word, entry);
+        Some(self.plain_matcher(kind, word, entry))
+    }
+
+    /// Compiles a regular expression. An invalid one is only a doubt, because stored policies may
+    /// contain such an item, and must still load.
+    fn item_expression(&mut self, kind: Kind, word: &str, span: SourceSpan) -> Option<Expression> {
+        let expression = match Expression::new(word) {
+            Ok(expression) => expression,
+            Err(error) => {
+                self.errors.doubt(span, format!("{word:?} never matches: {error}"));
+                return None;
+            }
+        };
+        let fault = item_syntax::expression_fault(kind, &expression);
+        let fault = fault.map(str::to_owned).or_else(|| item_syntax::loose_dot(&expression));
+        self.warn(span, word, fault);
+        Some(expression)
+    }
+
+    /// Reports a network or pattern that does not match what its author probably meant.
+    fn check_plain_item(&mut self, kind: Kind, word: &str, entry: &KdlEntry) {
         let has_special_syntax = word == "@[]" || word.starts_with('^') || net(word).is_some();
         if !has_special_syntax && let Some(what) = dead_items::fault(kind, word) {
             self.errors.doubt(entry.span(), what);
@@ -390,8 +407,6 @@ impl<'t> Compiler<'t> {
         {
             self.errors.warn(entry.span(), what);
         }
-
-        Some(self.plain_matcher(kind, word, entry))
     }
 
     /// Compiles an item that is `@[]`, a network, or a name or address with wildcards.
@@ -399,12 +414,16 @@ impl<'t> Compiler<'t> {
         match kind {
             Kind::Domains | Kind::Hosts if word == "@[]" => Matcher::Own,
             Kind::Hosts => {
-                let net = word.parse::<IpNet>().ok();
-                let net = net.or_else(|| word.parse::<std::net::IpAddr>().ok().map(IpNet::from));
-                if net.is_none() && word.contains('/') {
+                if let Ok(net) = word.parse::<IpNet>() {
+                    return Matcher::Net(net);
+                }
+                if let Ok(address) = word.parse::<std::net::IpAddr>() {
+                    return Matcher::Net(IpNet::from(address));
+                }
+                if word.contains('/') {
                     self.errors.at(entry.span(), format!("{word:?} is not a network"));
                 }
-                net.map_or_else(|| Matcher::Glob(NamePattern::new(word)), Matcher::Net)
+                Matcher::Glob(NamePattern::new(word))
             }
             Kind::Addresses => match AddrSpec::new(word).parts() {
                 Some((local, domain)) => {
@@ -429,15 +448,7 @@ impl<'t> Compiler<'t> {
                 for name in template.table_names() {
                     self.table(name, span)?;
                 }
-                for (name, key) in template.table_uses() {
-                    let usage = match key {
-                        Key::Placeholder(placeholder) => Use::Key(placeholder),
-                        Key::Search(order) => Use::Search(order),
-                        Key::Other => Use::Unknown,
-                    };
-                    self.note_use(name, usage);
-                }
-                self.table_uses.add_lookups(&template);
+                self.note_uses_in_template(&template);
                 self.warn(span, source, text_syntax::fault(&template, scope, self.tables));
                 self.uses_dns_text |= template.uses(Placeholder::DnsText);
                 Some(template)
@@ -452,6 +463,18 @@ impl<'t> Compiler<'t> {
                 None
             }
         }
+    }
+
+    fn note_uses_in_template(&mut self, template: &Template) {
+        for (name, key) in template.table_uses() {
+            let usage = match key {
+                Key::Placeholder(placeholder) => Use::Key(placeholder),
+                Key::Search(order) => Use::Search(order),
+                Key::Other => Use::Unknown,
+            };
+            self.note_use(name, usage);
+        }
+        self.table_uses.add_lookups(template);
     }
 
     /// Adds a warning about a text, if it has a fault.

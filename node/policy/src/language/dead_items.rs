@@ -11,18 +11,32 @@ const POSTFIX_TABLE_TYPES: [&str; 6] = ["hash:", "btree:", "lmdb:", "cidr:", "re
 
 /// Returns the reason why no subject can match a word, which is neither a network nor an expression.
 pub(super) fn fault(kind: Kind, word: &str) -> Option<String> {
-    let has_star = word.contains('*');
+    let remedy = match foreign_syntax_remedy(word) {
+        Some(remedy) => remedy.to_owned(),
+        None => remedy_for_kind(kind, word)?,
+    };
+    Some(format!("{word:?} never matches: {remedy}"))
+}
+
+/// Recognizes the syntax of other programs, which is wrong in every kind of list.
+fn foreign_syntax_remedy(word: &str) -> Option<&'static str> {
     // With a star, odd characters may be meant: rules refuse HELO names and local parts for them.
-    let is_separated = word.contains(',') && (!has_star || word.ends_with(','));
+    let is_separated = word.contains(',') && (!word.contains('*') || word.ends_with(','));
+    if is_separated {
+        Some("separate items by spaces, not by commas")
+    } else if looks_like_regex(word) {
+        Some("a regular expression must begin with ^, and has no slashes around it")
+    } else if POSTFIX_TABLE_TYPES.iter().any(|prefix| word.starts_with(prefix)) {
+        Some("name a table in a list of its own, as in domains \"NAME\" { table \"TABLE\" }")
+    } else {
+        None
+    }
+}
+
+/// Says how to correct a word that does not suit this kind of list.
+fn remedy_for_kind(kind: Kind, word: &str) -> Option<String> {
+    let has_star = word.contains('*');
     let remedy = match kind {
-        _ if is_separated => "separate items by spaces, not by commas".to_owned(),
-        _ if looks_like_regex(word) => {
-            "a regular expression must begin with ^, and has no slashes around it".to_owned()
-        }
-        _ if POSTFIX_TABLE_TYPES.iter().any(|prefix| word.starts_with(prefix)) => {
-            "name a table in a list of its own, as in domains \"NAME\" { table \"TABLE\" }"
-                .to_owned()
-        }
         Kind::Hosts if word.starts_with('[') => "write the address without brackets".to_owned(),
         Kind::Hosts if is_malformed_network(word) => {
             "write a network, like 192.0.2.0/24".to_owned()
@@ -42,7 +56,7 @@ pub(super) fn fault(kind: Kind, word: &str) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("{word:?} never matches: {remedy}"))
+    Some(remedy)
 }
 
 fn looks_like_regex(word: &str) -> bool {

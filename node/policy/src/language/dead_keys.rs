@@ -44,13 +44,7 @@ impl TableUses {
             }
             let file = if name.contains('/') { name.to_string() } else { format!("tables/{name}") };
             let table_warnings = tables.entries(name).filter_map(|(key, _, line)| {
-                let domain = key.strip_prefix("*.")?;
-                let (_, parent) = domain.split_once('.')?;
-                let is_listed = tables.get(name, domain).is_some()
-                    || tables.get_partial(name, &format!("*.{parent}")).is_some();
-                if is_listed {
-                    return None;
-                }
+                let domain = domain_matched_only_by(tables, name, key)?;
                 let what = format!(
                     "{key:?} also matches {domain} itself, which it did not before version 0.4; \
                      add that key to confirm this, or put \"!{domain}\" first in the list"
@@ -64,8 +58,8 @@ impl TableUses {
 
     /// Whether a key is dead, so that [`Self::problems`] reports it.
     pub(super) fn is_error(&self, table: &str, key: &str) -> bool {
-        let uses = self.by_table.get(table).filter(|_| are_all_uses_known(table));
-        uses.is_some_and(|uses| !uses.iter().any(|usage| usage.finds(Form::of(key))))
+        let Some(uses) = self.by_table.get(table) else { return false };
+        are_all_uses_known(table) && !uses.iter().any(|usage| usage.finds(Form::of(key)))
     }
 
     /// Reports the entries that cannot do what their author meant.
@@ -73,19 +67,29 @@ impl TableUses {
         let mut problems = Vec::new();
         for (name, uses) in self.by_table.iter().filter(|(name, _)| are_all_uses_known(name)) {
             let dead_entries = tables.entries(name).filter(|(key, ..)| self.is_error(name, key));
-            let dead_key_faults = dead_entries.map(|(key, _, line)| {
-                (line, format!("{key:?} never matches: {}", Form::of(key).remedy()))
-            });
-            let faults =
-                dead_key_faults.take(REPORTED_MAX).chain(ignored_action(tables, name, uses));
-            problems.extend(faults.map(|(line, what)| {
-                let file = format!("tables/{name}");
-                let problem = Problem::plain(format!("{file}:{line}: {what}"));
-                Problem { file: Some(file), line: Some(line), ..problem }
-            }));
+            for (key, _, line) in dead_entries.take(REPORTED_MAX) {
+                let what = format!("{key:?} never matches: {}", Form::of(key).remedy());
+                problems.push(problem_at(name, line, &what));
+            }
+            problems.extend(ignored_action(tables, name, uses));
         }
         problems
     }
+}
+
+/// Returns the `DOMAIN` of a key `*.DOMAIN`, unless it is top-level or another key covers it.
+fn domain_matched_only_by<'a>(tables: &Tables, table: &str, key: &'a str) -> Option<&'a str> {
+    let domain = key.strip_prefix("*.")?;
+    let (_, parent) = domain.split_once('.')?;
+    let is_listed = tables.get(table, domain).is_some()
+        || tables.get_partial(table, &format!("*.{parent}")).is_some();
+    if is_listed { None } else { Some(domain) }
+}
+
+fn problem_at(table: &str, line: usize, what: &str) -> Problem {
+    let file = format!("tables/{table}");
+    let problem = Problem::plain(format!("{file}:{line}: {what}"));
+    Problem { file: Some(file), line: Some(line), ..problem }
 }
 
 /// Whether a table is read only where the policy names it. The nodes also read `addrparams` and the
@@ -99,8 +103,8 @@ fn begins_with_any(value: &str, words: &[&str]) -> bool {
 }
 
 /// Finds the first `OK` or `DUNNO` in a table that also has refusals, but is used only as a list,
-/// which ignores actions. Returns its line and a message.
-fn ignored_action(tables: &Tables, name: &str, uses: &[Use]) -> Option<(usize, String)> {
+/// which ignores actions.
+fn ignored_action(tables: &Tables, name: &str, uses: &[Use]) -> Option<Problem> {
     if !uses.iter().all(|usage| matches!(usage, Use::List { .. })) {
         return None;
     }
@@ -113,5 +117,5 @@ fn ignored_action(tables: &Tables, name: &str, uses: &[Use]) -> Option<(usize, S
     let what = format!(
         "{key:?} says {value}, but matches like the entries that refuse: a list ignores actions; use the verb `check`"
     );
-    Some((line, what))
+    Some(problem_at(name, line, &what))
 }

@@ -15,18 +15,12 @@ pub(crate) fn check(source: &str, errors: &mut Errors) {
     while let Some(next) = source[at..].find(['"', '#', '/']) {
         at += next;
         let rest = &source[at..];
-        let length = match rest.as_bytes() {
-            [b'/', b'/', ..] => rest.find(LINE_ENDS).unwrap_or(rest.len()),
-            [b'/', b'*', ..] => {
-                (block_comment_body(&rest[2..]).len() + "/**/".len()).min(rest.len())
-            }
-            [b'/', ..] => 1,
-            _ => string_length(rest),
-        };
-        // Without its closing quote, the beginnings and ends of all later strings are confused.
+        let length = token_length(rest);
         if rest.starts_with('"') {
-            let is_closed = check_string(&rest[..length], at, errors);
-            if !is_closed {
+            let scan = scan_string(&rest[..length]);
+            report_worst_fault(&scan, at, errors);
+            // Without its closing quote, the beginnings and ends of all later strings are confused.
+            if !scan.is_closed {
                 return;
             }
         }
@@ -34,8 +28,29 @@ pub(crate) fn check(source: &str, errors: &mut Errors) {
     }
 }
 
-/// Checks a string that begins at `offset`. Returns whether it ends where its author meant it to.
-fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
+/// Returns the number of bytes to skip for the comment, slash or string that begins `rest`.
+fn token_length(rest: &str) -> usize {
+    match rest.as_bytes() {
+        [b'/', b'/', ..] => rest.find(LINE_ENDS).unwrap_or(rest.len()),
+        [b'/', b'*', ..] => (block_comment_body(&rest[2..]).len() + "/**/".len()).min(rest.len()),
+        [b'/', ..] => 1,
+        _ => string_length(rest),
+    }
+}
+
+/// The suspicious backslashes of a string, by their positions in it.
+struct Scan {
+    /// Whether the string ends where its author meant it to.
+    is_closed: bool,
+    /// The first backslash that begins no escape sequence, and the character after it.
+    invalid_escape: Option<(usize, char)>,
+    /// The last `\"`, which is a fault only if the string does not end.
+    escaped_quote: Option<usize>,
+    /// The first `\b`.
+    backspace: Option<usize>,
+}
+
+fn scan_string(string: &str) -> Scan {
     let is_multi_line = string.starts_with("\"\"\"");
     let mut is_closed = true;
     let mut invalid_escape = None;
@@ -52,7 +67,7 @@ fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
             continue;
         }
         match characters.next().map(|(_, c)| c) {
-            Some('"') => escaped_quote = Some((at, '"')),
+            Some('"') => escaped_quote = Some(at),
             Some('b') => backspace = backspace.or(Some(at)),
             Some('u') if string[at..].starts_with("\\u{") => {}
             Some('\\' | 'f' | 'n' | 'r' | 's' | 't') | None => {}
@@ -64,20 +79,24 @@ fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
         }
     }
 
-    // Report at most one fault. An escaped quote is one only if the string does not end.
-    if let Some((at, c)) = invalid_escape.or_else(|| escaped_quote.filter(|_| !is_closed)) {
-        let what = match c {
-            '"' => {
-                "this backslash escapes the quotation mark, so the string does not end".to_owned()
-            }
-            c => format!("a backslash in a string begins an escape sequence, but \\{c} is not one"),
-        };
+    Scan { is_closed, invalid_escape, escaped_quote, backspace }
+}
+
+/// Reports at most one fault of the string that begins at `offset`.
+fn report_worst_fault(scan: &Scan, offset: usize, errors: &mut Errors) {
+    if let Some((at, c)) = scan.invalid_escape {
+        let what =
+            format!("a backslash in a string begins an escape sequence, but \\{c} is not one");
         errors.help((offset + at, 1).into(), what, HELP);
-    } else if let Some(at) = backspace {
+    } else if !scan.is_closed
+        && let Some(at) = scan.escaped_quote
+    {
+        let what = "this backslash escapes the quotation mark, so the string does not end";
+        errors.help((offset + at, 1).into(), what, HELP);
+    } else if let Some(at) = scan.backspace {
         let what = format!("with a backslash, b is a backspace and not a word boundary; {HELP}");
         errors.doubt((offset + at, 1).into(), what);
     }
-    is_closed
 }
 
 #[cfg(test)]

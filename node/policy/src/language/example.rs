@@ -179,10 +179,19 @@ impl Example {
     /// dot in it is not escaped.
     pub(crate) fn lookalike_for(expression: &Expression) -> Option<String> {
         let examples = expression.sources().flat_map(|source| Self::of_regex(source).0);
-        let mut loose = examples.filter(|it| it.loose_dot.is_some() && !it.is_foreign());
-        let example = loose
-            .find(|it| expression.is_match(&it.text) && it.clone().with_open_dot().is_foreign())?;
-        Some(example.domain().to_owned())
+        for example in examples {
+            if example.loose_dot.is_none()
+                || example.is_foreign()
+                || !expression.is_match(&example.text)
+            {
+                continue;
+            }
+            let lookalike = example.with_open_dot();
+            if lookalike.is_foreign() {
+                return Some(lookalike.domain().to_owned());
+            }
+        }
+        None
     }
 
     /// Returns some texts that an expression matches.
@@ -239,8 +248,9 @@ fn registered_name_len(domain: &str) -> Option<usize> {
         None if top_level == "example" => top_level.len(),
         None => return None,
     };
-    let rest = domain.get(..domain.len().checked_sub(suffix_bytes + 1)?)?;
-    Some(rest.rsplit('.').next()?.len() + 1 + suffix_bytes)
+    let dot_before_suffix = domain.len().checked_sub(suffix_bytes + 1)?;
+    let registered_label = domain.get(..dot_before_suffix)?.rsplit('.').next()?;
+    Some(registered_label.len() + 1 + suffix_bytes)
 }
 
 /// Returns examples for each branch of an expression. Clears `is_complete` if there are too many.
@@ -342,16 +352,7 @@ fn repetition_examples(repetition: &Repetition, is_complete: &mut bool) -> Vec<E
         && characters.len() > SMALL_CLASS_CHARS_MAX
         && max > 1
     {
-        for word in FILLERS.into_iter().take(2).chain(TOP_LEVELS) {
-            let has_length = (min_count..=max).contains(&word.len());
-            if has_length && word.chars().all(|c| characters.contains(&c)) {
-                examples.push(Example::chosen(word));
-            }
-        }
-        let lengths = [min_count, LONG_EXAMPLE_BYTES.min(max).max(min_count)];
-        for (character, length) in typical_characters(&characters).into_iter().zip(lengths) {
-            examples.push(Example::chosen(&character.to_string().repeat(length)));
-        }
+        add_chosen_words(&characters, min_count, max, &mut examples);
         return examples;
     }
     for single in alternatives(&repetition.sub, is_complete) {
@@ -360,6 +361,25 @@ fn repetition_examples(repetition: &Repetition, is_complete: &mut bool) -> Vec<E
         examples.push(Example { has_variants: repeated.has_variants || max > 1, ..repeated });
     }
     examples
+}
+
+/// Adds realistic words that consist of `characters`, and then a short and a long artificial one.
+fn add_chosen_words(
+    characters: &[char],
+    min_len: usize,
+    max_len: usize,
+    examples: &mut Vec<Example>,
+) {
+    for word in FILLERS.into_iter().take(2).chain(TOP_LEVELS) {
+        let has_length = (min_len..=max_len).contains(&word.len());
+        if has_length && word.chars().all(|c| characters.contains(&c)) {
+            examples.push(Example::chosen(word));
+        }
+    }
+    let lengths = [min_len, LONG_EXAMPLE_BYTES.min(max_len).max(min_len)];
+    for (character, length) in typical_characters(characters).into_iter().zip(lengths) {
+        examples.push(Example::chosen(&character.to_string().repeat(length)));
+    }
 }
 
 #[cfg(test)]

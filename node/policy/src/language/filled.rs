@@ -285,18 +285,19 @@ impl<'a> Span<'a> {
         let mut slots = self.slots.iter().peekable();
         let mut start = 0;
         std::iter::from_fn(move || {
-            let next = slots.peek().map(|slot| (self.range_of(slot), slot.origin));
-            let (end, origin) = match next {
-                Some((range, _)) if range.start > start => (range.start, None),
-                Some((range, origin)) => {
-                    slots.next();
-                    (range.end, Some(origin))
-                }
-                None if start < self.len() => (self.len(), None),
-                None => return None,
+            let run = if let Some(slot) = slots.next_if(|slot| self.range_of(slot).start <= start) {
+                let end = self.range_of(slot).end;
+                Run { start, text: &self.text[start..end], origin: Some(slot.origin) }
+            } else {
+                // Written text reaches up to the next value, or to the end of the span.
+                let end = match slots.peek() {
+                    Some(slot) => self.range_of(slot).start,
+                    None if start < self.len() => self.len(),
+                    None => return None,
+                };
+                Run { start, text: &self.text[start..end], origin: None }
             };
-            let run = Run { start, text: &self.text[start..end], origin };
-            start = end;
+            start += run.text.len();
             Some(run)
         })
     }
@@ -409,10 +410,12 @@ impl<'a> Span<'a> {
     ) -> impl Iterator<Item = Self> {
         let mut next_start = Some(0);
         std::iter::from_fn(move || {
-            let start = next_start?;
-            let separator = separators.next();
-            next_start = separator.map(|(at, c)| at + c.len_utf8());
-            Some(self.slice(start..separator.map_or(self.len(), |(at, _)| at)))
+            let start = next_start.take()?;
+            let Some((at, separator)) = separators.next() else {
+                return Some(self.slice(start..self.len()));
+            };
+            next_start = Some(at + separator.len_utf8());
+            Some(self.slice(start..at))
         })
     }
 }

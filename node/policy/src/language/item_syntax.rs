@@ -110,22 +110,15 @@ fn is_local_pattern(word: &str) -> bool {
 
 /// Guesses what the author of an invalid item meant, and says how to write that.
 fn remedy(kind: Kind, word: &str) -> String {
-    // First look for Exim's syntax: variables, regular expressions and lookups in files.
-    if let Some(remedy) = text_syntax::exim_variable(word, true) {
+    if let Some(remedy) = exim_syntax_remedy(word) {
         return remedy;
-    }
-    if word.starts_with("\\N") || word.starts_with(".*") || word.contains(['(', '|', '\\']) {
-        return "a regular expression must begin with ^, and has nothing around it".to_owned();
-    }
-    if word.contains(";/") || word.contains("search") && word.contains(';') || word.starts_with('/')
-    {
-        return "put the file into tables/, and name it in a list, as in domains \"NAME\" { table \"FILE\" }"
-            .to_owned();
     }
 
     // An IP address in a host list is invalid if it is an IPv4-mapped IPv6 address.
     let address = word.split('/').next().and_then(|it| it.parse::<IpAddr>().ok());
-    if let Some(mapped) = address.filter(|_| kind == Kind::Hosts) {
+    if kind == Kind::Hosts
+        && let Some(mapped) = address
+    {
         return format!("write the IPv4 form, {}", mapped.to_canonical());
     }
 
@@ -140,6 +133,29 @@ fn remedy(kind: Kind, word: &str) -> String {
         };
     }
 
+    expected_form(kind, word)
+}
+
+/// Recognizes Exim's variables, regular expressions and lookups in files.
+fn exim_syntax_remedy(word: &str) -> Option<String> {
+    if let Some(remedy) = text_syntax::exim_variable(word, true) {
+        return Some(remedy);
+    }
+    let is_expression =
+        word.starts_with("\\N") || word.starts_with(".*") || word.contains(['(', '|', '\\']);
+    let is_lookup = word.contains(";/") || word.contains("search") && word.contains(';');
+    let remedy = if is_expression {
+        "a regular expression must begin with ^, and has nothing around it"
+    } else if is_lookup || word.starts_with('/') {
+        "put the file into tables/, and name it in a list, as in domains \"NAME\" { table \"FILE\" }"
+    } else {
+        return None;
+    };
+    Some(remedy.to_owned())
+}
+
+/// Says how a single item of this kind is written.
+fn expected_form(kind: Kind, word: &str) -> String {
     match (kind, AddrSpec::new(word).parts()) {
         (Kind::Addresses, Some((_, domain))) if domain.starts_with('+') => format!(
             "an address cannot name a list of domains; write sender-domains={domain:?}, or spell the domains out"

@@ -270,14 +270,7 @@ impl Matcher {
     fn matches_as_written(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         match self {
             Self::Glob(glob) => glob_matches(glob, subject),
-            Self::Address(local_glob, domain_glob) => match subject {
-                Subject::Address(text) => {
-                    AddrSpec::new(text).parts().is_some_and(|(local, domain)| {
-                        local_glob.matches_local_part(local) && domain_glob.matches_domain(domain)
-                    })
-                }
-                _ => false,
-            },
+            Self::Address(local, domain) => address_matches(local, domain, subject),
             Self::Net(net) => match subject {
                 Subject::Host(address, ..) => net.contains(&address.to_canonical()),
                 _ => false,
@@ -287,21 +280,9 @@ impl Matcher {
                 world.lists.get(*index).is_some_and(|list| list.holds(subject, world))
             }
             Self::Table { name, partial } => in_table(name, *partial, subject, world.tables),
-            Self::Search(search) => match subject {
-                Subject::Domain(key)
-                | Subject::LocalPart(key)
-                | Subject::Subaddress(key, _)
-                | Subject::Address(key) => search_finds(world, search, key),
-                Subject::Host(address, name, _) => {
-                    name.is_some_and(|name| search_finds(world, search, name))
-                        || search_finds(world, search, &address.to_canonical().to_string())
-                }
-            },
+            Self::Search(search) => search_matches(search, subject, world),
             Self::Expression(expression) => expression_matches(expression, subject),
-            // The table `origin` marks a domain that the help desk has created.
-            Self::Created(glob) => matches!(subject, Subject::Domain(text)
-                if glob.matches_domain(text)
-                    && world.tables.has(&format!("domains/{}/{ORIGIN}", canonical(text)))),
+            Self::Created(glob) => is_created_domain(glob, subject, world.tables),
             Self::Own => is_own(subject, world.personalities),
             Self::Placeholder(template) => template_matches(template, subject, world),
         }
@@ -317,6 +298,22 @@ fn glob_matches(glob: &NamePattern, subject: Subject<'_>) -> bool {
             glob.is_any() || name.is_some_and(|name| glob.matches_domain(name))
         }
     }
+}
+
+fn address_matches(
+    local_glob: &NamePattern,
+    domain_glob: &NamePattern,
+    subject: Subject<'_>,
+) -> bool {
+    let Subject::Address(text) = subject else { return false };
+    let Some((local, domain)) = AddrSpec::new(text).parts() else { return false };
+    local_glob.matches_local_part(local) && domain_glob.matches_domain(domain)
+}
+
+/// Implements [`Matcher::Created`]. The table `origin` marks a domain of the help desk.
+fn is_created_domain(glob: &NamePattern, subject: Subject<'_>, tables: &Tables) -> bool {
+    let Subject::Domain(text) = subject else { return false };
+    glob.matches_domain(text) && tables.has(&format!("domains/{}/{ORIGIN}", canonical(text)))
 }
 
 fn expression_matches(expression: &Expression, subject: Subject<'_>) -> bool {
@@ -339,6 +336,19 @@ fn template_matches(template: &Template, subject: Subject<'_>, world: &World<'_>
             filled.eq_ignore_ascii_case(text)
         }
         Subject::Host(..) => false,
+    }
+}
+
+fn search_matches(search: &Search, subject: Subject<'_>, world: &World<'_>) -> bool {
+    match subject {
+        Subject::Domain(key)
+        | Subject::LocalPart(key)
+        | Subject::Subaddress(key, _)
+        | Subject::Address(key) => search_finds(world, search, key),
+        Subject::Host(address, name, _) => {
+            name.is_some_and(|name| search_finds(world, search, name))
+                || search_finds(world, search, &address.to_canonical().to_string())
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 //! texts that the statement's patterns match. Whenever a probe makes the statement consult a new
 //! table, that probe is varied in turn with keys of the table.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use ppsw_mail::{AddrSpec, local_part::quoted, smtp::mailbox_fault};
 
@@ -21,7 +21,7 @@ use super::{
     slots::OpenName,
     template::Placeholder,
 };
-use crate::tables::{PatternRule, Tables};
+use crate::tables::{Expression, PatternRule, Tables};
 
 /// A label and a domain that no policy names.
 pub(crate) const LABEL: &str = "relay-test";
@@ -180,12 +180,12 @@ pub(crate) trait Probed {
 pub(crate) struct Prober<'a> {
     tables: &'a Tables,
     /// A cache of [`keys_of`], by the name of the table.
-    keys_by_table: Vec<(String, Vec<Example>)>,
+    keys_by_table: BTreeMap<String, Vec<Example>>,
 }
 
 impl<'a> Prober<'a> {
     pub(crate) const fn new(tables: &'a Tables) -> Self {
-        Self { tables, keys_by_table: Vec::new() }
+        Self { tables, keys_by_table: BTreeMap::new() }
     }
 
     /// Tries `first`, and its variations with the examples of the statement and of its tables.
@@ -216,13 +216,7 @@ impl<'a> Prober<'a> {
     }
 
     fn cached_keys_of(&mut self, table: String) -> &[Example] {
-        if let Some(index) = self.keys_by_table.iter().position(|(name, _)| *name == table) {
-            return &self.keys_by_table[index].1;
-        }
-        let keys = keys_of(self.tables, &table);
-        let index = self.keys_by_table.len();
-        self.keys_by_table.push((table, keys));
-        &self.keys_by_table[index].1
+        self.keys_by_table.entry(table).or_insert_with_key(|table| keys_of(self.tables, table))
     }
 }
 
@@ -285,24 +279,30 @@ pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
     // The caller may use only the first ones, and a name with a dot is the most telling.
     keys.sort_by_key(|key| std::cmp::Reverse(key.text().matches(DOMAIN).count().min(2)));
 
-    // The other expressions guard the rule. If a key fails a guard, try to satisfy both
-    // expressions by putting an example of the guard before or after the key.
-    for (guard, _) in rule.expressions.iter().skip(1).filter(|(_, must_match)| *must_match) {
-        let guard_examples: Vec<_> =
-            guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
-        keys.truncate(EXAMPLES_MAX);
-        for key in keys.iter_mut().filter(|key| !guard.is_match(key.text())) {
-            let mut extended_keys = guard_examples
-                .iter()
-                .take(GUARD_EXAMPLES_MAX)
-                .flat_map(|it| [it.followed_by(key), key.followed_by(it)]);
-            let matching_both = extended_keys
-                .find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
-            // Otherwise the guard may still hold in another domain.
-            *key = matching_both.unwrap_or_else(|| key.clone());
+    // The other expressions are the `if` lines that guard the rule.
+    for (guard, must_match) in rule.expressions.iter().skip(1) {
+        if *must_match {
+            keys.truncate(EXAMPLES_MAX);
+            adapt_to_guard(&mut keys, expression, guard);
         }
     }
     keys
+}
+
+/// Puts an example of `guard` before or after each key that fails it, so that both expressions
+/// match. A key for which that is impossible stays, because the guard may hold in another domain.
+fn adapt_to_guard(keys: &mut [Example], expression: &Expression, guard: &Expression) {
+    let guard_examples: Vec<_> = guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
+    for key in keys.iter_mut().filter(|key| !guard.is_match(key.text())) {
+        let matching_both = guard_examples
+            .iter()
+            .take(GUARD_EXAMPLES_MAX)
+            .flat_map(|it| [it.followed_by(key), key.followed_by(it)])
+            .find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
+        if let Some(extended) = matching_both {
+            *key = extended;
+        }
+    }
 }
 
 /// Whether the value of a rule has a word that may be a name which the key has chosen.
@@ -380,9 +380,10 @@ fn address_variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
     // Then use it as the domain if it has no `@`, and otherwise as the whole address.
     if new_local.len() == whole.span().len() {
         addresses.push(join_address(local, new_local));
+    } else if new_local.is_empty() {
+        addresses.push(join_address(local, new_domain));
     } else {
-        addresses
-            .push(join_address(if new_local.is_empty() { local } else { new_local }, new_domain));
+        addresses.push(join_address(new_local, new_domain));
     }
     addresses.retain(|it| is_valid_unquoted(it.shown()));
     addresses

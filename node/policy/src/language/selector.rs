@@ -42,37 +42,11 @@ impl Selector {
         named_lists: &[List],
         compiler: &mut Compiler<'_>,
     ) {
-        if setting.name == "hosts" {
-            let hosts = compiler.list_of(Kind::Hosts, setting);
-            if let Some(item) = item_needing_name(&hosts, named_lists) {
-                let what = format!(
-                    "{item:?} can never match here, because the client's name is not known yet"
-                );
-                compiler.errors.help(setting.span, what, "list addresses and networks only");
-            }
-            self.hosts = Some(hosts);
-            return;
-        }
-        let errors = &mut compiler.errors;
         match setting.name {
-            "service" => {
-                let expected = "smtp, submission or submissions";
-                self.services = words(setting, expected, errors, |word| {
-                    Service::WORDS.iter().find(|(name, _)| *name == word).map(|(_, it)| *it)
-                });
-            }
-            "ports" => {
-                self.ports = words(setting, "a port from 1 to 65535", errors, |word| {
-                    word.parse().ok().filter(|port| *port != 0)
-                });
-            }
-            _ => {
-                let expected = "an IP address that clients connect to, without a port";
-                self.servers = words(setting, expected, errors, |word| {
-                    let address = word.parse::<IpAddr>().ok()?.to_canonical();
-                    if address.is_unspecified() { None } else { Some(address) }
-                });
-            }
+            "hosts" => self.hosts = Some(compile_hosts(setting, named_lists, compiler)),
+            "service" => self.services = parse_services(setting, &mut compiler.errors),
+            "ports" => self.ports = parse_ports(setting, &mut compiler.errors),
+            _ => self.servers = parse_servers(setting, &mut compiler.errors),
         }
     }
 
@@ -124,6 +98,35 @@ impl Selector {
         }
         examples
     }
+}
+
+fn compile_hosts(setting: &Setting<'_>, named_lists: &[List], compiler: &mut Compiler<'_>) -> List {
+    let hosts = compiler.list_of(Kind::Hosts, setting);
+    if let Some(item) = item_needing_name(&hosts, named_lists) {
+        let what =
+            format!("{item:?} can never match here, because the client's name is not known yet");
+        compiler.errors.help(setting.span, what, "list addresses and networks only");
+    }
+    hosts
+}
+
+fn parse_services(setting: &Setting<'_>, errors: &mut Errors) -> Vec<Service> {
+    words(setting, "smtp, submission or submissions", errors, |word| {
+        Service::WORDS.iter().find(|(name, _)| *name == word).map(|(_, service)| *service)
+    })
+}
+
+fn parse_ports(setting: &Setting<'_>, errors: &mut Errors) -> Vec<u16> {
+    words(setting, "a port from 1 to 65535", errors, |word| {
+        word.parse().ok().filter(|port| *port != 0)
+    })
+}
+
+fn parse_servers(setting: &Setting<'_>, errors: &mut Errors) -> Vec<IpAddr> {
+    words(setting, "an IP address that clients connect to, without a port", errors, |word| {
+        let address = word.parse::<IpAddr>().ok()?.to_canonical();
+        if address.is_unspecified() { None } else { Some(address) }
+    })
 }
 
 fn admits<T: PartialEq>(condition: &[T], value: &T) -> bool {

@@ -49,12 +49,18 @@ impl Choice {
     }
 }
 
+/// An `smtp_hide_extensions` statement.
+#[derive(Debug)]
+struct HiddenExtensions {
+    selector: Selector,
+    extensions: Vec<Extension>,
+}
+
 /// The compiled statements, in the order of the policy.
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) choices: Vec<Choice>,
-    /// The `smtp_hide_extensions` statements.
-    hidden: Vec<(Selector, Vec<Extension>)>,
+    hidden: Vec<HiddenExtensions>,
 }
 
 impl Server {
@@ -77,7 +83,8 @@ impl Server {
                 server.add_choice(node, named_lists, size_limit, compiler);
             } else {
                 let (selector, _) = parse_settings(node, &[], named_lists, compiler);
-                server.hidden.push((selector, parse_extensions(node, &mut compiler.errors)));
+                let extensions = parse_extensions(node, &mut compiler.errors);
+                server.hidden.push(HiddenExtensions { selector, extensions });
             }
         }
         server
@@ -92,8 +99,8 @@ impl Server {
     /// Returns the extensions that a client must not see.
     pub(super) fn hidden_from(&self, endpoints: Endpoints, world: &World<'_>) -> Extensions {
         let matching =
-            self.hidden.iter().filter(|(selector, _)| selector.matches(endpoints, world));
-        matching.flat_map(|(_, extensions)| extensions.iter().copied()).collect()
+            self.hidden.iter().filter(|hidden| hidden.selector.matches(endpoints, world));
+        matching.flat_map(|hidden| hidden.extensions.iter().copied()).collect()
     }
 
     /// Whether a statement gives a personality to some clients of a listener.
@@ -155,14 +162,7 @@ impl Server {
         }
         let (selector, settings) = parse_settings(node, &SETTINGS, named_lists, compiler);
         let errors = &mut compiler.errors;
-        if let Some(extra) = Setting::node(node).values.get(1) {
-            errors
-                .at(extra.span(), "a personality has one ACL; write other settings as name=value");
-        }
-        if find_setting(&settings, "name").is_none() {
-            let help = "add the host name for the greeting, as in name=\"mail.example.org\"";
-            errors.help(node.span_of_name(), "a personality needs a name", help);
-        }
+        check_acl_and_name(node, &settings, errors);
 
         let personality = parse_personality(acl, &selector, &settings, size_limit, errors);
         if personality.is_reinjection && (selector.hosts.is_none() || personality.is_local()) {
@@ -176,8 +176,20 @@ impl Server {
         if errors.len() > errors_before {
             return;
         }
+        self.check_reachable(node, &selector, named_lists, errors);
+        self.choices.push(Choice { selector, personality, line: place(node, errors).line });
+    }
+
+    /// Reports a new `personality` statement if an earlier one takes all its clients.
+    fn check_reachable(
+        &self,
+        node: &KdlNode,
+        selector: &Selector,
+        named_lists: &[List],
+        errors: &mut Errors,
+    ) {
         if let Some(earlier) =
-            self.choices.iter().find(|it| it.selector.covers(&selector, named_lists))
+            self.choices.iter().find(|it| it.selector.covers(selector, named_lists))
         {
             let what = format!(
                 "this personality is never chosen, because the one in line {} takes all its clients",
@@ -185,7 +197,17 @@ impl Server {
             );
             errors.help(node.span_of_name(), what, "put the more specific one first");
         }
-        self.choices.push(Choice { selector, personality, line: place(node, errors).line });
+    }
+}
+
+/// Reports a `personality` statement that has several ACLs, or no host name.
+fn check_acl_and_name(node: &KdlNode, settings: &[Setting<'_>], errors: &mut Errors) {
+    if let Some(extra) = Setting::node(node).values.get(1) {
+        errors.at(extra.span(), "a personality has one ACL; write other settings as name=value");
+    }
+    if find_setting(settings, "name").is_none() {
+        let help = "add the host name for the greeting, as in name=\"mail.example.org\"";
+        errors.help(node.span_of_name(), "a personality needs a name", help);
     }
 }
 

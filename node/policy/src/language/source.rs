@@ -276,16 +276,20 @@ pub(crate) fn typographic_quotes(source: &str) -> Vec<(usize, String)> {
         for node in document.nodes() {
             pending_blocks.extend(node.children());
             for (text, span) in unquoted_texts_and_names(node) {
-                let Some(c) = files::typographic_quote(text) else { continue };
-                let before = source.get(..span.offset()).unwrap_or(source);
-                let what =
-                    format!("{text} has {c} in it; write texts in plain quotation marks: \"…\"");
-                faults.push((before.matches('\n').count() + 1, what));
+                faults.extend(quote_fault(source, text, span));
             }
         }
     }
     faults.sort_unstable();
     faults
+}
+
+/// Returns a line number and an error if `text`, at `span` of `source`, has a typographic quote.
+fn quote_fault(source: &str, text: &str, span: SourceSpan) -> Option<(usize, String)> {
+    let c = files::typographic_quote(text)?;
+    let before = source.get(..span.offset()).unwrap_or(source);
+    let what = format!("{text} has {c} in it; write texts in plain quotation marks: \"…\"");
+    Some((before.matches('\n').count() + 1, what))
 }
 
 /// Returns the unquoted string values of a node, the names of its properties, and its own name.

@@ -117,11 +117,9 @@ impl OneAddress {
 
 impl Meaning for OneAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
-        // Unquoted special characters in the written local part are the administrator's mistake.
         let text = text.trim();
         let end_of_local = domain_separator(text).unwrap_or(text.len());
-        let mut unquoted = text.unquoted_chars().take_while(|(at, _)| *at < end_of_local);
-        if text.is_empty() || unquoted.any(|(_, c)| has_specials(c.encode_utf8(&mut [0; 4]))) {
+        if text.is_empty() || has_unquoted_specials(text, end_of_local) {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
 
@@ -130,20 +128,31 @@ impl Meaning for OneAddress {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
 
-        // Decide whether a fault is due to the written text (`Invalid`) or to a value (`Misfit`).
-        // `written_domain` includes the `@`, so a dummy local part makes it an address.
-        let address = new_address.text("");
-        let written_domain = text.slice(end_of_local..text.len()).written();
-        let is_written_domain_invalid =
-            written_domain.is_some_and(|domain| mailbox_fault(&format!("x{domain}")).is_some());
-        match mailbox_fault(&address) {
-            None => Ok(Self::Valid(new_address)),
-            Some(_) if is_written_domain_invalid || text.written().is_some() => {
-                Ok(Self::Invalid(text.shown().to_owned()))
-            }
-            Some(_) => Err(Misfit::new(&address, "an address, because it is too long")),
+        let address = new_address.without_default_domain();
+        if mailbox_fault(&address).is_none() {
+            return Ok(Self::Valid(new_address));
         }
+        // The fault is due either to the written text (`Invalid`) or to a value (`Misfit`).
+        if text.written().is_some() || has_invalid_written_domain(text, end_of_local) {
+            return Ok(Self::Invalid(text.shown().to_owned()));
+        }
+        Err(Misfit::new(&address, "an address, because it is too long"))
     }
+}
+
+/// Whether the administrator has left special characters in the local part without quotes.
+fn has_unquoted_specials(address: Span<'_>, end_of_local: usize) -> bool {
+    let mut in_local = address.unquoted_chars().take_while(|(at, _)| *at < end_of_local);
+    in_local.any(|(_, c)| has_specials(c.encode_utf8(&mut [0; 4])))
+}
+
+/// Whether the domain contains no value, and is invalid.
+fn has_invalid_written_domain(address: Span<'_>, end_of_local: usize) -> bool {
+    let Some(at_domain) = address.slice(end_of_local..address.len()).written() else {
+        return false;
+    };
+    // The text includes the `@`, so a dummy local part makes it an address.
+    mailbox_fault(&format!("x{at_domain}")).is_some()
 }
 
 /// Returns the address in `Name <address>`, as people often paste it.

@@ -84,7 +84,9 @@ pub(crate) struct OpenName {
 impl OpenName {
     /// Returns `None` if the name contains no value.
     pub(crate) fn of(name: Span<'_>) -> Option<Self> {
-        name.values().find(|value| !value.text.is_empty())?;
+        if name.has_only_empty_values() {
+            return None;
+        }
         let open = Self::ending_with(&name.meaning(), name.written_end());
         Some(Self { is_whole: name.written_chars().all(|(_, c)| c == '.'), ..open })
     }
