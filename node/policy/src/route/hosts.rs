@@ -128,10 +128,10 @@ impl Search<'_> {
             }
         }
 
-        if let Some(why) = temporary_failure.filter(|_| hosts.is_empty()) {
-            return HostOutcome::TemporaryFailure(why);
-        }
         if hosts.is_empty() {
+            if let Some(why) = temporary_failure {
+                return HostOutcome::TemporaryFailure(why);
+            }
             let route = &route.text;
             return HostOutcome::Defer(format!(
                 "5.4.4 no host of the route {route:?} has an address"
@@ -262,24 +262,7 @@ impl Search<'_> {
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
 
-        let resolved = self.resolve_addresses(mx, port, has_mx, Source::Dns).await;
-        if !resolved.hosts.is_empty() {
-            HostOutcome::Hosts(resolved.hosts)
-        } else if matches!(resolved.own_rank, Some(OwnRank { is_best: true })) {
-            let why = if has_mx { OWN_MX_REASON } else { OWN_ADDRESS_REASON };
-            HostOutcome::Own(why.to_owned())
-        } else if let Some(why) = resolved.temporary_failure {
-            // Even if this machine is listed, a better host may appear once the DNS answers.
-            HostOutcome::TemporaryFailure(why)
-        } else if resolved.own_rank.is_some() {
-            HostOutcome::Own(OWN_MX_REASON.to_owned())
-        } else if has_mx {
-            HostOutcome::NoMailHost(
-                "all relevant MX records point to non-existent hosts".to_owned(),
-            )
-        } else {
-            HostOutcome::NotFound("the host has no address".to_owned())
-        }
+        self.resolve_addresses(mx, port, has_mx, Source::Dns).await.into_domain_outcome(has_mx)
     }
 
     /// Looks up the addresses of hosts in parallel. Omits hosts without addresses. If this machine
@@ -307,37 +290,60 @@ impl Search<'_> {
         // The best preference with which this machine is listed.
         let mut own_preference: Option<u16> = None;
         for (Mx { preference, host: name }, found) in answers {
-            if self.is_local_name(&name) || self.definitions.server.is_named(&name, port, by_mx) {
-                own_preference = Some(own_preference.map_or(preference, |own| own.min(preference)));
-                continue;
-            }
-            let mut addresses = match found {
-                Ok(addresses) => addresses,
-                Err(DnsError::Temporary(why)) => {
-                    temporary_failure = Some(format!("{name}: {why}"));
-                    continue;
+            match self.classify_host(&name, found, port, by_mx) {
+                HostStatus::Usable(addresses) => {
+                    let is_duplicate = hosts.iter().any(|host| host.name == name);
+                    if !is_duplicate {
+                        let demands = Demands::default();
+                        hosts.push(Host { name, addresses, port, preference, mx: by_mx, demands });
+                    }
                 }
-                Err(DnsError::NoName | DnsError::NoRecord) => continue,
-            };
-
-            addresses.retain(|address| !self.is_in_ignore_hosts(address));
-            if addresses.iter().any(|address| self.is_own(*address, port)) {
-                own_preference = Some(own_preference.map_or(preference, |own| own.min(preference)));
-                continue;
-            }
-            addresses.retain(|address| self.transport.client.ip_family.allows(*address));
-            limit_addresses(&mut addresses, limits::HOST_ADDRESSES_MAX);
-            let is_duplicate = hosts.iter().any(|host| host.name == name);
-            if !is_duplicate && !addresses.is_empty() {
-                let demands = Demands::default();
-                hosts.push(Host { name, addresses, port, preference, mx: by_mx, demands });
+                HostStatus::Own => {
+                    own_preference =
+                        Some(own_preference.map_or(preference, |own| own.min(preference)));
+                }
+                HostStatus::TemporaryFailure(why) => temporary_failure = Some(why),
+                HostStatus::NoUsableAddress => {}
             }
         }
         if let Some(own) = own_preference {
             hosts.retain(|host| host.preference < own);
         }
-        let own_rank = own_preference.map(|own| OwnRank { is_best: own == best_preference });
+        let own_rank = own_preference
+            .map(|own| if own == best_preference { OwnRank::Best } else { OwnRank::Backup });
         Resolved { hosts, own_rank, temporary_failure }
+    }
+
+    /// Decides whether a host is this machine, and otherwise which of its addresses may be used.
+    fn classify_host(
+        &self,
+        name: &str,
+        answer: Result<Vec<IpAddr>, DnsError>,
+        port: u16,
+        by_mx: bool,
+    ) -> HostStatus {
+        if self.is_local_name(name) || self.definitions.server.is_named(name, port, by_mx) {
+            return HostStatus::Own;
+        }
+        let mut addresses = match answer {
+            Ok(addresses) => addresses,
+            Err(DnsError::Temporary(why)) => {
+                return HostStatus::TemporaryFailure(format!("{name}: {why}"));
+            }
+            Err(DnsError::NoName | DnsError::NoRecord) => return HostStatus::NoUsableAddress,
+        };
+
+        addresses.retain(|address| !self.is_in_ignore_hosts(address));
+        if addresses.iter().any(|address| self.is_own(*address, port)) {
+            return HostStatus::Own;
+        }
+        addresses.retain(|address| self.transport.client.ip_family.allows(*address));
+        limit_addresses(&mut addresses, limits::HOST_ADDRESSES_MAX);
+        if addresses.is_empty() {
+            HostStatus::NoUsableAddress
+        } else {
+            HostStatus::Usable(addresses)
+        }
     }
 
     /// Whether this address belongs to the service, on whichever node, or this node listens on it.
@@ -367,10 +373,44 @@ struct Resolved {
     temporary_failure: Option<String>,
 }
 
+impl Resolved {
+    /// Returns the hosts of a domain, or the reason why it has none.
+    fn into_domain_outcome(self, has_mx: bool) -> HostOutcome {
+        if !self.hosts.is_empty() {
+            HostOutcome::Hosts(self.hosts)
+        } else if matches!(self.own_rank, Some(OwnRank::Best)) {
+            let why = if has_mx { OWN_MX_REASON } else { OWN_ADDRESS_REASON };
+            HostOutcome::Own(why.to_owned())
+        } else if let Some(why) = self.temporary_failure {
+            // Even if this machine is listed, a better host may appear once the DNS answers.
+            HostOutcome::TemporaryFailure(why)
+        } else if self.own_rank.is_some() {
+            HostOutcome::Own(OWN_MX_REASON.to_owned())
+        } else if has_mx {
+            HostOutcome::NoMailHost(
+                "all relevant MX records point to non-existent hosts".to_owned(),
+            )
+        } else {
+            HostOutcome::NotFound("the host has no address".to_owned())
+        }
+    }
+}
+
+/// The meaning of the address lookup for one host.
+enum HostStatus {
+    /// Mail can be sent to these addresses, of which there is at least one.
+    Usable(Vec<IpAddr>),
+    /// The host is this machine, by its name or by one of its addresses.
+    Own,
+    NoUsableAddress,
+    TemporaryFailure(String),
+}
+
 /// The position of this machine among the hosts of a domain.
-struct OwnRank {
+enum OwnRank {
     /// No host has a better preference.
-    is_best: bool,
+    Best,
+    Backup,
 }
 
 /// Appends the hosts that are not yet listed, with worse preferences than the existing ones. Among

@@ -93,11 +93,16 @@ impl Routes<'_> {
             return name;
         }
         let namesakes = self.namesakes(&name);
-        let owned = namesakes
-            .iter()
-            .find(|address| namesakes.len() == 1 || self.has_had_owner(address, &name));
-        let found = owned.or_else(|| namesakes.iter().find(|address| self.is_routed(address)));
-        found.or_else(|| namesakes.first()).cloned().unwrap_or_default()
+        if let [only] = namesakes.as_slice() {
+            return only.clone();
+        }
+        if let Some(owned) = namesakes.iter().find(|address| self.has_had_owner(address, &name)) {
+            return owned.clone();
+        }
+        if let Some(routed) = namesakes.iter().find(|address| self.is_routed(address)) {
+            return routed.clone();
+        }
+        namesakes.first().cloned().unwrap_or_default()
     }
 
     /// Whether an address has a history, or leads to a mailbox with this local part.
@@ -189,11 +194,7 @@ impl Routes<'_> {
         if let Some(next) = next
             && is_namesake(next, address, mailbox)
         {
-            let target = format!("{}@{}", mailbox.local(), next.domain);
-            return mailbox.is_listed_with_domain()
-                || (target != mailbox.address
-                    && self.has_login(&mailbox.address)
-                    && self.has_login(&target));
+            return self.is_distinct_from_namesake(mailbox, &next.domain);
         }
 
         match end {
@@ -208,6 +209,16 @@ impl Routes<'_> {
             // The mail ends outside the user domains, so this is the last address that can count.
             End::Delivered(_) => true,
         }
+    }
+
+    /// Whether the tables tell a mailbox apart from its namesake in `domain`. They do if they list
+    /// it by its whole address, or give each of the two a login.
+    fn is_distinct_from_namesake(&self, mailbox: &Mailbox, domain: &str) -> bool {
+        if mailbox.is_listed_with_domain() {
+            return true;
+        }
+        let namesake = format!("{}@{domain}", mailbox.local());
+        namesake != mailbox.address && self.has_login(&mailbox.address) && self.has_login(&namesake)
     }
 
     /// Whether a redirected address is more than an alias. An unclaimed record counts, because
@@ -250,13 +261,16 @@ impl Routes<'_> {
         if keys.is_empty() || mailbox.is_listed_with_domain() || self.has_login(&mailbox.address) {
             return mailbox;
         }
-        let namesakes = self.namesakes(mailbox.local()).into_iter();
-        let shared = namesakes.take_while(|other| *other != mailbox.address).find(|other| {
-            let other = Address::new(other, "");
-            other.is_some_and(|other| self.mailbox_keys_ignoring_aliases(&other) == keys)
-        });
-        if let Some(shared) = shared {
-            mailbox.address = shared;
+        for namesake in self.namesakes(mailbox.local()) {
+            if namesake == mailbox.address {
+                break;
+            }
+            if let Some(other) = Address::new(&namesake, "")
+                && self.mailbox_keys_ignoring_aliases(&other) == keys
+            {
+                mailbox.address = namesake;
+                break;
+            }
         }
         mailbox
     }

@@ -48,6 +48,13 @@ struct Route {
     is_listed: bool,
 }
 
+/// The TLS policy for the hosts of one next hop.
+struct HopPolicy<'h> {
+    /// The domain or host of the next hop, without brackets and port.
+    name: &'h str,
+    policy: TlsPolicy,
+}
+
 impl AddressResolver<'_> {
     /// Asks the `nexthop` router at `index` about the address in `view`. `taking_routers` has the
     /// indexes of the routers that have taken a copy of the address, and of this router.
@@ -252,27 +259,41 @@ fn tls_policies<'h>(
     view: &'h View<'_>,
     hops: &'h [Hop],
     transport_level: Tls,
-) -> Result<Vec<(&'h str, TlsPolicy)>, BadValue> {
+) -> Result<Vec<HopPolicy<'h>>, BadValue> {
     let Some(tables) = &options.tls_levels else { return Ok(Vec::new()) };
     let domain: &str = &view.address.domain;
-    let keys_and_names = hops.iter().map(|hop| (hop.text.as_str(), hop.host.as_str()));
-    let own_domain = if hops.is_empty() { Some((domain, domain)) } else { None };
+    if hops.is_empty() {
+        let policy = tls_policy_of_hop(tables, view, domain, transport_level)?;
+        return Ok(vec![HopPolicy { name: domain, policy }]);
+    }
 
     let mut policies = Vec::new();
-    for (key, name) in keys_and_names.chain(own_domain) {
-        let (host, port) = syntax::split_port(key);
-        let mut found = tls_entry(tables, view, key, None)?;
-        // The key of a map ends at its first colon, so an entry for `HOST:PORT` is stored under the
-        // host, with the port at the start of its value.
-        if found.is_none() && port.is_some() {
-            found = tls_entry(tables, view, host, port)?;
-        }
-        policies.push((
-            name,
-            found.unwrap_or(TlsPolicy { level: transport_level, names: None, ca_file: None }),
-        ));
+    for hop in hops {
+        let policy = tls_policy_of_hop(tables, view, &hop.text, transport_level)?;
+        policies.push(HopPolicy { name: &hop.host, policy });
     }
     Ok(policies)
+}
+
+/// Looks up the TLS policy for a next hop as it is written.
+fn tls_policy_of_hop(
+    tables: &Search,
+    view: &View<'_>,
+    hop: &str,
+    transport_level: Tls,
+) -> Result<TlsPolicy, BadValue> {
+    if let Some(policy) = tls_entry(tables, view, hop, None)? {
+        return Ok(policy);
+    }
+    // The key of a map ends at its first colon, so an entry for `HOST:PORT` is stored under the
+    // host, with the port at the start of its value.
+    let (host, port) = syntax::split_port(hop);
+    if port.is_some()
+        && let Some(policy) = tls_entry(tables, view, host, port)?
+    {
+        return Ok(policy);
+    }
+    Ok(TlsPolicy { level: transport_level, names: None, ca_file: None })
 }
 
 /// Returns the TLS policy in the entry for a key, if that entry is for this port.
@@ -295,19 +316,19 @@ fn tls_entry(
 
 /// Gives a destination the strictest TLS level among its next hops, and sets the names that the
 /// certificate of each host may have.
-fn apply_tls(destination: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str) {
-    let Some(level) = policies.iter().map(|(_, policy)| policy.level).max() else { return };
+fn apply_tls(destination: &mut Destination, policies: &[HopPolicy<'_>], domain: &str) {
+    let Some(level) = policies.iter().map(|hop| hop.policy.level).max() else { return };
     // A table must not lower the level of a transport that logs in, or it could expose the password.
     destination.tls =
         if destination.client.auth.is_some() { level.max(destination.tls) } else { level };
-    if let Some(file) = policies.iter().find_map(|(_, policy)| policy.ca_file.clone()) {
+    if let Some(file) = policies.iter().find_map(|hop| hop.policy.ca_file.clone()) {
         destination.client.tls_ca_file = Some(file);
     }
     for host in &mut destination.hosts {
-        let host_policy =
-            policies.iter().find(|(name, _)| name.eq_ignore_ascii_case(host.next_hop(domain)));
-        if let Some(names) =
-            host_policy.or_else(|| policies.first()).and_then(|(_, policy)| policy.names.as_ref())
+        let own_hop =
+            policies.iter().find(|hop| hop.name.eq_ignore_ascii_case(host.next_hop(domain)));
+        if let Some(hop) = own_hop.or_else(|| policies.first())
+            && let Some(names) = &hop.policy.names
         {
             host.require_names(names, domain);
         }
@@ -318,6 +339,18 @@ fn apply_tls(destination: &mut Destination, policies: &[(&str, TlsPolicy)], doma
 fn fail_with_status(why: &str, default: Status) -> HostOutcome {
     let (status, text) = Status::split(why);
     HostOutcome::Fail(format!("{} {text}", status.unwrap_or(default)))
+}
+
+/// Returns the outcome that the router has chosen for next hops of which none has an address.
+fn outcome_without_addresses(hops: &[Hop], not_found: NotFound) -> HostOutcome {
+    let names: Vec<&str> = hops.iter().map(|hop| hop.text.as_str()).collect();
+    let why = format!("{} the next hop {} has no address", Status::UNROUTEABLE, names.join(", "));
+    match not_found {
+        NotFound::Defer | NotFound::Ignore => HostOutcome::Defer(why),
+        NotFound::Fail => HostOutcome::Fail(why),
+        NotFound::Decline => HostOutcome::NotFound(why),
+        NotFound::Pass => HostOutcome::Pass(why),
+    }
 }
 
 impl HostSearch<'_> {
@@ -365,16 +398,7 @@ impl HostSearch<'_> {
         if let Some(why) = temporary_failure {
             return HostOutcome::TemporaryFailure(why);
         }
-
-        let names: Vec<&str> = hops.iter().map(|hop| hop.text.as_str()).collect();
-        let why =
-            format!("{} the next hop {} has no address", Status::UNROUTEABLE, names.join(", "));
-        match not_found {
-            NotFound::Defer | NotFound::Ignore => HostOutcome::Defer(why),
-            NotFound::Fail => HostOutcome::Fail(why),
-            NotFound::Decline => HostOutcome::NotFound(why),
-            NotFound::Pass => HostOutcome::Pass(why),
-        }
+        outcome_without_addresses(hops, not_found)
     }
 
     /// Finds the hosts of one next hop. Only SMTP uses MX records.

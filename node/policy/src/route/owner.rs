@@ -92,14 +92,18 @@ impl Routes<'_> {
     /// catch-all and the address of a predecessor name nobody.
     pub(crate) fn person_named(&self, name: &str) -> Option<Account> {
         let account = self.owner_of(name)?;
-        let account_local = AddrSpec::new(&account.address).local();
         let address = self.qualified(name);
         if self.was_held_by_other(&address, &account) {
             return None;
         }
+        if self.leads_by_name_to(&address, &account) { Some(account) } else { None }
+    }
 
-        // Each redirection up to the main address must keep the local part, or be an exact alias.
-        let hops = self.trail(&address).hops;
+    /// Whether each redirection from `address` to the main address of `account` keeps the local
+    /// part or is an exact alias, and none of these addresses was last held by somebody else.
+    fn leads_by_name_to(&self, address: &str, account: &Account) -> bool {
+        let account_local = AddrSpec::new(&account.address).local();
+        let hops = self.trail(address).hops;
         for (index, hop) in hops.iter().enumerate() {
             let key = hop.address.key();
             if key == account.address {
@@ -108,11 +112,11 @@ impl Routes<'_> {
             let next = hops.get(index + 1).map_or(account_local, |next| &next.address.folded);
             // The managers of other domains cannot give a person further names.
             let is_alias = hop.is_named && self.is_user_domain(&hop.address.domain);
-            if self.was_held_by_other(&key, &account) || (next != hop.address.folded && !is_alias) {
-                return None;
+            if self.was_held_by_other(&key, account) || (next != hop.address.folded && !is_alias) {
+                return false;
             }
         }
-        Some(account)
+        true
     }
 
     /// Whether a name was that of a person, and is nobody's now.
@@ -151,9 +155,11 @@ impl Routes<'_> {
         }
         let Some(mailbox) = self.mailbox(user) else { return !self.has_left(user) };
         let period = self.history(&mailbox.address).periods.pop();
-        !self.has_left(user)
-            && period.is_none_or(|it| it.void_grants.iter().all(|void| void != grant))
-            && !self.has_ended_with_password(&mailbox.address, grant)
+        if self.has_left(user) {
+            return false;
+        }
+        let is_void = period.is_some_and(|it| it.void_grants.iter().any(|void| void == grant));
+        !is_void && !self.has_ended_with_password(&mailbox.address, grant)
     }
 
     /// Whether a credential of the owner of a main address belongs to a password that they have lost.
@@ -184,27 +190,33 @@ impl Routes<'_> {
 
         // Otherwise the mailbox decides. If it was vacant then, its previous holder counts.
         let history = self.history(main?);
-        let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
-        match history.id_at(at_ms).or_else(|| earlier.map(|period| period.id.as_str())) {
-            Some(id) => Some(id.to_owned()),
-            None if history.periods.is_empty() => self.holder(&mailbox?),
-            None => None,
+        if let Some(id) = history.id_at(at_ms) {
+            return Some(id.to_owned());
         }
+        let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
+        if let Some(period) = earlier {
+            return Some(period.id.clone());
+        }
+        if history.periods.is_empty() { self.holder(&mailbox?) } else { None }
     }
 
     /// Returns whoever held, at a time, an address on the way to the present mailbox `main`.
     fn id_on_path_at(&self, address: &str, main: Option<&str>, at_ms: u64) -> Option<String> {
         let delimiters = self.definitions.options.delimiters();
-        let hops = self.trail(address).hops;
-        // Try each address in full and then, unless it is an exact alias, without its suffix.
-        let forms = hops.iter().flat_map(|hop| {
-            let base = split_suffix(&hop.address.folded, delimiters).filter(|_| !hop.is_named);
-            let base = base.map(|(base, _)| format!("{base}@{}", hop.address.domain));
-            [AddrSpec::new(&hop.address.key()).key()].into_iter().chain(base)
-        });
-        for form in forms.take_while(|form| Some(form.as_str()) != main) {
-            if let Some(id) = self.history(&form).id_at(at_ms) {
-                return Some(id.to_owned());
+        for hop in self.trail(address).hops {
+            // Try each address in full and then, unless it is an exact alias, without its suffix.
+            let full = AddrSpec::new(&hop.address.key()).key();
+            let without_suffix = match split_suffix(&hop.address.folded, delimiters) {
+                Some((base, _)) if !hop.is_named => Some(format!("{base}@{}", hop.address.domain)),
+                _ => None,
+            };
+            for form in std::iter::once(full).chain(without_suffix) {
+                if Some(form.as_str()) == main {
+                    return None;
+                }
+                if let Some(id) = self.history(&form).id_at(at_ms) {
+                    return Some(id.to_owned());
+                }
             }
         }
         None

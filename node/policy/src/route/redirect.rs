@@ -115,7 +115,10 @@ fn parts(data: Span<'_>) -> Vec<Part<'_>> {
     for item in data.split_outside_quotes(|c| c == ',') {
         if item.trim().written_start().starts_with(':') {
             let rest = data.slice(start..data.len()).trim();
-            found.push(failure(rest).map_or(Part::Forbidden(rest), Part::Fail));
+            match failure(rest) {
+                Some(reason) => found.push(Part::Fail(reason)),
+                None => found.push(Part::Forbidden(rest)),
+            }
             break;
         }
         if !item.trim().is_empty() {
@@ -202,7 +205,11 @@ fn address_fault(text: &str) -> Option<String> {
     if let Some(fault) = mailbox_fault(&format!("x@{domain}")) {
         return Some(format!("{text:?} cannot be delivered to ({fault}); write local-part@domain"));
     }
+    local_part_fault(text, local)
+}
 
+/// Returns the fault of `local`, which is the local part of the address `text`.
+fn local_part_fault(text: &str, local: &str) -> Option<String> {
     if let Some(quoted) = local.strip_prefix('"') {
         if !text.contains('@') && quoted.starts_with(['|', '/', ':']) {
             return Some(format!("{text:?} {}", explain_forbidden(local)));

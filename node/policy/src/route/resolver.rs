@@ -117,6 +117,14 @@ impl StepResult {
     }
 }
 
+/// An address after its step.
+struct RoutedAddress {
+    address: Address,
+    results: Vec<StepResult>,
+    /// The routers that were tried, if a trace is kept.
+    tried: Option<Vec<TriedRouter>>,
+}
+
 /// The findings about an address from the routers that declined it.
 #[derive(Default)]
 struct DeclineReasons {
@@ -203,7 +211,9 @@ impl<'a> AddressResolver<'a> {
         let recipient = QueuedRecipient::new(address);
         let targets = self.resolve(&recipient, Some(&mut steps)).await;
         // If the address was rewritten, step 0 shows that and is the parent of the first real step.
-        if let Some(first) = steps.get_mut(1).filter(|_| rewritten.is_some()) {
+        if rewritten.is_some()
+            && let Some(first) = steps.get_mut(1)
+        {
             first.parent = Some(0);
         }
         (targets, steps)
@@ -220,12 +230,13 @@ impl<'a> AddressResolver<'a> {
             let results = self.step(&address, None).await;
             // A client must not learn about copies.
             let original = results.into_iter().find(|result| result.copy_router.is_none());
-            let errors_to = original.as_ref().and_then(|result| result.errors_to.clone());
+            let Some(StepResult { errors_to, output, status, .. }) = original else {
+                return Verified::Yes(None);
+            };
             // `Status::DIRECTORY` is the code for a DNS lookup that has failed temporarily.
-            let is_unresolved =
-                original.as_ref().is_some_and(|result| result.status == Status::DIRECTORY);
-            match original.map(|result| result.output) {
-                Some(RouterOutput::Final(RouteResult::Deliver(destination))) => {
+            let is_unresolved = status == Status::DIRECTORY;
+            match output {
+                RouterOutput::Final(RouteResult::Deliver(destination)) => {
                     return Verified::Yes(Some(Reached {
                         address: address.text(),
                         destination,
@@ -233,12 +244,12 @@ impl<'a> AddressResolver<'a> {
                         errors_to: errors_to.map(|text| text.to_string()),
                     }));
                 }
-                Some(RouterOutput::Final(RouteResult::Fail(why))) => return Verified::No(why),
-                Some(RouterOutput::Final(RouteResult::Defer(why))) if is_unresolved => {
+                RouterOutput::Final(RouteResult::Fail(why)) => return Verified::No(why),
+                RouterOutput::Final(RouteResult::Defer(why)) if is_unresolved => {
                     return Verified::Unresolved(why);
                 }
-                Some(RouterOutput::Final(RouteResult::Defer(why))) => return Verified::Later(why),
-                Some(RouterOutput::Children(mut children)) => {
+                RouterOutput::Final(RouteResult::Defer(why)) => return Verified::Later(why),
+                RouterOutput::Children(mut children) => {
                     // Some of several addresses may be invalid, but the client is not responsible
                     // for them.
                     if children.len() != 1 {
@@ -247,9 +258,7 @@ impl<'a> AddressResolver<'a> {
                     address = children.swap_remove(0);
                     address.errors_to = errors_to;
                 }
-                Some(RouterOutput::Final(RouteResult::Expand(_))) | None => {
-                    return Verified::Yes(None);
-                }
+                RouterOutput::Final(RouteResult::Expand(_)) => return Verified::Yes(None),
             }
         }
         Verified::Later("redirected too often: probably a loop".to_owned())
@@ -291,12 +300,10 @@ impl<'a> AddressResolver<'a> {
 
             // Final results become targets, and new addresses form the next level.
             level = Vec::new();
-            for (address, results, tried) in routed {
+            for RoutedAddress { address, results, tried } in routed {
                 let step = add_trace_step(steps.as_deref_mut(), &address, tried);
                 for StepResult { copy_router, errors_to, output, status } in results {
-                    let blind_router = address
-                        .blind
-                        .or_else(|| copy_router.filter(|at| routing.routers[*at].is_blind));
+                    let blind_router = self.blind_router_of(&address, copy_router);
                     match output {
                         RouterOutput::Final(result) => {
                             let result = self.finish_result(result, status, blind_router);
@@ -332,13 +339,8 @@ impl<'a> AddressResolver<'a> {
         targets.list
     }
 
-    /// Runs one step within the concurrency limit and the deadline. Returns the address, its
-    /// results and, if `is_traced` is set, the routers that were tried.
-    async fn step_within_limits(
-        &self,
-        address: Address,
-        is_traced: bool,
-    ) -> (Address, Vec<StepResult>, Option<Vec<TriedRouter>>) {
+    /// Runs one step within the concurrency limit and the deadline.
+    async fn step_within_limits(&self, address: Address, is_traced: bool) -> RoutedAddress {
         // An error is impossible, because the semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let mut tried = if is_traced { Some(Vec::new()) } else { None };
@@ -350,7 +352,16 @@ impl<'a> AddressResolver<'a> {
                 step.await.unwrap_or_else(|_| vec![StepResult::timed_out(&address)])
             }
         };
-        (address, results, tried)
+        RoutedAddress { address, results, tried }
+    }
+
+    /// Returns the index of the router whose blind copy has led to a result for `address`, in an
+    /// earlier step or, as `copy_router`, in this one.
+    fn blind_router_of(&self, address: &Address, copy_router: Option<usize>) -> Option<usize> {
+        if address.blind.is_some() {
+            return address.blind;
+        }
+        copy_router.filter(|index| self.routes.routing.routers[*index].is_blind)
     }
 
     /// Returns the target for a final address, without `errors_to`. `copy_router` is the index of
@@ -366,7 +377,8 @@ impl<'a> AddressResolver<'a> {
     ) -> Target {
         // An expansion is not marked as a blind copy, because that would change the key under which
         // it is recorded.
-        let blind_router = blind_router.filter(|_| !matches!(result, RouteResult::Expand(_)));
+        let blind_router =
+            if matches!(result, RouteResult::Expand(_)) { None } else { blind_router };
         let copy_router =
             copy_router.or(blind_router).and_then(|index| self.routes.routing.routers.get(index));
         Target {
@@ -376,7 +388,7 @@ impl<'a> AddressResolver<'a> {
             parents: address.parents(),
             errors_to: None,
             result,
-            status: Some(status).filter(|status| *status != Status::SUCCESS),
+            status: if status == Status::SUCCESS { None } else { Some(status) },
         }
     }
 
@@ -415,10 +427,12 @@ impl<'a> AddressResolver<'a> {
     /// Turns failures into deferrals if the routers have looked for the address in a table that has
     /// not been loaded yet.
     fn defer_if_table_awaited(&self, address: &Address, results: &mut [StepResult]) {
-        let awaited = self.routes.definitions.awaited_tables.get().map_or(&[][..], Vec::as_slice);
+        let Some(awaited) = self.routes.definitions.awaited_tables.get() else { return };
+        if awaited.is_empty() {
+            return;
+        }
         for result in results {
-            if !awaited.is_empty()
-                && matches!(result.output, RouterOutput::Final(RouteResult::Fail(_)))
+            if matches!(result.output, RouterOutput::Final(RouteResult::Fail(_)))
                 && self.searches_any_table(address, awaited)
             {
                 result.output = RouterOutput::Final(RouteResult::Defer(TABLE_AWAITED.to_owned()));

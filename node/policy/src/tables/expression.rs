@@ -101,8 +101,14 @@ pub enum BadExpression {
 #[derive(Clone, Debug)]
 pub struct Expression {
     regex: Regex,
-    /// Look-ahead assertions at the start, and whether each must match.
-    guards: Box<[(Regex, bool)]>,
+    guards: Box<[Guard]>,
+}
+
+/// A look-ahead assertion from the start of an expression.
+#[derive(Clone, Debug)]
+struct Guard {
+    regex: Regex,
+    must_match: bool,
 }
 
 impl Expression {
@@ -120,15 +126,15 @@ impl Expression {
         let mut placeholder_groups = String::new();
         // In multi-line mode, a guard and the rest could match on different lines, so no
         // assertion is split off.
-        while let Some(LookAhead { assertion, must_match, rest }) =
-            split_look_ahead(&text).filter(|_| !flags.multi_line)
+        while !flags.multi_line
+            && let Some(LookAhead { assertion, must_match, rest }) = split_look_ahead(&text)
         {
             let guard = build(&format!("^(?:{assertion})"), flags)?;
             if must_match && guard.captures_len() > 1 {
                 return Err(BadExpression::LookAround);
             }
             placeholder_groups.push_str(&"()".repeat(guard.captures_len() - 1));
-            guards.push((guard, must_match));
+            guards.push(Guard { regex: guard, must_match });
             text = format!("^{rest}");
         }
         if ["(?=", "(?!", "(?<=", "(?<!"].iter().any(|start| text.contains(start)) {
@@ -142,13 +148,13 @@ impl Expression {
     #[must_use]
     pub fn is_match(&self, text: &str) -> bool {
         let text = text.as_bytes();
-        self.guards.iter().all(|(guard, must_match)| guard.is_match(text) == *must_match)
+        self.guards.iter().all(|guard| guard.regex.is_match(text) == guard.must_match)
             && self.regex.is_match(text)
     }
 
     /// Returns the expression and its assertions in the syntax of the crate `regex`.
     pub(crate) fn sources(&self) -> impl Iterator<Item = &str> {
-        let guards = self.guards.iter().map(|(guard, _)| guard);
+        let guards = self.guards.iter().map(|guard| &guard.regex);
         std::iter::once(&self.regex).chain(guards).map(Regex::as_str)
     }
 
@@ -225,6 +231,28 @@ fn leading_digits(text: &str, radix: u32) -> usize {
 
 fn has_only_digits(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// A position inside `[…]`, which decides the meaning of `]` and `-`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClassPosition {
+    /// In first place, `]` is a literal.
+    Start,
+    /// Only after a single character can `-` form a range.
+    AfterChar,
+    /// The `-` of a range has been read, and its end comes next.
+    InRange,
+    /// The last item was a whole range, or a set such as `\d`.
+    AfterSet,
+}
+
+impl ClassPosition {
+    const fn after_single_char(self) -> Self {
+        match self {
+            Self::InRange => Self::AfterSet,
+            Self::Start | Self::AfterChar | Self::AfterSet => Self::AfterChar,
+        }
+    }
 }
 
 /// Translates an expression into the syntax of the crate `regex`.
@@ -346,15 +374,22 @@ impl Translation<'_> {
     /// Translates what follows `{`. Unless that is a count, the brace is an ordinary character.
     fn translate_repetition(&mut self) {
         let close = if self.syntax == Syntax::Basic { "\\}" } else { "}" };
-        let count = self.rest.split_once(close).filter(|(count, _)| {
-            let (min, max) = count.split_once(',').unwrap_or((count, ""));
-            // POSIX syntax allows `{,MAX}`, whose lower bound is 0.
-            let has_lower_bound = !min.is_empty() || self.syntax != Syntax::Pcre && !max.is_empty();
-            has_lower_bound && has_only_digits(min) && has_only_digits(max)
-        });
-        let Some((count, rest)) = count else { return self.push_literal('{') };
-        self.out.extend(["{", if count.starts_with(',') { "0" } else { "" }, count, "}"]);
-        self.rest = rest;
+        if let Some((count, rest)) = self.rest.split_once(close)
+            && self.is_repetition_count(count)
+        {
+            self.out.extend(["{", if count.starts_with(',') { "0" } else { "" }, count, "}"]);
+            self.rest = rest;
+        } else {
+            self.push_literal('{');
+        }
+    }
+
+    /// Whether the text between two braces is a number or a range of repetitions.
+    fn is_repetition_count(&self, text: &str) -> bool {
+        let (min, max) = text.split_once(',').unwrap_or((text, ""));
+        // POSIX syntax allows `{,MAX}`, whose lower bound is 0.
+        let has_lower_bound = !min.is_empty() || self.syntax != Syntax::Pcre && !max.is_empty();
+        has_lower_bound && has_only_digits(min) && has_only_digits(max)
     }
 
     /// Translates what follows `[`.
@@ -363,36 +398,33 @@ impl Translation<'_> {
         if self.rest.starts_with('^') {
             self.copy_input(1);
         }
-        // A `]` in first place is a literal. A `-` forms a range only after a single character that
-        // does not itself end a range.
-        let mut is_first = true;
-        let mut may_begin_range = false;
-        let mut ends_range = false;
+        let mut position = ClassPosition::Start;
         loop {
-            // The length of the name in a class such as `[:alpha:]`.
-            let name_length = self.rest.strip_prefix("[:").and_then(|rest| rest.find(":]"));
-            let mut is_single_char = name_length.is_none();
-            match name_length {
-                Some(length) => self.copy_input(length + "[::]".len()),
-                None => match self.next_char()? {
-                    ']' if !is_first => break,
-                    '-' if may_begin_range && !self.rest.starts_with(']') => {
-                        self.out.push('-');
-                        may_begin_range = false;
-                        ends_range = true;
-                        continue;
-                    }
-                    '\\' if self.syntax == Syntax::Pcre => {
-                        let c = self.next_char()?;
-                        is_single_char = !"dDwWsShpP".contains(c);
-                        self.pcre_escape(c, true);
-                    }
-                    c => self.push_literal(c),
-                },
+            // A named class such as `[:alpha:]` needs no translation.
+            if let Some(rest) = self.rest.strip_prefix("[:")
+                && let Some(name_length) = rest.find(":]")
+            {
+                self.copy_input(name_length + "[::]".len());
+                position = ClassPosition::AfterSet;
+                continue;
             }
-            is_first = false;
-            may_begin_range = is_single_char && !ends_range;
-            ends_range = false;
+            position = match self.next_char()? {
+                ']' if position != ClassPosition::Start => break,
+                '-' if position == ClassPosition::AfterChar && !self.rest.starts_with(']') => {
+                    self.out.push('-');
+                    ClassPosition::InRange
+                }
+                '\\' if self.syntax == Syntax::Pcre => {
+                    let c = self.next_char()?;
+                    self.pcre_escape(c, true);
+                    let is_set = "dDwWsShpP".contains(c);
+                    if is_set { ClassPosition::AfterSet } else { position.after_single_char() }
+                }
+                c => {
+                    self.push_literal(c);
+                    position.after_single_char()
+                }
+            };
         }
         self.out.push(']');
         Ok(())

@@ -75,8 +75,9 @@ pub fn split(content: &str) -> (&str, &str) {
     let rest = rest.trim_start();
 
     // A network with the separator attached, as in `2001:db8::/32: value`.
-    if let Some(key) =
-        word.strip_suffix(':').filter(|key| net(key).is_some() && net(word).is_none())
+    if let Some(key) = word.strip_suffix(':')
+        && net(key).is_some()
+        && net(word).is_none()
     {
         return (key, rest);
     }
@@ -124,10 +125,9 @@ pub fn looks_like_net(word: &str) -> bool {
 
 /// Whether the text begins with a special item, such as `:fail: text`.
 fn begins_with_special(text: &str) -> bool {
-    let word = text.strip_prefix(':').and_then(|rest| rest.split_once(':'));
-    word.is_some_and(|(word, _)| {
-        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphabetic())
-    })
+    let Some(rest) = text.strip_prefix(':') else { return false };
+    let Some((word, _)) = rest.split_once(':') else { return false };
+    !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphabetic())
 }
 
 /// Removes a comment. It begins with a `#` at the start of the line, or with one between blanks:
@@ -148,11 +148,14 @@ fn without_comment(line: &str) -> &str {
 /// Removes a comment from a line of aliases. No address contains a blank before a `#`, so a comment
 /// begins there. But the text after `:fail:` may contain one.
 fn without_comment_of_alias(line: &str) -> &str {
-    let mut marks = line.match_indices('#');
-    let comment = marks.find(|(at, _)| *at == 0 || line[..*at].ends_with(char::is_whitespace));
-    let Some((at, _)) = comment else { return line };
-    let (_, value) = split(line[..at].trim_start());
-    if begins_with_special(value) { without_comment(line) } else { &line[..at] }
+    for at in memchr_iter(b'#', line.as_bytes()) {
+        let before = &line[..at];
+        if before.is_empty() || before.ends_with(char::is_whitespace) {
+            let (_, value) = split(before.trim_start());
+            return if begins_with_special(value) { without_comment(line) } else { before };
+        }
+    }
+    line
 }
 
 #[cfg(test)]

@@ -58,6 +58,20 @@ fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'))
 }
 
+/// The format of a file, which follows from its path.
+#[derive(Clone, Copy)]
+enum Format {
+    Lines(Kind),
+    /// A pattern table, whose lines cannot be read one by one.
+    Patterns,
+}
+
+/// An entry with its continuation lines, but without comments and surrounding blanks.
+struct ContentLine<'t> {
+    number: usize,
+    content: Cow<'t, str>,
+}
+
 /// The original lines of a file.
 struct OriginalLines<'t> {
     text: &'t str,
@@ -89,7 +103,7 @@ struct FileParser<'a> {
 impl<'a> FileParser<'a> {
     /// Returns the table's name and entries. If there are none, `errors` contains the reason.
     fn parse(&mut self, content: &[u8]) -> Option<(Box<str>, Entries)> {
-        let (name, kind) = self.name_and_kind()?;
+        let (name, format) = self.name_and_format()?;
         let text = match files::text(content) {
             Ok(text) => text,
             Err(error) => {
@@ -99,12 +113,14 @@ impl<'a> FileParser<'a> {
         };
         self.is_ambiguous =
             text.as_bytes() != content || (!text.is_ascii() && text.contains(is_unicode_blank));
-        let entries = match kind {
-            Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(self.parse_map(&text, kind)),
-            Some(Kind::List) => Entries::List(self.parse_list(&text)),
+        let entries = match format {
+            Format::Lines(kind @ (Kind::Map | Kind::Aliases)) => {
+                Entries::Map(self.parse_map(&text, kind))
+            }
+            Format::Lines(Kind::List) => Entries::List(self.parse_list(&text)),
             // Nothing is looked up in a history, so its lines are not kept in memory.
-            Some(Kind::History) => Entries::List(self.parse_list("")),
-            None => Entries::Patterns(self.parse_patterns(&text)),
+            Format::Lines(Kind::History) => Entries::List(self.parse_list("")),
+            Format::Patterns => Entries::Patterns(self.parse_patterns(&text)),
         };
         Some((name.into(), entries))
     }
@@ -130,9 +146,8 @@ impl<'a> FileParser<'a> {
         }
     }
 
-    /// Returns the table's name and kind, which follow from its path. A pattern table has no kind,
-    /// because its lines cannot be read one by one.
-    fn name_and_kind(&mut self) -> Option<(&'a str, Option<Kind>)> {
+    /// Returns the table's name and format, or reports that its path is invalid.
+    fn name_and_format(&mut self) -> Option<(&'a str, Format)> {
         if !self.path.split('/').all(is_valid_name) {
             self.error(
                 WHOLE_FILE,
@@ -141,27 +156,27 @@ impl<'a> FileParser<'a> {
             return None;
         }
         if self.path.strip_prefix("patterns/").is_some_and(|name| !name.contains('/')) {
-            return Some((self.path, None));
+            return Some((self.path, Format::Patterns));
         }
-        let place = place(self.path).map(|(name, kind)| (name, Some(kind)));
-        if place.is_none() {
+        let Some((name, kind)) = place(self.path) else {
             self.error(
                 WHOLE_FILE,
                 "not a valid path for a table; expected tables/NAME, patterns/NAME, users/NAME, \
                  domains/DOMAIN/{aliases,managers} or lists/NAME/{members,moderators,managers,settings,bans}",
             );
-        }
-        place
+            return None;
+        };
+        Some((name, Format::Lines(kind)))
     }
 
     /// Parses lines that each have a key and a value, and reports duplicate keys.
     fn parse_map(&mut self, text: &str, kind: Kind) -> Map {
         let lines = self.content_lines(text, kind);
-        let bytes = lines.iter().map(|(_, content)| content.len()).sum();
+        let bytes = lines.iter().map(|line| line.content.len()).sum();
         let keys = if self.path.starts_with("tables/") { Keys::Domains } else { Keys::LocalParts };
         let mut map = Map::builder(keys, lines.len(), bytes);
         let original = OriginalLines { text, kind, lines: OnceCell::new() };
-        for (line, content) in lines {
+        for ContentLine { number: line, content } in lines {
             let (key, value) = line::split(&content);
             if key.is_empty() || key.len() > limits::TABLE_KEY_BYTES_MAX {
                 let max = limits::TABLE_KEY_BYTES_MAX;
@@ -202,8 +217,8 @@ impl<'a> FileParser<'a> {
         let lines = self.content_lines(text, Kind::List);
         List {
             // The number of lines is less than 2^32, because the size of the file is.
-            numbers: lines.iter().map(|(number, _)| *number as u32).collect(),
-            lines: lines.into_iter().map(|(_, content)| content.into_owned()).collect(),
+            numbers: lines.iter().map(|line| line.number as u32).collect(),
+            lines: lines.into_iter().map(|line| line.content.into_owned()).collect(),
         }
     }
 
@@ -233,18 +248,19 @@ impl<'a> FileParser<'a> {
     }
 
     /// Returns the lines with content and their numbers, without comments and surrounding blanks.
-    fn content_lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, Cow<'t, str>)> {
-        let mut entries: Vec<(usize, Cow<'t, str>)> = Vec::new();
+    fn content_lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<ContentLine<'t>> {
+        let mut entries: Vec<ContentLine<'t>> = Vec::new();
         // Other tables are edited line by line, so their entries cannot span lines. Nor can those of
         // an ambiguous file, which may have been stored with indented lines that were skipped.
         let may_continue = self.path.starts_with("tables/") && !self.is_ambiguous;
         for (number, line) in (1..).zip(text.lines()) {
             // An indented line continues the previous entry only if that ends with a comma.
             // Otherwise a line that is indented by mistake would silently become part of a value.
-            let continued = entries.last_mut().filter(|(_, previous)| {
-                may_continue && line.starts_with([' ', '\t']) && previous.ends_with(',')
-            });
-            let rest = if continued.is_some() { line.trim_start() } else { line };
+            let is_continuation = may_continue
+                && line.starts_with([' ', '\t'])
+                && entries.last().is_some_and(|previous| previous.content.ends_with(','));
+            let continued = if is_continuation { entries.last_mut() } else { None };
+            let rest = if is_continuation { line.trim_start() } else { line };
             let content = match line::content(rest, kind) {
                 Ok("") => continue,
                 Ok(content) => content,
@@ -253,20 +269,21 @@ impl<'a> FileParser<'a> {
                     continue;
                 }
             };
-            let length = line.len() + continued.as_ref().map_or(0, |(_, previous)| previous.len());
+            let length =
+                line.len() + continued.as_ref().map_or(0, |previous| previous.content.len());
             if length > limits::TABLE_LINE_BYTES_MAX {
                 let max = limits::TABLE_LINE_BYTES_MAX;
                 self.error(number, format!("{length} bytes; a line has at most {max}"));
             } else if let Some(character) = files::control(content) {
                 self.skip_line(number, files::control_character(character));
-            } else if let Some((_, previous)) = continued {
-                previous.to_mut().extend([" ", content]);
+            } else if let Some(previous) = continued {
+                previous.content.to_mut().extend([" ", content]);
             } else if entries.len() >= limits::TABLE_ENTRIES_MAX {
                 let max = limits::TABLE_ENTRIES_MAX;
                 self.error(number, format!("a table has at most {max} entries"));
                 break;
             } else {
-                entries.push((number, content.into()));
+                entries.push(ContentLine { number, content: content.into() });
             }
         }
         entries

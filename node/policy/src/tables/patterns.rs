@@ -146,10 +146,9 @@ impl Patterns {
         for (line, text) in logical_lines(text) {
             if patterns.rules.len() >= RULES_MAX || patterns.expressions >= EXPRESSIONS_MAX {
                 errors.push((line, BadRule::TooMany));
+                return Err(errors);
             }
-            if errors.len() >= limits::CONFIGURATION_ERRORS_MAX
-                || matches!(errors.last(), Some((_, BadRule::TooMany)))
-            {
+            if errors.len() >= limits::CONFIGURATION_ERRORS_MAX {
                 return Err(errors);
             }
             if let Err(error) = patterns.add(line, text.trim_end(), syntax, &mut open_blocks) {
@@ -353,15 +352,8 @@ impl Test {
         let negated = text[..text.len() - pattern_text.len()].matches('!').count() % 2 == 1;
         let (word, rest) = pattern_text
             .split_at(pattern_text.find(char::is_whitespace).unwrap_or(pattern_text.len()));
-        let unbracketed =
-            if word.starts_with('[') { word.replace(['[', ']'], "") } else { word.into() };
-        match net(&unbracketed) {
-            Some(net) if net.trunc() != net => return Err(BadRule::HostBits(net)),
-            Some(net) => return Ok((Self { negated, pattern: Pattern::Net(net) }, rest)),
-            None if looks_like_net(&unbracketed) && !word.starts_with('/') => {
-                return Err(BadRule::NoNet(unbracketed));
-            }
-            None => {}
+        if let Some(net) = parse_network(word)? {
+            return Ok((Self { negated, pattern: Pattern::Net(net) }, rest));
         }
 
         // The pattern is not a network, so expect an expression between delimiters, then flags.
@@ -369,10 +361,7 @@ impl Test {
         let delimiter = delimiter.ok_or_else(|| BadRule::NoPattern(excerpt(word)))?;
         let (source, rest) = split_at_unescaped(&pattern_text[1..], delimiter)
             .ok_or(BadRule::Unclosed(delimiter))?;
-        let end = rest.find(|c: char| c.is_whitespace() || c == '!').unwrap_or(rest.len());
-        let (letters, rest) = rest.split_at(end);
-        let mut flags = Flags::new(syntax);
-        letters.chars().try_for_each(|letter| flags.toggle(letter))?;
+        let (flags, rest) = parse_flags(rest, syntax)?;
         Ok((Self { negated, pattern: Pattern::Expression(Expression::with(source, flags)?) }, rest))
     }
 
@@ -386,6 +375,30 @@ impl Test {
             }),
         }
     }
+}
+
+/// Parses a network, whose address may be in brackets. Returns `None` if the word is not meant as
+/// a network.
+fn parse_network(word: &str) -> Result<Option<IpNet>, BadRule> {
+    let unbracketed =
+        if word.starts_with('[') { word.replace(['[', ']'], "") } else { word.into() };
+    match net(&unbracketed) {
+        Some(net) if net.trunc() != net => Err(BadRule::HostBits(net)),
+        Some(net) => Ok(Some(net)),
+        None if looks_like_net(&unbracketed) && !word.starts_with('/') => {
+            Err(BadRule::NoNet(unbracketed))
+        }
+        None => Ok(None),
+    }
+}
+
+/// Parses the letters that follow an expression. Also returns the text after them.
+fn parse_flags(text: &str, syntax: Syntax) -> Result<(Flags, &str), BadRule> {
+    let end = text.find(|c: char| c.is_whitespace() || c == '!').unwrap_or(text.len());
+    let (letters, rest) = text.split_at(end);
+    let mut flags = Flags::new(syntax);
+    letters.chars().try_for_each(|letter| flags.toggle(letter))?;
+    Ok((flags, rest))
 }
 
 /// Splits a text at the first `delimiter` that no backslash escapes.
@@ -433,21 +446,12 @@ fn parse_value(mut value: &str, group_count: usize) -> Result<Vec<Piece>, BadRul
     let mut pieces = Vec::new();
     while let Some((before, after)) = value.split_once('$') {
         pieces.push(Piece::Text(before.into()));
-        let (name, rest) = match after.as_bytes().first() {
-            Some(b'$') => {
-                pieces.push(Piece::Text("$".into()));
-                value = &after[1..];
-                continue;
-            }
-            Some(b'{') => after[1..].split_once('}').ok_or(BadRule::Dollar)?,
-            Some(b'(') => after[1..].split_once(')').ok_or(BadRule::Dollar)?,
-            _ => {
-                let end = after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-                after.split_at(end.unwrap_or(after.len()))
-            }
-        };
-        let number: usize =
-            name.parse().ok().filter(|number| *number > 0).ok_or(BadRule::Dollar)?;
+        if let Some(rest) = after.strip_prefix('$') {
+            pieces.push(Piece::Text("$".into()));
+            value = rest;
+            continue;
+        }
+        let (number, rest) = parse_group_number(after).ok_or(BadRule::Dollar)?;
         if number > group_count {
             return Err(BadRule::NoGroup(number, group_count));
         }
@@ -458,6 +462,20 @@ fn parse_value(mut value: &str, group_count: usize) -> Result<Vec<Piece>, BadRul
         pieces.push(Piece::Text(value.into()));
     }
     Ok(pieces)
+}
+
+/// Parses the `1`, `{1}` or `(1)` after a dollar sign. Also returns the text after it.
+fn parse_group_number(text: &str) -> Option<(usize, &str)> {
+    let (name, rest) = match text.as_bytes().first() {
+        Some(b'{') => text[1..].split_once('}')?,
+        Some(b'(') => text[1..].split_once(')')?,
+        _ => {
+            let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            text.split_at(end.unwrap_or(text.len()))
+        }
+    };
+    let number: usize = name.parse().ok()?;
+    if number == 0 { None } else { Some((number, rest)) }
 }
 
 /// Shortens a text for an error message.

@@ -1,8 +1,6 @@
 //! Rewrites tables so that all versions of the program read them in the same way, for clusters
 //! during an upgrade.
 
-use std::fmt::Write as _;
-
 use memchr::{memchr, memchr_iter, memchr2};
 
 use super::line::{self, Kind, place};
@@ -21,28 +19,30 @@ pub fn tidy(path: &str, text: &str) -> Option<String> {
     }
     let mut tidy = String::with_capacity(text.len());
     for line in text.lines() {
-        match line::content(line, kind) {
-            Ok(content) if !content.is_empty() && !is_plain(line, kind) => {
-                let (key, value) = match kind {
-                    Kind::List | Kind::History => (content, ""),
-                    Kind::Map | Kind::Aliases => line::split(content),
-                };
-                // These lines have no simpler form.
-                if key.is_empty() || line::net(key).is_some() && value.starts_with('#') {
-                    let _ = writeln!(tidy, "{line}");
-                    continue;
-                }
-                let separator = separator_between(key, value);
-                // Writing to a `String` cannot fail.
-                let _ = writeln!(tidy, "{key}{separator}{value}");
-            }
-            _ => {
-                tidy.push_str(line);
-                tidy.push('\n');
-            }
+        match entry_to_rewrite(line, kind) {
+            Some((key, value)) => tidy.extend([key, separator_between(key, value), value]),
+            None => tidy.push_str(line),
         }
+        tidy.push('\n');
     }
     Some(tidy)
+}
+
+/// Returns the key and the value of a line, or `None` if the line must stay as it is.
+fn entry_to_rewrite(line: &str, kind: Kind) -> Option<(&str, &str)> {
+    let content = line::content(line, kind).ok()?;
+    if content.is_empty() || is_plain(line, kind) {
+        return None;
+    }
+    let (key, value) = match kind {
+        Kind::List | Kind::History => (content, ""),
+        Kind::Map | Kind::Aliases => line::split(content),
+    };
+    // These lines have no simpler form.
+    if key.is_empty() || (line::net(key).is_some() && value.starts_with('#')) {
+        return None;
+    }
+    Some((key, value))
 }
 
 /// Returns a separator with which all versions read this key and value in the same way.
@@ -74,9 +74,12 @@ pub(super) fn is_plain(line: &str, kind: Kind) -> bool {
     if kind == Kind::Aliases && memchr_iter(b'#', bytes).any(|at| begins_word(bytes, at)) {
         return false;
     }
+    has_plain_separator(line)
+}
 
-    // It remains to check for a colon that might or might not separate the key from the value.
-    let end = memchr2(b' ', b'\t', bytes).unwrap_or(bytes.len());
+/// Whether a line is free of colons that might or might not separate the key from the value.
+fn has_plain_separator(line: &str) -> bool {
+    let end = memchr2(b' ', b'\t', line.as_bytes()).unwrap_or(line.len());
     let (word, rest) = line.split_at(end);
     if let Some(colon) = memchr(b':', word.as_bytes()) {
         // A final colon is ambiguous only if the key itself contains colons, as in `2001:db8::1:`.

@@ -121,18 +121,22 @@ impl MailTransaction {
             date: rfc5322_date(now),
         });
 
-        let mut needs = policy.inspects_content(&dialogue.personality.acl);
-        let may_change =
-            dialogue.connection.pending_actions.has_edits() || self.groups.differ_by_choices();
-        if may_change && needs.is_none() {
-            needs = Some(ContentNeeds::default());
-        }
-
+        let needs = self.content_needs(dialogue, &policy);
         let spares_signed = self.kind == SenderKind::Stranger;
         let keeps_author =
             spares_signed && needs.as_ref().is_some_and(|needs| needs.sender_authentication);
         let policy = if is_reinjection { None } else { Some((policy, self.rewriting.clone())) };
         (HeaderEditor { policy, spares_signed, keeps_author, fix_up }, needs)
+    }
+
+    /// Returns the needs of the rules, or `None` if nothing inspects or changes the message.
+    fn content_needs(&self, dialogue: &Dialogue, policy: &Configuration) -> Option<ContentNeeds> {
+        if let Some(needs) = policy.inspects_content(&dialogue.personality.acl) {
+            return Some(needs);
+        }
+        let may_change =
+            dialogue.connection.pending_actions.has_edits() || self.groups.differ_by_choices();
+        if may_change { Some(ContentNeeds::default()) } else { None }
     }
 
     /// As in Exim, the rules have seen the addresses as the client gave them, and everything after
@@ -216,26 +220,36 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         if header.facts.has_ticket {
             header.take_ticket();
         }
-        if let Some((policy, _)) = &self.policy {
+        if let Some((policy, rule_set)) = &self.policy {
             // `spares_signed` is set for strangers: clients that have not logged in and may not
             // relay.
             let is_submitted = !self.spares_signed || self.fix_up.is_some();
             drop_fields(&mut header.fields, policy.options(), is_submitted);
+            self.rewrite_addresses(policy, rule_set, &mut header);
         }
-        if let Some((policy, rule_set)) = &self.policy
-            && policy.rewrites_headers(rule_set)
-            && !(self.spares_signed && header.facts.has_dkim)
-            && let Some(rewritten_header) =
-                policy.rewrite_header(rule_set, &header.fields, self.keeps_author)
-        {
-            (header.fields, header.rewritten) = rewritten_header;
-            header.facts = scan_header(&header.fields);
-        }
-
         if let Some(inputs) = &self.fix_up {
             self.apply_fix_ups(inputs, &mut header);
         }
         header
+    }
+
+    /// Rewrites the addresses in a header, unless its signature must be spared.
+    fn rewrite_addresses(
+        &self,
+        policy: &Configuration,
+        rule_set: &RuleSet,
+        header: &mut EditedHeader,
+    ) {
+        if !policy.rewrites_headers(rule_set) || (self.spares_signed && header.facts.has_dkim) {
+            return;
+        }
+        if let Some((fields, rewritten)) =
+            policy.rewrite_header(rule_set, &header.fields, self.keeps_author)
+        {
+            header.fields = fields;
+            header.rewritten = rewritten;
+            header.facts = scan_header(&header.fields);
+        }
     }
 
     /// Adds the fields that a submitted message lacks, and folds its long lines.
@@ -298,9 +312,10 @@ fn drop_fields(header: &mut Vec<u8>, options: &Options, is_submitted: bool) {
     }
 
     let signed = SignedNames::of(header);
-    let remaining = fields(header).filter(|field| match listed_name(field, names.clone()) {
-        Some(name) => signed.covers(name.as_bytes()) && !(is_submitted && is_bcc(name)),
-        None => true,
+    let remaining = fields(header).filter(|field| {
+        let Some(name) = listed_name(field, names.clone()) else { return true };
+        let discloses_blind_copies = is_submitted && is_bcc(name);
+        signed.covers(name.as_bytes()) && !discloses_blind_copies
     });
     *header = remaining.map(|field| field.bytes).collect::<Vec<_>>().concat();
 }

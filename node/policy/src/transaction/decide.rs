@@ -17,7 +17,7 @@ use ppsw_mail::{
 };
 
 use super::{Driver, EditedHeader, Groups, MailTransaction};
-use crate::{AddressPlace, Checks, Edit, Stage, Verdict, clients::ClientEvent};
+use crate::{AddressPlace, Checks, Decision, Edit, Stage, Verdict, clients::ClientEvent};
 
 /// The maximum number of `From` addresses that are compared with the recipients' sender lists.
 const AUTHORS_MAX: usize = 16;
@@ -47,6 +47,24 @@ pub struct Part {
 }
 
 impl Part {
+    /// Creates the part for one group. `refusal` is the reply for `decision`, if that refuses.
+    fn of_group(
+        group: usize,
+        decision: Decision,
+        refusal: Option<Reply>,
+        driver: &mut impl Driver,
+    ) -> Self {
+        let (_, context) = driver.dialogue_and_context();
+        let discard = decision.verdict == Verdict::Discard;
+        let fate = match refusal {
+            // Softened here, because a permanent refusal for some recipients causes a bounce.
+            Some(reply) if context.facts.soft_bounces() => Err(reply.softened()),
+            Some(reply) => Err(reply),
+            None => Ok(Accepted { edits: decision.edits, discard }),
+        };
+        Self { fate, groups: vec![group], bad_mail: decision.bad_mail }
+    }
+
     fn has_same_result(&self, other: &Self) -> bool {
         self.fate == other.fate && (self.fate.is_err() || self.bad_mail == other.bad_mail)
     }
@@ -126,11 +144,7 @@ impl MailTransaction {
                 filters.split(&mut self.groups, group).await;
                 may_hold = may_hold && !filters.has_refused().await;
             }
-            // The finding of a virus is never replaced by that of a later group.
-            if self.bad_mail != Some(ClientEvent::Infected) {
-                self.bad_mail = decision.bad_mail.or(self.bad_mail);
-            }
-            self.filtered |= decision.filtered;
+            self.record_findings(&decision);
 
             let refusal = decision.refusal(550, 451);
             if may_hold && refusal.as_ref().is_some_and(|reply| reply.code() >= 500) {
@@ -140,15 +154,7 @@ impl MailTransaction {
                     suspects_virus: decision.suspects_virus,
                 });
             }
-            let (_, context) = driver.dialogue_and_context();
-            let discard = decision.verdict == Verdict::Discard;
-            let fate = match refusal {
-                // Softened here, because a permanent refusal for some recipients causes a bounce.
-                Some(reply) if context.facts.soft_bounces() => Err(reply.softened()),
-                Some(reply) => Err(reply),
-                None => Ok(Accepted { edits: decision.edits, discard }),
-            };
-            parts.push(Part { fate, groups: vec![group], bad_mail: decision.bad_mail });
+            parts.push(Part::of_group(group, decision, refusal, driver));
             group += 1;
         }
 
@@ -158,6 +164,15 @@ impl MailTransaction {
             parts.iter_mut().for_each(|part| part.bad_mail = self.bad_mail);
         }
         merge_equal_parts(parts)
+    }
+
+    /// Adds the findings of the filters for one group to those for the whole message.
+    fn record_findings(&mut self, decision: &Decision) {
+        // The finding of a virus is never replaced by that of a later group.
+        if self.bad_mail != Some(ClientEvent::Infected) {
+            self.bad_mail = decision.bad_mail.or(self.bad_mail);
+        }
+        self.filtered |= decision.filtered;
     }
 
     /// Gives the rules the facts that are known once the whole message has arrived.
@@ -202,10 +217,7 @@ impl MailTransaction {
     /// So the held copy gets the changes and holds of a group for which they have run.
     fn held_copy(&self, refused: &RefusedGroup, parts: &[Part]) -> Option<Accepted> {
         let refusal = parts[refused.group].fate.as_ref().err()?;
-        let model = (0..parts.len())
-            .filter(|other| self.groups.differ_only_by_choices(refused.group, *other))
-            .filter_map(|other| parts[other].fate.as_ref().ok())
-            .min_by_key(|accepted| (accepted.is_diverted(), accepted.edits.len()))?;
+        let model = self.model_acceptance(refused.group, parts)?;
         let mut edits = model.edits.clone();
         edits.retain(|edit| !edit.diverts() && !matches!(edit, Edit::AddRecipient(_)));
         edits.push(Edit::Hold {
@@ -216,6 +228,15 @@ impl MailTransaction {
             is_spam: !refused.suspects_virus && !model.is_diverted(),
         });
         Some(Accepted { edits, discard: false })
+    }
+
+    /// Returns the acceptance for a group that differs from `group` only by its users' choices.
+    /// Prefers one that does not divert the message, and then the one with the fewest edits.
+    fn model_acceptance<'p>(&self, group: usize, parts: &'p [Part]) -> Option<&'p Accepted> {
+        (0..parts.len())
+            .filter(|other| self.groups.differ_only_by_choices(group, *other))
+            .filter_map(|other| parts[other].fate.as_ref().ok())
+            .min_by_key(|accepted| (accepted.is_diverted(), accepted.edits.len()))
     }
 
     /// Returns the refusal of the whole message, if some part is deferred or all are refused.

@@ -127,9 +127,10 @@ impl MailTransaction {
         let given = mailbox(path, self.parameters.smtputf8)?;
         let is_literal_postmaster =
             given.as_ref().is_some_and(|given| is_own_postmaster(driver, given));
-        let address = given
-            .filter(|_| !is_literal_postmaster)
-            .unwrap_or_else(|| format!("postmaster@{}", driver.policy().options().qualify_domain));
+        let address = match given {
+            Some(given) if !is_literal_postmaster => given,
+            _ => format!("postmaster@{}", driver.policy().options().qualify_domain),
+        };
         if self.facts.recipients_accepted >= RECIPIENTS_MAX {
             let text = "Too many recipients; send the others in another transaction";
             return Err(self.postpone(driver, &address, text));
@@ -146,9 +147,7 @@ impl MailTransaction {
         }
 
         if decision.verdict == Verdict::Discard {
-            self.groups.add_discarded();
-            let owner = driver.policy().owner(&address);
-            self.discarded.push(Recipient { address, owner, ..Recipient::default() });
+            self.discard_recipient(driver, address);
         } else {
             if refusal.is_none() {
                 self.check_shares_transaction(driver, &address, &decision.recipient_settings)?;
@@ -162,15 +161,7 @@ impl MailTransaction {
             // The driver comes last, because a recipient cannot be withdrawn once the milters have
             // accepted it.
             if let Some(reply) = driver.review(self, Some(&recipient), refusal).await {
-                self.has_refused_recipient = true;
-                driver.dialogue().refused_recipients += 1;
-                driver.rejected(
-                    Stage::Rcpt,
-                    Some(&self.facts.sender),
-                    checked_address.as_deref(),
-                    &reply,
-                );
-                return Err(Refusal::Policy(reply));
+                return Err(self.refuse_recipient(driver, checked_address.as_deref(), reply));
             }
             recipient.owner = driver.policy().owner(&recipient.address);
             self.groups.add(decision.recipient_settings);
@@ -180,6 +171,26 @@ impl MailTransaction {
         self.facts.recipients_accepted += 1;
         self.facts.last_recipient = checked_address;
         Ok(Reply::new(250, reply::RECIPIENT_OK, "Recipient OK"))
+    }
+
+    /// Records a recipient that is accepted, but will not get the message.
+    fn discard_recipient(&mut self, driver: &impl Driver, address: String) {
+        self.groups.add_discarded();
+        let owner = driver.policy().owner(&address);
+        self.discarded.push(Recipient { address, owner, ..Recipient::default() });
+    }
+
+    /// Counts and reports the refusal of a recipient.
+    fn refuse_recipient(
+        &mut self,
+        driver: &mut impl Driver,
+        address: Option<&str>,
+        reply: Reply,
+    ) -> Refusal {
+        self.has_refused_recipient = true;
+        driver.dialogue().refused_recipients += 1;
+        driver.rejected(Stage::Rcpt, Some(&self.facts.sender), address, &reply);
+        Refusal::Policy(reply)
     }
 
     /// Checks that a recipient can share the transaction with the earlier ones.

@@ -26,6 +26,19 @@ pub(super) fn expand(text: &str, lookup: &dyn Fn(&str) -> String) -> Result<Stri
     Expander { lookup, steps: 0 }.expand_text(text, 0)
 }
 
+/// The evaluated condition at the start of an expression.
+struct Condition<'t> {
+    holds: bool,
+    /// The text after the condition, which contains the branches.
+    rest: &'t str,
+}
+
+/// The two unexpanded results of a conditional expression. A missing one is empty.
+struct Branches<'t> {
+    if_true: &'t str,
+    if_false: &'t str,
+}
+
 struct Expander<'a> {
     lookup: &'a dyn Fn(&str) -> String,
     /// The number of expressions so far, which [`STEPS_MAX`] limits.
@@ -55,16 +68,8 @@ impl Expander<'_> {
 
     /// Expands the inside of `${…}`: a name or a comparison, and the branches that depend on it.
     fn expand_expression(&mut self, text: &str, depth: usize) -> Result<String, BadExpression> {
-        let (holds, rest) = if let Some((left, rest)) = split_enclosed(text) {
-            let right_start = rest.find('{').ok_or_else(|| syntax_error(text))?;
-            let (operator, rest) = rest.split_at(right_start);
-            let (right, rest) = split_enclosed(rest).ok_or_else(|| syntax_error(text))?;
-
-            let left = self.expand_text(left, depth)?;
-            let right = self.expand_text(right, depth)?;
-            let holds =
-                compare(&left, operator.trim(), &right).ok_or_else(|| syntax_error(text))?;
-            (holds, rest.trim_start())
+        let Condition { holds, rest } = if let Some((left, rest)) = split_enclosed(text) {
+            self.evaluate_comparison(text, left, rest, depth)?
         } else {
             let (name, rest) = split_name(text);
             if name.is_empty() {
@@ -75,11 +80,30 @@ impl Expander<'_> {
                 return self.expand_text(&value, depth);
             }
             // Postfix tests the value before its expansion.
-            (!value.is_empty(), rest.trim_start())
+            Condition { holds: !value.is_empty(), rest }
         };
 
-        let (if_true, if_false) = branches(rest).ok_or_else(|| syntax_error(text))?;
+        let Branches { if_true, if_false } =
+            branches(rest.trim_start()).ok_or_else(|| syntax_error(text))?;
         self.expand_text(if holds { if_true } else { if_false }, depth)
+    }
+
+    /// Evaluates the `{LEFT} OPERATOR {RIGHT}` with which the expression `text` begins.
+    fn evaluate_comparison<'t>(
+        &mut self,
+        text: &str,
+        left: &str,
+        after_left: &'t str,
+        depth: usize,
+    ) -> Result<Condition<'t>, BadExpression> {
+        let right_start = after_left.find('{').ok_or_else(|| syntax_error(text))?;
+        let (operator, rest) = after_left.split_at(right_start);
+        let (right, rest) = split_enclosed(rest).ok_or_else(|| syntax_error(text))?;
+
+        let left = self.expand_text(left, depth)?;
+        let right = self.expand_text(right, depth)?;
+        let holds = compare(&left, operator.trim(), &right).ok_or_else(|| syntax_error(text))?;
+        Ok(Condition { holds, rest })
     }
 }
 
@@ -87,18 +111,27 @@ fn syntax_error(expression: &str) -> BadExpression {
     BadExpression::Syntax(format!("${expression}"))
 }
 
-/// Parses `?A`, `:B` or `?{A}:{B}`, and returns `(A, B)`. A missing branch is empty.
-fn branches(text: &str) -> Option<(&str, &str)> {
-    if let Some(rest) = text.strip_prefix(':') {
-        return Some(("", split_braced(rest).map_or(rest, |(inner, _)| inner)));
+/// Parses `?A`, `:B` or `?{A}:{B}`.
+fn branches(text: &str) -> Option<Branches<'_>> {
+    if text.starts_with(':') {
+        return Some(Branches { if_true: "", if_false: false_branch(text)? });
     }
     let rest = text.strip_prefix('?')?;
-    let Some((if_true, rest)) = split_braced(rest) else { return Some((rest, "")) };
-    if rest.trim().is_empty() {
-        return Some((if_true, ""));
+    let Some((if_true, rest)) = split_braced(rest) else {
+        return Some(Branches { if_true: rest, if_false: "" });
+    };
+    let rest = rest.trim_start();
+    let if_false = if rest.is_empty() { "" } else { false_branch(rest)? };
+    Some(Branches { if_true, if_false })
+}
+
+/// Returns the `B` of `:B` or `:{B}`.
+fn false_branch(text: &str) -> Option<&str> {
+    let branch = text.strip_prefix(':')?;
+    match split_braced(branch) {
+        Some((inner, _)) => Some(inner),
+        None => Some(branch),
     }
-    let rest = rest.trim_start().strip_prefix(':')?;
-    Some((if_true, split_braced(rest).map_or(rest, |(inner, _)| inner)))
 }
 
 /// Like [`split_enclosed`], but skips leading white space and accepts only braces.

@@ -187,13 +187,18 @@ fn split_pattern(text: &str) -> Option<(&str, &str)> {
 fn after_expression(text: &str) -> Option<&str> {
     let body = text.trim_start_matches(['!', ' ', '\t']);
     let delimiter = body.chars().next().filter(char::is_ascii_punctuation)?;
-    let mut escaped = false;
-    let (_, after) = body[1..].split_once(|c| {
-        let ends = c == delimiter && !escaped;
-        escaped = c == '\\' && !escaped;
-        ends
-    })?;
-    Some(after.trim_start_matches(|c: char| c != '!' && !c.is_whitespace()))
+    let mut chars = body[1..].chars();
+    loop {
+        let c = chars.next()?;
+        if c == delimiter {
+            break;
+        }
+        if c == '\\' {
+            // An escaped character cannot end the expression.
+            chars.next();
+        }
+    }
+    Some(chars.as_str().trim_start_matches(|c: char| c != '!' && !c.is_whitespace()))
 }
 
 fn is_endif(text: &str) -> bool {
@@ -329,21 +334,33 @@ impl Reader<'_> {
             {
                 scopes.push(scope);
             } else if !value.is_empty()
-                && let Some(mut nets) = matched_in_scope(pattern, &scopes)
+                && let Some(nets) = matched_in_scope(pattern, &scopes)
             {
-                nets.retain(|net| {
-                    !cidr::with_supernets(*net).any(|wider| earlier_networks.contains(&wider))
-                });
-                if nets.is_empty() {
-                    self.report_no_effect(line, &format!("earlier lines cover all of {pattern}"));
-                }
-                for net in nets {
-                    earlier_networks.insert(net);
-                    self.push(Key::Network(net), value, line.number);
-                }
+                self.add_networks(line, pattern, value, nets, &mut earlier_networks);
             } else {
                 self.report_malformed(line, "a network whose host bits are zero, and a value");
             }
+        }
+    }
+
+    /// Adds an entry for each network of a rule that no earlier network contains.
+    fn add_networks(
+        &mut self,
+        line: &Line,
+        pattern: &str,
+        value: &str,
+        mut nets: Vec<IpNet>,
+        earlier_networks: &mut HashSet<IpNet>,
+    ) {
+        nets.retain(|net| {
+            !cidr::with_supernets(*net).any(|wider| earlier_networks.contains(&wider))
+        });
+        if nets.is_empty() {
+            self.report_no_effect(line, &format!("earlier lines cover all of {pattern}"));
+        }
+        for net in nets {
+            earlier_networks.insert(net);
+            self.push(Key::Network(net), value, line.number);
         }
     }
 }

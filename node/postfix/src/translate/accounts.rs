@@ -39,25 +39,11 @@ impl Site<'_> {
     /// with the accounts that aliases lead to, and returns its name.
     pub(super) fn accounts_table(&mut self, mailboxes: Mailboxes) -> Option<String> {
         let names = self.accounts_behind_aliases(mailboxes);
-        let may_have_unknown_accounts = !self.choices.no_local_mailboxes;
-        let origin = self.main.origin("local_recipient_maps");
-        let accepts_all = self.main.text("local_recipient_maps").is_empty();
-        if may_have_unknown_accounts && self.lists_accounts() {
-            let what = "local_recipient_maps accepts mail for the Unix accounts of the machine, which are not known";
-            let advice = "If none of them receives mail, import again with --no-local-mailboxes. Otherwise, add them to tables/accounts, and route their mail to an LMTP server.";
-            self.report.attention(&origin, what, advice);
-        } else if may_have_unknown_accounts
-            && mailboxes.exist
-            && (accepts_all || mailboxes.are_listed)
-        {
-            let what = "mail for mydestination that has no alias went to Unix accounts, which are not known";
-            let advice = "They now count as unknown users. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
-            self.report.attention(&origin, what, advice);
-        }
+        self.report_unknown_accounts(mailboxes);
 
         // The table is needed only if some account may receive mail.
         let is_needed = if names.is_empty() {
-            may_have_unknown_accounts && self.lists_accounts()
+            !self.choices.no_local_mailboxes && self.lists_accounts()
         } else {
             mailboxes.exist || self.lists_accounts()
         };
@@ -68,6 +54,24 @@ impl Site<'_> {
         let mut lines = vec!["# The Unix accounts that receive mail.".to_owned()];
         lines.extend(names.iter().map(|name| format!("{name}  OK")));
         Some(self.out.own_table("accounts", lines))
+    }
+
+    /// Reports mail that Postfix may have accepted for accounts that the import cannot know.
+    fn report_unknown_accounts(&self, mailboxes: Mailboxes) {
+        let origin = self.main.origin("local_recipient_maps");
+        let accepts_all = self.main.text("local_recipient_maps").is_empty();
+        if self.choices.no_local_mailboxes {
+            return;
+        }
+        if self.lists_accounts() {
+            let what = "local_recipient_maps accepts mail for the Unix accounts of the machine, which are not known";
+            let advice = "If none of them receives mail, import again with --no-local-mailboxes. Otherwise, add them to tables/accounts, and route their mail to an LMTP server.";
+            self.report.attention(&origin, what, advice);
+        } else if mailboxes.exist && (accepts_all || mailboxes.are_listed) {
+            let what = "mail for mydestination that has no alias went to Unix accounts, which are not known";
+            let advice = "They now count as unknown users. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
+            self.report.attention(&origin, what, advice);
+        }
     }
 
     /// Returns the local targets of aliases that can only be accounts, and reports their mailboxes.
@@ -94,11 +98,7 @@ impl Site<'_> {
             }
             let is_new = names.insert(name.to_owned());
             if is_new && mailboxes.exist {
-                let what = format!(
-                    "an alias leads to the Unix account {name}, and ppswitch does not write to mailboxes"
-                );
-                let advice = "Its mail waits. Give it an alias, or set mailbox_transport to an LMTP server, and import again.";
-                self.report.attention(origin, &what, advice);
+                self.report_mailbox(name, origin);
             }
         }
         names
@@ -109,6 +109,15 @@ impl Site<'_> {
     fn target_has_alias(&self, target: &str, role: Role) -> bool {
         self.alias_keys.contains(&(target.to_owned(), role))
             || self.alias_keys.contains(&(target.to_owned(), Role::LocalAliases))
+    }
+
+    /// Reports an alias that leads to the mailbox of the account `name`.
+    fn report_mailbox(&self, name: &str, origin: &Origin) {
+        let what = format!(
+            "an alias leads to the Unix account {name}, and ppswitch does not write to mailboxes"
+        );
+        let advice = "Its mail waits. Give it an alias, or set mailbox_transport to an LMTP server, and import again.";
+        self.report.attention(origin, &what, advice);
     }
 
     /// Reports an alias that leads to root. This is only a note, because every new installation has
@@ -125,9 +134,10 @@ impl Site<'_> {
     /// Returns the condition that is false if the sender may be a Unix account, which Postfix counts as
     /// listed. Only the site's own clients have a reason to use such a sender.
     pub(super) fn unless_from_account(&mut self, server: Parameters<'_>) -> String {
-        let Some(domains) = self.classes.local.clone().filter(|_| self.lists_accounts()) else {
+        let Some(domains) = self.classes.local.clone() else { return String::new() };
+        if !self.lists_accounts() {
             return String::new();
-        };
+        }
         let what =
             "the check of senders accepted the Unix accounts of the machine, which are not known";
         let advice = "mynetworks and users may now use any sender in mydestination, and other clients only the listed ones.";

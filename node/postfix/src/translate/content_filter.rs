@@ -38,6 +38,14 @@ struct Reinjection<'a> {
     is_on_loopback: bool,
 }
 
+/// The filter of a service.
+struct ServiceFilter {
+    /// The name of the parameter that sets it.
+    name: &'static str,
+    /// Its `transport:nexthop`.
+    value: String,
+}
+
 fn is_loopback(host: &str) -> bool {
     ["localhost", "[localhost]", "ip6-localhost", "ipv6-localhost"].contains(&host)
         || cidr::network(host).is_some_and(|net| net.addr().is_loopback())
@@ -48,29 +56,35 @@ pub(super) fn skips_aliases(parameters: Parameters<'_>) -> bool {
 }
 
 impl<'a> Site<'a> {
-    /// Returns the parameter that names the filter of a service, and its `transport:nexthop`.
-    /// SpamAssassin does not count, because rules call it, and neither does Postfix itself.
-    fn filter_of(&self, parameters: Parameters<'_>) -> Option<(&'static str, String)> {
+    /// Returns the filter of a service. SpamAssassin does not count, because rules call it, and
+    /// neither does Postfix itself.
+    fn filter_of(&self, parameters: Parameters<'_>) -> Option<ServiceFilter> {
         let content_filter = parameters.text("content_filter");
         let proxy = parameters.text(PROXY_FILTER);
         if !proxy.is_empty() {
-            return Some((PROXY_FILTER, format!("smtp:{proxy}")));
+            return Some(ServiceFilter { name: PROXY_FILTER, value: format!("smtp:{proxy}") });
         }
         let is_routed = !content_filter.is_empty()
             && self.spamc_of(parameters).is_none()
             && !self.only_requeues(&content_filter);
-        if is_routed { Some(("content_filter", content_filter)) } else { None }
+        if is_routed {
+            Some(ServiceFilter { name: "content_filter", value: content_filter })
+        } else {
+            None
+        }
+    }
+
+    /// Whether an SMTP server has a filter, or a `FILTER` action names one that returns the mail.
+    fn uses_filter(&self) -> bool {
+        if self.smtp_servers().into_iter().any(|server| self.filter_of(server).is_some()) {
+            return true;
+        }
+        self.labels.filters(None).iter().any(|filter| self.is_returning_filter(&filter.target))
     }
 
     /// Returns the services that look as if they were meant for a filter, the likeliest first.
     fn reinjection_candidates(&self) -> Vec<Reinjection<'a>> {
-        if self.smtp_servers().into_iter().all(|server| self.filter_of(server).is_none())
-            && !self
-                .labels
-                .filters(None)
-                .iter()
-                .any(|filter| self.is_returning_filter(&filter.target))
-        {
+        if !self.uses_filter() {
             return Vec::new();
         }
 
@@ -193,7 +207,7 @@ impl<'a> Site<'a> {
         if !content_filter.is_empty() && self.only_requeues(&content_filter) {
             self.report_requeuing(&content_filter, &parameters.origin("content_filter"));
         }
-        let (name, value) = self.filter_of(parameters)?;
+        let ServiceFilter { name, value } = self.filter_of(parameters)?;
         let origin = parameters.origin(name);
         if let Some(server) = self.own_server(&self.with_default_hop(&value)) {
             let what = format!("{name} leads to Postfix's own service {}", server.name);
@@ -229,24 +243,26 @@ impl<'a> Site<'a> {
 
     /// Reports a service without aliases, unless they apply before or after a filter instead.
     pub(super) fn review_aliases(&self, parameters: Parameters<'_>) {
-        if !skips_aliases(parameters) {
-            return;
-        }
-        let is_mapped_in_other_pass =
-            match (self.filter_of(parameters), self.likeliest_reinjection()) {
-                _ if self.spamc_of(parameters).is_some() => !skips_aliases(self.pickup()),
-                (Some(_), Some(reinjection)) => !skips_aliases(reinjection.parameters),
-                // The service for reinjection may skip them, if the option is its own.
-                (None, Some(reinjection)) => {
-                    let origin = parameters.origin(OVERRIDES);
-                    origin == reinjection.parameters.origin(OVERRIDES)
-                        && origin != self.main.origin(OVERRIDES)
-                }
-                (_, None) => false,
-            };
-        if !is_mapped_in_other_pass {
+        if skips_aliases(parameters) && !self.applies_aliases_in_other_pass(parameters) {
             self.report_skipped_aliases(parameters);
         }
+    }
+
+    /// Whether the aliases that a service skips apply on the other side of a filter.
+    fn applies_aliases_in_other_pass(&self, parameters: Parameters<'_>) -> bool {
+        let has_filter = self.filter_of(parameters).is_some();
+        let reinjection = self.likeliest_reinjection();
+        if self.spamc_of(parameters).is_some() {
+            // SpamAssassin returns its mail through `pickup`.
+            return !skips_aliases(self.pickup());
+        }
+        let Some(reinjection) = reinjection else { return false };
+        if has_filter {
+            return !skips_aliases(reinjection.parameters);
+        }
+        // The service for reinjection may skip them, if the option is its own.
+        let origin = parameters.origin(OVERRIDES);
+        origin == reinjection.parameters.origin(OVERRIDES) && origin != self.main.origin(OVERRIDES)
     }
 
     fn report_skipped_aliases(&self, parameters: Parameters<'_>) {
@@ -257,7 +273,7 @@ impl<'a> Site<'a> {
 
     /// Defines the transport to the filter of a service, and returns the options of its router.
     fn filter_route(&mut self, parameters: Parameters<'_>) -> Option<String> {
-        let (name, value) = self.filter_of(parameters)?;
+        let ServiceFilter { name, value } = self.filter_of(parameters)?;
         self.route_to_filter(&value, &parameters.origin(name))
     }
 
@@ -303,7 +319,7 @@ impl<'a> Site<'a> {
         acl: &str,
         unfiltered: &str,
     ) {
-        let Some((name, _)) = self.filter_of(parameters) else { return };
+        let Some(ServiceFilter { name, .. }) = self.filter_of(parameters) else { return };
         let Some(route) = self.filter_route(parameters) else { return };
 
         let start = format!("nexthop {}", quoted(&format!("filter_{acl}")));

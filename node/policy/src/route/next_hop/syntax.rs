@@ -113,15 +113,18 @@ pub(crate) fn hops(text: Span<'_>) -> Result<Vec<Hop>, BadValue> {
 /// Returns the error for a word that is not a valid next hop.
 fn invalid_hop_error(word: Span<'_>) -> BadValue {
     // If the word is valid with "1" in place of each value from the client, the table is correct.
-    let with_dummy_values: String =
-        word.runs().map(|run| run.origin.map_or(run.text, |_| "1")).collect();
-    if parse_hop(&with_dummy_values).is_some() {
+    if parse_hop(&with_dummy_values(word)).is_some() {
         Misfit::new(word.shown(), "a next hop").into()
     } else if word.written_start().starts_with("unix:") {
         BadValue::Socket(word.shown().to_owned())
     } else {
         BadValue::Hop(word.shown().to_owned())
     }
+}
+
+/// Replaces each value from the client by "1", which is valid in a name, an address and a port.
+fn with_dummy_values(word: Span<'_>) -> String {
+    word.runs().map(|run| if run.origin.is_some() { "1" } else { run.text }).collect()
 }
 
 /// Parses `DOMAIN`, `[HOST]` or `[ADDRESS]`, each with an optional `:PORT`. As in Postfix, brackets
@@ -196,8 +199,10 @@ pub(crate) fn tls_policy(text: &str) -> Result<TlsPolicy, BadValue> {
     let level = parse_level(words.next().unwrap_or_default())?;
     let mut policy = TlsPolicy { level, names: None, ca_file: None };
     for word in words {
+        if level != Tls::Verify {
+            return Err(BadValue::Level(text.to_owned()));
+        }
         match word.split_once('=') {
-            _ if level != Tls::Verify => return Err(BadValue::Level(text.to_owned())),
             Some(("match", names)) if policy.names.is_none() => {
                 policy.names = Some(NamePatterns::parse(names)?);
             }

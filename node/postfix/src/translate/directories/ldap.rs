@@ -43,11 +43,7 @@ pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
     let conditions =
         extract_key_comparisons(&filter, 0, &mut matches).ok_or(QueryError::TooComplex)?;
 
-    let results = words(settings.get("result_attribute").unwrap_or("maildrop"));
-    let results: Vec<String> = results.into_iter().map(str::to_owned).collect();
-    if !results.iter().all(|name| is_attribute(name)) {
-        return Err(QueryError::TooComplex);
-    }
+    let results = result_attributes(settings)?;
 
     let mut command = base_command(settings);
     let mut password_advice = String::new();
@@ -58,16 +54,33 @@ pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
     }
 
     let scope = settings.get("scope").unwrap_or("sub");
-    let dereference_mode = match settings.get("dereference") {
+    command.extend(["-b", base, "-s", scope, "-a", dereference_mode(settings)].map(str::to_owned));
+    command.push(format!("(&{conditions}{})", presence_filter(&results)));
+    for (_, key_attributes) in &matches {
+        command.extend_from_slice(key_attributes);
+    }
+    command.extend_from_slice(&results);
+    Ok(Export { command, matches, results, password_advice })
+}
+
+/// Returns the names of the attributes that hold the values of the table.
+fn result_attributes(settings: &Settings) -> Result<Vec<String>, QueryError> {
+    let results = words(settings.get("result_attribute").unwrap_or("maildrop"));
+    let results: Vec<String> = results.into_iter().map(str::to_owned).collect();
+    if !results.iter().all(|name| is_attribute(name)) {
+        return Err(QueryError::TooComplex);
+    }
+    Ok(results)
+}
+
+/// Returns the word of `ldapsearch` for Postfix's number that says when to follow LDAP aliases.
+fn dereference_mode(settings: &Settings) -> &'static str {
+    match settings.get("dereference") {
         Some("1") => "search",
         Some("2") => "find",
         Some("3") => "always",
         _ => "never",
-    };
-    command.extend(["-b", base, "-s", scope, "-a", dereference_mode].map(str::to_owned));
-    command.push(format!("(&{conditions}{})", presence_filter(&results)));
-    command.extend(matches.iter().flat_map(|(_, fields)| fields).chain(&results).cloned());
-    Ok(Export { command, matches, results, password_advice })
+    }
 }
 
 fn server_url(host: &str, default_port: &str) -> String {
@@ -114,10 +127,11 @@ fn extract_key_comparisons(
     if depth < DEPTH_MAX
         && let Some(operands) = operands(filter, "(&")
     {
-        return operands
-            .into_iter()
-            .map(|operand| extract_key_comparisons(operand, depth + 1, matches))
-            .collect();
+        let mut conditions = String::new();
+        for operand in operands {
+            conditions.push_str(&extract_key_comparisons(operand, depth + 1, matches)?);
+        }
+        return Some(conditions);
     }
     let (part, attributes) = parse_comparison(filter, depth)?;
     let condition = presence_filter(&attributes);
