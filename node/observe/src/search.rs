@@ -142,34 +142,7 @@ impl Searcher {
 
         let (sender, pages) = mpsc::channel(PAGES_WAITING_MAX);
         let permits = Arc::clone(if query.quick { &self.quick_permits } else { &self.permits });
-        tokio::spawn(async move {
-            // Empty pages are sent during the wait. If that fails, the caller has gone.
-            let permit = loop {
-                let acquire = Arc::clone(&permits).acquire_owned();
-                if let Ok(permit) = timeout(KEEP_ALIVE_INTERVAL, acquire).await {
-                    break permit;
-                }
-                if sender.send(pb::MailLogPage::default()).await.is_err() {
-                    return;
-                }
-            };
-
-            let pages = PageSender { sender, last_sent: Mutex::new(SystemClock.instant()) };
-            let spawned = thread::Builder::new().name("search".to_owned()).spawn(move || {
-                // This affects only the new thread and those that it starts.
-                let _ = rustix::process::nice(SEARCH_NICENESS);
-                if let Some(history) = history {
-                    // Flush the buffered lines, so that the search finds them in the files.
-                    history.write();
-                }
-                pass.run(&sources, &pages);
-                drop(permit);
-            });
-            // The stream then ends without a result, and the caller treats this node as silent.
-            if let Err(error) = spawned {
-                tracing::warn!(%error, "cannot start a thread to search the mail log");
-            }
-        });
+        tokio::spawn(pass.start_when_permitted(sources, history, permits, sender));
         Ok(ReceiverStream::new(pages).boxed())
     }
 }
@@ -205,12 +178,10 @@ impl PageSender {
         self.sender.blocking_send(page).is_ok()
     }
 
-    /// Sends lines in pages, each of which ends at the first line end after [`PAGE_BYTES`].
+    /// Sends lines in as many pages as they need.
     fn send_lines(&self, mut lines: &[u8]) {
         while !lines.is_empty() {
-            let line_end = lines.iter().skip(PAGE_BYTES).position(|byte| *byte == b'\n');
-            let (page, rest) =
-                lines.split_at(line_end.map_or(lines.len(), |end| PAGE_BYTES + end + 1));
+            let (page, rest) = lines.split_at(first_page_length(lines));
             self.send(pb::MailLogPage {
                 lines: page.to_vec().into(),
                 ..pb::MailLogPage::default()
@@ -232,7 +203,51 @@ impl PageSender {
     }
 }
 
+/// Returns the length of the first page, which ends at the first line end after [`PAGE_BYTES`].
+fn first_page_length(lines: &[u8]) -> usize {
+    match lines.iter().skip(PAGE_BYTES).position(|byte| *byte == b'\n') {
+        Some(excess) => PAGE_BYTES + excess + 1,
+        None => lines.len(),
+    }
+}
+
 impl Pass {
+    /// Waits for a permit, and then starts the thread that runs this pass.
+    async fn start_when_permitted(
+        self,
+        sources: Vec<Source>,
+        history: Option<Arc<History>>,
+        permits: Arc<Semaphore>,
+        sender: mpsc::Sender<pb::MailLogPage>,
+    ) {
+        // Empty pages are sent during the wait. If that fails, the caller has gone.
+        let permit = loop {
+            let acquire = Arc::clone(&permits).acquire_owned();
+            if let Ok(permit) = timeout(KEEP_ALIVE_INTERVAL, acquire).await {
+                break permit;
+            }
+            if sender.send(pb::MailLogPage::default()).await.is_err() {
+                return;
+            }
+        };
+
+        let pages = PageSender { sender, last_sent: Mutex::new(SystemClock.instant()) };
+        let spawned = thread::Builder::new().name("search".to_owned()).spawn(move || {
+            // This affects only the new thread and those that it starts.
+            let _ = rustix::process::nice(SEARCH_NICENESS);
+            if let Some(history) = history {
+                // Flush the buffered lines, so that the search finds them in the files.
+                history.write();
+            }
+            self.run(&sources, &pages);
+            drop(permit);
+        });
+        // The stream then ends without a result, and the caller treats this node as silent.
+        if let Err(error) = spawned {
+            tracing::warn!(%error, "cannot start a thread to search the mail log");
+        }
+    }
+
     /// Searches all sources, and ends with a page that has the ids and the problems.
     fn run(&self, sources: &[Source], pages: &PageSender) {
         let mut last_page = pb::MailLogPage::default();

@@ -88,6 +88,16 @@ fn push_arrival(line: &mut String, arrival: &Arrival) {
         push(line, &[" O=", &clean(former)]);
     }
 
+    push_session_fields(line, arrival);
+    push_message_fields(line, arrival);
+    push(line, &[" for ", &clean(&arrival.recipients.join(" "))]);
+    if arrival.discarded {
+        line.push_str(" (discarded)");
+    }
+}
+
+/// Appends the client, the protocol, the TLS cipher, the certificate and the login of an arrival.
+fn push_session_fields(line: &mut String, arrival: &Arrival) {
     let peer = &arrival.peer;
     if !peer.client.is_empty() {
         line.push(' ');
@@ -105,7 +115,10 @@ fn push_arrival(line: &mut String, arrival: &Arrival) {
         let mechanism = if arrival.mechanism.is_empty() { "auth" } else { &arrival.mechanism };
         let _ = write!(line, " A={}:{}", clean(mechanism), quoted_if_needed(&peer.authenticated));
     }
+}
 
+/// Appends the size, the time taken to receive, the Message-ID and the field `replaced`.
+fn push_message_fields(line: &mut String, arrival: &Arrival) {
     let _ = write!(line, " S={}", arrival.size);
     if arrival.receive_seconds > 0.0 {
         line.push_str(" RT=");
@@ -118,10 +131,6 @@ fn push_arrival(line: &mut String, arrival: &Arrival) {
     if !arrival.replaced.is_empty() {
         let replaced = clean(&arrival.replaced.join(" ")).replace('"', "\\\"");
         push(line, &[" replaced=\"", &replaced, "\""]);
-    }
-    push(line, &[" for ", &clean(&arrival.recipients.join(" "))]);
-    if arrival.discarded {
-        line.push_str(" (discarded)");
     }
 }
 
@@ -184,7 +193,14 @@ fn rejection_line(rejection: &Rejection) -> String {
         let _ = write!(line, " F={}", in_angle_brackets(sender));
     }
     line.push_str(if rejection.permanent { " rejected " } else { " temporarily rejected " });
-    let rejected_item = match rejection.stage {
+    let rejected_item = describe_rejected_item(rejection);
+    let _ = write!(line, "{rejected_item}: {}", clean(&rejection.text));
+    line
+}
+
+/// Names what was rejected, such as `connection` or `RCPT <address>`.
+fn describe_rejected_item(rejection: &Rejection) -> String {
+    match rejection.stage {
         "connect" => "connection".to_owned(),
         "helo" => format!("EHLO or HELO {}", clean(&rejection.peer.helo)),
         "mail" => {
@@ -196,9 +212,7 @@ fn rejection_line(rejection: &Rejection) -> String {
         ),
         "predata" | "data" => "after DATA".to_owned(),
         other => other.to_uppercase(),
-    };
-    let _ = write!(line, "{rejected_item}: {}", clean(&rejection.text));
-    line
+    }
 }
 
 fn attempt_text(flag: &str, attempt: &AddressAttempt) -> String {

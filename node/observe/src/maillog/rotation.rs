@@ -24,7 +24,7 @@ const NUMBER_DIGITS_MAX: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share(u64);
 
-/// A rotated file: `NAME.NUMBER`, or `NAME.NUMBER.gz`.
+/// A rotated file: `NAME.NUMBER`, or `NAME.NUMBER.gz`. These sort by their number.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rotated {
     number: u32,
@@ -48,13 +48,14 @@ impl Share {
         if lines.len() <= room {
             return lines.len();
         }
-        match memchr::memrchr(b'\n', &lines[..room]) {
-            Some(last) => last + 1,
-            None if size == 0 && first_line_length(lines) as u64 <= self.0 => {
-                first_line_length(lines)
-            }
-            None => 0,
+        if let Some(last_line_end) = memchr::memrchr(b'\n', &lines[..room]) {
+            return last_line_end + 1;
         }
+        if size > 0 {
+            return 0;
+        }
+        let overlong_line_bytes = first_line_length(lines);
+        if overlong_line_bytes as u64 <= self.0 { overlong_line_bytes } else { 0 }
     }
 
     /// Applies the limit to the files that a node finds when it starts.
@@ -130,7 +131,10 @@ impl Rotated {
         };
 
         // Spellings such as `01` are refused, because `path` could not reproduce them.
-        let number = digits.parse::<u32>().ok().filter(|number| number.to_string() == digits)?;
+        let number = digits.parse::<u32>().ok()?;
+        if number.to_string() != digits {
+            return None;
+        }
         let metadata = entry.metadata().ok()?;
         if !metadata.is_file() || digits.len() > NUMBER_DIGITS_MAX {
             return None;
@@ -161,15 +165,20 @@ fn shorten_to_tail(log: &Path, path: &Path, bytes: u64) -> io::Result<()> {
 
     // The temporary file must not be named like the log, or searches would read it.
     let temporary = log.with_file_name(".shortened");
-    let copied = File::create(&temporary).and_then(|mut new| {
-        io::copy(&mut old, &mut new)?;
-        new.sync_all()
-    });
-    let replaced = copied.and_then(|()| fs::rename(&temporary, path));
+    let replaced = replace_file(path, &temporary, &mut old);
     if replaced.is_err() {
         let _ = fs::remove_file(&temporary);
     }
     replaced
+}
+
+/// Writes the rest of `content` to `temporary`, and renames that to `path` once it is on the disk.
+fn replace_file(path: &Path, temporary: &Path, content: &mut BufReader<File>) -> io::Result<()> {
+    let mut new = File::create(temporary)?;
+    io::copy(content, &mut new)?;
+    new.sync_all()?;
+    drop(new);
+    fs::rename(temporary, path)
 }
 
 /// Ignores that an operator or logrotate has just removed a file.

@@ -77,6 +77,20 @@ pub(super) struct Writer {
     pub(super) stamps: Stamps,
 }
 
+/// Formatted lines that wait to be appended to `mainlog` and `events.jsonl`.
+struct Batches {
+    main: String,
+    json: Vec<u8>,
+}
+
+/// The reason why the writer has stopped adding events to its batches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchEnd {
+    QueueEmpty,
+    Full,
+    LogEnded,
+}
+
 impl Writer {
     /// Writes until it gets [`Entry::End`], or the last sender is gone.
     pub(super) fn run(mut self) {
@@ -85,41 +99,55 @@ impl Writer {
         self.audit.enforce_limit();
 
         let mut last_reopen_check = self.clock.instant();
-        let mut ended = false;
-        let mut is_batch_full = false;
-        while !ended && let Some(first) = self.events.blocking_recv() {
-            let mut main = String::with_capacity(LOG_BATCH_BYTES);
-            let mut json = Vec::with_capacity(LOG_BATCH_BYTES);
+        let mut last_end = BatchEnd::QueueEmpty;
+        while last_end != BatchEnd::LogEnded
+            && let Some(first) = self.events.blocking_recv()
+        {
+            let mut batches = Batches {
+                main: String::with_capacity(LOG_BATCH_BYTES),
+                json: Vec::with_capacity(LOG_BATCH_BYTES),
+            };
             // There is no reason to wait if the last batch was full, or if the log ends.
-            if !is_batch_full && matches!(first, Entry::Event(_)) {
+            if last_end != BatchEnd::Full && matches!(first, Entry::Event(_)) {
                 std::thread::sleep(LOG_GATHER_TIME);
             }
-
-            let mut next = Some(first);
-            while let Some(entry) = next {
-                match entry {
-                    Entry::Event(record) => self.add_to_batches(&record, &mut main, &mut json),
-                    Entry::End => ended = true,
-                }
-                is_batch_full = main.len() > LOG_BATCH_BYTES_MAX;
-                next = if ended || is_batch_full { None } else { self.events.try_recv().ok() };
-            }
-
-            let lost = self.shared.lost.swap(0, Ordering::Relaxed);
-            if lost > 0 {
-                let event = Event::Lost { count: lost };
-                let record = Record { time: self.clock.now(), event };
-                self.add_to_batches(&record, &mut main, &mut json);
-            }
+            last_end = self.fill_batches(first, &mut batches);
+            self.report_lost_events(&mut batches);
 
             self.reopen_if_due(&mut last_reopen_check);
-            self.main.append(main.as_bytes());
-            self.json.append(&json);
+            self.main.append(batches.main.as_bytes());
+            self.json.append(&batches.json);
+        }
+    }
+
+    /// Adds `entry` and the entries that are already queued after it, until the batches are full.
+    fn fill_batches(&mut self, mut entry: Entry, batches: &mut Batches) -> BatchEnd {
+        loop {
+            match entry {
+                Entry::Event(record) => self.add_to_batches(&record, batches),
+                Entry::End => return BatchEnd::LogEnded,
+            }
+            if batches.main.len() > LOG_BATCH_BYTES_MAX {
+                return BatchEnd::Full;
+            }
+            let Ok(next) = self.events.try_recv() else { return BatchEnd::QueueEmpty };
+            entry = next;
+        }
+    }
+
+    /// Adds a line about the events that were lost to a full queue, if there are any.
+    fn report_lost_events(&mut self, batches: &mut Batches) {
+        let lost = self.shared.lost.swap(0, Ordering::Relaxed);
+        if lost > 0 {
+            let event = Event::Lost { count: lost };
+            let record = Record { time: self.clock.now(), event };
+            self.add_to_batches(&record, batches);
         }
     }
 
     /// Appends an event to both batches. An audit event is also written to its own file at once.
-    fn add_to_batches(&mut self, record: &Record, main: &mut String, json: &mut Vec<u8>) {
+    fn add_to_batches(&mut self, record: &Record, batches: &mut Batches) {
+        let Batches { main, json } = batches;
         let Record { time, event } = record;
         main.push_str(self.stamps.log_time(*time));
         main.push(' ');
@@ -243,26 +271,32 @@ impl LogFile {
             };
             // A torn line needs one more byte to end it.
             let used = size + u64::from(self.ends_mid_line && size > 0);
-            let mut length = share.fitting_bytes(used, lines);
+            let length = share.fitting_bytes(used, lines);
             if length > 0 {
                 if size == 0 {
                     share.make_room(&self.path, length as u64)?;
                 }
                 self.write_lines(&lines[..length]);
+                lines = &lines[length..];
             } else if share.fitting_bytes(0, lines) == 0 {
                 // The next line would not even fit into an empty file, so it is skipped.
-                length = rotation::first_line_length(lines);
-                counter!("ppsw_maillog_errors_total").increment(1);
-                let why = format!("an event of {length} bytes does not fit; raise log_max_bytes");
-                self.report_error(&io::Error::other(why));
+                lines = self.skip_overlong_line(lines);
             } else {
                 rotation::rotate(&self.path)?;
                 self.open = None;
                 self.reopen_if_moved();
             }
-            lines = &lines[length..];
         }
         Ok(())
+    }
+
+    /// Reports that the first line is lost, and returns the lines after it.
+    fn skip_overlong_line<'a>(&mut self, lines: &'a [u8]) -> &'a [u8] {
+        let length = rotation::first_line_length(lines);
+        counter!("ppsw_maillog_errors_total").increment(1);
+        let why = format!("an event of {length} bytes does not fit; raise log_max_bytes");
+        self.report_error(&io::Error::other(why));
+        &lines[length..]
     }
 
     /// Writes to the open file regardless of its size, and notes whether that has worked.

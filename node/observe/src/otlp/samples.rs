@@ -57,11 +57,11 @@ fn empty_metric(text: &str, description: &str) -> Option<Metric> {
 }
 
 /// Adds a sample to a metric, unless it belongs to another one.
-fn add_sample(metric: &mut Metric, mut sample: Sample<'_>, (start, now): Times) {
+fn add_sample(metric: &mut Metric, mut sample: Sample<'_>, times: Times) {
+    let (start, now) = times;
     let Some(suffix) = sample.name.strip_prefix(metric.name.as_str()) else { return };
     // The label `le` is the upper bound of a histogram bucket, and does not become an attribute.
-    let bound_index = sample.labels.iter().position(|(name, _)| *name == "le");
-    let bound = bound_index.map(|at| sample.labels.remove(at).1);
+    let bound = sample.remove_label("le");
     let attributes: Vec<KeyValue> =
         sample.labels.into_iter().map(|(name, value)| attribute(name, value)).collect();
 
@@ -76,22 +76,31 @@ fn add_sample(metric: &mut Metric, mut sample: Sample<'_>, (start, now): Times) 
         }
         Some(Data::Gauge(gauge)) => gauge.data_points.push(NumberPoint { attributes, ..number }),
         Some(Data::Histogram(histogram)) => {
-            // The lines of a series follow each other.
-            let points = &mut histogram.data_points;
-            if points.last().is_none_or(|last| last.attributes != attributes) {
-                points.push(HistogramPoint {
-                    start_time_unix_nano: start,
-                    time_unix_nano: now,
-                    attributes,
-                    ..HistogramPoint::default()
-                });
-            }
-            if let Some(point) = points.last_mut() {
+            if let Some(point) = point_for_series(histogram, attributes, times) {
                 add_to_histogram(point, suffix, bound.as_deref(), sample.value);
             }
         }
         None => {}
     }
+}
+
+/// Returns the point with these attributes, and adds it if it is new. The lines of a series follow
+/// each other, so only the last point can match.
+fn point_for_series(
+    histogram: &mut Histogram,
+    attributes: Vec<KeyValue>,
+    (start, now): Times,
+) -> Option<&mut HistogramPoint> {
+    let points = &mut histogram.data_points;
+    if points.last().is_none_or(|last| last.attributes != attributes) {
+        points.push(HistogramPoint {
+            start_time_unix_nano: start,
+            time_unix_nano: now,
+            attributes,
+            ..HistogramPoint::default()
+        });
+    }
+    points.last_mut()
 }
 
 fn add_to_histogram(point: &mut HistogramPoint, suffix: &str, bound: Option<&str>, value: f64) {
@@ -101,7 +110,11 @@ fn add_to_histogram(point: &mut HistogramPoint, suffix: &str, bound: Option<&str
             let before: u64 = point.bucket_counts.iter().sum();
             point.bucket_counts.push((value as u64).saturating_sub(before));
             // OTLP leaves out the bound of the last bucket, which is `+Inf`.
-            point.explicit_bounds.extend(bound.parse::<f64>().ok().filter(|b| b.is_finite()));
+            if let Ok(bound) = bound.parse::<f64>()
+                && bound.is_finite()
+            {
+                point.explicit_bounds.push(bound);
+            }
         }
         None if suffix == "_sum" => point.sum = Some(value),
         None if suffix == "_count" => point.count = value as u64,
@@ -124,6 +137,13 @@ impl<'a> Sample<'a> {
         }
         let value = rest.trim_start_matches('}').trim().parse().ok()?;
         Some(Self { name, labels, value })
+    }
+
+    /// Removes a label, and returns its value.
+    fn remove_label(&mut self, label: &str) -> Option<String> {
+        let index = self.labels.iter().position(|(name, _)| *name == label)?;
+        let (_, value) = self.labels.remove(index);
+        Some(value)
     }
 }
 

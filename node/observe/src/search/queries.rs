@@ -143,21 +143,7 @@ fn web_page_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Qu
         let pb::Party { users, addresses, personalities, delimiters } = party;
         Party { users, addresses, personalities, delimiters }
     });
-    let (tokens, needle) = if let Some(party) = &party {
-        (party.tokens(), None)
-    } else if let [id] = request.ids.as_slice()
-        && !request.read
-    {
-        (Vec::from_iter(Token::of_message(id)), Some(Needle::new(id)))
-    } else {
-        let patterns = [&conditions.message_id, &conditions.recipient, &conditions.sender]
-            .into_iter()
-            .flatten();
-        (
-            Vec::from_iter(conditions.rarest_token()),
-            patterns.map(pattern_needle).max_by_key(Needle::len),
-        )
-    };
+    let Prefilter { tokens, needle } = web_page_prefilter(request, party.as_ref(), &conditions);
 
     let query = message_query(request, needle, move |event| {
         (!event.id.is_empty() || event.kind == Kind::Rejection)
@@ -166,6 +152,35 @@ fn web_page_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Qu
             && party.as_ref().is_none_or(|party| party.may_concern(event))
     });
     Query { finds_refusals: request.rejected, tokens, limit: query.limit.min(HITS_MAX), ..query }
+}
+
+/// The parts of a query that exclude lines before they are parsed.
+struct Prefilter {
+    tokens: Vec<Token>,
+    needle: Option<Needle>,
+}
+
+/// Narrows a search down by its party, or else by a single message id, or else by its patterns.
+fn web_page_prefilter(
+    request: &pb::MailLogQuery,
+    party: Option<&Party>,
+    conditions: &Conditions,
+) -> Prefilter {
+    if let Some(party) = party {
+        return Prefilter { tokens: party.tokens(), needle: None };
+    }
+    if let [id] = request.ids.as_slice()
+        && !request.read
+    {
+        let tokens = Vec::from_iter(Token::of_message(id));
+        return Prefilter { tokens, needle: Some(Needle::new(id)) };
+    }
+
+    let patterns = [&conditions.message_id, &conditions.recipient, &conditions.sender];
+    Prefilter {
+        tokens: Vec::from_iter(conditions.rarest_token()),
+        needle: patterns.into_iter().flatten().map(pattern_needle).max_by_key(Needle::len),
+    }
 }
 
 /// The conditions of a query. All must match.
@@ -211,14 +226,21 @@ impl Conditions {
         }
 
         let addresses = self.recipient.iter().chain(&self.sender).map(Pattern::text);
-        let mut exact_addresses = addresses.clone().filter(|address| is_exact(address));
-        if let Some(token) = exact_addresses.find_map(Token::address) {
-            return Some(token);
+        for address in addresses.clone() {
+            if is_exact(address)
+                && let Some(token) = Token::address(address)
+            {
+                return Some(token);
+            }
         }
-
-        let mut parts = addresses.filter_map(|address| AddrSpec::new(address).parts());
-        let (_, domain) = parts.find(|(_, domain)| is_exact(domain))?;
-        Some(Token::domain(domain))
+        for address in addresses {
+            if let Some((_, domain)) = AddrSpec::new(address).parts()
+                && is_exact(domain)
+            {
+                return Some(Token::domain(domain));
+            }
+        }
+        None
     }
 
     /// Whether an event meets the conditions on the user, the Message-ID and the client.
@@ -245,8 +267,10 @@ impl Conditions {
 
 impl ClientCondition {
     fn new(text: &str) -> Self {
-        let address = text.parse::<IpAddr>().map(|address| IpNet::from(address.to_canonical()));
-        match address.or_else(|_| text.parse()) {
+        if let Ok(address) = text.parse::<IpAddr>() {
+            return Self::Network(IpNet::from(address.to_canonical()));
+        }
+        match text.parse() {
             Ok(net) => Self::Network(net),
             Err(_) => Self::Name(Pattern::new(text)),
         }

@@ -93,6 +93,24 @@ pub(crate) struct Rename {
     pub(crate) prior_use: PriorUse,
 }
 
+impl Rename {
+    /// Parses the values of the word `renamed`.
+    fn from_values(mut values: impl Iterator<Item = String>) -> Option<Self> {
+        let from = values.next()?;
+        let displaced_account_id = values.next()?;
+        let is_in_use = values.next()? == IN_USE;
+        let prior_use = PriorUse { is_in_use, tables: values.collect() };
+        Some(Self { from, displaced_account_id, prior_use })
+    }
+
+    fn push_word(&self, words: &mut Vec<String>) {
+        let Self { from, displaced_account_id, prior_use } = self;
+        let state = if prior_use.is_in_use { IN_USE } else { "unused" };
+        let fixed = [from.clone(), displaced_account_id.clone(), state.to_owned()];
+        push_word(words, "renamed", &[&fixed[..], &prior_use.tables].concat());
+    }
+}
+
 /// The use that a name has had before somebody was renamed to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PriorUse {
@@ -168,10 +186,8 @@ impl Period {
         push_word(words, "void", &self.void_grants);
         push_word(words, "held", &self.held_grants);
         push_word(words, "moved", self.moved_to.as_slice());
-        if let Some(Rename { from, displaced_account_id, prior_use }) = &self.rename {
-            let state = if prior_use.is_in_use { IN_USE } else { "unused" };
-            let fixed = [from.clone(), displaced_account_id.clone(), state.to_owned()];
-            push_word(words, "renamed", &[&fixed[..], &prior_use.tables].concat());
+        if let Some(rename) = &self.rename {
+            rename.push_word(words);
         }
     }
 }
@@ -183,6 +199,24 @@ pub(crate) struct Handover {
     pub(crate) at_ms: u64,
     /// The same change has given the alias to somebody who had no account before.
     pub(crate) goes_to_new_account: bool,
+}
+
+impl Handover {
+    /// Parses the values of the word `alias`.
+    fn from_values(mut values: impl Iterator<Item = String>) -> Option<Self> {
+        let id = values.next()?;
+        let at_ms = values.next()?.parse().ok()?;
+        let goes_to_new_account = values.next().is_some_and(|flag| flag == TO_NEWCOMER);
+        Some(Self { id, at_ms, goes_to_new_account })
+    }
+
+    fn push_word(&self, words: &mut Vec<String>) {
+        let mut values = vec![self.id.clone(), self.at_ms.to_string()];
+        if self.goes_to_new_account {
+            values.push(TO_NEWCOMER.to_owned());
+        }
+        push_word(words, "alias", &values);
+    }
 }
 
 /// A password that was taken out of `users/passwd` while its owner stayed.
@@ -309,10 +343,11 @@ impl History {
     /// Returns the digest of the password that was lost last, unless it identifies an earlier
     /// owner.
     pub(crate) fn last_lost_digest(&self) -> String {
-        let last = self.lost_passwords.last().map(|lost| &lost.digest);
-        let own =
-            last.filter(|digest| self.periods.iter().all(|it| it.password_digest != **digest));
-        own.cloned().unwrap_or_default()
+        let Some(lost) = self.lost_passwords.last() else { return String::new() };
+        if self.periods.iter().any(|period| period.password_digest == lost.digest) {
+            return String::new();
+        }
+        lost.digest.clone()
     }
 
     /// Takes over the lost passwords of a person who comes from another address.
@@ -343,20 +378,8 @@ impl History {
             "void" => self.periods.last_mut()?.void_grants.extend(values),
             "held" => self.periods.last_mut()?.held_grants.extend(values),
             "moved" => self.periods.last_mut()?.moved_to = Some(values.next()?),
-            "renamed" => {
-                let from = values.next()?;
-                let displaced = values.next()?;
-                let is_in_use = values.next()? == IN_USE;
-                let prior_use = PriorUse { is_in_use, tables: values.collect() };
-                self.periods.last_mut()?.rename =
-                    Some(Rename { from, displaced_account_id: displaced, prior_use });
-            }
-            "alias" => {
-                let id = values.next()?;
-                let at_ms = values.next()?.parse().ok()?;
-                let goes_to_new_account = values.next().is_some_and(|flag| flag == TO_NEWCOMER);
-                self.handovers.push(Handover { id, at_ms, goes_to_new_account });
-            }
+            "renamed" => self.periods.last_mut()?.rename = Some(Rename::from_values(values)?),
+            "alias" => self.handovers.push(Handover::from_values(values)?),
             "lost" => {
                 let digest = values.next()?;
                 self.lost_passwords.push(LostPassword { digest, credentials: values.collect() });
@@ -373,11 +396,7 @@ impl History {
             period.push_words(&mut words);
         }
         for handover in &self.handovers {
-            let mut values = vec![handover.id.clone(), handover.at_ms.to_string()];
-            if handover.goes_to_new_account {
-                values.push(TO_NEWCOMER.to_owned());
-            }
-            push_word(&mut words, "alias", &values);
+            handover.push_word(&mut words);
         }
         for LostPassword { digest, credentials } in &self.lost_passwords {
             push_word(&mut words, "lost", &[std::slice::from_ref(digest), credentials].concat());

@@ -382,19 +382,7 @@ pub(crate) fn compile(
     depth: usize,
     compiler: &mut Compiler<'_>,
 ) -> Option<Test> {
-    let mut test = match KEYWORDS.iter().find(|(name, ..)| *name == setting.name) {
-        Some((_, options, compile)) => {
-            setting.only(options, &mut compiler.errors);
-            compile(setting, compiler)?
-        }
-        None if GROUPS.contains(&setting.name) => compile_group(setting, stage, depth, compiler)?,
-        None => {
-            let known = words().chain(access::source::WORDS);
-            compiler.errors.unknown(setting.span, "condition or modifier", setting.name, known);
-            return None;
-        }
-    };
-
+    let mut test = compile_keyword(setting, stage, depth, compiler)?;
     if let Some(stage) = stage
         && let Some(fact) = missing_fact(&test.condition, stage)
     {
@@ -404,6 +392,27 @@ pub(crate) fn compile(
     }
     test.text = setting.place(&compiler.errors).text;
     Some(test)
+}
+
+/// Compiles a setting with the function for its keyword, or reports that the keyword is unknown.
+fn compile_keyword(
+    setting: &Setting<'_>,
+    stage: Option<Stage>,
+    depth: usize,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    for (keyword, options, compile_value) in KEYWORDS {
+        if *keyword == setting.name {
+            setting.only(options, &mut compiler.errors);
+            return compile_value(setting, compiler);
+        }
+    }
+    if GROUPS.contains(&setting.name) {
+        return compile_group(setting, stage, depth, compiler);
+    }
+    let known = words().chain(access::source::WORDS);
+    compiler.errors.unknown(setting.span, "condition or modifier", setting.name, known);
+    None
 }
 
 /// Returns a fact of the envelope or the message that a condition reads and a stage lacks. Other
@@ -437,7 +446,8 @@ fn compile_group(
     }
     Some(match setting.name {
         "any" => Test::new(false, Condition::Any(tests)),
-        name => Test::new(name == "not", Condition::All(tests)),
+        "not" => Test::new(true, Condition::All(tests)),
+        _ => Test::new(false, Condition::All(tests)),
     })
 }
 
@@ -621,14 +631,16 @@ fn compile_rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opti
         compiler.errors.at(setting.span, "expected a rate like \"100/1h\"");
         return None;
     };
-    let (span, key) = match setting.option("per") {
-        Some(entry) => {
-            (entry.span(), self::text(entry, "a text like \"{sender}\"", &mut compiler.errors)?)
-        }
-        None => (setting.span, "{client}"),
-    };
-    let key = compiler.template(span, key, Scope::Rule)?;
+    let key = compile_rate_key(setting, compiler)?;
     Some(Test::new(false, Condition::RateOver(rate, key)))
+}
+
+fn compile_rate_key(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Template> {
+    let Some(entry) = setting.option("per") else {
+        return compiler.template(setting.span, "{client}", Scope::Rule);
+    };
+    let key = text(entry, "a text like \"{sender}\"", &mut compiler.errors)?;
+    compiler.template(entry.span(), key, Scope::Rule)
 }
 
 fn compile_verify(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {

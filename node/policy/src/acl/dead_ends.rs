@@ -24,27 +24,34 @@ pub(crate) fn warnings(acls: Acls<'_>, names: &[String]) -> Vec<TableError> {
     for name in names {
         let Some(Body::Stages(stages)) = acls.get(name).map(|acl| &acl.body) else { continue };
         for (stage, rules) in stages.iter().filter(|(stage, _)| stage.can_refuse()) {
-            let Some(last) = rules.last() else { continue };
-            let mut search =
-                DeadEndSearch { acls, stage: *stage, is_dead_by_index: HashMap::new() };
-            let Some(dead_end) = search.dead_end(rules, 0) else { continue };
-            let (rule, place) = match dead_end {
-                DeadEnd::LastRule => (last, "the stage".to_owned()),
-                DeadEnd::Call(rule, called) => (rule, format!("acl {called:?}")),
-            };
-            let what = format!(
-                "the stage {} of acl {name:?} can never accept, so it refuses everything; end \
-                 {place} with `accept`, or with `deny` if that is intended",
-                stage.name()
-            );
-            warnings.push(TableError {
-                file: POLICY.to_owned(),
-                line: rule.place.line as usize,
-                what,
-            });
+            if let Some(warning) = stage_warning(acls, name, *stage, rules) {
+                warnings.push(warning);
+            }
         }
     }
     warnings
+}
+
+/// Returns a warning if the rules of one stage of the ACL `name` are a dead end.
+fn stage_warning<'a>(
+    acls: Acls<'a>,
+    name: &str,
+    stage: Stage,
+    rules: &'a [Rule],
+) -> Option<TableError> {
+    let last = rules.last()?;
+    let mut search = DeadEndSearch { acls, stage, is_dead_by_index: HashMap::new() };
+    let dead_end = search.dead_end(rules, 0)?;
+    let (rule, place) = match dead_end {
+        DeadEnd::LastRule => (last, "the stage".to_owned()),
+        DeadEnd::Call(rule, called) => (rule, format!("acl {called:?}")),
+    };
+    let what = format!(
+        "the stage {} of acl {name:?} can never accept, so it refuses everything; end \
+         {place} with `accept`, or with `deny` if that is intended",
+        stage.name()
+    );
+    Some(TableError { file: POLICY.to_owned(), line: rule.place.line as usize, what })
 }
 
 /// The reason why a list of rules can never accept.
@@ -84,9 +91,14 @@ impl<'a> DeadEndSearch<'a> {
             // At `rcpt`, `discard` may be how a mail sink accepts its recipients. In other stages,
             // it only singles out bad mail.
             Verb::Discard if self.stage == Stage::Rcpt => true,
-            Verb::Check => rule.check.as_ref().is_some_and(|check| {
-                self.may_accept(check) || rule.all_tests().is_empty() && always_decides(check)
-            }),
+            Verb::Check => {
+                let Some(check) = &rule.check else { return false };
+                if self.may_accept(check) {
+                    return true;
+                }
+                let is_unconditional = rule.all_tests().is_empty();
+                is_unconditional && always_decides(check)
+            }
             _ => rule.always_decides(),
         }
     }

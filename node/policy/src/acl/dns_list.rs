@@ -134,14 +134,7 @@ pub(crate) fn compile(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<(Vec<DnsList>, i32)> {
-    let mut threshold = 1;
-    if let Some(entry) = setting.option("threshold") {
-        threshold = entry.value().as_integer().and_then(|n| i32::try_from(n).ok()).unwrap_or(0);
-        if threshold < 1 {
-            compiler.errors.at(entry.span(), "expected a number from 1");
-        }
-    }
-
+    let threshold = compile_threshold(setting, compiler);
     let mut lists = Vec::new();
     for entry in &setting.values {
         let words = text(entry, "names of DNS lists", &mut compiler.errors)?;
@@ -155,6 +148,16 @@ pub(crate) fn compile(
         compiler.errors.at(setting.span, format!("expected 1 to {max} DNS lists"));
     }
     Some((lists, threshold))
+}
+
+/// Compiles the option `threshold`, which is 1 by default.
+fn compile_threshold(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> i32 {
+    let Some(entry) = setting.option("threshold") else { return 1 };
+    let threshold = entry.value().as_integer().and_then(|n| i32::try_from(n).ok()).unwrap_or(0);
+    if threshold < 1 {
+        compiler.errors.at(entry.span(), "expected a number from 1");
+    }
+    threshold
 }
 
 /// Compiles one word of `entry`, which has the form `ZONE[FILTER][/SUBJECT][*WEIGHT]`.
@@ -194,16 +197,12 @@ fn split_weight(word: &str) -> (&str, i32) {
     (word, 1)
 }
 
-type MakeFilter = fn(Vec<Ipv4Addr>) -> AnswerFilter;
-
 /// Compiles the filter after a zone, such as `=127.0.0.2`. An empty text selects all listings.
 fn compile_filter(
     text: &str,
     span: miette::SourceSpan,
     compiler: &mut Compiler<'_>,
 ) -> AnswerFilter {
-    const OPERATORS: [(&str, MakeFilter); 3] =
-        [("!=", AnswerFilter::AreNot), ("=", AnswerFilter::Are), ("&", AnswerFilter::Bits)];
     if text.is_empty() {
         return AnswerFilter::All;
     }
@@ -214,13 +213,24 @@ fn compile_filter(
         return filter;
     }
 
-    let parsed = OPERATORS
-        .iter()
-        .find_map(|(sign, make_filter)| Some((text.strip_prefix(sign)?, make_filter)));
-    let Some((address_list, make_filter)) = parsed else {
+    if let Some(list) = text.strip_prefix("!=") {
+        AnswerFilter::AreNot(compile_addresses(list, span, compiler))
+    } else if let Some(list) = text.strip_prefix('=') {
+        AnswerFilter::Are(compile_addresses(list, span, compiler))
+    } else if let Some(list) = text.strip_prefix('&') {
+        AnswerFilter::Bits(compile_addresses(list, span, compiler))
+    } else {
         compiler.errors.at(span, format!("{text:?}: expected =, != or &, and IPv4 addresses"));
-        return AnswerFilter::All;
-    };
+        AnswerFilter::All
+    }
+}
+
+/// Parses addresses that are separated by commas. Invalid ones are reported and left out.
+fn compile_addresses(
+    address_list: &str,
+    span: miette::SourceSpan,
+    compiler: &mut Compiler<'_>,
+) -> Vec<Ipv4Addr> {
     let mut addresses = Vec::new();
     for address in address_list.split(',') {
         match address.parse() {
@@ -228,5 +238,5 @@ fn compile_filter(
             Err(_) => compiler.errors.at(span, format!("{address:?} is not an IPv4 address")),
         }
     }
-    make_filter(addresses)
+    addresses
 }

@@ -11,6 +11,7 @@
 mod access;
 mod accounts;
 mod actions;
+mod analysis;
 mod authors;
 mod calls;
 mod client_name;
@@ -29,11 +30,11 @@ mod verify;
 mod waiver;
 mod why;
 
-pub(crate) use expect::prefetch_rates;
-pub use inspect::{ContentNeeds, PartReader};
-pub(crate) use inspect::{
+pub use analysis::{ContentNeeds, PartReader};
+pub(crate) use analysis::{
     host_lists, inspects_content, knows_settings, reachable_rules, switches_dkim,
 };
+pub(crate) use expect::prefetch_rates;
 pub(crate) use milters::session_milters;
 
 use std::{borrow::Cow, net::IpAddr, time::Duration};
@@ -98,6 +99,13 @@ impl Truth {
             Self::Later | Self::NeedsName => self,
         }
     }
+}
+
+/// The result of the steps of one rule.
+struct StepsOutcome {
+    truth: Truth,
+    /// The step `endpass` was reached, so a condition that has failed refuses the command.
+    endpass: bool,
 }
 
 /// The ACLs of a policy and the definitions that they use.
@@ -221,18 +229,7 @@ async fn decide(
     if has_user_choices && verdict == Verdict::Accept && !context.is_simulation {
         verdict = Box::pin(evaluation.personal_verdict()).await;
     }
-
-    let mut decision = evaluation.decision;
-    decision.score = evaluation.score;
-    decision.suspects_virus = evaluation.suspects_virus;
-    if let Some(earlier) = &transaction.earlier_acl_runs {
-        decision.delay = earlier.remaining_delay(decision.delay);
-    }
-    if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
-        decision.codes = evaluation.codes;
-    }
-    decision.verdict = verdict;
-    (decision, evaluation.explanation_notes)
+    evaluation.finish(verdict)
 }
 
 /// Whether a rule cannot match, because one of its conditions already fails for this client, or for
@@ -312,6 +309,21 @@ impl<'a> Evaluation<'a> {
 }
 
 impl Evaluation<'_> {
+    /// Completes the decision, and returns it with the notes for an explanation.
+    fn finish(self, verdict: Verdict) -> (Decision, Option<Notes>) {
+        let mut decision = self.decision;
+        decision.score = self.score;
+        decision.suspects_virus = self.suspects_virus;
+        if let Some(earlier) = &self.transaction.earlier_acl_runs {
+            decision.delay = earlier.remaining_delay(decision.delay);
+        }
+        if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
+            decision.codes = self.codes;
+        }
+        decision.verdict = verdict;
+        (decision, self.explanation_notes)
+    }
+
     /// Returns the verdict of the first rule that decides, if any does.
     fn evaluate_rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
         async move {
@@ -344,38 +356,7 @@ impl Evaluation<'_> {
         self.codes = Codes::default();
         self.check_state.closes_connection = false;
 
-        // After `endpass`, a condition that fails refuses the command.
-        let mut endpass = false;
-        let mut needs_name = false;
-        let mut truth = Truth::Yes;
-        for step in &rule.steps {
-            match step {
-                // Fast path: needs no allocation. An explanation needs the slow one, which takes
-                // notes.
-                Step::Test(test)
-                    if self.explanation_notes.is_none()
-                        && !self.lacks_client_name()
-                        && test.is_plain
-                        && self.guessed_fact(test).is_none() =>
-                {
-                    truth =
-                        Truth::of(self.evaluate_simple_condition(&test.condition) != test.negated);
-                }
-                Step::Test(test) => truth = self.evaluate_test(test).await,
-                // No modifier may take effect while an earlier condition is undecided.
-                _ if needs_name => break,
-                Step::Endpass => endpass = true,
-                step => self.apply_modifier(rule, step),
-            }
-            needs_name |= truth == Truth::NeedsName;
-            if matches!(truth, Truth::No | Truth::Later) || self.check_state.discards {
-                break;
-            }
-        }
-        if needs_name && truth == Truth::Yes {
-            truth = Truth::NeedsName;
-        }
-
+        let StepsOutcome { truth, endpass } = self.run_steps(rule).await;
         if self.check_state.discards {
             return Some(Verdict::Discard);
         }
@@ -406,6 +387,43 @@ impl Evaluation<'_> {
             }
             (_, Truth::No) => None,
         }
+    }
+
+    /// Tests the conditions of a rule and applies its modifiers, until a step ends the sequence.
+    async fn run_steps(&mut self, rule: &Rule) -> StepsOutcome {
+        let mut endpass = false;
+        let mut needs_name = false;
+        let mut truth = Truth::Yes;
+        for step in &rule.steps {
+            match step {
+                Step::Test(test) if self.has_fast_path(test) => {
+                    truth =
+                        Truth::of(self.evaluate_simple_condition(&test.condition) != test.negated);
+                }
+                Step::Test(test) => truth = self.evaluate_test(test).await,
+                // No modifier may take effect while an earlier condition is undecided.
+                _ if needs_name => break,
+                Step::Endpass => endpass = true,
+                step => self.apply_modifier(rule, step),
+            }
+            needs_name |= truth == Truth::NeedsName;
+            if matches!(truth, Truth::No | Truth::Later) || self.check_state.discards {
+                break;
+            }
+        }
+        if needs_name && truth == Truth::Yes {
+            truth = Truth::NeedsName;
+        }
+        StepsOutcome { truth, endpass }
+    }
+
+    /// Whether a test can do without `evaluate_test`, which allocates. An explanation cannot,
+    /// because only that method takes notes.
+    fn has_fast_path(&self, test: &Test) -> bool {
+        self.explanation_notes.is_none()
+            && !self.lacks_client_name()
+            && test.is_plain
+            && self.guessed_fact(test).is_none()
     }
 
     fn apply_modifier(&mut self, rule: &Rule, step: &Step) {

@@ -5,7 +5,7 @@
 use maud::{Markup, html};
 use ppsw_base::units::format_size;
 use ppsw_control::{ClusterView, kept, state::Survival};
-use ppsw_proto::control::{GroupStatus, NodeStatus, drain_progress::Phase};
+use ppsw_proto::control::{DrainProgress, GroupStatus, NodeStatus, drain_progress::Phase};
 
 use super::words;
 
@@ -127,18 +127,7 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
     if let Some(progress) = &report.drain
         && node.drain.is_some()
     {
-        match progress.phase() {
-            Phase::None | Phase::Safe => {}
-            Phase::Sessions => {
-                notes.push(format!("waiting for {} SMTP transactions", progress.open_transactions));
-            }
-            Phase::Partitions => {
-                notes.push(format!("{} groups to hand over", progress.partitions.len()));
-            }
-        }
-        if !progress.trouble.is_empty() {
-            notes.push(words::sanitized(&progress.trouble));
-        }
+        push_drain_notes(&mut notes, progress);
     }
 
     if let Some(removal) = &node.removal {
@@ -159,6 +148,22 @@ fn notes(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Vec<Stri
     notes
 }
 
+/// Notes what a drain is still waiting for, and any trouble that it has.
+fn push_drain_notes(notes: &mut Vec<String>, progress: &DrainProgress) {
+    match progress.phase() {
+        Phase::None | Phase::Safe => {}
+        Phase::Sessions => {
+            notes.push(format!("waiting for {} SMTP transactions", progress.open_transactions));
+        }
+        Phase::Partitions => {
+            notes.push(format!("{} groups to hand over", progress.partitions.len()));
+        }
+    }
+    if !progress.trouble.is_empty() {
+        notes.push(words::sanitized(&progress.trouble));
+    }
+}
+
 /// Renders the table of Raft groups.
 pub(super) fn groups(view: &ClusterView) -> Markup {
     let groups: Vec<&GroupStatus> =
@@ -170,32 +175,39 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
                     th { "group" } th { "leader" } th.n { "term" } th { "voters" } th.n { "messages" }
                 } }
                 tbody {
-                    @for group in groups.iter().take(PAGE_NODES_MAX) {
-                        tr id={ "group-" (group.id) } {
-                            th scope="row" {
-                                @if group.id == CONTROL_GROUP { "control" } @else { (group_name(group.id)) }
-                                @if group.orphaned { span.note { " its node was removed" } }
-                            }
-                            td {
-                                @if group.leader == NO_LEADER { span.chip.bad { "none" } }
-                                @else { "node " (group.leader) }
-                            }
-                            td.n { (words::count(group.term)) }
-                            td { (node_list(&group.voters)) @if !group.learners.is_empty() {
-                                span.note { " learners: " (node_list(&group.learners)) }
-                            } }
-                            td.n {
-                                @if group.id != CONTROL_GROUP { (words::count(group.messages)) }
-                                @if group.id != CONTROL_GROUP && group.leader == NO_LEADER {
-                                    span.note { " unconfirmed" }
-                                }
-                            }
-                        }
-                    }
+                    @for group in groups.iter().take(PAGE_NODES_MAX) { (group_row(group)) }
                 }
             }
         }
         (words::omitted_rows_note(groups.len(), PAGE_NODES_MAX))
+    }
+}
+
+fn group_row(group: &GroupStatus) -> Markup {
+    html! {
+        tr id={ "group-" (group.id) } {
+            th scope="row" {
+                @if group.id == CONTROL_GROUP { "control" } @else { (group_name(group.id)) }
+                @if group.orphaned { span.note { " its node was removed" } }
+            }
+            td {
+                @if group.leader == NO_LEADER { span.chip.bad { "none" } }
+                @else { "node " (group.leader) }
+            }
+            td.n { (words::count(group.term)) }
+            td { (node_list(&group.voters)) @if !group.learners.is_empty() {
+                span.note { " learners: " (node_list(&group.learners)) }
+            } }
+            td.n { @if group.id != CONTROL_GROUP { (message_count(group)) } }
+        }
+    }
+}
+
+/// Renders the number of messages in a partition, which only a leader can confirm.
+fn message_count(partition: &GroupStatus) -> Markup {
+    html! {
+        (words::count(partition.messages))
+        @if partition.leader == NO_LEADER { span.note { " unconfirmed" } }
     }
 }
 

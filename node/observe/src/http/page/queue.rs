@@ -162,13 +162,7 @@ pub(super) fn slowed(view: &ClusterView) -> Markup {
                         } }
                         tbody {
                             @for destination in slowed.iter().take(PAGE_DESTINATIONS_MAX) {
-                                tr {
-                                    td.name { bdi { (words::sanitized(&destination.0.name)) } }
-                                    td data-label="limits" { (destination.limits()) }
-                                    td.n data-label="waiting" { (words::count(destination.0.waiting)) }
-                                    td.n data-label="empty in" { (time_until_empty(destination)) }
-                                    td data-label="reason" { bdi { (destination.reason()) } }
-                                }
+                                (slowed_row(destination))
                             }
                         }
                     }
@@ -179,13 +173,23 @@ pub(super) fn slowed(view: &ClusterView) -> Markup {
     }
 }
 
+fn slowed_row(destination: &Slowed) -> Markup {
+    html! {
+        tr {
+            td.name { bdi { (words::sanitized(&destination.0.name)) } }
+            td data-label="limits" { (destination.limits()) }
+            td.n data-label="waiting" { (words::count(destination.0.waiting)) }
+            td.n data-label="empty in" { (time_until_empty(destination)) }
+            td data-label="reason" { bdi { (destination.reason()) } }
+        }
+    }
+}
+
 /// Renders the domains for which most mail is queued, and a total for the others.
 pub(super) fn destinations(view: &ClusterView) -> Markup {
     // A summary names a limited number of domains, and counts the others as `*`.
     let (unnamed_domains, domains): (Vec<&DomainSummary>, Vec<&DomainSummary>) =
         view.queue.domains.iter().partition(|domain| domain.domain == "*");
-    let hidden = domains.iter().skip(PAGE_DESTINATIONS_MAX).chain(&unnamed_domains);
-    let hidden_recipients: u64 = hidden.map(|domain| domain.recipients).sum();
     html! {
         @if domains.is_empty() && is_incomplete(view) { p.soft { "Unknown." } }
         @else if domains.is_empty() { p.soft { "The queue is empty." } }
@@ -203,12 +207,21 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
                     }
                 }
             }
-            @if domains.len() > PAGE_DESTINATIONS_MAX || !unnamed_domains.is_empty() {
-                p.note {
-                    "and " (words::count(hidden_recipients)) " recipients in "
-                    @if !unnamed_domains.is_empty() { "more than " }
-                    (domains.len().saturating_sub(PAGE_DESTINATIONS_MAX)) " other domains"
-                }
+            (other_domains_note(&domains, &unnamed_domains))
+        }
+    }
+}
+
+/// Sums up the domains that have no row: those beyond the limit, and those counted as `*`.
+fn other_domains_note(domains: &[&DomainSummary], unnamed_domains: &[&DomainSummary]) -> Markup {
+    let hidden = domains.iter().skip(PAGE_DESTINATIONS_MAX).chain(unnamed_domains);
+    let hidden_recipients: u64 = hidden.map(|domain| domain.recipients).sum();
+    html! {
+        @if domains.len() > PAGE_DESTINATIONS_MAX || !unnamed_domains.is_empty() {
+            p.note {
+                "and " (words::count(hidden_recipients)) " recipients in "
+                @if !unnamed_domains.is_empty() { "more than " }
+                (domains.len().saturating_sub(PAGE_DESTINATIONS_MAX)) " other domains"
             }
         }
     }
@@ -286,8 +299,10 @@ fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
 
 /// Says when an attempt is due. `due_ms` is 0 if none is, or if an older node has not reported it.
 fn next_retry_label(due_ms: u64, view: &ClusterView) -> String {
+    if due_ms == 0 {
+        return "–".to_owned();
+    }
     match due_ms.saturating_sub(view.taken.0) {
-        _ if due_ms == 0 => "–".to_owned(),
         0 => "now".to_owned(),
         wait => format!("in\u{a0}{}", words::duration(wait)),
     }

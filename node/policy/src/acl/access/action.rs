@@ -141,8 +141,6 @@ impl<'a> Action<'a> {
             return Ok(Self::Effect(effect));
         }
 
-        let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
-        let code = word.parse().ok().filter(|code| word.len() == 3 && (400..600).contains(code));
         Ok(match keyword.as_str() {
             "" => return Err(BadAction::Empty),
             "OK" | "RELAY" => Self::Permit,
@@ -155,8 +153,8 @@ impl<'a> Action<'a> {
             "FILTER" => return Err(BadAction::Filter),
             "HANGUP" => return Err(BadAction::Hangup),
             // A bare number accepts, because POP-before-SMTP programs store the time of the login.
-            _ if is_number && rest.is_empty() => Self::Permit,
-            _ => match code {
+            _ if is_number(word) && rest.is_empty() => Self::Permit,
+            _ => match refusal_code(word) {
                 Some(code) => Self::Reply(code, RefusalText::parse(rest)),
                 None => Self::parse_restrictions(text)?,
             },
@@ -214,9 +212,12 @@ impl<'a> RefusalText<'a> {
         // capture at the start is never taken for the status code.
         let text = if text.has_only_values() { text.shown().trim().into() } else { text };
         let (word, rest) = first_word(text);
-        let status = Enhanced::parse(word).filter(|_| !text.written_start().is_empty());
-        let message = if status.is_some() { rest } else { text };
-        Self { status, text: message.shown().trim() }
+        if let Some(status) = Enhanced::parse(word)
+            && !text.written_start().is_empty()
+        {
+            return Self { status: Some(status), text: rest.shown().trim() };
+        }
+        Self { status: None, text: text.shown().trim() }
     }
 
     /// Returns the text, or `default` if there is none.
@@ -250,6 +251,16 @@ fn item_may_accept(name: &str) -> bool {
     matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
 }
 
+fn is_number(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Parses a reply code of the form `4xx` or `5xx`.
+fn refusal_code(word: &str) -> Option<u16> {
+    let code: u16 = word.parse().ok()?;
+    if word.len() == 3 && (400..600).contains(&code) { Some(code) } else { None }
+}
+
 fn qualified_address(text: Span<'_>) -> Result<Span<'_>, BadAction> {
     match AddrSpec::new(text.shown()).parts() {
         Some(_) => Ok(text),
@@ -262,7 +273,8 @@ fn qualified_address(text: Span<'_>) -> Result<Span<'_>, BadAction> {
 pub(super) fn whole_action(text: Span<'_>) -> Span<'_> {
     let text = text.trim();
     let whole = Span::from(text.shown().trim());
-    let is_label = first_word(whole).0.eq_ignore_ascii_case("LABEL");
+    let (keyword, _) = first_word(whole);
+    let is_label = keyword.eq_ignore_ascii_case("LABEL");
     if text.has_only_values() && !is_label { whole } else { text }
 }
 

@@ -156,13 +156,26 @@ pub(crate) fn compile(
         return None;
     }
 
-    // A rule has exactly one source, except that header and body checks can be combined.
     let (warn_only_settings, sources): (Vec<_>, Vec<_>) =
         settings.iter().partition(|setting| setting.name == WARN_ONLY);
     let warns_only =
         warn_only_settings.last().is_some_and(|switch| switch.flag(&mut compiler.errors));
+    let source = compile_sole_source(&sources, span, stage, compiler)?;
+    let called_acls = called_acls(&source, compiler);
+    let accepts_names = accepts_names(&source, compiler);
+    Some(Box::new(Check { source, warns_only, called_acls, accepts_names }))
+}
+
+/// Compiles the source of a rule, and checks that it suits the stage. Exactly one setting must name
+/// a source, except that header and body checks can be combined.
+fn compile_sole_source(
+    sources: &[&Setting<'_>],
+    span: SourceSpan,
+    stage: Option<Stage>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Source> {
     let is_content = sources.iter().all(|setting| content_tables::WORDS.contains(&setting.name));
-    if sources.is_empty() || sources.len() > 1 && !is_content {
+    if sources.is_empty() || (sources.len() > 1 && !is_content) {
         let what = format!("a check rule needs one source of actions, but has {}", sources.len());
         let help = "write one rule for each table, policy-service or action, such as \
                     check sender-access=\"TABLE\"";
@@ -172,7 +185,7 @@ pub(crate) fn compile(
 
     let setting = sources[0];
     let source = if is_content {
-        Source::Content(ContentTables::compile(&sources, compiler))
+        Source::Content(ContentTables::compile(sources, compiler))
     } else {
         compile_source(setting, compiler)?
     };
@@ -182,10 +195,7 @@ pub(crate) fn compile(
         let what = format!("{:?} needs {needed}, which this stage does not have", setting.name);
         compiler.errors.at(setting.span, what);
     }
-
-    let called_acls = called_acls(&source, compiler);
-    let accepts_names = accepts_names(&source, compiler);
-    Some(Box::new(Check { source, warns_only, called_acls, accepts_names }))
+    Some(source)
 }
 
 /// Whether a `client-access` table has an entry that may accept a client by its host name.
@@ -288,14 +298,10 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
         }
     };
 
-    let mut timeout = DEFAULT_TIMEOUT;
-    if let Some(entry) = setting.option("timeout") {
-        timeout = duration(entry, &mut compiler.errors)?;
-        if timeout.is_zero() || timeout > TIMEOUT_MAX {
-            let max = TIMEOUT_MAX.as_secs();
-            compiler.errors.at(entry.span(), format!("expected a time from 1s to {max}s"));
-        }
-    }
+    let timeout = match setting.option("timeout") {
+        Some(entry) => compile_timeout(entry, compiler)?,
+        None => DEFAULT_TIMEOUT,
+    };
     let default_action = match setting.option("default-action") {
         Some(entry) => validate_action(entry, compiler)?,
         None => DEFAULT_ACTION,
@@ -309,21 +315,20 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
     Some(PolicyService { server, timeout, context, default_action })
 }
 
+fn compile_timeout(entry: &KdlEntry, compiler: &mut Compiler<'_>) -> Option<Duration> {
+    let timeout = duration(entry, &mut compiler.errors)?;
+    if timeout.is_zero() || timeout > TIMEOUT_MAX {
+        let max = TIMEOUT_MAX.as_secs();
+        compiler.errors.at(entry.span(), format!("expected a time from 1s to {max}s"));
+    }
+    Some(timeout)
+}
+
 /// Checks an action that is written in the policy.
 fn validate_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<&'a str> {
     let written = text(entry, "an action", &mut compiler.errors)?;
     match Action::parse(written) {
-        Ok(Action::Restrictions(list)) => {
-            let acls = &compiler.acl_names;
-            for name in item_names(list) {
-                if Restriction::named(name).is_some() || acls.contains_key(name) {
-                    continue;
-                }
-                let known = RESTRICTIONS.iter().map(|(name, _)| *name);
-                let known = known.chain(acls.keys().map(String::as_str));
-                compiler.errors.unknown(entry.span(), "action, restriction or acl", name, known);
-            }
-        }
+        Ok(Action::Restrictions(list)) => report_unknown_items(list, entry.span(), compiler),
         Ok(Action::Permit) => {
             if let Some(what) = bare_code_warning(written) {
                 compiler.errors.at(entry.span(), what);
@@ -333,6 +338,19 @@ fn validate_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Opti
         Err(bad) => compiler.errors.at(entry.span(), bad.to_string()),
     }
     Some(written)
+}
+
+/// Reports each item of a list that is neither a built-in restriction nor an ACL.
+fn report_unknown_items(list: &str, span: SourceSpan, compiler: &mut Compiler<'_>) {
+    let acls = &compiler.acl_names;
+    for name in item_names(list) {
+        if Restriction::named(name).is_some() || acls.contains_key(name) {
+            continue;
+        }
+        let known = RESTRICTIONS.iter().map(|(name, _)| *name);
+        let known = known.chain(acls.keys().map(String::as_str));
+        compiler.errors.unknown(span, "action, restriction or acl", name, known);
+    }
 }
 
 /// Explains that a reply code without a text accepts, as any other number does.

@@ -76,6 +76,24 @@ fn is_spam_mark(edit: &Edit) -> bool {
     matches!(edit, Edit::AddField { name, .. } if name.eq_ignore_ascii_case(SPAM_FIELD))
 }
 
+/// Withdraws the score of a filter, and any refusal or hold for spam.
+fn exempt_from_spam_actions(result: &mut FilterResult) {
+    if result.found_spam {
+        result.verdict = Verdict::Accept;
+        result.codes = Codes::default();
+    }
+    result.edits.retain(|edit| !matches!(edit, Edit::Hold { is_spam: true, .. }));
+    result.score = None;
+}
+
+/// Removes the spam mark. If the filter accepts the message, it no longer counts as spam either.
+fn remove_spam_mark(result: &mut FilterResult) {
+    if result.verdict == Verdict::Accept {
+        result.found_spam = false;
+    }
+    result.edits.retain(|edit| !is_spam_mark(edit));
+}
+
 /// Compares a score in hundredths of a point with a threshold in points.
 fn score_exceeds(score: i32, threshold: i32) -> bool {
     score > threshold.saturating_mul(100)
@@ -120,22 +138,23 @@ impl Evaluation<'_> {
             return Some(sender_refusal(sender));
         }
 
-        let is_over = match password.rate() {
-            Some(rate) => {
-                // The leading NUL keeps this counter apart from those named after a client or a
-                // user.
-                let key = format!("\0password {}", password.id());
-                self.charge(rate, &key).await != RateOutcome::Within
-            }
-            None => true,
-        };
-        if !is_over {
+        let is_within_rate = self.charge_password_rate(password).await;
+        if is_within_rate {
             return None;
         }
         let max = password.recipients_per_hour;
         Some(Verdict::Defer(format!(
             "This application password may send to {max} recipients an hour"
         )))
+    }
+
+    /// Counts a recipient, and returns whether the password is still within its rate. A password
+    /// without a valid rate may send nothing.
+    async fn charge_password_rate(&mut self, password: &ApplicationPassword) -> bool {
+        let Some(rate) = password.rate() else { return false };
+        // The leading NUL keeps this counter apart from those named after a client or a user.
+        let key = format!("\0password {}", password.id());
+        self.charge(rate, &key).await == RateOutcome::Within
     }
 
     /// Refuses a message unless the password may use every address in its `From` field.
@@ -269,20 +288,14 @@ impl Evaluation<'_> {
             return;
         }
 
-        // An accepted sender is exempt from refusals and holds for spam. For other senders, only
-        // the spam mark is removed, and only if the score is within the recipient's threshold.
         if self.is_accepted_sender {
-            if result.found_spam {
-                result.verdict = Verdict::Accept;
-                result.codes = Codes::default();
-            }
-            result.edits.retain(|edit| !matches!(edit, Edit::Hold { is_spam: true, .. }));
-            result.score = None;
-        } else if choices.junk.is_none_or(|max| score_exceeds(score, max)) {
-            return;
+            exempt_from_spam_actions(result);
+            remove_spam_mark(result);
+        } else if let Some(threshold) = choices.junk
+            && !score_exceeds(score, threshold)
+        {
+            remove_spam_mark(result);
         }
-        result.found_spam &= result.verdict != Verdict::Accept;
-        result.edits.retain(|edit| !is_spam_mark(edit));
     }
 
     /// Whether a rule looks at the spam score of a message, and at nothing else in it.

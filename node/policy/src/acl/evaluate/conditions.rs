@@ -11,7 +11,6 @@ use crate::{
         connection::Service,
         rule::Test,
     },
-    clients::ClientEvent,
     language::{
         list::{List, Matcher, Subject},
         slots::TableName,
@@ -23,18 +22,12 @@ impl Evaluation<'_> {
     /// Evaluates any condition. Besides returning the result, it may set `self.reason` and
     /// `self.codes`, from which the reply is built if the rule refuses.
     pub(super) async fn evaluate_condition(&mut self, condition: &Condition) -> Truth {
+        if self.context.is_simulation
+            && let Some(truth) = simulated_truth(condition)
+        {
+            return truth;
+        }
         match condition {
-            // A simulation counts nothing, and assumes that the client behaves well.
-            Condition::RateOver(..) | Condition::Greylist(_) if self.context.is_simulation => {
-                Truth::No
-            }
-            Condition::Verify(Verify::Sender | Verify::Helo | Verify::ReverseHost, _)
-                if self.context.is_simulation =>
-            {
-                Truth::Yes
-            }
-            Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
-
             // These may need the client's name, which the DNS has failed to give.
             Condition::InList(ListSubject::Client, list) if self.lacks_client_name() => {
                 Box::pin(self.hosts_without_name(list)).await
@@ -92,16 +85,7 @@ impl Evaluation<'_> {
             Condition::Malware(filters) => {
                 self.any_filter_has(filters, |filter_result| filter_result.found_malware).await
             }
-            Condition::ScoreOver(score, filters) => {
-                let Some(score) = self.score_limit(score) else { return Truth::No };
-                let truth = self
-                    .any_filter_has(filters, |filter_result| filter_result.score > Some(score))
-                    .await;
-                if truth == Truth::Yes {
-                    self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
-                }
-                truth
-            }
+            Condition::ScoreOver(limit, filters) => self.evaluate_score_over(limit, filters).await,
             Condition::InList(..)
             | Condition::Service(_)
             | Condition::Encrypted
@@ -348,20 +332,7 @@ impl Evaluation<'_> {
         // The closure always returns false, so that every subject is described.
         let mut descriptions = Vec::new();
         self.any_subject(list_subject, |subject| {
-            let shown = match subject {
-                Subject::Host(client, name, _) => {
-                    let missing =
-                        if connection.is_name_unavailable { "DNS failure" } else { "no name" };
-                    format!("{} ({})", client.to_canonical(), name.unwrap_or(missing))
-                }
-                Subject::Address(sender) if list_subject == ListSubject::Sender => {
-                    format!("<{sender}>")
-                }
-                Subject::Address(text)
-                | Subject::Domain(text)
-                | Subject::LocalPart(text)
-                | Subject::Subaddress(text, _) => text.to_owned(),
-            };
+            let shown = self.describe_list_value(list_subject, subject);
             descriptions.push(self.describe_matching_item(list, subject, &shown));
             false
         });
@@ -369,6 +340,24 @@ impl Evaluation<'_> {
             return self.describe_certificate();
         }
         descriptions.join("; ")
+    }
+
+    /// Formats a value that was looked up in a list.
+    fn describe_list_value(&self, list_subject: ListSubject, subject: Subject<'_>) -> String {
+        match subject {
+            Subject::Host(client, name, _) => {
+                let missing =
+                    if self.connection.is_name_unavailable { "DNS failure" } else { "no name" };
+                format!("{} ({})", client.to_canonical(), name.unwrap_or(missing))
+            }
+            Subject::Address(sender) if list_subject == ListSubject::Sender => {
+                format!("<{sender}>")
+            }
+            Subject::Address(text)
+            | Subject::Domain(text)
+            | Subject::LocalPart(text)
+            | Subject::Subaddress(text, _) => text.to_owned(),
+        }
     }
 
     /// Describes the item of a list that matched.
@@ -401,5 +390,19 @@ impl Evaluation<'_> {
             Some(value) => format!("{address} has {name}={value}"),
             None => format!("{address} has no {name}"),
         }
+    }
+}
+
+/// Returns the result that a simulation assumes for a condition, or `None` if it evaluates that as
+/// usual. A simulation counts nothing, and assumes that the client behaves well.
+const fn simulated_truth(condition: &Condition) -> Option<Truth> {
+    match condition {
+        Condition::RateOver(..) | Condition::Greylist(_) | Condition::QueueOver(_) => {
+            Some(Truth::No)
+        }
+        Condition::Verify(Verify::Sender | Verify::Helo | Verify::ReverseHost, _) => {
+            Some(Truth::Yes)
+        }
+        _ => None,
     }
 }

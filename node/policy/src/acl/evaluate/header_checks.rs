@@ -3,7 +3,7 @@
 //! This corresponds to Postfix's `header_checks` and `body_checks`. Each field or line is a lookup
 //! key, and the matching entry gives an action that keeps it, changes it, or ends the checks.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ops::ControlFlow};
 
 use ppsw_mail::{
     message::{Section, fields, verbatim_field},
@@ -15,10 +15,11 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Effect, Refusal},
+            action::{Effect, Refusal, RefusalText},
             content_tables::ContentTables,
             header_action::{HeaderAction, as_key, key_for_log},
         },
+        check::Checks,
         decision::{Edit, Verdict},
         field_change::FieldChange,
         rule::Rule,
@@ -58,12 +59,23 @@ impl Evaluation<'_> {
     ) -> Option<Verdict> {
         // An auxiliary ACL may run in a stage without a message.
         let checks = self.transaction.content_checks.clone()?;
+        match self.check_header(rule, tables, &*checks).await {
+            ControlFlow::Break(verdict) => verdict,
+            ControlFlow::Continue(()) => self.check_parts(rule, tables, &*checks).await,
+        }
+    }
 
-        // Check our own `Received` field (`trace`), and then the header as it arrived.
+    /// Checks our own `Received` field (`trace`), and then the header as it arrived. Returns
+    /// `Break` if an action ends the checks, which one such as `PASS` does without a verdict.
+    async fn check_header(
+        &mut self,
+        rule: &Rule,
+        tables: &ContentTables,
+        checks: &dyn Checks,
+    ) -> ControlFlow<Option<Verdict>> {
         let (trace, header) = checks.raw_header();
         let mut replacements = HashMap::new();
-        // This is `Some(None)` if an action such as `PASS` ends the checks without a verdict.
-        let mut early_result = None;
+        let mut flow = ControlFlow::Continue(());
         'headers: for (is_trace, header) in [(true, trace), (false, header)] {
             for field in fields(header) {
                 let Some(search) = tables.tables_for(None, field.bytes) else { continue };
@@ -74,7 +86,7 @@ impl Evaluation<'_> {
                         replacements.insert(field.bytes.to_vec(), new);
                     }
                     ItemOutcome::End(verdict) => {
-                        early_result = Some(verdict);
+                        flow = ControlFlow::Break(verdict);
                         break 'headers;
                     }
                 }
@@ -83,11 +95,16 @@ impl Evaluation<'_> {
         if !replacements.is_empty() {
             self.add_edit(Edit::ChangeFields(FieldChange::Exact(replacements)));
         }
-        if let Some(verdict) = early_result {
-            return verdict;
-        }
+        flow
+    }
 
-        // Check the headers of the MIME parts, and the first lines of their bodies.
+    /// Checks the headers of the MIME parts, and the first lines of their bodies.
+    async fn check_parts(
+        &mut self,
+        rule: &Rule,
+        tables: &ContentTables,
+        checks: &dyn Checks,
+    ) -> Option<Verdict> {
         let excerpts = checks.parts().excerpts.as_ref()?;
         if !tables.reads_parts() {
             return None;
@@ -184,12 +201,7 @@ impl Evaluation<'_> {
             Ok(HeaderAction::Dunno) => ItemOutcome::Keep,
             Ok(HeaderAction::Pass) => ItemOutcome::End(None),
             Ok(HeaderAction::Reject(wording)) => {
-                let text = wording.or("Message content rejected").to_owned();
-                let codes = Codes { reply: None, enhanced: wording.status };
-                let refusal = match codes.class() {
-                    Some(Class::Later) => Refusal::new(451, "4.7.1", text).with(codes),
-                    _ => Refusal::new(550, "5.7.1", text).with(codes).with(rule.codes),
-                };
+                let refusal = content_refusal(rule, wording);
                 self.log(&format!("REJECT for {cause}"));
                 match self.reject(rule, refusal) {
                     Some(verdict) => ItemOutcome::End(Some(verdict)),
@@ -197,9 +209,10 @@ impl Evaluation<'_> {
                 }
             }
             Ok(HeaderAction::Effect(effect)) => match self.apply_effect(effect, &cause) {
+                Some(verdict) => ItemOutcome::End(Some(verdict)),
                 // A redirection ends the checks, although it gives no verdict.
-                None if !matches!(effect, Effect::Redirect(_)) => ItemOutcome::Keep,
-                verdict => ItemOutcome::End(verdict),
+                None if matches!(effect, Effect::Redirect(_)) => ItemOutcome::End(None),
+                None => ItemOutcome::Keep,
             },
             Ok(change) => {
                 if let HeaderAction::Strip(note) = change {
@@ -214,6 +227,16 @@ impl Evaluation<'_> {
                 ItemOutcome::Keep
             }
         }
+    }
+}
+
+/// Builds the reply for `REJECT`, which is temporary if its text has a status code of class 4.
+fn content_refusal(rule: &Rule, wording: RefusalText<'_>) -> Refusal {
+    let text = wording.or("Message content rejected").to_owned();
+    let codes = Codes { reply: None, enhanced: wording.status };
+    match codes.class() {
+        Some(Class::Later) => Refusal::new(451, "4.7.1", text).with(codes),
+        _ => Refusal::new(550, "5.7.1", text).with(codes).with(rule.codes),
     }
 }
 
