@@ -87,8 +87,8 @@ impl Aliases {
         let mut aliases = Self::default();
         let mut errors = Vec::new();
         for (index, line) in text.lines().enumerate() {
-            if let Err(error) = aliases.parse_line(index + 1, line) {
-                errors.push(error);
+            if let Err(what) = aliases.parse_line(index + 1, line) {
+                errors.push(LineError { line: index + 1, what });
                 if errors.len() == CONFIGURATION_ERRORS_MAX {
                     break;
                 }
@@ -118,32 +118,31 @@ impl Aliases {
         text
     }
 
-    fn parse_line(&mut self, line: usize, text: &str) -> Result<(), LineError> {
+    /// Adds the alias in the line with this number, or returns the reason why it is invalid.
+    fn parse_line(&mut self, line: usize, text: &str) -> Result<(), String> {
         let text = line::content(text, Kind::Aliases).unwrap_or_else(|_| text.trim());
         if text.is_empty() {
             return Ok(());
         }
         if let Some(character) = files::control(text) {
-            return Err(LineError { line, what: files::control_character(character) });
+            return Err(files::control_character(character));
         }
         let Some((alias, list)) = text.split_once(':') else {
-            let what = format!("expected `alias: address` on one line, found {}", shown(text));
-            return Err(LineError { line, what });
+            return Err(format!("expected `alias: address` on one line, found {}", shown(text)));
         };
 
-        let alias = local_part(alias.trim()).map_err(|what| LineError { line, what })?;
+        let alias = local_part(alias.trim())?;
         let mut addresses = Vec::new();
         for item in list.split(',') {
-            addresses.push(address(item.trim()).map_err(|what| LineError { line, what })?);
+            addresses.push(address(item.trim())?);
         }
         self.add(alias, addresses, line)
     }
 
     /// Adds an alias, or more addresses to one that an earlier line has defined.
-    fn add(&mut self, alias: String, addresses: Vec<String>, line: usize) -> Result<(), LineError> {
+    fn add(&mut self, alias: String, addresses: Vec<String>, line: usize) -> Result<(), String> {
         if self.entries.len() >= DOMAIN_ALIASES_MAX {
-            let what = format!("a domain has at most {DOMAIN_ALIASES_MAX} aliases");
-            return Err(LineError { line, what });
+            return Err(format!("a domain has at most {DOMAIN_ALIASES_MAX} aliases"));
         }
 
         let entry = match self.entries.entry(alias) {
@@ -157,24 +156,23 @@ impl Aliases {
                 vacant.insert(Alias { addresses: Vec::new(), line, bytes })
             }
         };
-        entry.add_addresses(addresses, line)
+        entry.add_addresses(addresses)
     }
 }
 
 impl Alias {
-    /// Adds the addresses from `line` that the alias does not have yet.
-    fn add_addresses(&mut self, addresses: Vec<String>, line: usize) -> Result<(), LineError> {
+    /// Adds the addresses that the alias does not have yet.
+    fn add_addresses(&mut self, addresses: Vec<String>) -> Result<(), String> {
         for address in addresses {
             if self.addresses.contains(&address) {
                 continue;
             }
             self.bytes += address.len() + ", ".len();
             if self.bytes > DOMAIN_ALIAS_BYTES_MAX {
-                let what = format!(
+                return Err(format!(
                     "an alias has at most {} bytes of addresses; use a mailing list",
                     DOMAIN_ALIAS_BYTES_MAX
-                );
-                return Err(LineError { line, what });
+                ));
             }
             self.addresses.push(address);
         }

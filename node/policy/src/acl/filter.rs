@@ -75,67 +75,85 @@ fn compile_filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter>
     Some(filter)
 }
 
-/// Stores one setting in `filter`. Errors go to the compiler, so the result can be ignored: it
-/// exists only to allow early returns with `?`.
-fn compile_setting(
-    setting: &Setting<'_>,
-    filter: &mut Filter,
-    compiler: &mut Compiler<'_>,
-) -> Option<()> {
-    let errors = &mut compiler.errors;
+/// Stores one setting in `filter`, and reports any errors to the compiler.
+fn compile_setting(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'_>) {
     match setting.name {
-        "server" => {
-            let servers = setting.text("HOST:PORT or the path of a socket", errors)?;
-            for server in servers.split_whitespace() {
-                match check_server(server) {
-                    Ok(server) => filter.servers.push(server),
-                    Err(message) => errors.at(setting.span, message),
-                }
-            }
-        }
-        "timeout" => {
-            let entry = setting.value("a time like \"30s\"", errors)?;
-            filter.timeout = duration(entry, errors)?;
-            if filter.timeout.is_zero() || filter.timeout > TIMEOUT_MAX {
-                let max = TIMEOUT_MAX.as_secs();
-                errors.at(setting.span, format!("expected a time from 1s to {max}s"));
-            }
-        }
+        "server" => add_servers(setting, filter, compiler),
+        "timeout" => set_timeout(setting, filter, compiler),
         "max-size" => {
-            filter.size_max = size(setting.value("a size like \"25M\"", errors)?, errors)?;
-        }
-        "max-connections" => {
-            let entry = setting.value("a number", errors)?;
-            let max = number(entry, CONNECTIONS_MAX, errors)?;
-            if max == 0 {
-                errors.at(setting.span, "a filter needs at least one connection");
-            }
-            filter.connections_max = usize::try_from(max).unwrap_or(usize::MAX);
-        }
-        "macros" => {
-            let text = setting.text("macros as NAME or NAME=VALUE", errors)?;
-            if filter.protocol != Protocol::Milter {
-                errors.at(setting.span, "only a milter has macros");
-            }
-            for word in text.split_whitespace() {
-                let (name, value) = match word.split_once('=') {
-                    Some((name, value)) => (name, Some(value)),
-                    None => (word, None),
-                };
-                let name = name.trim_matches(['{', '}']);
-                if name.is_empty() || word.contains(char::is_control) {
-                    errors.at(setting.span, format!("expected NAME or NAME=VALUE, found {word:?}"));
-                }
-                // The milter protocol puts braces around names longer than one character.
-                let name = if name.len() == 1 { name.to_owned() } else { format!("{{{name}}}") };
-                filter.macros.push((name, value.map(str::to_owned)));
+            if let Some(entry) = setting.value("a size like \"25M\"", &mut compiler.errors)
+                && let Some(size_max) = size(entry, &mut compiler.errors)
+            {
+                filter.size_max = size_max;
             }
         }
-        "unavailable" => filter.unavailable = compile_fallback(setting, compiler)?,
-        "too-large" => filter.too_large = compile_fallback(setting, compiler)?,
-        other => errors.unknown(setting.span, "setting of a filter", other, SETTINGS),
+        "max-connections" => set_connections_max(setting, filter, compiler),
+        "macros" => add_macros(setting, filter, compiler),
+        "unavailable" => {
+            if let Some(fallback) = compile_fallback(setting, compiler) {
+                filter.unavailable = fallback;
+            }
+        }
+        "too-large" => {
+            if let Some(fallback) = compile_fallback(setting, compiler) {
+                filter.too_large = fallback;
+            }
+        }
+        other => compiler.errors.unknown(setting.span, "setting of a filter", other, SETTINGS),
     }
-    Some(())
+}
+
+fn add_servers(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'_>) {
+    let errors = &mut compiler.errors;
+    let Some(servers) = setting.text("HOST:PORT or the path of a socket", errors) else { return };
+    for server in servers.split_whitespace() {
+        match check_server(server) {
+            Ok(server) => filter.servers.push(server),
+            Err(message) => errors.at(setting.span, message),
+        }
+    }
+}
+
+fn set_timeout(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'_>) {
+    let errors = &mut compiler.errors;
+    let Some(entry) = setting.value("a time like \"30s\"", errors) else { return };
+    let Some(timeout) = duration(entry, errors) else { return };
+    if timeout.is_zero() || timeout > TIMEOUT_MAX {
+        let max = TIMEOUT_MAX.as_secs();
+        errors.at(setting.span, format!("expected a time from 1s to {max}s"));
+    }
+    filter.timeout = timeout;
+}
+
+fn set_connections_max(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'_>) {
+    let errors = &mut compiler.errors;
+    let Some(entry) = setting.value("a number", errors) else { return };
+    let Some(max) = number(entry, CONNECTIONS_MAX, errors) else { return };
+    if max == 0 {
+        errors.at(setting.span, "a filter needs at least one connection");
+    }
+    filter.connections_max = usize::try_from(max).unwrap_or(usize::MAX);
+}
+
+fn add_macros(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'_>) {
+    let errors = &mut compiler.errors;
+    let Some(text) = setting.text("macros as NAME or NAME=VALUE", errors) else { return };
+    if filter.protocol != Protocol::Milter {
+        errors.at(setting.span, "only a milter has macros");
+    }
+    for word in text.split_whitespace() {
+        let (name, value) = match word.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (word, None),
+        };
+        let name = name.trim_matches(['{', '}']);
+        if name.is_empty() || word.contains(char::is_control) {
+            errors.at(setting.span, format!("expected NAME or NAME=VALUE, found {word:?}"));
+        }
+        // The milter protocol puts braces around names longer than one character.
+        let name = if name.len() == 1 { name.to_owned() } else { format!("{{{name}}}") };
+        filter.macros.push((name, value.map(str::to_owned)));
+    }
 }
 
 /// Compiles the action for a message that the filter cannot check.

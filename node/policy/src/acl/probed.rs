@@ -58,25 +58,8 @@ impl Probed for ProbedRule<'_> {
             return trial;
         }
 
-        // An entry of an access table may put captures into a `REDIRECT` or `BCC` action.
-        if let Some((role, search)) = self.address_tables() {
-            let key = if role == EnvelopeRole::Sender { &probe.sender } else { &probe.recipient };
-            let hit = self.acls.definitions.tables.search(search, key.shown());
-            let choice =
-                hit.and_then(|hit| domain_choice_in_action(entry(&hit, key.span()).span()));
-            trial.choices.extend(choice.map(|choice| (choice, probe.clone())));
-            let patterns = search.tables.iter().filter(|table| self.may_add_recipients(table));
-            trial.tables.extend(patterns.map(ToString::to_string));
-        }
-
-        // A `redirect` modifier may use the envelope directly, or through variables and settings.
-        for step in &self.rule.steps {
-            let Step::Redirect(template) = step else { continue };
-            let facts = self.facts_for(probe, &mut trial.tables);
-            trial.tables.extend(names_of_tables(template));
-            let choice = template.lenient_value(&facts).ok().and_then(chosen_domain);
-            trial.choices.extend(choice.map(|choice| (choice, probe.clone())));
-        }
+        self.try_address_tables(probe, &mut trial);
+        self.try_redirects(probe, &mut trial);
         trial
     }
 }
@@ -97,6 +80,34 @@ pub(crate) fn envelope_examples(acls: Acls<'_>, rules: &[&Rule]) -> Vec<Example>
 impl<'a> ProbedRule<'a> {
     fn redirects(&self) -> bool {
         self.rule.steps.iter().any(|step| matches!(step, Step::Redirect(_)))
+    }
+
+    /// Tries the access tables, whose entries may put captures into a `REDIRECT` or `BCC` action.
+    fn try_address_tables(&self, probe: &Probe, trial: &mut Trial) {
+        let Some((role, search)) = self.address_tables() else { return };
+        let key = if role == EnvelopeRole::Sender { &probe.sender } else { &probe.recipient };
+        if let Some(hit) = self.acls.definitions.tables.search(search, key.shown())
+            && let Some(choice) = domain_choice_in_action(entry(&hit, key.span()).span())
+        {
+            trial.choices.push((choice, probe.clone()));
+        }
+        let patterns = search.tables.iter().filter(|table| self.may_add_recipients(table));
+        trial.tables.extend(patterns.map(ToString::to_string));
+    }
+
+    /// Tries the `redirect` modifiers, which may use the envelope directly, or through variables
+    /// and settings.
+    fn try_redirects(&self, probe: &Probe, trial: &mut Trial) {
+        for step in &self.rule.steps {
+            let Step::Redirect(template) = step else { continue };
+            let facts = self.facts_for(probe, &mut trial.tables);
+            trial.tables.extend(names_of_tables(template));
+            if let Ok(address) = template.lenient_value(&facts)
+                && let Some(choice) = chosen_domain(address)
+            {
+                trial.choices.push((choice, probe.clone()));
+            }
+        }
     }
 
     /// Returns the tables in which the rule looks up an address, if their captures may become
@@ -156,30 +167,42 @@ impl<'a> ProbedRule<'a> {
     /// Returns the name of a table and the line of an entry whose `REDIRECT` or `BCC` takes its
     /// domain from a text other than the envelope, such as a header field.
     pub(crate) fn open_entry(&self) -> Option<(&'a str, usize, Choice)> {
-        let searches: Vec<&Search> = match &self.rule.check.as_ref()?.source {
-            _ if self.excludes(None) => return None,
-            Source::Table(Key::Login | Key::Address(_), _) => return None,
-            Source::Table(_, search) => vec![search],
-            Source::Content(tables) => {
-                let searches = [&tables.primary, &tables.mime, &tables.nested, &tables.body];
-                searches.into_iter().flatten().collect()
-            }
-            _ => return None,
-        };
-        for table in searches.into_iter().flat_map(|search| &search.tables) {
-            let entries = self.acls.definitions.tables.pattern_rules(table);
-            for entry in entries.iter().filter(|entry| may_capture_recipient(entry.value)) {
-                let keys = matching_keys(entry);
-                let mut variants = keys.iter().flat_map(key_variants);
-                if let Some(choice) =
-                    variants.find_map(|key| domain_choice_in_entry(entry, key.span()))
-                {
+        let source = &self.rule.check.as_ref()?.source;
+        if self.excludes(None) {
+            return None;
+        }
+        for table in searches_outside_envelope(source).into_iter().flat_map(|search| &search.tables)
+        {
+            for entry in self.acls.definitions.tables.pattern_rules(table) {
+                if let Some(choice) = domain_choice_for_any_key(&entry) {
                     return Some((table, entry.line, choice));
                 }
             }
         }
         None
     }
+}
+
+/// Returns the searches in access and content tables, except those for an address or a login.
+fn searches_outside_envelope(source: &Source) -> Vec<&Search> {
+    match source {
+        Source::Table(Key::Login | Key::Address(_), _) => Vec::new(),
+        Source::Table(_, search) => vec![search],
+        Source::Content(tables) => {
+            let searches = [&tables.primary, &tables.mime, &tables.nested, &tables.body];
+            searches.into_iter().flatten().collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Tries examples of the keys that a pattern entry matches, until one chooses a recipient's domain.
+fn domain_choice_for_any_key(entry: &PatternRule<'_>) -> Option<Choice> {
+    if !may_capture_recipient(entry.value) {
+        return None;
+    }
+    let keys = matching_keys(entry);
+    keys.iter().flat_map(key_variants).find_map(|key| domain_choice_in_entry(entry, key.span()))
 }
 
 fn names_of_tables<M>(template: &Template<M>) -> impl Iterator<Item = String> {

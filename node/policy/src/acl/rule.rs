@@ -307,6 +307,15 @@ fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap
     stages
 }
 
+/// Whether the next rule of a block can run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reachability {
+    Reachable,
+    Unreachable,
+    /// It cannot, but an earlier rule has been reported as unreachable already.
+    Reported,
+}
+
 /// Compiles a block of rules, and reports the first one that is unreachable.
 fn compile_rules(
     nodes: &[KdlNode],
@@ -314,19 +323,21 @@ fn compile_rules(
     compiler: &mut Compiler<'_>,
 ) -> Vec<Rule> {
     let mut rules: Vec<Rule> = Vec::new();
-    let mut is_unreachable = false;
-    let mut has_reported = false;
+    let mut reachability = Reachability::Reachable;
     for node in nodes {
-        if is_unreachable && !has_reported {
+        if reachability == Reachability::Unreachable {
             let help = "remove it, or put `/-` before it";
             let message = "this rule is unreachable: the one before it always decides";
             compiler.errors.help(node.name().span(), message, help);
-            has_reported = true;
+            reachability = Reachability::Reported;
         }
         let errors_before = compiler.errors.len();
         let Some(rule) = compile_rule(node, stage, compiler) else { continue };
         // A condition with an error is missing in the compiled rule, which then seems to have none.
-        is_unreachable |= compiler.errors.len() == errors_before && rule.always_decides();
+        let is_intact = compiler.errors.len() == errors_before;
+        if reachability == Reachability::Reachable && is_intact && rule.always_decides() {
+            reachability = Reachability::Unreachable;
+        }
         rules.push(rule);
     }
     rules
@@ -621,18 +632,11 @@ fn compile_control(
     compiler: &mut Compiler<'_>,
 ) -> Option<Control> {
     let word = setting.text("what to switch", &mut compiler.errors)?;
-    if !matches!(word, "submission" | "client-rewriting" | "strict") {
-        setting.only(&[], &mut compiler.errors);
-    }
     match word {
         "submission" => Some(compile_submission(setting, compiler)),
         "client-rewriting" => {
             setting.only(&["rules"], &mut compiler.errors);
-            if stage != Some(Stage::Mail) {
-                compiler
-                    .errors
-                    .at(setting.span, format!("{word:?} is valid only in the mail stage"));
-            }
+            check_control_stage(word, setting.span, stage, compiler);
             let Some(entry) = setting.option("rules") else {
                 compiler.errors.at(setting.span, "expected rules=\"NAME\": a rewrite block");
                 return None;
@@ -640,32 +644,52 @@ fn compile_control(
             RuleSet::compile(entry, compiler).map(Control::Rewrite)
         }
         "strict" => compile_strict(setting, compiler),
-        "enforce-sync off" => Some(Control::EnforceSyncOff),
-        "pipelining off" => Some(Control::PipeliningOff),
-        "authentication-results" => {
-            if stage.is_some_and(|stage| stage != Stage::Data) {
-                compiler
-                    .errors
-                    .at(setting.span, format!("{word:?} is valid only in the data stage"));
+        _ => {
+            setting.only(&[], &mut compiler.errors);
+            check_control_stage(word, setting.span, stage, compiler);
+            let control = control_without_options(word);
+            if control.is_none() {
+                compiler.errors.unknown(setting.span, "control", word, CONTROLS);
             }
-            Some(Control::AuthenticationResults)
-        }
-        "dkim on" | "dkim off" | "external" => {
-            if stage.is_some_and(|stage| !(Stage::Mail..=Stage::Data).contains(&stage)) {
-                let message = format!("{word:?} is valid only in the stages from mail to data");
-                compiler.errors.at(setting.span, message);
-            }
-            Some(if word == "external" {
-                Control::External
-            } else {
-                Control::Dkim(word == "dkim on")
-            })
-        }
-        other => {
-            compiler.errors.unknown(setting.span, "control", other, CONTROLS);
-            None
+            control
         }
     }
+}
+
+fn control_without_options(word: &str) -> Option<Control> {
+    match word {
+        "enforce-sync off" => Some(Control::EnforceSyncOff),
+        "pipelining off" => Some(Control::PipeliningOff),
+        "authentication-results" => Some(Control::AuthenticationResults),
+        "dkim on" => Some(Control::Dkim(true)),
+        "dkim off" => Some(Control::Dkim(false)),
+        "external" => Some(Control::External),
+        _ => None,
+    }
+}
+
+/// Reports the control `word` if it is not valid in this stage.
+fn check_control_stage(
+    word: &str,
+    span: SourceSpan,
+    stage: Option<Stage>,
+    compiler: &mut Compiler<'_>,
+) {
+    let is_outside_transaction =
+        stage.is_some_and(|stage| !(Stage::Mail..=Stage::Data).contains(&stage));
+    let message = match word {
+        "client-rewriting" if stage != Some(Stage::Mail) => {
+            format!("{word:?} is valid only in the mail stage")
+        }
+        "authentication-results" if stage.is_some_and(|stage| stage != Stage::Data) => {
+            format!("{word:?} is valid only in the data stage")
+        }
+        "dkim on" | "dkim off" | "external" if is_outside_transaction => {
+            format!("{word:?} is valid only in the stages from mail to data")
+        }
+        _ => return,
+    };
+    compiler.errors.at(span, message);
 }
 
 fn compile_submission(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Control {

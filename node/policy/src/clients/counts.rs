@@ -84,6 +84,14 @@ impl Counts {
         }
     }
 
+    /// Multiplies each count by a fraction, and rounds it to the nearest integer.
+    fn scaled(self, numerator: u64, denominator: u64) -> Self {
+        Self(self.0.map(|number| {
+            let part = (u64::from(number) * numerator + denominator / 2) / denominator;
+            u32::try_from(part).unwrap_or(u32::MAX)
+        }))
+    }
+
     pub(super) fn sum(&self) -> u32 {
         self.0.iter().fold(0, |sum, number| sum.saturating_add(*number))
     }
@@ -136,16 +144,7 @@ impl History {
     pub fn counts(&self, period: Period, now: UnixMs) -> Counts {
         let mut window = self.0[period as usize];
         window.advance(period.interval_at(now));
-        let length = period.ms();
-        let elapsed = now.0 % length;
-
-        // Add the share of the previous interval that the window still covers, rounded to nearest.
-        let mut sum = window.current;
-        sum.add(Counts(window.previous.0.map(|number| {
-            let part = (u64::from(number) * (length - elapsed) + length / 2) / length;
-            u32::try_from(part).unwrap_or(u32::MAX)
-        })));
-        sum
+        window.estimate(period, now)
     }
 
     /// Returns the history as a flat list, for files and for other nodes.
@@ -168,17 +167,33 @@ impl History {
         }
         let mut history = Self::default();
         for (window, numbers) in history.0.iter_mut().zip(numbers.chunks(1 + 2 * CLIENT_EVENTS)) {
-            let (interval, counts) = numbers.split_first()?;
-            let (previous, current) = counts.split_at_checked(CLIENT_EVENTS)?;
-            window.interval = *interval;
-            window.previous = Counts(previous.try_into().ok()?);
-            window.current = Counts(current.try_into().ok()?);
+            *window = Window::from_numbers(numbers)?;
         }
         Some(history)
     }
 }
 
 impl Window {
+    /// Estimates the events in the period before `now`, to which the window must have advanced.
+    fn estimate(&self, period: Period, now: UnixMs) -> Counts {
+        let length = period.ms();
+        let overlap = length - now.0 % length;
+        let mut sum = self.current;
+        sum.add(self.previous.scaled(overlap, length));
+        sum
+    }
+
+    /// Reads the interval, the previous counts and the current counts, in this order.
+    fn from_numbers(numbers: &[u32]) -> Option<Self> {
+        let (interval, counts) = numbers.split_first()?;
+        let (previous, current) = counts.split_at_checked(CLIENT_EVENTS)?;
+        Some(Self {
+            interval: *interval,
+            previous: Counts(previous.try_into().ok()?),
+            current: Counts(current.try_into().ok()?),
+        })
+    }
+
     /// Begins a new interval if the last one has ended. The clocks of nodes differ, so `interval`
     /// may also be a little behind.
     fn advance(&mut self, interval: u32) {

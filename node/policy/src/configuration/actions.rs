@@ -109,33 +109,42 @@ impl Configuration {
     /// Checks an action in a table with this purpose. If `has_captures` is set, a pattern fills in
     /// parts of the action, so only its keyword is known now.
     fn action_fault(&self, value: &str, purpose: Purpose, has_captures: bool) -> Option<String> {
-        // Only effects and parse errors need a closer look. For any other action, `other.err()?`
-        // returns early with no fault.
-        let effect = match purpose {
-            Purpose::Body => match HeaderAction::parse_for_body(value) {
-                Ok(HeaderAction::Effect(effect)) => Ok(effect),
-                other => Err(other.err()?),
-            },
-            Purpose::Header => match HeaderAction::parse(value) {
-                Ok(HeaderAction::Effect(effect)) => Ok(effect),
-                other => Err(other.err()?),
-            },
-            Purpose::Access { may_permit } => match Action::parse(value) {
-                Ok(Action::Effect(effect)) => Ok(effect),
-                Ok(Action::Permit) if !may_permit => {
-                    let what = "this table must not accept, because the client controls the DNS \
-                                records that are looked up in it; write DUNNO";
-                    return Some(what.to_owned());
-                }
-                Ok(Action::Permit) => return bare_code_warning(value),
-                Ok(Action::Restrictions(list)) => {
-                    let unknown = self.unknown_restriction(list, has_captures)?;
-                    Err(BadAction::Unknown(unknown.to_owned()))
-                }
-                other => Err(other.err()?),
-            },
+        let parsed = match purpose {
+            Purpose::Access { may_permit } => {
+                return self.access_action_fault(value, may_permit, has_captures);
+            }
+            Purpose::Header => HeaderAction::parse(value),
+            Purpose::Body => HeaderAction::parse_for_body(value),
         };
-        effect_fault(effect, has_captures)
+        match parsed {
+            Ok(HeaderAction::Effect(effect)) => effect_fault(effect, has_captures),
+            Ok(_) => None,
+            Err(bad) => syntax_fault(&bad, has_captures),
+        }
+    }
+
+    /// Checks an action in an access table, which may accept only if `may_permit` is set.
+    fn access_action_fault(
+        &self,
+        value: &str,
+        may_permit: bool,
+        has_captures: bool,
+    ) -> Option<String> {
+        match Action::parse(value) {
+            Ok(Action::Effect(effect)) => effect_fault(effect, has_captures),
+            Ok(Action::Permit) if !may_permit => {
+                let what = "this table must not accept, because the client controls the DNS \
+                            records that are looked up in it; write DUNNO";
+                Some(what.to_owned())
+            }
+            Ok(Action::Permit) => bare_code_warning(value),
+            Ok(Action::Restrictions(list)) => {
+                let unknown = self.unknown_restriction(list, has_captures)?;
+                Some(BadAction::Unknown(unknown.to_owned()).to_string())
+            }
+            Ok(_) => None,
+            Err(bad) => syntax_fault(&bad, has_captures),
+        }
     }
 
     /// Returns the first name in a list that is neither a restriction nor an ACL.
@@ -158,51 +167,58 @@ impl Configuration {
         for rule in self.acls.iter().flat_map(Acl::rules) {
             let refuses =
                 matches!(rule.verb, Verb::Deny | Verb::Defer | Verb::Drop | Verb::Discard);
-            for (table, is_negated) in lookup_tables(rule) {
+            for TableLookup { table, is_negated } in lookup_tables(rule) {
                 let action_entry = self.tables().values(table).find(|(_, value, _)| {
                     let word = first_word(value);
                     ACTION_KEYWORDS.contains(&word) || (word == "OK" && refuses && !is_negated)
                 });
                 let Some((key, value, _)) = action_entry else { continue };
-
-                let what = format!(
-                    "table {table:?} contains actions, such as {} for {key}, but lookup treats all \
-                     its entries alike",
-                    first_word(value)
-                );
-                let help = format!(
-                    "write check client-access={table:?}, or helo-access, sender-access or \
-                     recipient-access"
-                );
-                let line = rule.place.line as usize;
-                let report = format!("{POLICY}:{line}: {what}; {help}");
-                problems.push(Problem {
-                    file: Some(POLICY.to_owned()),
-                    line: Some(line),
-                    column: None,
-                    what,
-                    help: Some(help),
-                    report,
-                });
+                problems.push(ignored_action_problem(rule, table, key, value));
             }
         }
         problems
     }
 }
 
-/// Checks the result of parsing an effect. With `has_captures`, its argument is not known yet.
-fn effect_fault(effect: Result<Effect<'_>, BadAction>, has_captures: bool) -> Option<String> {
+/// Checks the address in an effect. With `has_captures`, the address is not known yet.
+fn effect_fault(effect: Effect<'_>, has_captures: bool) -> Option<String> {
     match effect {
-        Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_captures => {
+        Effect::Redirect(address) | Effect::Bcc(address) if !has_captures => {
             let address = address.shown();
             mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
         }
-        Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_))
-            if has_captures =>
-        {
-            None
-        }
-        other => other.err().map(|bad| bad.to_string()),
+        _ => None,
+    }
+}
+
+/// Describes a parse error, unless it is in an argument that captures may still make valid.
+fn syntax_fault(bad: &BadAction, has_captures: bool) -> Option<String> {
+    match bad {
+        BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_) if has_captures => None,
+        _ => Some(bad.to_string()),
+    }
+}
+
+/// Describes a `lookup` in a table of actions, with one of its entries as an example.
+fn ignored_action_problem(rule: &Rule, table: &str, key: &str, value: &str) -> Problem {
+    let what = format!(
+        "table {table:?} contains actions, such as {} for {key}, but lookup treats all \
+         its entries alike",
+        first_word(value)
+    );
+    let help = format!(
+        "write check client-access={table:?}, or helo-access, sender-access or \
+         recipient-access"
+    );
+    let line = rule.place.line as usize;
+    let report = format!("{POLICY}:{line}: {what}; {help}");
+    Problem {
+        file: Some(POLICY.to_owned()),
+        line: Some(line),
+        column: None,
+        what,
+        help: Some(help),
+        report,
     }
 }
 
@@ -210,8 +226,15 @@ fn first_word(value: &str) -> &str {
     value.split_whitespace().next().unwrap_or_default()
 }
 
-/// Returns the tables in the `lookup` conditions of a rule, and whether each condition is negated.
-fn lookup_tables(rule: &Rule) -> Vec<(&str, bool)> {
+/// A table that a `lookup` condition reads.
+struct TableLookup<'a> {
+    table: &'a str,
+    /// The condition and the groups around it have an odd number of negations.
+    is_negated: bool,
+}
+
+/// Returns the tables in the `lookup` conditions of a rule.
+fn lookup_tables(rule: &Rule) -> Vec<TableLookup<'_>> {
     let tests = rule.steps.iter().filter_map(|step| match step {
         Step::Test(test) => Some((test, false)),
         _ => None,
@@ -222,7 +245,9 @@ fn lookup_tables(rule: &Rule) -> Vec<(&str, bool)> {
         let is_negated = is_parent_negated != test.negated;
         match &test.condition {
             Condition::Lookup(text) => {
-                found.extend(text.table_names().into_iter().map(|table| (table, is_negated)));
+                for table in text.table_names() {
+                    found.push(TableLookup { table, is_negated });
+                }
             }
             Condition::Any(inner) | Condition::All(inner) => {
                 tests.extend(inner.iter().map(|test| (test, is_negated)));

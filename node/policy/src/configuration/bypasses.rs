@@ -93,32 +93,50 @@ impl Configuration {
         disguises: &[Disguise<'_>],
         site_names: &[String],
     ) -> Option<String> {
-        let definitions = &self.definitions;
         let barrier_names = self.names_of(barrier.selector);
-        // The disguises share the limit on tries, so that each of them gets its turn.
-        let candidates = disguises.iter().flat_map(|disguise| {
+        for disguise in disguises {
+            // The disguises share the limit on tries, so that each of them gets its turn.
+            let tries = TRIES_MAX / disguises.len() + 1;
             let domains = self.candidate_domains(barrier, disguise.router);
-            let tries_per_disguise = TRIES_MAX / disguises.len() + 1;
-            let first = addresses(&barrier_names, domains.clone()).take(tries_per_disguise);
-            let both = first.chain(addresses(site_names, domains).take(tries_per_disguise));
-            both.map(move |address| (disguise, address))
-        });
-        for (disguise, address) in candidates {
-            let (local, domain) = AddrSpec::new(&address).parts_or("");
-            // A rule for `anna+shop` is not meant to close the other addresses of `anna`.
-            if local.contains(disguise.mark) || !barrier.closes(&address, definitions) {
-                continue;
-            }
-            let disguised = disguise.apply(local, domain);
-            let is_closed = barrier.closes(&disguised, definitions)
-                || acl_barriers.iter().any(|it| it.refuses && it.closes(&disguised, definitions));
-            if !is_closed && self.is_taken_by(disguise.router, &disguised, acl) {
-                let is_access = matches!(barrier.selector, Selector::Access(_));
-                let what = self.describe_bypass(is_access, &address, &disguised, disguise);
-                return Some(format!("this rule {what}"));
+            let from_barrier = addresses(&barrier_names, domains.clone()).take(tries);
+            let from_site = addresses(site_names, domains).take(tries);
+            for address in from_barrier.chain(from_site) {
+                if let Some(disguised) =
+                    self.disguised_past_barriers(&address, disguise, barrier, acl_barriers)
+                    && self.is_taken_by(disguise.router, &disguised, acl)
+                {
+                    let what = self.describe_bypass(
+                        Some(barrier.selector),
+                        &address,
+                        &disguised,
+                        disguise,
+                    );
+                    return Some(format!("this rule {what}"));
+                }
             }
         }
         None
+    }
+
+    /// Returns the disguised form of an address that `barrier` closes, if that form passes both
+    /// this barrier and those of the ACL that refuse.
+    fn disguised_past_barriers(
+        &self,
+        address: &str,
+        disguise: &Disguise<'_>,
+        barrier: &Barrier<'_>,
+        acl_barriers: &[Barrier<'_>],
+    ) -> Option<String> {
+        let definitions = &self.definitions;
+        let (local, domain) = AddrSpec::new(address).parts_or("");
+        // A rule for `anna+shop` is not meant to close the other addresses of `anna`.
+        if local.contains(disguise.mark) || !barrier.closes(address, definitions) {
+            return None;
+        }
+        let disguised = disguise.apply(local, domain);
+        let is_closed = barrier.closes(&disguised, definitions)
+            || acl_barriers.iter().any(|it| it.refuses && it.closes(&disguised, definitions));
+        if is_closed { None } else { Some(disguised) }
     }
 
     /// Describes an address that gets past a `fail` router for particular local parts.
@@ -129,18 +147,7 @@ impl Configuration {
         disguises: &[Disguise<'_>],
     ) -> Option<String> {
         let Action::Fail { .. } = router.action else { return None };
-        let mut names = Vec::new();
-        for (condition, _) in &router.conditions {
-            match condition {
-                Precondition::LocalParts(list) => {
-                    names.extend(self.names_of(Selector::LocalParts(list)))
-                }
-                Precondition::Lookup { negated: false, text } => {
-                    names.extend(self.names_of(Selector::Lookup(text)));
-                }
-                _ => {}
-            }
-        }
+        let names = self.names_in_conditions(router);
         for address in addresses(&names, self.router_domains(router)).take(NAMES_MAX) {
             let (local, domain) = AddrSpec::new(&address).parts_or("");
             if self.targets_via(router, &address, acl).is_none() {
@@ -149,7 +156,7 @@ impl Configuration {
             for disguise in disguises.iter().filter(|it| !local.contains(it.mark)) {
                 let disguised = disguise.apply(local, domain);
                 if self.is_taken_by(disguise.router, &disguised, acl) {
-                    let what = self.describe_bypass(false, &address, &disguised, disguise);
+                    let what = self.describe_bypass(None, &address, &disguised, disguise);
                     return Some(format!("this router {what}"));
                 }
             }
@@ -157,17 +164,18 @@ impl Configuration {
         None
     }
 
-    /// Explains that `address` is closed but `disguised` is not. `is_access` says whether an
-    /// access table closes it.
+    /// Explains that `address` is closed but `disguised` is not. `selector` is that of the barrier
+    /// that closes it, or `None` if a router does.
     fn describe_bypass(
         &self,
-        is_access: bool,
+        selector: Option<Selector<'_>>,
         address: &str,
         disguised: &str,
         disguise: &Disguise<'_>,
     ) -> String {
         let options = self.options();
         let delimiters = options.recipient_delimiter.as_str();
+        let is_access = matches!(selector, Some(Selector::Access(_)));
         let is_delimiter = delimiters.contains(disguise.mark);
         // The delimiter makes no difference to a pattern table.
         let is_applied = is_delimiter && (options.is_delimiter_everywhere || is_access);
@@ -220,6 +228,23 @@ impl Configuration {
                 self.sample_keys(tables.into_iter())
             }
         }
+    }
+
+    /// Returns the local parts and addresses that the conditions of a router name.
+    fn names_in_conditions(&self, router: &Router) -> Vec<String> {
+        let mut names = Vec::new();
+        for (condition, _) in &router.conditions {
+            match condition {
+                Precondition::LocalParts(list) => {
+                    names.extend(self.names_of(Selector::LocalParts(list)))
+                }
+                Precondition::Lookup { negated: false, text } => {
+                    names.extend(self.names_of(Selector::Lookup(text)));
+                }
+                _ => {}
+            }
+        }
+        names
     }
 
     /// Returns keys of the tables of users and domains.

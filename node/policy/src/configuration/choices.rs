@@ -57,12 +57,19 @@ pub(super) struct StrangersChoice {
     pub(super) connection: Connection,
     pub(super) place: Place,
     /// The table and the line of the entry, if the statement only refers to it.
-    entry: Option<(String, usize)>,
+    entry: Option<EntryLocation>,
     choice: Choice,
     /// The sender and the recipient, if they make the choice.
     pub(super) envelope: Option<(String, String)>,
     /// In a simulation, such mail was accepted and reached a transport in the chosen domain.
     pub(super) is_relayed: bool,
+}
+
+/// The place of an entry in a table.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct EntryLocation {
+    table: String,
+    line: usize,
 }
 
 impl StrangersChoice {
@@ -81,8 +88,10 @@ impl StrangersChoice {
         let what = format!(
             "a stranger can choose {noun} here{example}; {remedy}, or take it from a table"
         );
-        let (file, line) = self.entry.clone().unwrap_or_else(|| (POLICY.to_owned(), self.line()));
-        TableError { file, line, what }
+        match &self.entry {
+            Some(entry) => TableError { file: entry.table.clone(), line: entry.line, what },
+            None => TableError { file: POLICY.to_owned(), line: self.line(), what },
+        }
     }
 
     const fn line(&self) -> usize {
@@ -148,7 +157,7 @@ impl Configuration {
             choices_by_place.push((rule.place.clone(), entrance.choices(&mut prober, &probed)));
             // A table entry may take its domain from outside the envelope, as from a header field.
             if let Some((table, line, choice)) = probed.open_entry() {
-                let entry = Some((table.to_owned(), line));
+                let entry = Some(EntryLocation { table: table.to_owned(), line });
                 found.push(StrangersChoice {
                     entry,
                     ..entrance.unconfirmed_choice(&rule.place, choice)
@@ -186,14 +195,7 @@ impl Configuration {
         for probes in [&plain, &varied_probes] {
             for connection in self.strangers_connections(personality) {
                 let mut entrance = Entrance::new(personality, connection);
-                for probe in probes {
-                    if self
-                        .rules_accept(&entrance, probe.sender.shown(), probe.recipient.shown())
-                        .await
-                    {
-                        entrance.accepted.push(probe.clone());
-                    }
-                }
+                entrance.accepted = self.accepted_probes(&entrance, probes).await;
                 if !entrance.accepted.is_empty() {
                     entrance.inner_domains = self.find_inner_domains(&entrance).await;
                     return Some(entrance);
@@ -211,6 +213,17 @@ impl Configuration {
         };
         entrance.inner_domains = self.find_inner_domains(&entrance).await;
         Some(entrance)
+    }
+
+    /// Returns the probes whose envelopes the rules accept.
+    async fn accepted_probes(&self, entrance: &Entrance<'_>, probes: &[Probe]) -> Vec<Probe> {
+        let mut accepted = Vec::new();
+        for probe in probes {
+            if self.rules_accept(entrance, probe.sender.shown(), probe.recipient.shown()).await {
+                accepted.push(probe.clone());
+            }
+        }
+        accepted
     }
 
     /// Varies the first plain envelopes, with the null sender and with examples from the rules.
@@ -287,20 +300,7 @@ impl Configuration {
     /// Finds the domains to which rewriting and routers pass on an accepted local part.
     async fn find_inner_domains(&self, entrance: &Entrance<'_>) -> BTreeMap<String, String> {
         let personality = entrance.personality;
-        let mut probes = Vec::new();
-        for router in &self.routing.routers {
-            let affixes = ProbedRouter { routes: self.routes(), router, personality }.affixes();
-            for probe in
-                entrance.accepted.iter().map(|probe| probe.with_local_part(TRACED_LOCAL_PART))
-            {
-                probes.extend(
-                    affixes.iter().map(|(prefix, suffix)| probe.with_affixes(prefix, suffix)),
-                );
-            }
-        }
-        let mut seen = BTreeSet::new();
-        probes.retain(|probe| seen.insert(probe.recipient.shown().to_owned()));
-
+        let probes = self.tracing_probes(entrance);
         let mut inner = BTreeMap::new();
         for probe in probes.iter().take(SESSIONS_MAX) {
             let context = context_of(personality, probe.sender.shown());
@@ -318,6 +318,25 @@ impl Configuration {
         inner
     }
 
+    /// Varies the accepted envelopes with [`TRACED_LOCAL_PART`] and the affixes of each router.
+    /// Each recipient occurs only once.
+    fn tracing_probes(&self, entrance: &Entrance<'_>) -> Vec<Probe> {
+        let personality = entrance.personality;
+        let mut probes = Vec::new();
+        for router in &self.routing.routers {
+            let affixes = ProbedRouter { routes: self.routes(), router, personality }.affixes();
+            for accepted in &entrance.accepted {
+                let traced = accepted.with_local_part(TRACED_LOCAL_PART);
+                for (prefix, suffix) in &affixes {
+                    probes.push(traced.with_affixes(prefix, suffix));
+                }
+            }
+        }
+        let mut seen = BTreeSet::new();
+        probes.retain(|probe| seen.insert(probe.recipient.shown().to_owned()));
+        probes
+    }
+
     /// Returns a choice whose envelope can reach its statement, preferably one that is relayed.
     async fn reachable_choice(
         &self,
@@ -329,12 +348,7 @@ impl Configuration {
         for (choice, probe) in choices.into_iter().take(SESSIONS_MAX) {
             let sender = probe.sender.shown();
             let recipient = probe.recipient.shown();
-            let (local, domain) = AddrSpec::new(recipient).parts_or("");
-            // An inner domain can also be reached through the recipient that leads there.
-            let from_outside = entrance
-                .inner_domains
-                .get(domain)
-                .map(|outer| outer.replace(TRACED_LOCAL_PART, local));
+            let from_outside = entrance.outer_recipient(recipient);
             for recipient in [recipient.to_owned()].into_iter().chain(from_outside) {
                 let is_assumed = entrance.is_assumed
                     && entrance.reaches_domain(AddrSpec::new(&recipient).domain());
@@ -399,6 +413,13 @@ impl<'a> Entrance<'a> {
         // Only some can be simulated, and those in domains that are known to be open come first.
         choices.sort_by_key(|(_, probe)| !self.reaches_domain(domain_of(probe)));
         choices
+    }
+
+    /// Returns the recipient that leads to an address, if that is in one of the inner domains.
+    fn outer_recipient(&self, address: &str) -> Option<String> {
+        let (local, domain) = AddrSpec::new(address).parts_or("");
+        let outer = self.inner_domains.get(domain)?;
+        Some(outer.replace(TRACED_LOCAL_PART, local))
     }
 
     /// Whether a stranger's mail can reach a domain, directly or by a redirection.

@@ -37,9 +37,13 @@ impl Configuration {
     /// Returns the login for a name from single sign-on, which may be a personal alias.
     #[must_use]
     pub fn signed_on_as(&self, name: &str) -> String {
-        let by_alias = self.routes().person_named(name).filter(|_| self.account(name).is_none());
-        let login = by_alias.map(|it| it.name).or_else(|| self.routes().leaver_behind(name));
-        login.unwrap_or_else(|| name.to_owned())
+        if let Some(person) = self.routes().person_named(name)
+            && self.account(name).is_none()
+        {
+            // The name is not a login of this person, so it is an alias.
+            return person.name;
+        }
+        self.routes().leaver_behind(name).unwrap_or_else(|| name.to_owned())
     }
 
     /// Returns the name in `users/passwd` that somebody means, if they have typed another one.
@@ -65,9 +69,12 @@ impl Configuration {
     /// Returns a name and all logins of the same person, the usual one first.
     #[must_use]
     pub fn synonyms(&self, name: &str) -> Vec<String> {
-        let account = self.routes().person_named(name);
-        let mut names = account.as_ref().map(|it| self.login_names(it)).unwrap_or_default();
-        names.sort_by_key(|name| account.as_ref().is_some_and(|it| it.name != *name));
+        let mut names = Vec::new();
+        if let Some(account) = self.routes().person_named(name) {
+            names = self.login_names(&account);
+            // The usual login gets the key `false`, which sorts first.
+            names.sort_by_key(|login| *login != account.name);
+        }
         let name = canonical_user(name);
         if !names.contains(&name) {
             names.push(name);
@@ -122,7 +129,9 @@ impl Configuration {
     /// [`crate::accounts::Record::deputy`]: that of its owner, unless they are the first one.
     #[must_use]
     pub fn deputy_at(&self, address: &str) -> Option<String> {
-        self.owner_of(address).filter(|it| !self.owned_at(it, address, 0)).map(|it| it.id)
+        let owner = self.owner_of(address)?;
+        let is_first_owner = self.owned_at(&owner, address, 0);
+        if is_first_owner { None } else { Some(owner.id) }
     }
 
     /// The characters that begin the suffix of a local part.
@@ -160,15 +169,9 @@ impl Configuration {
             let target_local_parts: Vec<&str> =
                 targets.iter().map(|it| AddrSpec::new(it).local()).collect();
             let entries = tables.iter().flat_map(|table| self.tables().entries(table));
-            let matching_entries = entries.filter(|(_, value, _)| {
-                // The value may have the form `Name <local@domain>`.
-                let local = AddrSpec::new(value).local().rsplit('<').next().unwrap_or_default();
-                target_local_parts.iter().any(|it| it.eq_ignore_ascii_case(local))
-            });
-            let addresses = matching_entries.flat_map(|(key, ..)| {
-                // A bare key stands for that local part in each user domain.
-                if key.contains('@') { vec![key.to_owned()] } else { routes.namesakes(key) }
-            });
+            let addresses = entries
+                .filter(|(_, value, _)| has_local_part_among(value, &target_local_parts))
+                .flat_map(|(key, ..)| self.addresses_for_alias_key(key));
             let new_aliases = addresses.filter(|address| {
                 !own.contains(address)
                     && !aliases.contains(address)
@@ -184,4 +187,16 @@ impl Configuration {
         }
         aliases
     }
+
+    /// Expands the key of an alias. A bare key stands for that local part in each user domain.
+    fn addresses_for_alias_key(&self, key: &str) -> Vec<String> {
+        if key.contains('@') { vec![key.to_owned()] } else { self.routes().namesakes(key) }
+    }
+}
+
+/// Whether the value of an alias has one of these local parts.
+fn has_local_part_among(value: &str, local_parts: &[&str]) -> bool {
+    // The value may have the form `Name <local@domain>`.
+    let local = AddrSpec::new(value).local().rsplit('<').next().unwrap_or_default();
+    local_parts.iter().any(|it| it.eq_ignore_ascii_case(local))
 }

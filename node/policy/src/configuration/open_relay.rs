@@ -125,6 +125,17 @@ impl OpenRelay {
         }
     }
 
+    /// Gives a connection the client name and the encryption that this finding needs.
+    fn with_name_and_tls(&self, connection: Connection) -> Connection {
+        let client_name = match self.client_name.as_deref() {
+            Some("") => None,
+            Some(name) => Some(name.to_owned()),
+            None => Some(NAME.to_owned()),
+        };
+        let tls = if self.is_encrypted { Some(CIPHER.to_owned()) } else { None };
+        Connection { client_name, tls, ..connection }
+    }
+
     fn describe_cause_and_remedy(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.by_local_part {
             return write!(
@@ -194,12 +205,7 @@ impl Configuration {
     async fn open_by_rules(&self, personality: &str) -> Option<OpenRelay> {
         let routes_foreign_domains = self.routes_foreign_domains(personality).await;
         let (connection, mut finding) = self.first_path(personality, routes_foreign_domains)?;
-        let stranger = Connection {
-            client_name: Some(finding.client_name.as_deref().unwrap_or(NAME).to_owned())
-                .filter(|name| !name.is_empty()),
-            tls: if finding.is_encrypted { Some(CIPHER.to_owned()) } else { None },
-            ..connection
-        };
+        let stranger = finding.with_name_and_tls(connection);
         let helo = finding.helo.as_deref().unwrap_or(NAME);
         let mut distant_stranger = stranger.clone();
         distant_stranger.client.set_ip(far_from(stranger.client.ip()));
@@ -264,12 +270,12 @@ impl Configuration {
         let mut domain_items = Vec::new();
         let mut sender_items = Vec::new();
         for (condition, _) in self.routing.routers.iter().flat_map(|router| &router.conditions) {
-            let (items, list) = match condition {
-                Precondition::Domains(list) => (&mut domain_items, list),
-                Precondition::Senders(list) => (&mut sender_items, list),
-                _ => continue,
-            };
-            items.extend(list.all_items(&self.definitions.lists));
+            let lists = &self.definitions.lists;
+            match condition {
+                Precondition::Domains(list) => domain_items.extend(list.all_items(lists)),
+                Precondition::Senders(list) => sender_items.extend(list.all_items(lists)),
+                _ => {}
+            }
         }
         let tables = self.tables();
         let recipients = candidates::addresses(
@@ -308,11 +314,7 @@ impl Configuration {
         let dns = permissive_context(client).dns;
 
         for domain in self.named_domains() {
-            for recipient in [
-                format!("victim%{FOREIGN}@{domain}"),
-                format!("{FOREIGN}!victim@{domain}"),
-                format!("\"victim@{FOREIGN}\"@{domain}"),
-            ] {
+            for recipient in source_routed_recipients(&domain) {
                 if !self.admits(connection.clone(), NAME, SENDER, &recipient).await
                     || !self.admits(unrelated.clone(), NAME, SENDER, &recipient).await
                 {
@@ -375,6 +377,15 @@ impl Configuration {
         let eval_context = permissive_context(connection.client.ip());
         Session::new(self, &eval_context, connection).admits(helo, sender, to).await
     }
+}
+
+/// Returns an address in `domain` for each way of hiding a route in the local part.
+fn source_routed_recipients(domain: &str) -> [String; 3] {
+    [
+        format!("victim%{FOREIGN}@{domain}"),
+        format!("{FOREIGN}!victim@{domain}"),
+        format!("\"victim@{FOREIGN}\"@{domain}"),
+    ]
 }
 
 fn reaches_foreign_domain(target: &Target) -> bool {

@@ -60,20 +60,38 @@ impl Configuration {
     /// Returns the present accounts whose stored record contains a text.
     #[must_use]
     pub fn accounts_with(&self, text: &str) -> Vec<Account> {
-        // Group the addresses by the id of their latest owner.
+        let addresses = self.addresses_by_latest_owner();
+        let mut accounts = Vec::new();
+        for (id, record) in Account::stored(self.tables()) {
+            if record.contains(text) {
+                let recorded_addresses = addresses.get(&id).map(Vec::as_slice).unwrap_or_default();
+                accounts.extend(self.present_account_with_id(&id, recorded_addresses));
+            }
+        }
+        accounts
+    }
+
+    /// Groups the addresses that have a history by the id of their latest owner.
+    fn addresses_by_latest_owner(&self) -> BTreeMap<String, Vec<String>> {
         let mut addresses: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (address, mut history) in History::all(self.tables()) {
             if let Some(last) = history.periods.pop() {
                 addresses.entry(last.id).or_default().push(address);
             }
         }
-        let records = Account::stored(self.tables()).filter(|(_, value)| value.contains(text));
-        let accounts = records.filter_map(|(id, _)| {
-            let mut owners =
-                addresses.get(&id).into_iter().flatten().filter_map(|it| self.owner_of(it));
-            owners.find(|account| account.id == id).or_else(|| self.first_owner(&id))
-        });
-        accounts.collect()
+        addresses
+    }
+
+    /// Looks for an account at these addresses, and then at those from which its id may be derived.
+    fn present_account_with_id(&self, id: &str, addresses: &[String]) -> Option<Account> {
+        for address in addresses {
+            if let Some(owner) = self.owner_of(address)
+                && owner.id == id
+            {
+                return Some(owner);
+            }
+        }
+        self.first_owner(id)
     }
 
     /// Returns the other addresses and aliases that a person has had.
@@ -292,13 +310,18 @@ impl Configuration {
     /// Returns the history of an address that a person gives up, or `None` if they have no address.
     fn vacated_history(&self, account: &Account, moment: Moment) -> Option<History> {
         let routes = self.routes();
-        let address = Some(&account.address).filter(|address| address.contains('@'))?;
+        let address = &account.address;
+        if !address.contains('@') {
+            return None;
+        }
         let mut history = self.history_of(account);
         let last = history.periods.last_mut()?;
         // The password must not bring the person back to this name.
         last.password_digest.clear();
-        let mailbox = routes.own_mailbox(address).filter(|it| routes.holder(it).is_some());
-        if let Some(mailbox) = mailbox.filter(|it| !routes.is_old_alias(it)) {
+        if let Some(mailbox) = routes.own_mailbox(address)
+            && routes.holder(&mailbox).is_some()
+            && !routes.is_old_alias(&mailbox)
+        {
             // The tables still have the mailbox, so it goes to a new person without any grants.
             let period = Period {
                 since_ms: moment.now_ms,
@@ -323,8 +346,10 @@ fn predecessor<'h>(history: &'h History, holder_id: Option<&str>) -> Option<&'h 
         None => history.periods.last(),
         Some(id) => {
             let first = history.periods.iter().position(|period| period.id == id)?;
-            let is_new = history.periods[first].is_of_new_person();
-            history.periods[..first].last().filter(|_| is_new)
+            if !history.periods[first].is_of_new_person() {
+                return None;
+            }
+            history.periods[..first].last()
         }
     };
     earlier.filter(|period| period.id != NOBODY)
@@ -353,7 +378,9 @@ fn with_move(mut history: History, old: &Account, new: &Account) -> History {
 fn returned_to_displaced(mut history: History, person: &str) -> History {
     let mut displaced = None;
     for period in history.periods.iter_mut().filter(|it| it.id == person) {
-        displaced = period.rename.take().map(|rename| rename.displaced_account_id).or(displaced);
+        if let Some(rename) = period.rename.take() {
+            displaced = Some(rename.displaced_account_id);
+        }
         if let Some(id) = &displaced {
             period.id.clone_from(id);
         }

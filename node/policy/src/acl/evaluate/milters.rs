@@ -55,39 +55,47 @@ impl Evaluation<'_> {
             let required_by_rule = tests_of(rule).filter(|test| !test.negated).flat_map(milters_of);
             match rule.verb {
                 Verb::Require => passed.extend(required_by_rule),
-                // `deny passes="!…"` also requires its milters, if its other tests always hold.
                 Verb::Deny | Verb::Drop => {
-                    let mut fallible_tests =
-                        tests_of(rule).filter(|test| self.constant_result(test) != Some(true));
-                    if let Some(deciding_test) = fallible_tests.next()
-                        && fallible_tests.next().is_none()
-                        && deciding_test.negated
+                    // `deny passes="!…"` also requires its milters, if its other tests always hold.
+                    if let Some(test) = self.sole_deciding_test(rule)
+                        && test.negated
                     {
-                        passed.extend(milters_of(deciding_test));
+                        passed.extend(milters_of(test));
                     }
                 }
-                Verb::Check if !rule.check.as_ref().is_some_and(|check| check.may_accept()) => {}
                 Verb::Accept | Verb::Discard | Verb::Check => {
-                    if tests_of(rule).any(|test| self.constant_result(test) == Some(false)) {
+                    if !self.may_take_message(rule) {
                         continue;
                     }
                     let passed_here: Vec<_> =
                         passed.iter().copied().chain(required_by_rule).collect();
-                    let intersection = mandatory.get_or_insert_with(|| passed_here.clone());
-                    intersection.retain(|milter| passed_here.contains(milter));
+                    match &mut mandatory {
+                        Some(milters) => milters.retain(|milter| passed_here.contains(milter)),
+                        None => mandatory = Some(passed_here),
+                    }
                 }
                 Verb::Defer | Verb::Warn => {}
             }
         }
 
-        // Remove duplicates, but keep the order of the rules.
-        let mut chain = Vec::new();
-        for milter in mandatory.unwrap_or(passed) {
-            if !chain.contains(milter) {
-                chain.push(Arc::clone(milter));
-            }
+        without_duplicates(mandatory.unwrap_or(passed))
+    }
+
+    /// Returns the test that may fail, if a rule has exactly one such test.
+    fn sole_deciding_test<'r>(&self, rule: &'r Rule) -> Option<&'r Test> {
+        let mut fallible_tests =
+            tests_of(rule).filter(|test| self.constant_result(test) != Some(true));
+        let first = fallible_tests.next()?;
+        if fallible_tests.next().is_none() { Some(first) } else { None }
+    }
+
+    /// Whether an `accept`, `discard` or `check` rule may take a message from this client.
+    fn may_take_message(&self, rule: &Rule) -> bool {
+        if rule.verb == Verb::Check && !rule.check.as_ref().is_some_and(|check| check.may_accept())
+        {
+            return false;
         }
-        chain
+        tests_of(rule).all(|test| self.constant_result(test) != Some(false))
     }
 
     /// Returns the result of a test if it cannot change before the end of the next message.
@@ -119,6 +127,17 @@ impl Evaluation<'_> {
             _ => false,
         }
     }
+}
+
+/// Removes repeated milters, but keeps the order of the rules.
+fn without_duplicates(milters: Vec<&Arc<Filter>>) -> Vec<Arc<Filter>> {
+    let mut chain = Vec::new();
+    for milter in milters {
+        if !chain.contains(milter) {
+            chain.push(Arc::clone(milter));
+        }
+    }
+    chain
 }
 
 fn tests_of(rule: &Rule) -> impl Iterator<Item = &Test> {

@@ -72,29 +72,27 @@ impl Evaluation<'_> {
     ///
     /// The codes come from the rule, else from the start of its message, else from the reason.
     pub(super) fn refusal_text(&mut self, rule: Option<&Rule>, class: Class) -> String {
-        let message = rule.and_then(|rule| rule.message.as_ref());
-        let mut codes = rule.map(|rule| rule.codes).unwrap_or_default();
-        let text = match (message, &self.reason) {
-            (Some(message), _) => {
-                let text = message.fill_reply(self);
-                match Codes::split(&text) {
-                    Some((message_codes, rest)) if message_codes.class() == Some(class) => {
-                        codes = codes.or(message_codes);
-                        rest.to_owned()
-                    }
-                    _ => text,
-                }
+        let rule_codes = rule.map(|rule| rule.codes).unwrap_or_default();
+        let default_codes = rule.map(Rule::default_codes).unwrap_or_default();
+        if let Some(message) = rule.and_then(|rule| rule.message.as_ref()) {
+            let mut text = message.fill_reply(self);
+            let mut codes = rule_codes;
+            if let Some((message_codes, rest)) = Codes::split(&text)
+                && message_codes.class() == Some(class)
+            {
+                codes = codes.or(message_codes);
+                text = rest.to_owned();
             }
-            (None, Some(reason)) => bounded(reason),
-            (None, None) => match class {
-                Class::Later => TRY_LATER.to_owned(),
-                Class::Never => PROHIBITED.to_owned(),
-            },
-        };
-        codes = codes.or(self.codes).or(rule.map(Rule::default_codes).unwrap_or_default());
-        if class == Class::Later && message.is_none() && self.reason.is_none() {
-            codes = codes.or(Codes::of(SYSTEM));
+            self.codes = codes.or(self.codes).or(default_codes).of_class(class);
+            return text;
         }
+
+        let codes = rule_codes.or(self.codes).or(default_codes);
+        let (text, codes) = match (&self.reason, class) {
+            (Some(reason), _) => (bounded(reason), codes),
+            (None, Class::Later) => (TRY_LATER.to_owned(), codes.or(Codes::of(SYSTEM))),
+            (None, Class::Never) => (PROHIBITED.to_owned(), codes),
+        };
         self.codes = codes.of_class(class);
         text
     }
@@ -109,12 +107,15 @@ impl Evaluation<'_> {
         truth: Truth,
         refused_by_host: bool,
     ) -> Codes {
-        let status_codes = match (truth, verify) {
-            (Truth::Yes, _) | (_, Verify::Helo | Verify::Certificate) => return Codes::default(),
-            (Truth::No, Verify::ReverseHost) => return Codes::of(NO_NAME),
-            (_, Verify::ReverseHost) => return Codes::of(DIRECTORY),
-            (_, Verify::Sender) => SENDER_CODES,
-            (_, Verify::Recipient) => RECIPIENT_CODES,
+        if truth == Truth::Yes {
+            return Codes::default();
+        }
+        let status_codes = match verify {
+            Verify::Helo | Verify::Certificate => return Codes::default(),
+            Verify::ReverseHost if truth == Truth::No => return Codes::of(NO_NAME),
+            Verify::ReverseHost => return Codes::of(DIRECTORY),
+            Verify::Sender => SENDER_CODES,
+            Verify::Recipient => RECIPIENT_CODES,
         };
         let is_sender = verify == Verify::Sender;
         let reason = self.reason.take().unwrap_or_default();
@@ -134,17 +135,23 @@ impl Evaluation<'_> {
         // Otherwise, derive the code from the reply to the callout, or from the kind of failure.
         let remote_code = if has_callout { Enhanced::find(&reason) } else { None };
         self.reason = if reason.is_empty() { None } else { Some(reason) };
-        Codes::of(match (truth, remote_code) {
-            // The host that is responsible for the recipient sent this code.
-            (_, Some(remote_code)) if !is_sender => remote_code,
-            (Truth::Later, Some(remote_code)) => remote_code,
-            (Truth::Later, None) if has_callout => NETWORK,
-            (Truth::Later, None) => self.temporary_failure_code(is_sender),
-            (_, Some(_)) => status_codes.mailbox,
-            (_, None) => {
-                self.permanent_failure_code(is_sender, refused_by_host, &status_codes).await
+        let code = if truth == Truth::Later {
+            match remote_code {
+                Some(remote_code) => remote_code,
+                None if has_callout => NETWORK,
+                None => self.temporary_failure_code(is_sender),
             }
-        })
+        } else {
+            match remote_code {
+                // The other host was asked about a recipient, so its code does not suit a sender.
+                Some(_) if is_sender => status_codes.mailbox,
+                Some(remote_code) => remote_code,
+                None => {
+                    self.permanent_failure_code(is_sender, refused_by_host, &status_codes).await
+                }
+            }
+        };
+        Codes::of(code)
     }
 
     /// Decides whether the mailbox or its domain is at fault. The routers have just asked the DNS

@@ -110,33 +110,31 @@ impl Evaluation<'_> {
     /// Returns the refusal if a DNS list has an entry for a fact.
     async fn dns_list_refusal(&mut self, fact: DnsListKey, list: &str) -> Option<Refusal> {
         let (zone, filter) = dns_list(list)?;
-        let (subject, about) = match fact {
-            DnsListKey::Address => (Subject::Client, Key::Client),
-            DnsListKey::Name => (Subject::Text(Placeholder::ClientName.into()), Key::Client),
-            DnsListKey::ReverseName => (Subject::ReverseName, Key::Client),
-            DnsListKey::Helo => (Subject::Text(Placeholder::Helo.into()), Key::Helo),
-            DnsListKey::Domain(role @ EnvelopeRole::Sender) => {
-                (Subject::Text(Placeholder::SenderDomain.into()), Key::Address(role))
-            }
-            DnsListKey::Domain(role) => {
-                (Subject::Text(Placeholder::Domain.into()), Key::Address(role))
-            }
-        };
-        let list = DnsList { zone: zone.into(), subject, filter, weight: 1 };
+        let list =
+            DnsList { zone: zone.into(), subject: dns_list_subject(fact), filter, weight: 1 };
         if self.dns_lists(&[list], 1).await != Truth::Yes {
             return None;
         }
         // The name of the zone may contain the key of a subscription, so only the log gets it.
         self.log(&format!("listed at {zone}"));
+        let about = match fact {
+            DnsListKey::Address | DnsListKey::Name | DnsListKey::ReverseName => Key::Client,
+            DnsListKey::Helo => Key::Helo,
+            DnsListKey::Domain(role) => Key::Address(role),
+        };
         Some(self.postfix_refusal(about, 554, "5.7.1", "Blocked by a DNS list"))
     }
 
     /// Returns a refusal if the HELO name lacks the syntax that the restriction demands.
     fn helo_syntax_refusal(&self, restriction: Restriction) -> Option<Refusal> {
         let helo = self.connection.helo.as_deref()?;
+        if domain_literal(helo).is_some() {
+            return None;
+        }
+        if helo.starts_with('[') {
+            return Some(self.postfix_refusal(Key::Helo, 501, "5.5.2", "invalid ip address"));
+        }
         let (reply, text) = match restriction {
-            _ if domain_literal(helo).is_some() => return None,
-            _ if helo.starts_with('[') => (501, "invalid ip address"),
             Restriction::InvalidHelo if !is_valid_helo(helo) => (501, "Invalid name"),
             Restriction::NonFqdnHelo if !is_fqdn(helo) => (504, "need fully-qualified hostname"),
             _ => return None,
@@ -168,18 +166,16 @@ impl Evaluation<'_> {
         rule: &Rule,
         restriction: Restriction,
     ) -> Option<Verdict> {
-        let (truth, status, name) = if restriction == Restriction::UnknownClient {
-            (self.verify_reverse_host().await, "4.7.25", "hostname")
+        let truth = if restriction == Restriction::UnknownClient {
+            self.verify_reverse_host().await
         } else {
-            let truth = match self.reverse_name().await {
+            match self.reverse_name().await {
+                Ok(_) => Truth::Yes,
+                Err(DnsError::NoName | DnsError::NoRecord) => Truth::No,
                 Err(DnsError::Temporary(_)) => Truth::Later,
-                found => Truth::of(found.is_ok()),
-            };
-            (truth, "4.7.1", "reverse hostname")
+            }
         };
-        let client = self.connection.client.ip().to_canonical();
-        let text = format!("Client host rejected: cannot find your {name}, [{client}]");
-        let refusal = Refusal::new(450, status, text);
+        let refusal = self.unknown_client_refusal(restriction);
         match truth {
             Truth::Yes => None,
             Truth::No => self.reject(rule, refusal.with(rule.codes)),
@@ -187,6 +183,17 @@ impl Evaluation<'_> {
             Truth::Later if !is_strict(rule) && Box::pin(self.is_tolerated()).await => None,
             Truth::Later | Truth::NeedsName => self.reject(rule, refusal),
         }
+    }
+
+    fn unknown_client_refusal(&self, restriction: Restriction) -> Refusal {
+        let (status, name) = if restriction == Restriction::UnknownClient {
+            ("4.7.25", "hostname")
+        } else {
+            ("4.7.1", "reverse hostname")
+        };
+        let client = self.connection.client.ip().to_canonical();
+        let text = format!("Client host rejected: cannot find your {name}, [{client}]");
+        Refusal::new(450, status, text)
     }
 
     /// Refuses a HELO name that has neither an MX record nor an address record.
@@ -246,5 +253,17 @@ impl Evaluation<'_> {
             Err(DnsError::Temporary(_)) => DnsPresence::Unknown,
             Err(DnsError::NoName | DnsError::NoRecord) => presence_from_mx,
         }
+    }
+}
+
+/// Returns the part of the session that a restriction looks up in a DNS list.
+fn dns_list_subject(fact: DnsListKey) -> Subject {
+    match fact {
+        DnsListKey::Address => Subject::Client,
+        DnsListKey::Name => Subject::Text(Placeholder::ClientName.into()),
+        DnsListKey::ReverseName => Subject::ReverseName,
+        DnsListKey::Helo => Subject::Text(Placeholder::Helo.into()),
+        DnsListKey::Domain(EnvelopeRole::Sender) => Subject::Text(Placeholder::SenderDomain.into()),
+        DnsListKey::Domain(EnvelopeRole::Recipient) => Subject::Text(Placeholder::Domain.into()),
     }
 }

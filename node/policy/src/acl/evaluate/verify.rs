@@ -6,6 +6,7 @@ use futures::future::join_all;
 
 use super::{
     super::{
+        access::restriction::EnvelopeRole,
         callout::CalloutOptions,
         condition::Verify,
         connection::Unverified,
@@ -41,16 +42,14 @@ impl Evaluation<'_> {
                 if sender.is_empty() {
                     return VerifyResult { truth: Truth::Yes, by_host: false };
                 }
-                let is_sender = true;
-                let answer = self.verify_address(is_sender, callout).await;
+                let answer = self.verify_address(EnvelopeRole::Sender, callout).await;
                 self.reason = self.reason.take().map(|reason| {
                     format!("Verification failed for <{sender}>\n{reason}\nSender verify failed")
                 });
                 return answer;
             }
             Verify::Recipient if self.transaction.recipient.is_some() => {
-                let is_sender = false;
-                return self.verify_address(is_sender, callout).await;
+                return self.verify_address(EnvelopeRole::Recipient, callout).await;
             }
             Verify::Recipient => Truth::Later,
             Verify::Helo => self.verify_helo().await,
@@ -71,9 +70,10 @@ impl Evaluation<'_> {
     /// Verifies the sender or the recipient, and keeps the reason for a failure.
     async fn verify_address(
         &mut self,
-        is_sender: bool,
+        role: EnvelopeRole,
         callout: Option<&CalloutOptions>,
     ) -> VerifyResult {
+        let is_sender = role == EnvelopeRole::Sender;
         let verification =
             self.context.verifier.verify(&self.verification_request(is_sender), callout).await;
         // The site's own clients often cannot retry, so their mail is queued if the DNS fails.
@@ -172,22 +172,10 @@ impl Evaluation<'_> {
         }))
         .await;
 
-        let mut score = 0;
-        let mut heaviest_hit = None::<(&DnsList, String)>;
-        for ((list, query), answers) in lists.iter().zip(queries).zip(answers) {
-            let Some(name) = query else { continue };
-            if !list.is_listing(&answers) {
-                continue;
-            }
-            score += list.weight;
-            if heaviest_hit.as_ref().is_none_or(|(previous, _)| list.weight > previous.weight) {
-                heaviest_hit = Some((list, name));
-            }
-        }
-        let Some((list, name)) = heaviest_hit else { return Truth::No };
-        if score < threshold {
+        let Some(Listing { list, name }) = decisive_listing(lists, queries, answers, threshold)
+        else {
             return Truth::No;
-        }
+        };
 
         // The TXT record costs a query for each listed client, and lists limit or charge for
         // queries.
@@ -222,6 +210,36 @@ impl Evaluation<'_> {
             }
         }
     }
+}
+
+/// A hit in a DNS list.
+struct Listing<'l> {
+    list: &'l DnsList,
+    /// The name that was looked up, including the zone of the list.
+    name: String,
+}
+
+/// Returns the first hit with the highest weight, if the weights of all hits reach `threshold`.
+/// `queries` and `answers` have one element for each list.
+fn decisive_listing(
+    lists: &[DnsList],
+    queries: Vec<Option<String>>,
+    answers: Vec<Vec<IpAddr>>,
+    threshold: i32,
+) -> Option<Listing<'_>> {
+    let mut score = 0;
+    let mut heaviest: Option<Listing<'_>> = None;
+    for ((list, query), answers) in lists.iter().zip(queries).zip(answers) {
+        let Some(name) = query else { continue };
+        if !list.is_listing(&answers) {
+            continue;
+        }
+        score += list.weight;
+        if heaviest.as_ref().is_none_or(|previous| list.weight > previous.list.weight) {
+            heaviest = Some(Listing { list, name });
+        }
+    }
+    if score < threshold { None } else { heaviest }
 }
 
 /// Reverses an address for a DNS list: `2.66.200.127`, or the 32 digits of an IPv6 address (RFC

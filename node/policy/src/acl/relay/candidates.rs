@@ -150,13 +150,7 @@ pub(super) fn visit(
         }
         QuestionSubject::OtherHostsName => visitor.is_complete = false,
     }
-    if visitor.is_uncombined {
-        Coverage::Uncombined
-    } else if visitor.is_complete && !visitor.has_stopped {
-        Coverage::Complete
-    } else {
-        Coverage::Partial
-    }
+    visitor.coverage()
 }
 
 /// Returns the default senders or foreign recipients, and up to `count` others that these items of
@@ -261,6 +255,16 @@ impl<'v> CandidateVisitor<'v> {
         }
     }
 
+    const fn coverage(&self) -> Coverage {
+        if self.is_uncombined {
+            Coverage::Uncombined
+        } else if self.is_complete && !self.has_stopped {
+            Coverage::Complete
+        } else {
+            Coverage::Partial
+        }
+    }
+
     fn visit_condition(
         &mut self,
         condition: &Condition,
@@ -312,22 +316,27 @@ impl<'v> CandidateVisitor<'v> {
                 continue;
             }
             for piece in template.all_pieces() {
-                match piece {
-                    Piece::Table { table, .. } if !is_fixed_in_stage(table, question.stage) => {
-                        self.visit_table_names()
-                    }
-                    Piece::Table { table, key } if !is_fixed_in_stage(key, question.stage) => {
-                        let name = stranger.fill(question.stage, table).unwrap_or_default();
-                        self.visit_table(&name, None);
-                    }
-                    Piece::Search { search, key } if !is_fixed_in_stage(key, question.stage) => {
-                        for table in &search.tables {
-                            self.visit_table(table, None);
-                        }
-                    }
-                    _ => {}
+                self.visit_lookup(piece, question.stage, stranger);
+            }
+        }
+    }
+
+    /// Visits the table names or keys among which the stranger can choose, if `piece` is a lookup.
+    fn visit_lookup(&mut self, piece: &Piece, stage: Stage, stranger: &UntrustedClient<'_>) {
+        match piece {
+            Piece::Table { table, .. } if !is_fixed_in_stage(table, stage) => {
+                self.visit_table_names()
+            }
+            Piece::Table { table, key } if !is_fixed_in_stage(key, stage) => {
+                let name = stranger.fill(stage, table).unwrap_or_default();
+                self.visit_table(&name, None);
+            }
+            Piece::Search { search, key } if !is_fixed_in_stage(key, stage) => {
+                for table in &search.tables {
+                    self.visit_table(table, None);
                 }
             }
+            _ => {}
         }
     }
 
@@ -548,26 +557,25 @@ impl<'v> CandidateVisitor<'v> {
     /// also updates `has_matched` and `is_complete`.
     fn matches_origin(&mut self, example: &Example) -> bool {
         let Some(origin) = &mut self.origin else { return true };
+        if !self.compares_part_alone {
+            // The pattern sees more than the candidate, so a match cannot be ruled out here.
+            origin.has_matched = true;
+            return true;
+        }
         let address = AddrSpec::new(example.text());
         let key = match self.part {
             AddressPart::Whole => example.text(),
             AddressPart::Local => address.local(),
             AddressPart::Domain => address.domain(),
         };
-        if self.compares_part_alone && !origin.expression.is_match(key) {
+        if !origin.expression.is_match(key) {
             return false;
         }
         origin.has_matched = true;
-        if !self.compares_part_alone {
-            return true;
-        }
-        if !origin
-            .rule
-            .expressions
-            .iter()
-            .all(|(regex, must_match)| regex.is_match(key) == *must_match)
-        {
-            return false;
+        for (expression, must_match) in &origin.rule.expressions {
+            if expression.is_match(key) != *must_match {
+                return false;
+            }
         }
         // An earlier rule may shadow this example without shadowing all texts for which it stands.
         if self.is_complete && !self.input.is_foreign && !example.is_exact() {

@@ -37,6 +37,16 @@ enum Group {
     All,
 }
 
+/// The three ways in which a question is answered.
+enum AnswerSource {
+    /// All sessions get this answer.
+    Certain(bool),
+    /// The answer depends on this one text that the stranger gives.
+    Input(ClientInputId),
+    /// The stranger is assumed to get whichever answer they want.
+    FreeChoice,
+}
+
 impl<'a> RelaySearch<'_, 'a> {
     pub(super) fn split_by_test(
         &mut self,
@@ -82,19 +92,23 @@ impl<'a> RelaySearch<'_, 'a> {
                 self.split_by_failure(sessions)
             }
             Condition::Verify(Verify::Helo, _) if has_facts => {
-                // Another host's name never verifies. For its own names, the stranger controls the
-                // DNS and thus the result.
-                let other_hosts = self.split_by_subject(
-                    QuestionSubject::OtherHostsName,
-                    declaration.direct_facts,
-                    &[],
-                    sessions,
-                );
-                let own = self.split_by_free_choice(other_hosts.no);
-                SessionsByResult { no: self.sets.or(own.no, other_hosts.yes), ..own }
+                self.split_by_helo_verification(declaration.direct_facts, sessions)
             }
             _ => self.split_by_declaration(condition, &declaration, sessions),
         }
+    }
+
+    fn split_by_helo_verification(
+        &mut self,
+        facts: FactSet,
+        sessions: SessionSet,
+    ) -> SessionsByResult {
+        // Another host's name never verifies. For its own names, the stranger controls the
+        // DNS and thus the result.
+        let other_hosts =
+            self.split_by_subject(QuestionSubject::OtherHostsName, facts, &[], sessions);
+        let own = self.split_by_free_choice(other_hosts.no);
+        SessionsByResult { no: self.sets.or(own.no, other_hosts.yes), ..own }
     }
 
     /// Splits by a condition that needs no special treatment.
@@ -282,23 +296,11 @@ impl<'a> RelaySearch<'_, 'a> {
         let cost = self.cost(subject, &templates);
         let question = Question { subject, stage: self.stage, variables, templates, cost };
 
-        // Avoid a question if its answer is certain, or is not about a single text.
-        let chosen_facts: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
-        if chosen_facts.is_empty() {
-            return SessionsByResult::of(self.stranger.answer(&question, None), sessions);
-        }
-        let needs_entries =
-            !matches!(subject, QuestionSubject::Condition(Condition::Variable { .. }));
-        if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
-            return SessionsByResult::of(false, sessions);
-        }
-        let [fact] = chosen_facts[..] else { return self.split_by_free_choice(sessions) };
-        let Some(input) = self.latest_inputs.input(fact) else {
-            return self.split_by_free_choice(sessions);
+        let input = match self.answer_source(&question, facts) {
+            AnswerSource::Certain(answer) => return SessionsByResult::of(answer, sessions),
+            AnswerSource::FreeChoice => return self.split_by_free_choice(sessions),
+            AnswerSource::Input(input) => input,
         };
-        if input.is_foreign && !self.may_hold_for_foreign_name(&question, input, facts) {
-            return SessionsByResult::of(false, sessions);
-        }
 
         // Reuse the number of an identical question, so that both get the same answer.
         let key = (subject.id(), input, values.iter().map(|(_, value)| *value).collect());
@@ -311,6 +313,25 @@ impl<'a> RelaySearch<'_, 'a> {
             self.questions.insert(number, (input, question));
         }
         self.split_by_question(number, sessions)
+    }
+
+    /// Finds out how far the stranger controls the answer to a question that reads `facts`.
+    fn answer_source(&mut self, question: &Question<'a>, facts: FactSet) -> AnswerSource {
+        let chosen_facts: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
+        if chosen_facts.is_empty() {
+            return AnswerSource::Certain(self.stranger.answer(question, None));
+        }
+        let needs_entries =
+            !matches!(question.subject, QuestionSubject::Condition(Condition::Variable { .. }));
+        if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
+            return AnswerSource::Certain(false);
+        }
+        let [fact] = chosen_facts[..] else { return AnswerSource::FreeChoice };
+        let Some(input) = self.latest_inputs.input(fact) else { return AnswerSource::FreeChoice };
+        if input.is_foreign && !self.may_hold_for_foreign_name(question, input, facts) {
+            return AnswerSource::Certain(false);
+        }
+        AnswerSource::Input(input)
     }
 
     /// Estimates the work of answering a question once, which grows with its pattern tables.

@@ -142,15 +142,8 @@ impl<'a> Collector<'a> {
         let mut group = self.networks.len();
         for item in &list.items {
             match &item.matcher {
-                Matcher::Net(net) => {
-                    self.push(*net, origin, group, item.negated);
-                    continue;
-                }
-                // A named list is collected only at its first use.
-                Matcher::Named(index) if self.seen_lists.insert(*index) => {
-                    let name = item.text.trim_start_matches(['!', ' ']);
-                    self.add_list(&self.definitions.lists[*index], line, Some(name));
-                }
+                Matcher::Net(net) => self.push(*net, origin, group, item.negated),
+                Matcher::Named(index) => self.add_named_list(*index, &item.text, line),
                 Matcher::Table { name, .. } => {
                     self.add_table(name, Order::Exact, EntryAspect::Presence);
                 }
@@ -158,7 +151,18 @@ impl<'a> Collector<'a> {
                 _ => {}
             }
             // Any item other than a network ends the current group.
-            group = self.networks.len();
+            if !matches!(item.matcher, Matcher::Net(_)) {
+                group = self.networks.len();
+            }
+        }
+    }
+
+    /// Collects a named list at its first use. `reference` is the item that names it.
+    fn add_named_list(&mut self, index: usize, reference: &'a str, line: usize) {
+        let is_first_use = self.seen_lists.insert(index);
+        if is_first_use {
+            let name = reference.trim_start_matches(['!', ' ']);
+            self.add_list(&self.definitions.lists[index], line, Some(name));
         }
     }
 
@@ -243,7 +247,10 @@ fn leading_octets(key: &str) -> Option<IpNet> {
     let mut prefix_len = 0;
     for (index, octet) in key.split('.').enumerate() {
         // A key with four octets is a whole address, so only three are accepted.
-        *octets[..3].get_mut(index)? = octet.parse().ok()?;
+        if index == 3 {
+            return None;
+        }
+        octets[index] = octet.parse().ok()?;
         prefix_len += 8;
     }
     Ipv4Net::new(Ipv4Addr::from(octets), prefix_len).ok().map(IpNet::V4)

@@ -73,12 +73,11 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     /// Looks for a text that meets all constraints, among the defaults and then the candidates.
     fn find_text(&self) -> Option<Example> {
         let defaults = candidates::default_texts(self.input.fact, self.stranger);
-        let mut found = defaults.into_iter().find(|text| self.satisfies_all(text));
+        if let Some(text) = defaults.into_iter().find(|text| self.satisfies_all(text)) {
+            return Some(text);
+        }
         let has_positive_constraint = self.constraints.iter().any(Constraint::is_positive);
         for constraint in &self.constraints {
-            if found.is_some() {
-                break;
-            }
             // The candidates of a list item are made to match it, so they are of little use if it
             // must not match.
             if has_positive_constraint
@@ -87,16 +86,25 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
             {
                 continue;
             }
-            let mut candidates_left =
-                if constraint.is_positive() { usize::MAX } else { EXCEPTIONS_MAX };
-            candidates::visit(constraint.question, self.input, self.stranger, &mut |text| {
-                if self.satisfies(constraint, text) && self.satisfies_all(text) {
-                    found = Some(text.clone());
-                }
-                candidates_left -= 1;
-                found.is_none() && candidates_left > 0 && self.budget.get() > 0
-            });
+            if let Some(text) = self.find_among_candidates(constraint) {
+                return Some(text);
+            }
         }
+        None
+    }
+
+    /// Returns the first candidate of one constraint that meets all of them.
+    fn find_among_candidates(&self, constraint: &Constraint<'q, 'a>) -> Option<Example> {
+        let mut found = None;
+        let mut candidates_left =
+            if constraint.is_positive() { usize::MAX } else { EXCEPTIONS_MAX };
+        candidates::visit(constraint.question, self.input, self.stranger, &mut |text| {
+            if self.satisfies(constraint, text) && self.satisfies_all(text) {
+                found = Some(text.clone());
+            }
+            candidates_left -= 1;
+            found.is_none() && candidates_left > 0 && self.budget.get() > 0
+        });
         found
     }
 
@@ -138,24 +146,32 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
         if self.satisfies(constraint, text) {
             return false;
         }
-        if !constraint.is_positive() {
-            // A more specific entry may give another ruling to some of these texts.
-            let has_exceptions =
-                matches!(constraint.question.subject, QuestionSubject::Entry(_, _, Some(_)));
-            return text.is_exact() || !has_exceptions;
+        if constraint.is_positive() {
+            return self.is_disjoint_from_matches(constraint, text);
         }
-        // Another value of a wildcard might meet the constraint, unless the texts end differently.
+        // A more specific entry may give another ruling to some of these texts.
+        let has_exceptions =
+            matches!(constraint.question.subject, QuestionSubject::Entry(_, _, Some(_)));
+        text.is_exact() || !has_exceptions
+    }
+
+    /// Tries to prove that an example which fails a positive constraint does so for all values of
+    /// its wildcards. That is so if the texts that meet the constraint end differently.
+    fn is_disjoint_from_matches(&self, constraint: &Constraint<'q, 'a>, text: &Example) -> bool {
         let end = text.fixed_end().to_ascii_lowercase();
         let coverage =
             candidates::visit(constraint.question, self.input, self.stranger, &mut |other| {
-                let other_end = other.fixed_end().to_ascii_lowercase();
-                let may_overlap = end.ends_with(&other_end) && !other.is_exact()
-                    || other_end.ends_with(&end) && !text.is_exact();
                 // Returning false abandons the proof, which leaves the coverage incomplete.
                 if !self.spend_budget(1) {
                     return false;
                 }
-                text.is_exact() || !may_overlap || !self.satisfies(constraint, other)
+                if text.is_exact() {
+                    return true;
+                }
+                let other_end = other.fixed_end().to_ascii_lowercase();
+                let may_overlap =
+                    other_end.ends_with(&end) || (end.ends_with(&other_end) && !other.is_exact());
+                !may_overlap || !self.satisfies(constraint, other)
             });
         coverage == Coverage::Complete
     }

@@ -47,6 +47,13 @@ pub(super) struct Relaying<'a> {
     pub(super) line: usize,
 }
 
+/// The relaying addresses that have the same narrowest network around them.
+struct Share {
+    /// The index in [`Relaying::networks`], or `None` for addresses outside all networks.
+    network_index: Option<usize>,
+    size: u128,
+}
+
 impl Relaying<'_> {
     pub(super) fn size(&self) -> u128 {
         self.segments.iter().map(Segment::size).sum()
@@ -58,20 +65,12 @@ impl Relaying<'_> {
             return Vec::new();
         }
 
-        // Count the addresses by the index of the narrowest network that contains them, if any.
-        let mut shares: BTreeMap<Option<usize>, u128> = BTreeMap::new();
-        for segment in &self.segments {
-            *shares.entry(segment.narrowest).or_default() += segment.size();
-        }
-        let mut shares = Vec::from_iter(shares);
-        shares.sort_by_key(|(_, share)| Reverse(*share));
-
         let mut warnings = Vec::new();
-        for (index, share) in shares.into_iter().take(REPORTED_MAX) {
-            if share < warning_threshold(self.family) && !warnings.is_empty() {
+        for share in self.shares().into_iter().take(REPORTED_MAX) {
+            if share.size < warning_threshold(self.family) && !warnings.is_empty() {
                 break;
             }
-            warnings.push(match index {
+            warnings.push(match share.network_index {
                 Some(index) => self.network_warning(&self.networks[index]),
                 None => self.rule_warning(),
             });
@@ -79,7 +78,32 @@ impl Relaying<'_> {
         warnings
     }
 
+    /// Divides the addresses among the networks, and returns the largest share first.
+    fn shares(&self) -> Vec<Share> {
+        let mut sizes: BTreeMap<Option<usize>, u128> = BTreeMap::new();
+        for segment in &self.segments {
+            *sizes.entry(segment.narrowest).or_default() += segment.size();
+        }
+        let mut shares: Vec<Share> =
+            sizes.into_iter().map(|(network_index, size)| Share { network_index, size }).collect();
+        shares.sort_by_key(|share| Reverse(share.size));
+        shares
+    }
+
     fn network_warning(&self, network: &Network<'_>) -> TableError {
+        let what = self.describe_network(network);
+        match network.origin {
+            Origin::Table { name, line } => {
+                let file =
+                    if name.contains('/') { name.to_owned() } else { format!("tables/{name}") };
+                TableError { file, line, what }
+            }
+            Origin::Statement { line, .. } => TableError { file: POLICY.to_owned(), line, what },
+        }
+    }
+
+    /// Says how many addresses a network lets relay, and suggests a remedy.
+    fn describe_network(&self, network: &Network<'_>) -> String {
         let net = network.net;
         let range = self.family.range_of(net).unwrap_or_default();
         let inside = self.segments.iter().filter(|it| range.contains(&it.addresses.start));
@@ -96,14 +120,7 @@ impl Relaying<'_> {
             Some(private) => what += &format!("; did you mean {private}?"),
             None => what += "; list only the site's own networks",
         }
-        match network.origin {
-            Origin::Table { name, line } => {
-                let file =
-                    if name.contains('/') { name.to_owned() } else { format!("tables/{name}") };
-                TableError { file, line, what }
-            }
-            Origin::Statement { line, .. } => TableError { file: POLICY.to_owned(), line, what },
-        }
+        what
     }
 
     /// Describes addresses that relay because no network excludes them.
@@ -134,8 +151,10 @@ impl Relaying<'_> {
             Family::V6 => size.div_ceil(1 << (128 - 48)),
         };
         let mut text = number.to_string();
-        for at in (1..text.len()).rev().skip(2).step_by(3) {
-            text.insert(at, ',');
+        let mut ungrouped_digits = text.len();
+        while ungrouped_digits > 3 {
+            ungrouped_digits -= 3;
+            text.insert(ungrouped_digits, ',');
         }
         text
     }
