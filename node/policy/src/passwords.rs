@@ -19,6 +19,11 @@ pub const TABLE: &str = "users/passwd";
 /// The maximum number of PBKDF2 iterations. So many take about a tenth of a second.
 const ITERATIONS_MAX: u32 = 1_000_000;
 
+/// The lengths of checksums, in digits of base64.
+const MD5_DIGITS: usize = 22;
+const SHA256_DIGITS: usize = 43;
+const SHA512_DIGITS: usize = 86;
+
 /// A plain hash function.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Algorithm {
@@ -165,39 +170,45 @@ fn parse_crypt(text: &str) -> Result<Hash<'_>, BadHash> {
     let fields: Vec<&str> = text.strip_prefix('$').ok_or(BadHash::Unknown)?.split('$').collect();
     let Some((kind, fields)) = fields.split_first() else { return Err(BadHash::Unknown) };
 
-    // The types `5` and `6` are SHA-256 and SHA-512. All lengths count digits of base64.
-    let sha_length = if *kind == "5" { 43 } else { 86 };
-    match (*kind, fields) {
-        ("1", &[salt, checksum]) if salt.len() <= 8 && is_crypt_base64(checksum, 22) => {
-            Ok(Hash::Md5Crypt { salt, checksum })
-        }
-        ("5" | "6", [_, checksum]) if is_crypt_base64(checksum, sha_length) => {
-            Ok(Hash::ShaCrypt(text))
-        }
-        ("5" | "6", [rounds, _, checksum])
-            if number_after(rounds, "rounds=").is_some()
-                && is_crypt_base64(checksum, sha_length) =>
-        {
-            Ok(Hash::ShaCrypt(text))
-        }
-        ("y", [_, _, checksum]) if is_crypt_base64(checksum, 43) => Ok(Hash::Yescrypt(text)),
-        // bcrypt joins 22 digits of salt and 31 of checksum in one field.
-        ("2a" | "2b" | "2y", [cost, rest])
-            if matches!(number_after(cost, ""), Some(4..=31)) && is_crypt_base64(rest, 53) =>
-        {
-            Ok(Hash::Bcrypt(text))
-        }
-        // The leading version field (`v=19`) is optional.
-        ("argon2i" | "argon2id", [_, costs, salt, key] | [costs, salt, key])
-            if is_argon2(costs, salt, key) =>
-        {
-            Ok(Hash::Argon2(text))
-        }
-        ("1" | "5" | "6" | "y" | "2a" | "2b" | "2y" | "argon2i" | "argon2id", _) => {
-            Err(BadHash::Damaged)
-        }
-        _ => Err(BadHash::Unknown),
+    let hash = match *kind {
+        "1" => parse_md5_crypt(fields),
+        "5" => is_sha_crypt(fields, SHA256_DIGITS).then_some(Hash::ShaCrypt(text)),
+        "6" => is_sha_crypt(fields, SHA512_DIGITS).then_some(Hash::ShaCrypt(text)),
+        "y" => is_yescrypt(fields).then_some(Hash::Yescrypt(text)),
+        "2a" | "2b" | "2y" => is_bcrypt(fields).then_some(Hash::Bcrypt(text)),
+        "argon2i" | "argon2id" => is_argon2(fields).then_some(Hash::Argon2(text)),
+        _ => return Err(BadHash::Unknown),
+    };
+    hash.ok_or(BadHash::Damaged)
+}
+
+fn parse_md5_crypt<'a>(fields: &[&'a str]) -> Option<Hash<'a>> {
+    let &[salt, checksum] = fields else { return None };
+    if salt.len() > 8 || !is_crypt_base64(checksum, MD5_DIGITS) {
+        return None;
     }
+    Some(Hash::Md5Crypt { salt, checksum })
+}
+
+fn is_sha_crypt(fields: &[&str], checksum_digits: usize) -> bool {
+    match fields {
+        [_salt, checksum] => is_crypt_base64(checksum, checksum_digits),
+        [rounds, _salt, checksum] => {
+            number_after(rounds, "rounds=").is_some() && is_crypt_base64(checksum, checksum_digits)
+        }
+        _ => false,
+    }
+}
+
+fn is_yescrypt(fields: &[&str]) -> bool {
+    let [_costs, _salt, checksum] = fields else { return false };
+    is_crypt_base64(checksum, SHA256_DIGITS)
+}
+
+fn is_bcrypt(fields: &[&str]) -> bool {
+    // bcrypt joins 22 digits of salt and 31 of checksum in one field.
+    let [cost, salt_and_checksum] = fields else { return false };
+    matches!(number_after(cost, ""), Some(4..=31)) && is_crypt_base64(salt_and_checksum, 53)
 }
 
 /// Whether a text consists of exactly `length` digits of crypt's base64.
@@ -212,11 +223,13 @@ fn number_after(text: &str, prefix: &str) -> Option<u32> {
 
 /// Whether the fields of an Argon2 hash are well formed. `costs` must give the memory, the number
 /// of passes and the parallelism, as in `m=65536,t=3,p=1`.
-fn is_argon2(costs: &str, salt: &str, key: &str) -> bool {
+fn is_argon2(fields: &[&str]) -> bool {
     // These are the least that the PHC string format allows.
     const SALT_BYTES_MIN: usize = 8;
     const KEY_BYTES_MIN: usize = 10;
 
+    // The leading version field (`v=19`) is optional.
+    let ([_, costs, salt, key] | [costs, salt, key]) = fields else { return false };
     ["m=", "t=", "p="].into_iter().all(|name| has_cost(costs, name))
         && STANDARD_NO_PAD.decode(salt).is_ok_and(|salt| salt.len() >= SALT_BYTES_MIN)
         && STANDARD_NO_PAD.decode(key).is_ok_and(|key| key.len() >= KEY_BYTES_MIN)

@@ -160,20 +160,28 @@ impl ErrorPattern {
 
     /// Returns `None` if no error has this name.
     pub(crate) fn parse(word: &str) -> Option<Self> {
-        let (name, mx) = match (word.strip_suffix("_A"), word.strip_suffix("_MX")) {
-            (Some(name), _) => (name, Some(false)),
-            (_, Some(name)) => (name, Some(true)),
-            _ => (word, None),
-        };
-        match (name, mx) {
-            ("refused", mx) => Some(Self::Refused(mx)),
-            ("timeout_connect", mx) => Some(Self::TimeoutConnect(mx)),
-            ("timeout", mx) => Some(Self::Timeout(mx)),
-            ("*", None) => Some(Self::Any),
-            ("lost_connection", None) => Some(Self::LostConnection),
-            ("tls_required", None) => Some(Self::Tls),
-            ("quota", None) => Some(Self::Quota),
-            _ => Self::parse_reply(word),
+        if let Some(name) = word.strip_suffix("_A") {
+            return Self::parse_host_error(name, /* mx */ Some(false));
+        }
+        if let Some(name) = word.strip_suffix("_MX") {
+            return Self::parse_host_error(name, /* mx */ Some(true));
+        }
+        match word {
+            "*" => Some(Self::Any),
+            "lost_connection" => Some(Self::LostConnection),
+            "tls_required" => Some(Self::Tls),
+            "quota" => Some(Self::Quota),
+            _ => Self::parse_host_error(word, None).or_else(|| Self::parse_reply(word)),
+        }
+    }
+
+    /// Parses the name of an error that `_A` or `_MX` may follow.
+    fn parse_host_error(name: &str, mx: Option<bool>) -> Option<Self> {
+        match name {
+            "refused" => Some(Self::Refused(mx)),
+            "timeout_connect" => Some(Self::TimeoutConnect(mx)),
+            "timeout" => Some(Self::Timeout(mx)),
+            _ => None,
         }
     }
 
@@ -332,21 +340,29 @@ impl fmt::Display for RetryRule {
 /// Parses `F,UNTIL,INTERVAL` (fixed intervals) or `G,UNTIL,INTERVAL,FACTOR` (growing ones).
 fn parse_step(step: &str) -> Result<Step, BadRetryRule> {
     let fields: Vec<&str> = step.split(',').map(str::trim).collect();
-    let (letter, until, interval, factor) = match fields.as_slice() {
-        [letter @ ("F" | "f"), until, interval] => (letter, until, interval, None),
-        [letter @ ("G" | "g"), until, interval, factor] => (letter, until, interval, Some(factor)),
-        _ => return Err(BadRetryRule::new(step, "wrong number of fields")),
-    };
+    match fields.as_slice() {
+        ["F" | "f", until, interval] => parse_fixed_step(step, until, interval),
+        [letter @ ("G" | "g"), until, interval, factor] => {
+            let fixed = parse_fixed_step(step, until, interval)?;
+            Ok(Step { factor: parse_factor(step, letter, factor)?, ..fixed })
+        }
+        _ => Err(BadRetryRule::new(step, "wrong number of fields")),
+    }
+}
 
+/// Parses the two times that every step has. `step` is the whole text, which errors quote.
+fn parse_fixed_step(step: &str, until: &str, interval: &str) -> Result<Step, BadRetryRule> {
     let until = parse_time(step, until)?;
     let interval = parse_time(step, interval)?;
     if !(RETRY_INTERVAL_MIN..=RETRY_INTERVAL_MAX).contains(&interval) {
         return Err(BadRetryRule::new(step, "the interval must be between 1s and 1d"));
     }
+    Ok(Step { until, interval, factor: 1.0 })
+}
 
-    let Some(text) = factor else { return Ok(Step { until, interval, factor: 1.0 }) };
+fn parse_factor(step: &str, letter: &str, text: &str) -> Result<f64, BadRetryRule> {
     match text.parse::<f64>() {
-        Ok(factor) if (1.0..=100.0).contains(&factor) => Ok(Step { until, interval, factor }),
+        Ok(factor) if (1.0..=100.0).contains(&factor) => Ok(factor),
         _ => {
             let what = format!("factor {text:?} of {letter} is not between 1 and 100");
             Err(BadRetryRule::new(step, what))

@@ -235,55 +235,20 @@ impl Rewrites {
         place: AddressPlace,
         misfit: &mut Option<Misfit>,
     ) -> Option<Rewriting> {
-        let mut current = Cow::Borrowed(address);
-        let mut last_rule = None;
-        let mut whole = false;
-        let mut reverses_srs = false;
-        if place == AddressPlace::EnvelopeRecipient
-            && set.0.is_none()
-            && let Some(restored) = definitions.restore(address)
-        {
-            current = Cow::Owned(restored);
-            last_rule = Some(RETURN_PATH_RULE);
-            let srs_domain = definitions.options.srs_domain.as_deref();
-            reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
+        let mut draft = Draft::new(address);
+        if place == AddressPlace::EnvelopeRecipient && set.0.is_none() {
+            draft.decode_return_path(definitions);
         }
-
         for (index, rule) in self.rules.iter().enumerate() {
             if rule.flags.places & place.bit() == 0 || rule.set != *set {
                 continue;
             }
-            let mut matched = false;
-            let rounds = if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 };
-            for _ in 0..rounds {
-                let Some(replaced) = rule.apply(&current, definitions) else { break };
-                matched = true;
-                let new = match replaced {
-                    Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
-                    Ok(None) => break,
-                    Err(error) => {
-                        misfit.get_or_insert(error);
-                        break;
-                    }
-                };
-                if !may_replace(&new, address) || *new == *current {
-                    break;
-                }
-                current = Cow::Owned(new);
-                last_rule = Some(index + 1);
-                whole |= rule.flags.whole;
-            }
+            let matched = draft.apply_rule(rule, index + 1, definitions, misfit);
             if matched && rule.flags.quit {
                 break;
             }
         }
-
-        let rule = last_rule?;
-        let new = current.into_owned();
-        if new == address {
-            return None;
-        }
-        Some(Rewriting { place, old: address.to_owned(), new, rule, whole, reverses_srs })
+        draft.finish(place)
     }
 
     /// Whether any rule of a block applies to headers.
@@ -368,6 +333,74 @@ impl Rewrites {
     pub(crate) fn place_of(&self, number: usize) -> Place {
         let rule = number.checked_sub(1).and_then(|at| self.rules.get(at));
         rule.map(|rule| rule.place.clone()).unwrap_or_default()
+    }
+}
+
+/// An address on its way through the rules of a block, from which a [`Rewriting`] is made.
+struct Draft<'a> {
+    original: &'a str,
+    current: Cow<'a, str>,
+    /// The number of the last rule that has changed the address, if any has.
+    last_rule: Option<usize>,
+    whole: bool,
+    reverses_srs: bool,
+}
+
+impl<'a> Draft<'a> {
+    const fn new(original: &'a str) -> Self {
+        let current = Cow::Borrowed(original);
+        Self { original, current, last_rule: None, whole: false, reverses_srs: false }
+    }
+
+    /// Decodes the address if it is one of our SRS or BATV addresses.
+    fn decode_return_path(&mut self, definitions: &Definitions) {
+        let Some(restored) = definitions.restore(self.original) else { return };
+        self.current = Cow::Owned(restored);
+        self.last_rule = Some(RETURN_PATH_RULE);
+        let srs_domain = definitions.options.srs_domain.as_deref();
+        self.reverses_srs = ReturnPaths::tag_kind(self.original, srs_domain) == Some(TagKind::Srs);
+    }
+
+    /// Applies a rule, repeatedly if it has the flag `R`. Returns whether its pattern has matched.
+    fn apply_rule(
+        &mut self,
+        rule: &Rule,
+        rule_number: usize,
+        definitions: &Definitions,
+        first_misfit: &mut Option<Misfit>,
+    ) -> bool {
+        let mut matched = false;
+        let rounds = if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 };
+        for _ in 0..rounds {
+            let Some(replaced) = rule.apply(&self.current, definitions) else { break };
+            matched = true;
+            let new = match replaced {
+                Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
+                Ok(None) => break,
+                Err(misfit) => {
+                    first_misfit.get_or_insert(misfit);
+                    break;
+                }
+            };
+            if !may_replace(&new, self.original) || *new == *self.current {
+                break;
+            }
+            self.current = Cow::Owned(new);
+            self.last_rule = Some(rule_number);
+            self.whole |= rule.flags.whole;
+        }
+        matched
+    }
+
+    /// Returns `None` if the address has ended up as it began.
+    fn finish(self, place: AddressPlace) -> Option<Rewriting> {
+        let Self { original, current, last_rule, whole, reverses_srs } = self;
+        let rule = last_rule?;
+        let new = current.into_owned();
+        if new == original {
+            return None;
+        }
+        Some(Rewriting { place, old: original.to_owned(), new, rule, whole, reverses_srs })
     }
 }
 
@@ -463,8 +496,14 @@ impl Rule {
                 candidate.captures.extend(ranges.map(|range| address.slice(range)));
             }
         }
-        let new = self.to.as_ref().and_then(|to| to.value(&candidate));
-        Some(new.map_or(Ok(None), |new| new.map(OneAddress::valid)))
+        Some(self.replacement(&candidate))
+    }
+
+    /// Fills in the replacement. The address stays if there is none, or a table entry is missing.
+    fn replacement(&self, matched: &Match<'_>) -> Replaced {
+        let Some(template) = &self.to else { return Ok(None) };
+        let Some(new) = template.value(matched) else { return Ok(None) };
+        new.map(OneAddress::valid)
     }
 }
 

@@ -228,16 +228,7 @@ impl Piece {
                 capture if capture.is_empty() => out.push("", Some(Origin::OTHER)),
                 capture => out.push_span(capture),
             },
-            Self::Table { table, key } => {
-                let table = match table.literal() {
-                    Some(name) => Cow::Borrowed(name),
-                    None => Cow::Owned(table.value_as::<TableName>(facts)?.0),
-                };
-                let key = key.filled(facts)?;
-                let found = facts.tables().lookup(&table, key.shown());
-                lookup_reporter(facts)(&table, key.shown(), found.as_ref());
-                out.push_entry(&found?, key.span());
-            }
+            Self::Table { table, key } => fill_lookup(table, key, facts, out)?,
             Self::Search { search: tables, key } => {
                 let key = key.filled(facts)?;
                 let hit = search(facts, tables, key.shown())?;
@@ -246,6 +237,24 @@ impl Piece {
         }
         Some(())
     }
+}
+
+/// Appends the value of `{table:TABLE:KEY}`. Returns `None` if no entry is found.
+fn fill_lookup(
+    table: &Template,
+    key: &Template,
+    facts: &dyn Facts,
+    out: &mut Filled,
+) -> Option<()> {
+    let table = match table.literal() {
+        Some(name) => Cow::Borrowed(name),
+        None => Cow::Owned(table.value_as::<TableName>(facts)?.0),
+    };
+    let key = key.filled(facts)?;
+    let found = facts.tables().lookup(&table, key.shown());
+    lookup_reporter(facts)(&table, key.shown(), found.as_ref());
+    out.push_entry(&found?, key.span());
+    Some(())
 }
 
 impl<M: Meaning> Template<M> {
@@ -578,20 +587,7 @@ impl<'t> Parser<'t> {
 
         let mut pieces = Vec::new();
         let mut text = String::new();
-        loop {
-            let Some(c) = self.rest.chars().next() else {
-                if let Some(end) = end {
-                    return Err(syntax_error(format!(
-                        "a placeholder is not closed: expected {end:?}"
-                    )));
-                }
-                break;
-            };
-            self.rest = &self.rest[c.len_utf8()..];
-            if Some(c) == end {
-                break;
-            }
-
+        while let Some(c) = self.next_char_before(end)? {
             // Outside placeholders, `{{` and `}}` stand for literal braces.
             let is_doubled = end.is_none() && self.rest.starts_with(c);
             match c {
@@ -620,6 +616,18 @@ impl<'t> Parser<'t> {
         Ok(Template::of_pieces(pieces))
     }
 
+    /// Consumes one character. Returns `None` at `end`, or at the end of a text that needs none.
+    fn next_char_before(&mut self, end: Option<char>) -> Result<Option<char>, BadTemplate> {
+        let Some(c) = self.rest.chars().next() else {
+            if let Some(end) = end {
+                return Err(syntax_error(format!("a placeholder is not closed: expected {end:?}")));
+            }
+            return Ok(None);
+        };
+        self.rest = &self.rest[c.len_utf8()..];
+        Ok(if Some(c) == end { None } else { Some(c) })
+    }
+
     /// Parses an expression after its opening brace, up to and including the closing one.
     fn parse_expression(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
         if let Some(rest) = self.rest.strip_prefix("table:") {
@@ -636,6 +644,11 @@ impl<'t> Parser<'t> {
             return Err(syntax_error("a placeholder is not closed: expected '}'"));
         };
         self.rest = rest;
+        self.parse_word(word)
+    }
+
+    /// Parses an expression that cannot contain others, such as `domain`, `1` or `var:NAME`.
+    fn parse_word(&self, word: &str) -> Result<Piece, BadTemplate> {
         if self.scope == Scope::Rewrite
             && let [digit @ b'0'..=b'9'] = word.as_bytes()
         {

@@ -40,20 +40,17 @@ pub(super) fn exim_variable(text: &str, is_address_or_key: bool) -> Option<Strin
         let rest = &text[at + 1..];
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
         let name = &rest[..end];
-        match EXIM_VARIABLES.iter().find(|(known, _)| *known == name) {
-            Some((_, ours)) => {
-                return Some(format!("${name} is no variable here; write {{{ours}}}"));
-            }
-            None if is_address_or_key && name.parse::<u8>().is_ok() => {
-                return Some(format!(
-                    "${name} is no variable here; a rewriting rule has {{{name}}}"
-                ));
-            }
-            None if is_address_or_key && !name.is_empty() => {
-                return Some(format!("${name} is no variable here; write a placeholder in braces"));
-            }
-            None => {}
+        if let Some((_, ours)) = EXIM_VARIABLES.iter().find(|(known, _)| *known == name) {
+            return Some(format!("${name} is no variable here; write {{{ours}}}"));
         }
+        if !is_address_or_key || name.is_empty() {
+            continue;
+        }
+        let is_capture_number = name.parse::<u8>().is_ok();
+        if is_capture_number {
+            return Some(format!("${name} is no variable here; a rewriting rule has {{{name}}}"));
+        }
+        return Some(format!("${name} is no variable here; write a placeholder in braces"));
     }
     None
 }
@@ -67,19 +64,27 @@ pub(super) fn fault(template: &Template, scope: Scope, tables: &Tables) -> Optio
 
     for piece in template.all_pieces() {
         let (Piece::Table { key, .. } | Piece::Search { key, .. }) = piece else { continue };
-        if let Some(fault) = dollar_sign_fault(key, /* is_address_or_key */ true) {
+        if let Some(fault) = key_fault(key) {
             return Some(fault);
-        }
-        let sample = sample(key);
-        if sample.trim() != sample {
-            return Some(
-                "the space around the key belongs to it, so no entry matches; remove it".to_owned(),
-            );
         }
     }
 
     let list = template.table_names().into_iter().find(|name| tables.lines(name).is_some())?;
     Some(list_table(list))
+}
+
+/// Checks the key of a lookup for dollar signs and for surrounding spaces.
+fn key_fault(key: &Template) -> Option<String> {
+    if let Some(fault) = dollar_sign_fault(key, /* is_address_or_key */ true) {
+        return Some(fault);
+    }
+    let sample = sample(key);
+    if sample.trim() != sample {
+        return Some(
+            "the space around the key belongs to it, so no entry matches; remove it".to_owned(),
+        );
+    }
+    None
 }
 
 /// Describes the lookup of a key in a table that has only lines.
@@ -150,8 +155,11 @@ pub(crate) fn redirection_fault(template: &Template) -> Option<String> {
 /// Describes what is wrong with a setting that is an address, or one or more domains.
 pub(crate) fn name_fault(text: &str, is_address: bool) -> Option<String> {
     if is_address {
+        let fault = mailbox_fault(text)?;
         // A header field may have a display name.
-        let fault = mailbox_fault(text).filter(|_| !text.contains('<'))?;
+        if text.contains('<') {
+            return None;
+        }
         return Some(format!("expected an address like postmaster@example.org ({fault})"));
     }
     let word = text.split_whitespace().find(|word| !is_domain_pattern(word))?;

@@ -27,6 +27,12 @@ use crate::{
 const READ_BY_NODES: [&str; 5] =
     ["users/passwd", "users/send_as", "users/settings", "users/helpdesk", "users/console"];
 
+/// A warning about one line of a table.
+struct LineFault {
+    line: usize,
+    what: String,
+}
+
 impl TableUses {
     /// Notes that a list of this kind contains a table.
     pub(super) fn add_list(&mut self, table: &str, kind: Kind, usage: Use) {
@@ -76,19 +82,29 @@ impl TableUses {
             if lookups.is_empty() || warnings.len() >= CONFIGURATION_ERRORS_MAX {
                 continue;
             }
-            let file = if name.contains('/') { name.to_owned() } else { format!("tables/{name}") };
-            let keys = tables.entries(name).filter(|(key, ..)| !self.is_error(name, key));
-            let faults = keys.filter_map(|(key, value, line)| {
-                Some((line, key_fault(name, key, &lookups).or_else(|| value_fault(value))?))
-            });
-            let faults = faults.chain(pattern_faults(tables, name, &lookups)).take(REPORTED_MAX);
-            warnings.extend(faults.map(|(line, what)| TableError {
-                file: file.clone(),
-                line,
-                what,
-            }));
+            self.warn_about_table(tables, name, &lookups, &mut warnings);
         }
         warnings
+    }
+
+    /// Adds up to [`REPORTED_MAX`] warnings about one table, which `lookups` read.
+    fn warn_about_table(
+        &self,
+        tables: &Tables,
+        name: &str,
+        lookups: &[&Lookup],
+        warnings: &mut Vec<TableError>,
+    ) {
+        let file = if name.contains('/') { name.to_owned() } else { format!("tables/{name}") };
+        let entries = tables.entries(name).filter(|(key, ..)| !self.is_error(name, key));
+        let entry_faults = entries.filter_map(|(key, value, line)| {
+            let what = key_fault(name, key, lookups).or_else(|| value_fault(value))?;
+            Some(LineFault { line, what })
+        });
+        let faults = entry_faults.chain(pattern_faults(tables, name, lookups));
+        for LineFault { line, what } in faults.take(REPORTED_MAX) {
+            warnings.push(TableError { file: file.clone(), line, what });
+        }
     }
 }
 
@@ -211,20 +227,24 @@ fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
     let kind = lookup.subject?;
     match lookup.usage {
         // Tables of TLS policies have next hops as keys, such as `[gw.example]:587`.
-        Use::Search(Order::Domain(_)) if !lookup.is_list && key.contains(['[', ':']) => {
-            return None;
-        }
+        Use::Search(Order::Domain(_)) if !lookup.is_list && key.contains(['[', ':']) => None,
         Use::Search(Order::Host(_)) if form == Form::Word && !key.contains(['*', '!']) => {
-            let is_start_of_address = key.split('.').all(|octet| octet.parse::<u8>().is_ok());
-            let is_valid = is_start_of_address
-                || key.contains(':') && !key.contains('[')
-                || item_syntax::is_valid(Kind::Hosts, key);
-            let what = "expected a host name, an IP address without brackets, or a network like 192.0.2.0/24";
-            return if is_valid { None } else { Some(format!("{key:?} never matches: {what}")) };
+            host_fault(key)
         }
-        _ => {}
+        _ => name_fault(key, form, kind),
     }
-    name_fault(key, form, kind)
+}
+
+/// Checks a key that a search for hosts should find: a name, an IP address, or the start of one.
+fn host_fault(key: &str) -> Option<String> {
+    let is_start_of_ipv4 = key.split('.').all(|octet| octet.parse::<u8>().is_ok());
+    let looks_like_ipv6 = key.contains(':') && !key.contains('[');
+    if is_start_of_ipv4 || looks_like_ipv6 || item_syntax::is_valid(Kind::Hosts, key) {
+        return None;
+    }
+    let what =
+        "expected a host name, an IP address without brackets, or a network like 192.0.2.0/24";
+    Some(format!("{key:?} never matches: {what}"))
 }
 
 /// Checks the local part or the domain that a key names, for a lookup of texts of this kind.
@@ -250,6 +270,11 @@ fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
         Form::Address | Form::CatchAll => AddrSpec::new(key).domain(),
         _ => return None,
     };
+    domain_fault(key, name)
+}
+
+/// Checks `name`, the part of `key` that should be a domain or a host name.
+fn domain_fault(key: &str, name: &str) -> Option<String> {
     if name.starts_with('!') {
         return Some(format!(
             "{key:?} never matches: a key cannot be negated; put the exception into the list, before the table"
@@ -276,8 +301,7 @@ fn may_ask_about(lookups: &[&Lookup], kinds: &[Kind]) -> bool {
 }
 
 /// Finds the rules of a pattern table that match no text of the kinds that it is asked about.
-/// Returns the line number and the warning for each.
-fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usize, String)> {
+fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<LineFault> {
     let sees_addresses = may_ask_about(lookups, &[Kind::Addresses, Kind::LocalParts]);
     let sees_names = may_ask_about(lookups, &[Kind::Domains, Kind::Hosts, Kind::LocalParts]);
     let sees_hosts = may_ask_about(lookups, &[Kind::Hosts]);
@@ -290,9 +314,11 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
     let mut faults = Vec::new();
     let has_known_subject = lookups.iter().any(|lookup| lookup.subject.is_some());
     for rule in tables.pattern_rules(name) {
-        let mut expressions = rule.expressions.iter().filter(|_| has_known_subject);
-        if let Some(fault) = expressions.find_map(|(it, _)| item_syntax::loose_dot(it)) {
-            faults.push((rule.line, format!("{}: {fault}", rule.text)));
+        if has_known_subject
+            && let Some(fault) =
+                rule.expressions.iter().find_map(|(it, _)| item_syntax::loose_dot(it))
+        {
+            faults.push(LineFault { line: rule.line, what: format!("{}: {fault}", rule.text) });
         }
         // The flag is `true` for an expression that must match, and `false` for a negated one.
         let remedy = match rule.expressions.first() {
@@ -307,7 +333,8 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
             }
             _ => continue,
         };
-        faults.push((rule.line, format!("{} never matches: {remedy}", rule.text)));
+        let what = format!("{} never matches: {remedy}", rule.text);
+        faults.push(LineFault { line: rule.line, what });
     }
     faults
 }

@@ -139,28 +139,41 @@ fn parse_case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Op
             _ => verdict = Some(parse_verdict(&setting, errors)),
         }
     }
-    if verdict.is_none() && !targets.is_empty() {
-        verdict = Some(ExpectedVerdict::Accept);
-    }
-
     if errors.len() > errors_before {
         return None;
     }
-    let mistake = match &verdict {
-        _ if envelope.recipients.is_empty() => {
-            "expected a recipient, as in to=\"anna@example.org\""
+
+    match build_expectation(&envelope, verdict, targets) {
+        Ok(expectation) => {
+            Some(Case { name, line: statement.place(errors).line, envelope, expectation })
         }
-        None => "expected a result: accept, hold, discard, reject, defer, deliver or bounce",
+        Err(mistake) => {
+            errors.at(statement.span, mistake);
+            None
+        }
+    }
+}
+
+/// Combines the results that a test states, or says why it is incomplete or contradicts itself.
+fn build_expectation(
+    envelope: &Envelope,
+    verdict: Option<ExpectedVerdict>,
+    targets: Vec<ExpectedTarget>,
+) -> Result<Expectation, &'static str> {
+    if envelope.recipients.is_empty() {
+        return Err("expected a recipient, as in to=\"anna@example.org\"");
+    }
+    match verdict {
+        None if targets.is_empty() => {
+            Err("expected a result: accept, hold, discard, reject, defer, deliver or bounce")
+        }
+        // `deliver` and `bounce` imply `accept`.
+        None => Ok(Expectation { verdict: ExpectedVerdict::Accept, targets }),
         Some(ExpectedVerdict::Discard | ExpectedVerdict::Refuse { .. }) if !targets.is_empty() => {
-            "deliver and bounce need mail that is accepted or held"
+            Err("deliver and bounce need mail that is accepted or held")
         }
-        Some(verdict) => {
-            let expectation = Expectation { verdict: verdict.clone(), targets };
-            return Some(Case { name, line: statement.place(errors).line, envelope, expectation });
-        }
-    };
-    errors.at(statement.span, mistake);
-    None
+        Some(verdict) => Ok(Expectation { verdict, targets }),
+    }
 }
 
 /// Applies a statement about the client or its message. `others` are further words that are valid
@@ -235,24 +248,20 @@ fn assume_check_result(
 /// Parses `accept`, `hold`, `discard`, `reject` or `defer`. The last two may have reply codes, a
 /// text and a stage.
 fn parse_verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
-    match setting.name {
-        "reject" => parse_refusal(setting, Class::Never, errors),
-        "defer" => parse_refusal(setting, Class::Later, errors),
-        name => {
-            setting.only(&[], errors);
-            if !setting.values.is_empty() {
-                errors.at(
-                    setting.span,
-                    format!("{name} takes no value: write it in the block, as {{ {name} }}"),
-                );
-            }
-            match name {
-                "hold" => ExpectedVerdict::Hold,
-                "discard" => ExpectedVerdict::Discard,
-                _ => ExpectedVerdict::Accept,
-            }
-        }
+    let name = setting.name;
+    let verdict = match name {
+        "reject" => return parse_refusal(setting, Class::Never, errors),
+        "defer" => return parse_refusal(setting, Class::Later, errors),
+        "hold" => ExpectedVerdict::Hold,
+        "discard" => ExpectedVerdict::Discard,
+        _ => ExpectedVerdict::Accept,
+    };
+    setting.only(&[], errors);
+    if !setting.values.is_empty() {
+        let what = format!("{name} takes no value: write it in the block, as {{ {name} }}");
+        errors.at(setting.span, what);
     }
+    verdict
 }
 
 fn parse_refusal(setting: &Setting<'_>, class: Class, errors: &mut Errors) -> ExpectedVerdict {
@@ -292,24 +301,40 @@ fn parse_target(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedTa
     })
 }
 
+/// The arguments of a statement in the block `dns`.
+struct RecordArguments<'a> {
+    /// The name or address that owns the records.
+    owner: &'a KdlEntry,
+    /// One value per record. `missing` and `broken` take only names, which are all listed here.
+    values: &'a [&'a KdlEntry],
+}
+
+/// Checks the kind of record and the number of arguments. Returns `None` after reporting an error.
+fn record_arguments<'a>(
+    setting: &'a Setting<'_>,
+    errors: &mut Errors,
+) -> Option<RecordArguments<'a>> {
+    let kind = setting.name;
+    if !RECORDS.contains(&kind) {
+        errors.unknown(setting.span, "kind of record", kind, RECORDS);
+        return None;
+    }
+    let first_value = match kind {
+        "missing" | "broken" => 0,
+        _ => 1,
+    };
+    if setting.values.len() <= first_value {
+        errors.at(setting.span, format!("expected a name and the values after {kind}"));
+        return None;
+    }
+    Some(RecordArguments { owner: setting.values[0], values: &setting.values[first_value..] })
+}
+
 /// Adds a statement of the block `dns` to a zone.
 /// Mistakes go to `errors`, so the caller can ignore the result, which only serves `?`.
 fn add_records(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
     setting.only(&[], errors);
-    // `owner` is the name or address that owns the records, and `values` has one value per record.
-    // `missing` and `broken` take only names, so there `values` has all of them.
-    let (owner, values) = match (setting.name, setting.values.as_slice()) {
-        (kind, _) if !RECORDS.contains(&kind) => {
-            errors.unknown(setting.span, "kind of record", kind, RECORDS);
-            return None;
-        }
-        ("missing" | "broken", all @ [owner, ..]) => (*owner, all),
-        (_, [owner, values @ ..]) if !values.is_empty() => (*owner, values),
-        (kind, _) => {
-            errors.at(setting.span, format!("expected a name and the values after {kind}"));
-            return None;
-        }
-    };
+    let RecordArguments { owner, values } = record_arguments(setting, errors)?;
 
     // MX hosts are preferred in the order in which they are listed.
     for (preference, entry) in (1..=u16::MAX).zip(values.iter().copied()) {

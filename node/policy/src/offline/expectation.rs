@@ -59,34 +59,19 @@ impl Expectation {
             return failures;
         }
 
-        // Each expected address must be reached, and at least once in the expected way.
-        for wanted in &self.targets {
-            let mut found =
-                outcome.targets().filter(|target| wanted.has_address_of(target)).peekable();
-            match found.peek().copied() {
-                None => {
-                    failures.push(format!("expected {wanted}, but nothing leads to this address"))
-                }
-                Some(_) if found.any(|target| wanted.is_met_by(target, outcome)) => {}
-                Some(target) => failures
-                    .push(format!("expected {wanted}, but {}", describe_routing(target, outcome))),
-            }
-        }
-
-        // Conversely, report the final addresses that the case does not expect.
-        for target in outcome.targets() {
-            let is_expected = match self.targets.as_slice() {
-                [] => matches!(target.result, RouteResult::Deliver(_)),
-                targets => {
-                    is_discarded(target)
-                        || targets.iter().any(|wanted| wanted.has_address_of(target))
-                }
-            };
-            if !is_expected {
-                failures.push(format!("not expected: {} {}", target.address, describe(target)));
-            }
+        failures.extend(self.targets.iter().filter_map(|wanted| wanted.failure(outcome)));
+        for target in outcome.targets().filter(|target| !self.allows(target)) {
+            failures.push(format!("not expected: {} {}", target.address, describe(target)));
         }
         failures
+    }
+
+    /// Whether routing may lead to this final address.
+    fn allows(&self, target: &Target) -> bool {
+        if self.targets.is_empty() {
+            return matches!(target.result, RouteResult::Deliver(_));
+        }
+        is_discarded(target) || self.targets.iter().any(|wanted| wanted.has_address_of(target))
     }
 }
 
@@ -118,6 +103,18 @@ fn is_dropped(recipient: &Recipient) -> bool {
 }
 
 impl ExpectedTarget {
+    /// Describes the difference, unless this address is reached at least once in the expected way.
+    fn failure(&self, outcome: &SimulationResult) -> Option<String> {
+        let mut found = outcome.targets().filter(|target| self.has_address_of(target));
+        let Some(first) = found.next() else {
+            return Some(format!("expected {self}, but nothing leads to this address"));
+        };
+        if self.is_met_by(first, outcome) || found.any(|other| self.is_met_by(other, outcome)) {
+            return None;
+        }
+        Some(format!("expected {self}, but {}", describe_routing(first, outcome)))
+    }
+
     fn has_address_of(&self, target: &Target) -> bool {
         AddrSpec::new(&target.address).is_spelled_like(&self.address)
     }
@@ -217,7 +214,11 @@ impl std::fmt::Display for ExpectedTarget {
         write!(f, "{} {address:?}", if *bounces { "bounce" } else { "deliver" })?;
         let all =
             [("host", host), ("router", router), ("transport", transport), ("sender", sender)];
-        let mut given = all.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        given.try_for_each(|(name, value)| write!(f, " {name}={value:?}"))
+        for (name, value) in all {
+            if let Some(value) = value {
+                write!(f, " {name}={value:?}")?;
+            }
+        }
+        Ok(())
     }
 }

@@ -148,6 +148,12 @@ pub enum Fate {
     Accepted(Vec<Target>),
 }
 
+/// A reply that ends a transaction for all its recipients.
+struct Refusal {
+    stage: Stage,
+    reply: Reply,
+}
+
 /// Evaluates one envelope at a time with a configuration.
 pub struct Simulator {
     configuration: Arc<Configuration>,
@@ -206,11 +212,7 @@ impl Simulator {
             client.server.or_else(|| guesses.choose(Unknown::Server, 0, &self.servers).copied());
         let server = SocketAddr::new(server.unwrap_or(ANY_SERVER), port);
 
-        let tls = client.tls
-            || client.user.is_some()
-            || client.certificate.is_some()
-            || service == Service::Submissions
-            || (guesses.is_unknown(Unknown::Tls) && !guesses.guesses_opposite(Unknown::Tls, 0));
+        let tls = self.uses_tls(client, service);
         let certificate = client.certificate.as_ref().map(|name| ClientCertificate {
             subject: format!("CN={name}"),
             names: vec![name.to_ascii_lowercase()],
@@ -227,6 +229,16 @@ impl Simulator {
         connection.certificate = certificate;
         connection.guesses = Some(Arc::clone(&self.dns.guesses));
         Session::new(&self.configuration, &self.context, connection)
+    }
+
+    /// Whether the session has TLS, because the facts state or imply it, or else by a guess.
+    fn uses_tls(&self, client: &Client, service: Service) -> bool {
+        let guesses = self.guesses();
+        client.tls
+            || client.user.is_some()
+            || client.certificate.is_some()
+            || service == Service::Submissions
+            || (guesses.is_unknown(Unknown::Tls) && !guesses.guesses_opposite(Unknown::Tls, 0))
     }
 
     /// Derives the service from the client's port, or guesses it.
@@ -299,9 +311,10 @@ impl Simulator {
         let mut recipients: Vec<_> = addresses.iter().map(|to| Recipient::new(to)).collect();
         let size = envelope.size.unwrap_or(envelope.content.bytes.len() as u64);
         let decided = match send_envelope(&mut session, envelope, &mut recipients).await {
-            Ok(()) => {
-                session.finish(&envelope.content, size).await.map_err(|reply| (Stage::Data, reply))
-            }
+            Ok(()) => session
+                .finish(&envelope.content, size)
+                .await
+                .map_err(|reply| Refusal { stage: Stage::Data, reply }),
             Err(refusal) => Err(refusal),
         };
 
@@ -309,7 +322,7 @@ impl Simulator {
             recipients.iter_mut().filter(|to| !matches!(to.fate, Fate::Refused(..))).collect();
         let (mut mail, parts) = match decided {
             Ok(decided) => decided,
-            Err((stage, reply)) => {
+            Err(Refusal { stage, reply }) => {
                 accepted.iter_mut().for_each(|to| to.refuse(stage, &reply));
                 return recipients;
             }
@@ -320,12 +333,7 @@ impl Simulator {
         let all_recipients = std::mem::take(&mut mail.recipients);
         for Part { fate, groups, .. } in parts {
             mail.recipients = mail.groups.members(&all_recipients, &groups);
-            let mut members = Vec::new();
-            for (recipient, group) in accepted.iter_mut().zip(mail.groups.of_each()) {
-                if group.is_some_and(|group| groups.contains(&group)) {
-                    members.push(&mut **recipient);
-                }
-            }
+            let mut members = members_of_groups(&mut accepted, &mail, &groups);
             match fate {
                 Ok(acceptance) => {
                     self.apply_and_route(&session, &mut mail, acceptance, members, simulation).await
@@ -347,7 +355,7 @@ impl Simulator {
                 return Some((stage, reply));
             }
         }
-        sent.err()
+        sent.err().map(|refusal| (refusal.stage, refusal.reply))
     }
 
     /// Prepares the DNS for an envelope, and begins a session for its client.
@@ -477,12 +485,27 @@ impl Recipient {
     }
 }
 
+/// Selects those of a transaction's accepted recipients that belong to one of `groups`.
+fn members_of_groups<'a>(
+    accepted: &'a mut [&mut Recipient],
+    mail: &MailTransaction,
+    groups: &[usize],
+) -> Vec<&'a mut Recipient> {
+    let mut members = Vec::new();
+    for (recipient, group) in accepted.iter_mut().zip(mail.groups.of_each()) {
+        if group.is_some_and(|group| groups.contains(&group)) {
+            members.push(&mut **recipient);
+        }
+    }
+    members
+}
+
 /// Plays the client up to `DATA`, and records the answer to each `RCPT`.
 async fn send_envelope(
     session: &mut Session<'_>,
     envelope: &Envelope,
     recipients: &mut [Recipient],
-) -> Result<(), (Stage, Reply)> {
+) -> Result<(), Refusal> {
     expect_success(Stage::Connect, session.connect().await)?;
     let helo = envelope.helo.as_deref().unwrap_or(ANY_HELO);
     expect_success(Stage::Helo, session.command(&format!("EHLO {helo}")).await.0)?;
@@ -497,7 +520,7 @@ async fn send_envelope(
         }
         let last_reply = closing_reply.unwrap_or(reply);
         if last_reply.closes() {
-            return Err((Stage::Rcpt, last_reply));
+            return Err(Refusal { stage: Stage::Rcpt, reply: last_reply });
         }
     }
     expect_success(Stage::Predata, session.command("DATA").await.0)
@@ -510,7 +533,9 @@ fn mail_command(
     recipients: &[Recipient],
 ) -> String {
     let mut line = format!("MAIL FROM:<{}>", envelope.sender);
-    if let Some(size) = envelope.size.filter(|_| !session.dialogue().hides(Extension::Size)) {
+    if let Some(size) = envelope.size
+        && !session.dialogue().hides(Extension::Size)
+    {
         line.push_str(&format!(" SIZE={size}"));
     }
     let is_ascii = line.is_ascii() && recipients.iter().all(|to| to.address.is_ascii());
@@ -521,8 +546,8 @@ fn mail_command(
 }
 
 /// Turns an error reply into the refusal of a stage.
-fn expect_success(stage: Stage, reply: Reply) -> Result<(), (Stage, Reply)> {
-    if reply.is_error() { Err((stage, reply)) } else { Ok(()) }
+fn expect_success(stage: Stage, reply: Reply) -> Result<(), Refusal> {
+    if reply.is_error() { Err(Refusal { stage, reply }) } else { Ok(()) }
 }
 
 /// Guesses the answers of other hosts and of policy services. By default, they have no objection.

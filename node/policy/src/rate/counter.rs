@@ -129,6 +129,12 @@ struct Loan {
     until: Instant,
 }
 
+impl Loan {
+    fn is_usable(&self, now: Instant) -> bool {
+        self.unused_tokens > 0 && now < self.until
+    }
+}
+
 impl Counter {
     pub(super) fn new(rate: Rate, quota: Quota, now: Instant) -> Self {
         Self {
@@ -247,9 +253,7 @@ impl Counter {
             self.tokens -= 1.0;
             return true;
         }
-        if let Some(loan) =
-            self.loans.iter_mut().find(|loan| loan.unused_tokens > 0 && now < loan.until)
-        {
+        if let Some(loan) = self.loans.iter_mut().find(|loan| loan.is_usable(now)) {
             loan.unused_tokens -= 1;
             return true;
         }
@@ -286,19 +290,24 @@ impl Counter {
     pub(super) fn begin_request_if_due(&mut self, quota: Quota, now: Instant) -> bool {
         self.advance(quota, now);
         self.last_active = Some(now);
-        // Loans that end soon do not count, so that they are replaced in time.
-        let soon = now + self.loan_time() / 4;
-        let lent =
-            self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.unused_tokens);
-        let available = self.tokens + f64::from(lent.sum::<u32>());
-        let wanted_tokens = (self.event_limit() - self.used).min(BURST).floor();
-        let runs_low = wanted_tokens >= 1.0 && available < wanted_tokens;
+        let runs_low = self.runs_low(now);
         // Where tokens are scarce, nodes without any must hear that others use theirs.
         let is_due = (quota.is_scarce || runs_low) && self.next_request_at <= now;
         if is_due {
             self.next_request_at = now + ASK_PAUSE;
         }
         is_due
+    }
+
+    /// Whether the pool and the loans have too few tokens for a burst that the rate would allow.
+    fn runs_low(&self, now: Instant) -> bool {
+        // Loans that end soon do not count, so that they are replaced in time.
+        let soon = now + self.loan_time() / 4;
+        let lent =
+            self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.unused_tokens);
+        let available = self.tokens + f64::from(lent.sum::<u32>());
+        let wanted_tokens = (self.event_limit() - self.used).min(BURST).floor();
+        wanted_tokens >= 1.0 && available < wanted_tokens
     }
 
     /// Ends the loans that this node holds, because another one needs tokens. Returns whether there
@@ -308,8 +317,7 @@ impl Counter {
         if self.has_waiting_event {
             return false;
         }
-        let running =
-            self.loans.iter_mut().filter(|loan| loan.unused_tokens > 0 && now < loan.until);
+        let running = self.loans.iter_mut().filter(|loan| loan.is_usable(now));
         let mut has_recalled = false;
         for loan in running {
             loan.until = now;
@@ -368,13 +376,17 @@ impl Counter {
         }
         // The lender may have more, so it can be asked again at once.
         self.next_request_at = now;
+        Some(self.add_loan(from, lent, now))
+    }
+
+    /// Pays for events on credit with lent tokens, and keeps the rest as a loan. Returns its end.
+    fn add_loan(&mut self, from: NodeId, lent: u32, now: Instant) -> Instant {
         self.is_unsaved = true;
-        // Events on credit are paid first.
         let debt = (-self.tokens).max(0.0).min(f64::from(lent));
         self.tokens += debt;
         let until = now + self.loan_time();
         self.loans.push(Loan { from, unused_tokens: lent - debt as u32, until });
-        Some(until)
+        until
     }
 
     /// Removes the loans that have ended, and returns each lender with its unused tokens.

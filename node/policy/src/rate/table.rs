@@ -63,6 +63,13 @@ pub struct Request {
 /// Requests by node.
 pub type Requests = BTreeMap<NodeId, Request>;
 
+/// The time at which a counter must return the unused tokens of a loan.
+#[derive(Debug)]
+struct LoanEnd {
+    at: Instant,
+    id: CounterId,
+}
+
 /// The event counters of a node, one for each rate and key. Each event needs one token.
 #[derive(Debug, Default)]
 pub(super) struct Table {
@@ -74,8 +81,7 @@ pub(super) struct Table {
     peers: Peers,
     /// Counters that need tokens of others.
     needing_tokens: VecDeque<CounterId>,
-    /// The end of each loan, with the counter that must then return its unused tokens.
-    loan_ends: VecDeque<(Instant, CounterId)>,
+    loan_ends: VecDeque<LoanEnd>,
     /// When [`Self::sweep`] last ran.
     swept_at: Option<Instant>,
 }
@@ -144,8 +150,7 @@ impl Table {
 
     /// Whether [`Self::requests`] would ask for something, or give something back.
     pub(super) fn has_requests(&self, now: Instant) -> bool {
-        !self.needing_tokens.is_empty()
-            || self.loan_ends.front().is_some_and(|(until, _)| *until <= now)
+        !self.needing_tokens.is_empty() || self.loan_ends.front().is_some_and(|end| end.at <= now)
     }
 
     /// Takes the pending requests for tokens, and the returns of loans that have ended.
@@ -175,7 +180,7 @@ impl Table {
     /// Gives the unused tokens of the loans that have ended back to their lenders.
     fn add_loan_returns(&mut self, requests: &mut Requests, now: Instant) {
         for _ in 0..COUNTERS_PER_REQUEST_MAX {
-            let Some((_, id)) = self.loan_ends.pop_front_if(|(until, _)| *until <= now) else {
+            let Some(LoanEnd { id, .. }) = self.loan_ends.pop_front_if(|end| end.at <= now) else {
                 break;
             };
             let Some(counter) = self.counters.get_mut(&id) else { continue };
@@ -199,7 +204,7 @@ impl Table {
         }
         let has_tokens_to_return = counter.recall_loans(now);
         if has_tokens_to_return {
-            self.loan_ends.push_front((now, share.id));
+            self.loan_ends.push_front(LoanEnd { at: now, id: share.id });
         }
         answer
     }
@@ -222,7 +227,7 @@ impl Table {
             let quota = self.quota(share.rate, share.id, node_index);
             let Some(counter) = self.counters.get_mut(&share.id) else { continue };
             if let Some(until) = counter.borrow(from, quota, *answer, request.created_at, now) {
-                self.loan_ends.push_back((until, share.id));
+                self.loan_ends.push_back(LoanEnd { at: until, id: share.id });
             }
         }
     }
@@ -273,13 +278,18 @@ impl Table {
                 return None;
             }
         }
-        sweep_before_growth(&mut self.counters, |id, counter| {
-            !counter
-                .is_obsolete(compute_quota(counter.rate(), *id, &self.nodes, self.own_index), now)
-        });
+        self.remove_obsolete_before_growth(now);
         let quota = self.quota(rate, id, self.own_index);
         let counter = self.counters.entry(id).or_insert_with(|| Counter::new(rate, quota, now));
         Some((counter, &self.peers))
+    }
+
+    /// Removes counters that have long been idle, if the map would otherwise have to grow.
+    fn remove_obsolete_before_growth(&mut self, now: Instant) {
+        sweep_before_growth(&mut self.counters, |id, counter| {
+            let quota = compute_quota(counter.rate(), *id, &self.nodes, self.own_index);
+            !counter.is_obsolete(quota, now)
+        });
     }
 
     /// Removes the counters that behave like new ones, at most once in [`SWEEP_PAUSE`].

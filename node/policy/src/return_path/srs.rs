@@ -84,7 +84,7 @@ fn first_forwarder<'a>(local: &'a str, domain: &'a str) -> Option<(&'a str, &'a 
     if let Some(payload) = strip_prefix(local, "SRS0") {
         return Some((domain, payload));
     }
-    let (_hash, text) = split_hash(strip_prefix(local, "SRS1")?)?;
+    let SignedText { text, .. } = split_hash(strip_prefix(local, "SRS1")?)?;
     text.split_once('=').filter(|(_, payload)| payload.starts_with(SEPARATORS))
 }
 
@@ -122,16 +122,14 @@ pub(super) fn decode(secrets: &[PathSecret], day: u64, local: &str) -> Option<St
 }
 
 fn decode_srs0(secrets: &[PathSecret], today: u64, payload: &str) -> Option<String> {
-    let (hash, text) = split_hash(payload)?;
+    let SignedText { hash, text } = split_hash(payload)?;
     if !is_valid_hash(secrets, text, hash) {
         return None;
     }
 
     let (timestamp, address) = text.split_once('=')?;
     let (day, marker) = timestamp.split_at_checked(2)?;
-    // Count from tomorrow, in case the clock of the node that made the address is ahead.
-    let age = (today + 1 + DAY_MODULUS - parse_day(day)?) % DAY_MODULUS;
-    if age > VALID_DAYS + 1 {
+    if has_expired(parse_day(day)?, today) {
         return None;
     }
 
@@ -145,8 +143,15 @@ fn decode_srs0(secrets: &[PathSecret], today: u64, payload: &str) -> Option<Stri
     }
 }
 
+/// Whether an address is too old. Its `day` is known only modulo [`DAY_MODULUS`].
+const fn has_expired(day: u64, today: u64) -> bool {
+    // Count from tomorrow, in case the clock of the node that made the address is ahead.
+    let age = (today + 1 + DAY_MODULUS - day) % DAY_MODULUS;
+    age > VALID_DAYS + 1
+}
+
 fn decode_srs1(secrets: &[PathSecret], after_prefix: &str) -> Option<String> {
-    let (hash, text) = split_hash(after_prefix)?;
+    let SignedText { hash, text } = split_hash(after_prefix)?;
     if !is_valid_hash(secrets, &srs1_signed_text(text), hash) {
         return None;
     }
@@ -154,9 +159,16 @@ fn decode_srs1(secrets: &[PathSecret], after_prefix: &str) -> Option<String> {
     Some(format!("SRS0{payload}@{forwarder}"))
 }
 
+/// A text and its hash, which has not been verified yet.
+struct SignedText<'a> {
+    hash: &'a str,
+    text: &'a str,
+}
+
 /// Splits `=HASH=TEXT` into the hash and the text. It may begin with any separator.
-fn split_hash(after_prefix: &str) -> Option<(&str, &str)> {
-    after_prefix.get(1..)?.split_once('=')
+fn split_hash(after_prefix: &str) -> Option<SignedText<'_>> {
+    let (hash, text) = after_prefix.get(1..)?.split_once('=')?;
+    Some(SignedText { hash, text })
 }
 
 /// Escapes all ASCII characters but letters, digits and `=-_.`. This removes `/` and everything

@@ -278,28 +278,39 @@ impl<'a> View<'a> {
     /// Removes the affixes that the router defines. Returns `None` if a required one is missing.
     pub(super) fn without(mut self, affix: Option<&Affix>) -> Option<Self> {
         let Some(affix) = affix else { return Some(self) };
-        if !affix.prefixes.is_empty() {
-            match affix.prefixes.iter().find_map(|it| Some((it, it.length(self.local)?))) {
-                Some((prefix, length)) => {
-                    (self.prefix, self.local) = self.local.split_at(length);
-                    self.is_prefix_written = matches!(prefix, Prefix::Exact(_));
-                }
-                None if affix.optional => {}
-                None => return None,
-            }
+        let has_prefix = self.remove_prefix(&affix.prefixes);
+        if !has_prefix && !affix.prefixes.is_empty() && !affix.optional {
+            return None;
         }
-
-        if !affix.suffixes.is_empty() {
-            match affix.suffixes.iter().find_map(|it| Some((it, it.start(self.local)?))) {
-                Some((suffix, start)) => {
-                    (self.local, self.suffix) = self.local.split_at(start);
-                    self.is_suffix_written = matches!(suffix, Suffix::Exact(_));
-                }
-                None if affix.optional => {}
-                None => return None,
-            }
+        let has_suffix = self.remove_suffix(&affix.suffixes);
+        if !has_suffix && !affix.suffixes.is_empty() && !affix.optional {
+            return None;
         }
         Some(self)
+    }
+
+    /// Splits the first matching prefix off the local part, and returns whether there was one.
+    fn remove_prefix(&mut self, prefixes: &[Prefix]) -> bool {
+        for prefix in prefixes {
+            if let Some(length) = prefix.length(self.local) {
+                (self.prefix, self.local) = self.local.split_at(length);
+                self.is_prefix_written = matches!(prefix, Prefix::Exact(_));
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Splits the first matching suffix off the local part, and returns whether there was one.
+    fn remove_suffix(&mut self, suffixes: &[Suffix]) -> bool {
+        for suffix in suffixes {
+            if let Some(start) = suffix.start(self.local) {
+                (self.local, self.suffix) = self.local.split_at(start);
+                self.is_suffix_written = matches!(suffix, Suffix::Exact(_));
+                return true;
+            }
+        }
+        false
     }
 }
 

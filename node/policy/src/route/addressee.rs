@@ -34,6 +34,13 @@ enum Detour {
     Withheld,
 }
 
+/// A detour that begins on the way from a recipient to one of its targets.
+struct DetourOnPath {
+    /// The addresses from the recipient up to and including the one that has changed hands.
+    path: Vec<String>,
+    detour: Detour,
+}
+
 impl AddressResolver<'_> {
     /// Routes the recipients of a message in parallel, and returns the targets of each.
     pub(super) async fn route_all(&self, recipients: &[QueuedRecipient<'_>]) -> Vec<Vec<Target>> {
@@ -61,7 +68,8 @@ impl AddressResolver<'_> {
         let mut targets: Vec<Target> = Vec::new();
         let mut followed_paths: Vec<Vec<String>> = Vec::new();
         for target in self.route(recipient).await {
-            let Some((path, detour)) = routes.detour_on_path(&target, accepted) else {
+            let Some(DetourOnPath { path, detour }) = routes.detour_on_path(&target, accepted)
+            else {
                 targets.push(target);
                 continue;
             };
@@ -130,22 +138,13 @@ impl Routes<'_> {
         };
 
         let path = self.addresses_on_path(address);
-        let leads_through_main_address = path.contains(&id.address);
-        // The person still has an account, so the mail follows them if they were renamed.
         if let Some(present_address) = present_address {
-            let is_renamed = present_address != id.address
-                && (leads_through_main_address || !self.is_routed(address));
-            let is_former_name =
-                path.first().is_some_and(|name| self.was_renamed(name, &present_address));
-            return if is_renamed || is_former_name {
-                Some(Detour::Moved(present_address))
-            } else {
-                None
-            };
+            return self.detour_after_rename(address, &path, id, present_address);
         }
 
         // The person has left. Their mail is withheld if somebody else would now get it, unless it
         // has been passed on deliberately.
+        let leads_through_main_address = path.contains(&id.address);
         let is_withheld = if leads_through_main_address {
             !history.passes_mail_on(id.since_ms)
                 && current_owner.is_some()
@@ -157,6 +156,22 @@ impl Routes<'_> {
             return Some(Detour::Withheld);
         }
         None
+    }
+
+    /// Lets mail follow a person who still has an account, if a rename explains why `address` no
+    /// longer leads to them. `path` has the addresses through which it leads now.
+    fn detour_after_rename(
+        &self,
+        address: &str,
+        path: &[String],
+        id: &AccountId,
+        present_address: String,
+    ) -> Option<Detour> {
+        let is_renamed = present_address != id.address
+            && (path.contains(&id.address) || !self.is_routed(address));
+        let is_former_name =
+            path.first().is_some_and(|name| self.was_renamed(name, &present_address));
+        if is_renamed || is_former_name { Some(Detour::Moved(present_address)) } else { None }
     }
 
     /// Returns the addresses through which an address leads, with and without their suffixes.
@@ -191,10 +206,10 @@ impl Routes<'_> {
     /// It may have gone to a new person together with their account, as a personal alias does, or
     /// it may have been deleted, so that a catch-all takes its mail.
     fn is_lost_alias(&self, alias: &str, accepted: Acceptance<'_>) -> bool {
-        let last = self.history(alias).handovers.pop();
-        let Some(handover) = last.filter(|it| it.at_ms > accepted.received_ms) else {
+        let Some(handover) = self.history(alias).handovers.pop() else { return false };
+        if handover.at_ms <= accepted.received_ms {
             return false;
-        };
+        }
         handover.goes_to_new_account || !self.is_alias(alias)
     }
 
@@ -210,11 +225,7 @@ impl Routes<'_> {
 
     /// Finds the first address on the way to a target that has changed hands, and returns the path up
     /// to it. This covers the members of groups, and the messages that have no recorded owner.
-    fn detour_on_path(
-        &self,
-        target: &Target,
-        accepted: Acceptance<'_>,
-    ) -> Option<(Vec<String>, Detour)> {
+    fn detour_on_path(&self, target: &Target, accepted: Acceptance<'_>) -> Option<DetourOnPath> {
         // The members of an expansion are checked later, when they are routed as recipients.
         if target.is_blind || matches!(target.result, RouteResult::Expand(_)) {
             return None;
@@ -226,7 +237,8 @@ impl Routes<'_> {
             let has_original_local_part =
                 AddrSpec::new(address).local().eq_ignore_ascii_case(original_local);
             if let Some(detour) = self.detour_at_hop(address, accepted, has_original_local_part) {
-                return Some((path.take(depth + 1).cloned().collect(), detour));
+                let path = path.take(depth + 1).cloned().collect();
+                return Some(DetourOnPath { path, detour });
             }
         }
         None

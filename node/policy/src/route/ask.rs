@@ -14,6 +14,7 @@ use ppsw_mail::{
 };
 
 use super::{
+    ClientOptions,
     address::{Address, Ancestor, View},
     destination::{Destination, Host, LongLines, Program, Protocol, Tls},
     hosts::{HostOutcome, RouteOptions, Search},
@@ -119,8 +120,12 @@ impl AddressResolver<'_> {
         if router.no_verify && self.verify {
             return Err("not for verification");
         }
-        let failed = router.conditions.iter().find(|(condition, _)| !self.holds(condition, &view));
-        failed.map_or(Ok(view), |(_, text)| Err(text))
+        for (condition, source_text) in &router.conditions {
+            if !self.holds(condition, &view) {
+                return Err(source_text);
+            }
+        }
+        Ok(view)
     }
 
     /// Evaluates one condition of a router for an address.
@@ -162,12 +167,9 @@ impl AddressResolver<'_> {
                 view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
             }
             Precondition::FromParent(parent) => {
-                let parent = parent.value(view).and_then(Result::ok);
-                let parent = parent.map(|it| it.text(&view.definitions.options.qualify_domain));
-                let actual_parent = view.address.parent();
-                parent.zip(actual_parent).is_some_and(|(parent, actual_parent)| {
-                    AddrSpec::new(&parent).is_same(actual_parent)
-                })
+                let Some(Ok(wanted)) = parent.value(view) else { return false };
+                let wanted = wanted.text(&view.definitions.options.qualify_domain);
+                view.address.parent().is_some_and(|actual| AddrSpec::new(&wanted).is_same(actual))
             }
         }
     }
@@ -240,21 +242,20 @@ impl AddressResolver<'_> {
                 self.outcome_without_hosts(router, None, view, taken)
             }
             Action::Accept { transport: Some(transport) } => {
-                let no_ignored_hosts = List::default();
-                let transport_index = *transport;
-                let transport = &self.routes.routing.transports[transport_index];
-                let route_options = RouteOptions { randomize: true, not_found: NotFound::Defer };
-                let found = match &transport.hosts {
-                    Some(hosts) => {
-                        self.search(view, transport_index, &no_ignored_hosts)
-                            .manual(hosts, route_options)
-                            .await
-                    }
-                    None => HostOutcome::Hosts(Vec::new()),
-                };
-                self.outcome_for_hosts(router, Some(transport_index), view, taken, found)
+                let found = self.hosts_of_transport(*transport, view).await;
+                self.outcome_for_hosts(router, Some(*transport), view, taken, found)
             }
         }
+    }
+
+    /// Resolves the option `hosts` of the transport with this index. Without it, the list is empty.
+    async fn hosts_of_transport(&self, transport: usize, view: &View<'_>) -> HostOutcome {
+        let Some(hosts) = &self.routes.routing.transports[transport].hosts else {
+            return HostOutcome::Hosts(Vec::new());
+        };
+        let no_ignored_hosts = List::default();
+        let route_options = RouteOptions { randomize: true, not_found: NotFound::Defer };
+        self.search(view, transport, &no_ignored_hosts).manual(hosts, route_options).await
     }
 
     /// Prepares a search for the hosts of the transport with this index.
@@ -554,7 +555,9 @@ impl AddressResolver<'_> {
         hosts: Vec<Host>,
     ) -> Result<Option<Destination>, Misfit> {
         let transport = transport.and_then(|index| self.routes.routing.transports.get(index));
-        if let Some(transport) = transport.filter(|_| !router.is_content_filter()) {
+        if let Some(transport) = transport
+            && !router.is_content_filter()
+        {
             self.check_final_address(transport, view)?;
         }
 
@@ -564,16 +567,7 @@ impl AddressResolver<'_> {
             program = Some(program_of(command, words?, view));
         }
 
-        let mut client = transport.map(|transport| transport.client.clone()).unwrap_or_default();
-        if router.is_content_filter() {
-            client.is_content_filter = true;
-            // These belong to the delivery after the filter.
-            client.changes = None;
-            client.long_lines = LongLines::Send;
-            // A filter has few processes, and an idle connection would occupy one.
-            client.connection_max_messages = 1;
-        }
-
+        let client = client_options(router, transport);
         let mut hosts = client.socket.as_deref().map_or(hosts, |path| vec![Host::of_socket(path)]);
         if let Some(patterns) = &client.tls_match {
             for host in &mut hosts {
@@ -592,6 +586,20 @@ impl AddressResolver<'_> {
             program,
         }))
     }
+}
+
+/// Returns a transport's options for the SMTP client, adjusted if the router feeds a filter.
+fn client_options(router: &Router, transport: Option<&Transport>) -> ClientOptions {
+    let mut client = transport.map(|transport| transport.client.clone()).unwrap_or_default();
+    if router.is_content_filter() {
+        client.is_content_filter = true;
+        // These belong to the delivery after the filter.
+        client.changes = None;
+        client.long_lines = LongLines::Send;
+        // A filter has few processes, and an idle connection would occupy one.
+        client.connection_max_messages = 1;
+    }
+    client
 }
 
 /// Returns the program and its arguments, or `None` if a table entry is missing.

@@ -131,36 +131,31 @@ impl Routes<'_> {
         Some(TableError { file: path.to_owned(), line: 1, what })
     }
 
-    /// Checks the settings or the bans of a list. Returns false for any other table.
-    fn check_mailing_list_table(&self, table: &str, faults: &mut Faults) -> bool {
-        let tables = &self.definitions.tables;
-        match table.strip_prefix("lists/").and_then(|rest| rest.split_once('/')) {
-            Some((_, SETTINGS)) => {
-                for invalid in Settings::invalid(tables, table) {
-                    faults.add(invalid.line, invalid.to_string());
-                }
-            }
-            Some((_, "bans")) => {
-                for (text, line) in tables.numbered_lines(table) {
-                    if ban(text).is_none() {
-                        faults.add(
-                            line,
-                            format!("expected one address or domain, but found {text:?}"),
-                        );
-                    }
-                }
-            }
-            _ => return false,
-        }
-        true
-    }
-
     /// Runs all checks that apply to a table.
     fn check_table(&self, table: &str, faults: &mut Faults) {
-        let is_fully_checked = self.check_mailing_list_table(table, faults);
-        if is_fully_checked {
-            return;
+        match table.strip_prefix("lists/").and_then(|rest| rest.split_once('/')) {
+            Some((_list, SETTINGS)) => self.check_list_settings(table, faults),
+            Some((_list, "bans")) => self.check_list_bans(table, faults),
+            _ => self.check_ordinary_table(table, faults),
         }
+    }
+
+    fn check_list_settings(&self, table: &str, faults: &mut Faults) {
+        for invalid in Settings::invalid(&self.definitions.tables, table) {
+            faults.add(invalid.line, invalid.to_string());
+        }
+    }
+
+    fn check_list_bans(&self, table: &str, faults: &mut Faults) {
+        for (text, line) in self.definitions.tables.numbered_lines(table) {
+            if ban(text).is_none() {
+                faults.add(line, format!("expected one address or domain, but found {text:?}"));
+            }
+        }
+    }
+
+    /// Checks any table but the settings and the bans of a mailing list.
+    fn check_ordinary_table(&self, table: &str, faults: &mut Faults) {
         for (line, what) in self.definitions.tables.doubts(table) {
             faults.add(*line, what.clone());
         }
@@ -276,17 +271,7 @@ impl Routes<'_> {
             return;
         }
         for (key, value, line) in self.definitions.tables.entries(table) {
-            // A malformed IPv6 address was split at its first colon. Join the parts again.
-            let rest = value.split_whitespace().next().filter(|word| word.contains("::"));
-            let full_key = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
-            // An access table may name a network by its leading octets.
-            let is_octets =
-                key.split('.').count() < 4 && key.split('.').all(|n| n.parse::<u8>().is_ok());
-            let is_access_entry = is_octets && rest.is_none() && !value.is_empty();
-            if looks_like_net(&full_key) && net(key).is_none() && !is_access_entry {
-                let what = format!(
-                    "{full_key} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32"
-                );
+            if let Some(what) = network_fault(key, value) {
                 faults.add(line, what);
             }
         }
@@ -389,6 +374,20 @@ impl Faults {
             }
         }
     }
+}
+
+/// Describes an entry whose key looks like a network, but is none.
+fn network_fault(key: &str, value: &str) -> Option<String> {
+    // A malformed IPv6 address was split at its first colon. Join the parts again.
+    let rest = value.split_whitespace().next().filter(|word| word.contains("::"));
+    let full_key = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
+    // An access table may name a network by its leading octets.
+    let is_octets = key.split('.').count() < 4 && key.split('.').all(|n| n.parse::<u8>().is_ok());
+    let is_access_entry = is_octets && rest.is_none() && !value.is_empty();
+    if !looks_like_net(&full_key) || net(key).is_some() || is_access_entry {
+        return None;
+    }
+    Some(format!("{full_key} is not a network; expected one like 192.0.2.0/24 or 2001:db8::/32"))
 }
 
 /// Returns the path of a table's file.

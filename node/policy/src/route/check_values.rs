@@ -27,35 +27,50 @@ enum ValueMeaning {
     TlsLevels,
 }
 
+/// The number of addresses that a value must have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AddressCount {
+    ExactlyOne,
+    AtLeastOne,
+}
+
 impl Routes<'_> {
     /// Calls `report` with the line and the fault of each unusable value in a table.
     pub(super) fn value_faults(&self, table: &str, mut report: impl FnMut(usize, String)) {
         let tables = &self.definitions.tables;
         let is_pattern_table = tables.is_patterns(table);
         for meaning in self.meanings(table) {
-            // In a table of patterns, `$` inserts a capture, so such a value cannot be checked yet.
-            let values = tables
-                .values(table)
-                .filter(|(_, value, _)| !is_pattern_table || !value.contains('$'));
-            for (key, value, line) in values {
+            for (key, value, line) in tables.values(table) {
+                // In a table of patterns, `$` inserts a capture, so the value is not known yet.
+                if is_pattern_table && value.contains('$') {
+                    continue;
+                }
                 // Postfix marks the domains of aliases with lines like `example.org anything`.
                 let is_domain_marker = !is_pattern_table && key.contains('.') && !key.contains('@');
-                let fault = match meaning {
-                    ValueMeaning::Aliases
-                        if is_domain_marker || failure(value.into()).is_some() =>
-                    {
-                        None
-                    }
-                    ValueMeaning::Aliases => address_fault(key, value, usize::MAX),
-                    ValueMeaning::Replacements => address_fault(key, value, 1),
-                    _ => self
-                        .check_next_hop_value(meaning, value)
-                        .err()
-                        .map(|error| error.to_string()),
-                };
-                if let Some(what) = fault {
+                if meaning == ValueMeaning::Aliases && is_domain_marker {
+                    continue;
+                }
+                if let Some(what) = self.value_fault(meaning, key, value) {
                     report(line, what);
                 }
+            }
+        }
+    }
+
+    /// Describes why the value of one entry cannot have this meaning.
+    fn value_fault(&self, meaning: ValueMeaning, key: &str, value: &str) -> Option<String> {
+        match meaning {
+            ValueMeaning::Aliases if failure(value.into()).is_some() => None,
+            ValueMeaning::Aliases => address_fault(key, value, AddressCount::AtLeastOne),
+            ValueMeaning::Replacements => address_fault(key, value, AddressCount::ExactlyOne),
+            ValueMeaning::RoutesOfSenders if value.eq_ignore_ascii_case("dunno") => None,
+            ValueMeaning::Routes | ValueMeaning::RoutesOfSenders => {
+                error_text(self.check_transport_and_hops(value))
+            }
+            ValueMeaning::NextHops => error_text(syntax::hops(value.into())),
+            ValueMeaning::TlsLevels => {
+                let (_port, level) = syntax::port_and_level(value);
+                error_text(syntax::tls_policy(level))
             }
         }
     }
@@ -92,46 +107,50 @@ impl Routes<'_> {
         meanings
     }
 
-    /// Checks the syntax of a value in one of the tables of a `nexthop` router.
-    fn check_next_hop_value(&self, meaning: ValueMeaning, value: &str) -> Result<(), BadValue> {
+    /// Checks the syntax of `TRANSPORT:NEXTHOP`.
+    fn check_transport_and_hops(&self, value: &str) -> Result<(), BadValue> {
         let transports = &self.routing.transports;
-        match meaning {
-            ValueMeaning::TlsLevels => {
-                syntax::tls_policy(syntax::port_and_level(value).1).map(drop)
-            }
-            ValueMeaning::NextHops => syntax::hops(value.into()).map(drop),
-            ValueMeaning::RoutesOfSenders if value.eq_ignore_ascii_case("dunno") => Ok(()),
-            _ => match syntax::entry(value.into(), transports)? {
-                // A transport that runs a command needs no hosts, so the rest is not checked.
-                (Some(Disposition::Transport(index)), _) if transports[index].command.is_some() => {
-                    Ok(())
-                }
-                (Some(Disposition::Transport(_)) | None, hops) => syntax::hops(hops).map(drop),
-                _ => Ok(()),
-            },
+        let (disposition, hops) = syntax::entry(value.into(), transports)?;
+        let needs_hosts = match disposition {
+            None => true,
+            Some(Disposition::Transport(index)) => transports[index].command.is_none(),
+            // Words such as `error` and `retry` send the mail to no host.
+            Some(_) => false,
+        };
+        if needs_hosts {
+            syntax::hops(hops)?;
         }
+        Ok(())
     }
 }
 
-/// Checks a value that should have from 1 to `max_addresses` addresses.
-fn address_fault(key: &str, value: &str, max_addresses: usize) -> Option<String> {
+fn error_text<T>(parsed: Result<T, BadValue>) -> Option<String> {
+    parsed.err().map(|error| error.to_string())
+}
+
+/// Checks the addresses in a value, and then their number.
+fn address_fault(key: &str, value: &str, expected: AddressCount) -> Option<String> {
     if is_plain(value) {
         return None;
     }
     let targets = targets(value.into());
-    let allow_fail = false;
-    let fault = targets.iter().find_map(|target| {
-        let target = target.shown();
-        // `@domain` stands for the same local part in that domain.
-        let full_address =
-            if target.starts_with('@') { format!("user{target}") } else { target.to_owned() };
-        items(&full_address).iter().find_map(|item| item.fault(allow_fail))
-    });
-    fault.or_else(|| match targets.len() {
+    if let Some(fault) = targets.iter().find_map(|target| target_fault(target.shown())) {
+        return Some(fault);
+    }
+    match targets.len() {
         0 => Some(format!("{key:?} has no address; add one, or remove the line")),
-        count if count > max_addresses => {
+        count if count > 1 && expected == AddressCount::ExactlyOne => {
             Some(format!("{key:?} has {count} addresses; rewriting needs one"))
         }
         _ => None,
-    })
+    }
+}
+
+/// Checks one of the addresses in a value.
+fn target_fault(target: &str) -> Option<String> {
+    // `@domain` stands for the same local part in that domain.
+    let full_address =
+        if target.starts_with('@') { format!("user{target}") } else { target.to_owned() };
+    let allow_fail = false;
+    items(&full_address).iter().find_map(|item| item.fault(allow_fail))
 }

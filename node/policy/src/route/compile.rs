@@ -126,14 +126,16 @@ pub(crate) fn compile(
     let sets = TableSets::of(children(routers), compiler);
     let mut references = Vec::new();
     for statement in children(routers) {
-        let compiled = match statement.name().value() {
-            LISTS => lists::routers(
-                statement,
-                transport_indexes.get(lists::TRANSPORT).copied(),
-                compiler,
-            ),
+        let span = statement.name().span();
+        match statement.name().value() {
+            LISTS => {
+                let transport = transport_indexes.get(lists::TRANSPORT).copied();
+                for router in lists::routers(statement, transport, compiler).unwrap_or_default() {
+                    add_router(router, &mut routing, span, compiler);
+                }
+            }
             // This statement is no router, and `TableSets::of` has read it already.
-            table_sets::WORD => None,
+            table_sets::WORD => {}
             _ => {
                 let compiled = compile_router(
                     statement,
@@ -144,12 +146,8 @@ pub(crate) fn compile(
                 );
                 let Some((router, router_references)) = compiled else { continue };
                 references.push((routing.routers.len(), router_references));
-                Some(vec![router])
+                add_router(router, &mut routing, span, compiler);
             }
-        };
-        for router in compiled.into_iter().flatten() {
-            check_next_router(&router, &routing, statement.name().span(), compiler);
-            routing.routers.push(router);
         }
     }
 
@@ -192,10 +190,10 @@ fn add_transports(
     names
 }
 
-/// Checks a router against the transports and the routers that precede it.
-fn check_next_router(
-    router: &Router,
-    routing: &Routing,
+/// Checks a router against the transports and the routers that precede it, and appends it.
+fn add_router(
+    router: Router,
+    routing: &mut Routing,
     span: SourceSpan,
     compiler: &mut Compiler<'_>,
 ) {
@@ -205,9 +203,10 @@ fn check_next_router(
     if router.is_content_filter() && !routing.routers.iter().all(Router::is_content_filter) {
         compiler.errors.at(span, "routers with content-filter must come before all others");
     }
-    if let Some(warning) = changes::misplaced_mark(router, &routing.transports) {
+    if let Some(warning) = changes::misplaced_mark(&router, &routing.transports) {
         compiler.errors.warn(span, warning);
     }
+    routing.routers.push(router);
 }
 
 fn kinds() -> impl Iterator<Item = &'static str> {
@@ -250,19 +249,7 @@ fn compile_transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Tran
             }
             "strip-nul" => compiled.strip_nul = setting.flag(&mut compiler.errors),
             "randomize" => compiled.randomize = setting.flag(&mut compiler.errors),
-            "tls" => {
-                let text = setting.text("never, may, must or verify", &mut compiler.errors)?;
-                match text {
-                    "never" => compiled.tls = Tls::Never,
-                    "may" => compiled.tls = Tls::May,
-                    "must" => compiled.tls = Tls::Must,
-                    "verify" => compiled.tls = Tls::Verify,
-                    other => {
-                        let known = ["never", "may", "must", "verify"];
-                        compiler.errors.unknown(setting.span, "tls", other, known);
-                    }
-                }
-            }
+            "tls" => set_tls(&setting, &mut compiled, compiler)?,
             "hosts" => {
                 compiled.hosts =
                     setting.text("hosts", &mut compiler.errors).map(ManualRoute::written);
@@ -287,6 +274,26 @@ fn compile_transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Tran
         compiled.port = client::IMPLICIT_TLS_PORT;
     }
     Some(compiled)
+}
+
+/// Applies the option `tls`, or reports an error. Returns `None` if the value is not a text.
+fn set_tls(
+    setting: &Setting<'_>,
+    transport: &mut Transport,
+    compiler: &mut Compiler<'_>,
+) -> Option<()> {
+    let text = setting.text("never, may, must or verify", &mut compiler.errors)?;
+    match text {
+        "never" => transport.tls = Tls::Never,
+        "may" => transport.tls = Tls::May,
+        "must" => transport.tls = Tls::Must,
+        "verify" => transport.tls = Tls::Verify,
+        other => {
+            let known = ["never", "may", "must", "verify"];
+            compiler.errors.unknown(setting.span, "tls", other, known);
+        }
+    }
+    Some(())
 }
 
 /// The options of a router, before they are checked against its kind.
@@ -359,15 +366,9 @@ fn compile_router(
 ) -> Option<(Router, References)> {
     let kind = node.name().value();
     let span = node.name().span();
-    let kind_options: &[&str] = match kind {
-        "redirect" => &REDIRECT_OPTIONS,
-        "manualroute" => &MANUAL_OPTIONS,
-        "dnslookup" => &DNS_OPTIONS,
-        "accept" | "fail" => &[],
-        other => tabled::options(other).or_else(|| {
-            compiler.errors.unknown(span, "kind of router", other, kinds());
-            None
-        })?,
+    let Some(kind_options) = options_of_kind(kind) else {
+        compiler.errors.unknown(span, "kind of router", kind, kinds());
+        return None;
     };
 
     // Collect the options. `Accept` is a stand-in until the real action can be built from them.
@@ -415,6 +416,17 @@ fn compile_router(
         Err(missing) => compiler.errors.at(span, format!("{kind} needs {missing}")),
     }
     Some((router, references))
+}
+
+/// Returns the options of a kind of router besides [`COMMON_OPTIONS`], or `None` if it is unknown.
+fn options_of_kind(kind: &str) -> Option<&'static [&'static str]> {
+    match kind {
+        "redirect" => Some(&REDIRECT_OPTIONS),
+        "manualroute" => Some(&MANUAL_OPTIONS),
+        "dnslookup" => Some(&DNS_OPTIONS),
+        "accept" | "fail" => Some(&[]),
+        other => tabled::options(other),
+    }
 }
 
 fn report_conflicting_options(
@@ -596,9 +608,13 @@ fn compile_text_precondition(
         return Some(Precondition::Personality { negated, names });
     }
     if setting.name == "label" {
-        let names = label::names(source);
-        let names = names.map_err(|bad| compiler.errors.at(setting.span, bad.to_string())).ok()?;
-        return Some(Precondition::Label { negated, names });
+        return match label::names(source) {
+            Ok(names) => Some(Precondition::Label { negated, names }),
+            Err(bad) => {
+                compiler.errors.at(setting.span, bad.to_string());
+                None
+            }
+        };
     }
 
     let text = compiler.template(setting.span, source, Scope::Router)?;

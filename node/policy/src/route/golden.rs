@@ -4,12 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "files of the repository")]
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-    path::Path,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, fmt::Write as _, path::Path, sync::Arc};
 
 use super::*;
 use crate::{configuration::Configuration, dns::FixedDns};
@@ -62,8 +57,22 @@ fn world() -> FixedDns {
     dns
 }
 
-/// Splits a line into address, sender and personality.
-fn case(line: &str) -> (&str, &str, &str) {
+/// An address to route, with the facts about its message.
+struct Case<'a> {
+    address: &'a str,
+    sender: &'a str,
+    personality: &'a str,
+}
+
+/// The ways in which one router has treated the addresses so far.
+#[derive(Clone, Copy, Default)]
+struct Coverage {
+    has_taken: bool,
+    has_left_to_others: bool,
+}
+
+/// Parses `ADDRESS [from=SENDER] [by=PERSONALITY]`.
+fn case(line: &str) -> Case<'_> {
     let mut sender = "";
     let mut personality = "mx";
     let mut rest = line;
@@ -77,7 +86,7 @@ fn case(line: &str) -> (&str, &str, &str) {
         }
         rest = before;
     }
-    (rest, sender, personality)
+    Case { address: rest, sender, personality }
 }
 
 fn shown(target: &Target) -> String {
@@ -111,15 +120,14 @@ async fn addresses_are_routed_as_recorded() {
     let dns = world();
     let mut actual = String::new();
     let mut addresses = 0;
-    // For each router, whether it took an address, and whether it left one to others.
-    let mut took: BTreeMap<String, BTreeSet<bool>> = BTreeMap::new();
+    let mut coverage = BTreeMap::new();
     for line in CASES.lines().filter(|line| !line.starts_with(' ')) {
         let _ = writeln!(actual, "{line}");
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         addresses += 1;
-        let (address, sender, personality) = case(line);
+        let Case { address, sender, personality } = case(line);
         let context = MessageContext { sender, personality, ..<_>::default() };
         let targets = route(configuration.routes(), &dns, &context, address).await;
         for target in &targets {
@@ -132,14 +140,7 @@ async fn addresses_are_routed_as_recorded() {
             Verified::Later(why) | Verified::Unresolved(why) => format!("later, {why}"),
         };
         let _ = writeln!(actual, "    verified: {verified}");
-        for verifies in [false, true] {
-            let (_, steps) =
-                explain(configuration.routes(), &dns, &context, address, verifies).await;
-            for tried in steps.into_iter().flat_map(|stop| stop.routers) {
-                let taken = tried.decides && !tried.outcome.starts_with("declines");
-                took.entry(tried.name).or_default().insert(taken);
-            }
-        }
+        record_coverage(&configuration, &dns, &context, address, &mut coverage).await;
     }
     assert!(addresses >= ADDRESSES_MIN, "{addresses} addresses");
     if std::env::var_os("PPSW_GOLDEN_WRITE").is_some() {
@@ -151,12 +152,38 @@ async fn addresses_are_routed_as_recorded() {
         assert_eq!(expected, actual, "cambridge.txt:{}", number + 1);
     }
     assert_eq!(CASES.lines().count(), actual.lines().count());
+    assert_all_routers_are_covered(&configuration, &coverage);
+}
+
+/// Notes, by router name, how an address is treated in delivery and in verification.
+async fn record_coverage(
+    configuration: &Configuration,
+    dns: &FixedDns,
+    context: &MessageContext<'_>,
+    address: &str,
+    coverage: &mut BTreeMap<String, Coverage>,
+) {
+    for verifies in [false, true] {
+        let (_, steps) = explain(configuration.routes(), dns, context, address, verifies).await;
+        for tried in steps.into_iter().flat_map(|stop| stop.routers) {
+            let taken = tried.decides && !tried.outcome.starts_with("declines");
+            let seen = coverage.entry(tried.name).or_default();
+            seen.has_taken |= taken;
+            seen.has_left_to_others |= !taken;
+        }
+    }
+}
+
+fn assert_all_routers_are_covered(
+    configuration: &Configuration,
+    coverage: &BTreeMap<String, Coverage>,
+) {
     let routers = &configuration.routes().routing.routers;
     for (index, router) in routers.iter().enumerate() {
-        let seen = took.get(&router.name).cloned().unwrap_or_default();
-        assert!(seen.contains(&true), "router {} never took an address", router.name);
+        let seen = coverage.get(&router.name).copied().unwrap_or_default();
+        assert!(seen.has_taken, "router {} never took an address", router.name);
         // No router follows the last one, so it may take everything.
-        let passes = seen.contains(&false) || index + 1 == routers.len();
+        let passes = seen.has_left_to_others || index + 1 == routers.len();
         assert!(passes, "router {} never left an address to others", router.name);
     }
 }

@@ -55,6 +55,9 @@ pub(super) const WORDS: [&str; 25] = [
     "via",
 ];
 
+const PLAINTEXT_ERROR: &str =
+    "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
+
 /// The values of `auth`.
 #[derive(Clone, Copy, Debug)]
 enum Mechanism {
@@ -77,6 +80,12 @@ const FAMILIES: [(&str, IpFamily); 5] = [
     ("ipv4", IpFamily::OnlyV4),
     ("ipv6", IpFamily::OnlyV6),
 ];
+
+/// The values of `auth-user` and `auth-password-file`.
+struct Login {
+    user: String,
+    secret_file: PathBuf,
+}
 
 /// The options of a transport, before they are checked together.
 #[derive(Debug, Default)]
@@ -221,25 +230,42 @@ impl TransportOptions {
     /// Builds the final options, or describes the first conflict among them.
     fn build(mut self, tls: Tls) -> Result<ClientOptions, &'static str> {
         let auth = self.take_auth(tls)?;
-        if self.certificate_name.is_some() && tls == Tls::Never {
+        let certificate = self.take_certificate(tls)?;
+        self.check_connection_options(tls)?;
+
+        if self.options.changes.as_ref().is_some_and(|it| it.original_recipient.is_some()) {
+            // `original-recipient` names the recipient in a header field, which other recipients of
+            // the same transaction must not see.
+            self.options.max_recipients = 1;
+        }
+        Ok(ClientOptions { auth, certificate, ..self.options })
+    }
+
+    /// Combines `tls-certificate`, `tls-certificate-file` and `tls-key-file`.
+    fn take_certificate(&mut self, tls: Tls) -> Result<Option<Arc<OwnCertificate>>, &'static str> {
+        let name = self.certificate_name.take();
+        if name.is_some() && tls == Tls::Never {
             return Err("tls-certificate has no effect with tls=\"never\"");
         }
-
-        let certificate = match (self.certificate_file, self.key_file) {
-            (Some(_), _) if self.certificate_name.is_some() => {
-                return Err("expected either tls-certificate or tls-certificate-file, not both");
+        let Some(chain) = self.certificate_file.take() else {
+            if self.key_file.is_some() {
+                return Err("tls-key-file needs tls-certificate-file");
             }
-            (Some(_), _) if tls == Tls::Never => {
-                return Err("tls-certificate-file has no effect with tls=\"never\"");
-            }
-            (Some(chain), key) => Some(Arc::new(OwnCertificate::Files {
-                key: key.unwrap_or_else(|| chain.clone()),
-                chain,
-            })),
-            (None, Some(_)) => return Err("tls-key-file needs tls-certificate-file"),
-            (None, None) => self.certificate_name.map(OwnCertificate::Named).map(Arc::new),
+            return Ok(name.map(OwnCertificate::Named).map(Arc::new));
         };
 
+        if name.is_some() {
+            return Err("expected either tls-certificate or tls-certificate-file, not both");
+        }
+        if tls == Tls::Never {
+            return Err("tls-certificate-file has no effect with tls=\"never\"");
+        }
+        let key = self.key_file.take().unwrap_or_else(|| chain.clone());
+        Ok(Some(Arc::new(OwnCertificate::Files { chain, key })))
+    }
+
+    /// Checks that the options for connecting suit each other and the level of TLS.
+    fn check_connection_options(&self, tls: Tls) -> Result<(), &'static str> {
         let needs_host = self.options.via.is_some() || self.options.source.is_some();
         if self.options.socket.is_some() && (needs_host || tls == Tls::Verify) {
             return Err("socket excludes via, source and tls=\"verify\"; use a TCP port for those");
@@ -253,57 +279,68 @@ impl TransportOptions {
         if self.options.tls_match.is_some() && tls != Tls::Verify {
             return Err("tls-match is for tls=\"verify\"");
         }
-
-        if self.options.changes.as_ref().is_some_and(|it| it.original_recipient.is_some()) {
-            // `original-recipient` names the recipient in a header field, which other recipients of
-            // the same transaction must not see.
-            self.options.max_recipients = 1;
-        }
-        Ok(ClientOptions { auth, certificate, ..self.options })
+        Ok(())
     }
 
     /// Combines `auth` and the `auth-*` options. An error says which of them do not go together.
     fn take_auth(&mut self, tls: Tls) -> Result<Option<Auth>, &'static str> {
-        const PLAINTEXT_ERROR: &str = "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
-
-        let login_options = (self.mechanism, self.user.take(), self.password_file.take());
         if let Some(file) = self.credentials_file.take() {
-            return match login_options {
-                (Some(Mechanism::Password(_)), None, None) if tls == Tls::Never => {
-                    Err(PLAINTEXT_ERROR)
-                }
-                (Some(Mechanism::Password(mechanism)), None, None) => {
-                    Ok(Some(Auth::Listed { file, by_sender: self.by_sender, mechanism }))
-                }
-                (Some(Mechanism::Password(_)), ..) => Err(
-                    "auth-credentials-file replaces auth-user and auth-password-file: remove them",
-                ),
-                _ => Err("auth-credentials-file needs auth=\"plain\" or auth=\"login\""),
-            };
+            return self.listed_auth(file, tls).map(Some);
+        }
+        if self.by_sender {
+            return Err("auth-by-sender needs auth-credentials-file");
         }
 
         // Without a credentials file, the transport has at most one login for all hosts.
-        match login_options {
-            _ if self.by_sender => Err("auth-by-sender needs auth-credentials-file"),
-            (None, None, None) => Ok(None),
-            (None, ..) => Err("auth-user and auth-password-file need auth"),
-            (Some(Mechanism::External), user, None) => {
-                Ok(Some(Auth::External { identity: user.unwrap_or_default() }))
+        match self.mechanism {
+            None if self.user.is_some() || self.password_file.is_some() => {
+                Err("auth-user and auth-password-file need auth")
             }
-            (Some(Mechanism::External), _, Some(_)) => {
+            None => Ok(None),
+            Some(Mechanism::External) if self.password_file.is_some() => {
                 Err("auth-password-file is for auth=\"plain\", auth=\"login\" and auth=\"xoauth2\"")
             }
-            (Some(_), Some(_), Some(_)) if tls < Tls::Must => Err(PLAINTEXT_ERROR),
-            (Some(Mechanism::Password(mechanism)), Some(user), Some(password_file)) => {
-                Ok(Some(Auth::Password { user, password_file, mechanism }))
+            Some(Mechanism::External) => {
+                Ok(Some(Auth::External { identity: self.user.take().unwrap_or_default() }))
             }
-            (Some(Mechanism::Token), Some(user), Some(grant_file)) => {
-                Ok(Some(Auth::Token { user, grant_file }))
+            Some(Mechanism::Password(mechanism)) => {
+                let Login { user, secret_file } = self.take_login(tls)?;
+                Ok(Some(Auth::Password { user, password_file: secret_file, mechanism }))
             }
-            (Some(_), ..) => Err(
-                "auth=\"plain\", auth=\"login\" and auth=\"xoauth2\" need auth-user and auth-password-file",
-            ),
+            Some(Mechanism::Token) => {
+                let Login { user, secret_file } = self.take_login(tls)?;
+                Ok(Some(Auth::Token { user, grant_file: secret_file }))
+            }
         }
+    }
+
+    /// Builds the authentication with the logins that `auth-credentials-file` lists.
+    fn listed_auth(&self, file: PathBuf, tls: Tls) -> Result<Auth, &'static str> {
+        let Some(Mechanism::Password(mechanism)) = self.mechanism else {
+            return Err("auth-credentials-file needs auth=\"plain\" or auth=\"login\"");
+        };
+        if self.user.is_some() || self.password_file.is_some() {
+            return Err(
+                "auth-credentials-file replaces auth-user and auth-password-file: remove them",
+            );
+        }
+        if tls == Tls::Never {
+            return Err(PLAINTEXT_ERROR);
+        }
+        Ok(Auth::Listed { file, by_sender: self.by_sender, mechanism })
+    }
+
+    /// Takes the login for a mechanism that sends a secret, and therefore needs TLS.
+    fn take_login(&mut self, tls: Tls) -> Result<Login, &'static str> {
+        let (Some(user), Some(secret_file)) = (self.user.take(), self.password_file.take()) else {
+            return Err(
+                "auth=\"plain\", auth=\"login\" and auth=\"xoauth2\" need auth-user and auth-password-file",
+            );
+        };
+        if tls < Tls::Must {
+            return Err(PLAINTEXT_ERROR);
+        }
+        Ok(Login { user, secret_file })
     }
 }
 
