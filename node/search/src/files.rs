@@ -114,12 +114,16 @@ pub fn newest_lines(
 
 /// Returns the paths and inodes of the files in a place.
 fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
-    let entries = fs::read_dir(&place.dir).into_iter().flatten().flatten();
-    let matching =
-        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(place.prefix));
-    matching
-        .filter_map(|entry| Some((entry.path(), fs::metadata(entry.path()).ok()?.ino())))
-        .collect()
+    let mut listed = BTreeSet::new();
+    let Ok(entries) = fs::read_dir(&place.dir) else { return listed };
+    for entry in entries.flatten() {
+        if entry.file_name().to_string_lossy().starts_with(place.prefix)
+            && let Ok(metadata) = fs::metadata(entry.path())
+        {
+            listed.insert((entry.path(), metadata.ino()));
+        }
+    }
+    listed
 }
 
 /// Opens the files of one directory listing. Returns the files and error messages of [`open`].
@@ -152,13 +156,7 @@ impl EventFile {
         }
 
         let mut file = File::open(path)?;
-        let mut start = [0; 2];
-        let read = file.read_at(&mut start, 0)?;
-        let compressed = start == GZIP_MAGIC;
-        if !compressed && read > 0 && !matches!(start[0], b'{' | b'\n') {
-            return Err(io::Error::other("expected JSON lines, perhaps compressed by gzip"));
-        }
-
+        let compressed = is_compressed(&file)?;
         let bytes = metadata.len();
         if !compressed {
             let offset = offset_before_time(&file, bytes, since.0)?;
@@ -196,11 +194,13 @@ impl EventFile {
         let mut block = vec![0; BLOCK_BYTES];
         let mut filled = 0;
         loop {
-            let is_at_end = fill_block(&mut *content, &mut block, &mut filled)?;
+            if fill_block(&mut *content, &mut block, &mut filled)? == Fill::EndOfContent {
+                on_block(&block[..filled]);
+                return Ok(());
+            }
             // Whole lines are passed on, and the rest begins the next block. A longer line than the
-            // block makes it grow.
+            // block makes it grow, up to a limit at which the line is cut.
             let lines_end = match memrchr(b'\n', &block[..filled]) {
-                _ if is_at_end => filled,
                 Some(last) => last + 1,
                 None if block.len() < LINE_BYTES_MAX => {
                     block.resize(block.len() * 2, 0);
@@ -208,7 +208,7 @@ impl EventFile {
                 }
                 None => filled,
             };
-            if !on_block(&block[..lines_end]) || is_at_end {
+            if !on_block(&block[..lines_end]) {
                 return Ok(());
             }
             block.copy_within(lines_end..filled, 0);
@@ -217,19 +217,41 @@ impl EventFile {
     }
 }
 
-/// Fills the rest of a block. Returns whether the content has ended.
-fn fill_block(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Result<bool> {
+/// Whether a file begins like gzip. It is an error if it does not begin like JSON lines either.
+fn is_compressed(file: &File) -> io::Result<bool> {
+    let mut start = [0; 2];
+    let read = file.read_at(&mut start, 0)?;
+    if start == GZIP_MAGIC {
+        return Ok(true);
+    }
+    if read > 0 && !matches!(start[0], b'{' | b'\n') {
+        return Err(io::Error::other("expected JSON lines, perhaps compressed by gzip"));
+    }
+    Ok(false)
+}
+
+/// Why [`fill_block`] has stopped reading.
+#[derive(PartialEq, Eq)]
+enum Fill {
+    BlockFull,
+    EndOfContent,
+}
+
+/// Reads into a block after its first `filled` bytes, and advances that count.
+fn fill_block(content: &mut dyn Read, block: &mut [u8], filled: &mut usize) -> io::Result<Fill> {
     while *filled < block.len() {
         match content.read(&mut block[*filled..]) {
-            Ok(0) => return Ok(true),
+            Ok(0) => return Ok(Fill::EndOfContent),
             Ok(read) => *filled += read,
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             // A compressed file that is still being written.
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(true),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                return Ok(Fill::EndOfContent);
+            }
             Err(error) => return Err(error),
         }
     }
-    Ok(false)
+    Ok(Fill::BlockFull)
 }
 
 /// Returns an offset in an uncompressed file shortly before its first line at or after `time`.

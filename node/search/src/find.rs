@@ -97,9 +97,10 @@ impl Source {
     ) -> (Vec<Hits>, Vec<String>) {
         let start_ms = queries.iter().map(|query| *query.period.start()).min();
         let Some(start_ms) = start_ms else { return Default::default() };
-        let finder = Finder(queries.iter().map(|query| (query, Mutex::default())).collect());
+        let searches = queries.iter().map(|query| Search { query, hits: Mutex::default() });
+        let finder = Finder { searches: searches.collect() };
         let problems = self.feed(Since::new(start_ms), &finder, should_continue);
-        let hits = finder.0.iter().map(|(_, hits)| mem::take(&mut *hits.locked()));
+        let hits = finder.searches.iter().map(|search| mem::take(&mut *search.hits.locked()));
         (hits.collect(), problems)
     }
 
@@ -187,32 +188,49 @@ impl Hits {
 }
 
 /// The first pass, which collects the hits of each query.
-struct Finder<'a>(Vec<(&'a Query, Mutex<Hits>)>);
+struct Finder<'a> {
+    searches: Vec<Search<'a>>,
+}
 
 impl Reader for Finder<'_> {
     fn wants(&self, block: &Block) -> bool {
-        // No line of a message is older than the message, so a block's last time bounds its hits.
-        self.0
-            .iter()
-            .any(|(query, hits)| hits.locked().is_recent(block.last_ms) && query.may_match(block))
+        self.searches.iter().any(|search| search.may_gain_hits(block))
     }
 
     fn read(&self, lines: &[u8]) {
-        for (query, hits) in &self.0 {
-            let mut filter = TokenFilter::new(&query.tokens);
-            let lines: Vec<&[u8]> = query.needle.lines(lines).collect();
-            // Once the newest lines have reached the limit, older ones need not be parsed.
-            for line in lines.into_iter().rev() {
-                if !query.tokens.is_empty() && !filter.passes(line) {
-                    continue;
-                }
-                let Some(hit) = query.candidate(line) else { continue };
-                if !hits.locked().would_keep(&hit) {
-                    continue;
-                }
-                if Event::parse(line).is_some_and(|event| (query.matches)(&event)) {
-                    hits.locked().add(hit, query.limit);
-                }
+        for search in &self.searches {
+            search.add_hits(lines);
+        }
+    }
+}
+
+/// One query, with its hits so far.
+struct Search<'a> {
+    query: &'a Query,
+    hits: Mutex<Hits>,
+}
+
+impl Search<'_> {
+    fn may_gain_hits(&self, block: &Block) -> bool {
+        // No line of a message is older than the message, so a block's last time bounds its hits.
+        self.hits.locked().is_recent(block.last_ms) && self.query.may_match(block)
+    }
+
+    fn add_hits(&self, lines: &[u8]) {
+        let Self { query, hits } = self;
+        let mut filter = TokenFilter::new(&query.tokens);
+        let lines: Vec<&[u8]> = query.needle.lines(lines).collect();
+        // Once the newest lines have reached the limit, older ones need not be parsed.
+        for line in lines.into_iter().rev() {
+            if !query.tokens.is_empty() && !filter.passes(line) {
+                continue;
+            }
+            let Some(hit) = query.candidate(line) else { continue };
+            if !hits.locked().would_keep(&hit) {
+                continue;
+            }
+            if Event::parse(line).is_some_and(|event| (query.matches)(&event)) {
+                hits.locked().add(hit, query.limit);
             }
         }
     }
@@ -254,6 +272,28 @@ impl WantedMessage {
 }
 
 impl Collector<'_> {
+    /// Returns the lines of the wanted messages, the last one first. In an excerpt, an attempt
+    /// without one of its tokens uses up room, and is left out if its message has none left.
+    fn select_lines<'l>(&self, lines: &'l [u8]) -> Vec<&'l [u8]> {
+        let mut filter = self.excerpt.map(TokenFilter::new);
+        let mut selected = Vec::new();
+        for line in lines_in_reverse(lines) {
+            let Some(message) = Id::find_in_line(line).and_then(|id| self.messages.get(&id)) else {
+                continue;
+            };
+            let needs_room =
+                filter.as_mut().is_some_and(|filter| filter.is_unmatched_attempt(line));
+            if needs_room {
+                let had_room = message.try_count_attempt();
+                if !had_room {
+                    continue;
+                }
+            }
+            selected.push(line);
+        }
+        selected
+    }
+
     /// Whether a block has lines of a message that would be sent.
     fn has_wanted_lines(&self, block: &Block, message: &WantedMessage) -> bool {
         if block.has_token(message.main_token) {
@@ -274,23 +314,7 @@ impl Reader for Collector<'_> {
     }
 
     fn read(&self, lines: &[u8]) {
-        let mut filter = self.excerpt.map(TokenFilter::new);
-        let mut selected = Vec::new();
-        for line in lines_in_reverse(lines) {
-            let Some(message) = Id::find_in_line(line).and_then(|id| self.messages.get(&id)) else {
-                continue;
-            };
-            let needs_room =
-                filter.as_mut().is_some_and(|filter| filter.is_unmatched_attempt(line));
-            if needs_room {
-                let had_room = message.try_count_attempt();
-                if !had_room {
-                    continue;
-                }
-            }
-            selected.push(line);
-        }
-
+        let selected = self.select_lines(lines);
         let mut unsent = self.unsent.locked();
         for line in selected.into_iter().rev() {
             if self.excerpt.is_none() || unsent.len() < EXCERPT_BYTES_MAX {

@@ -150,17 +150,7 @@ impl Index {
         for log in opened {
             let identity = FileIdentity::read(&log)?;
             present_files.push(identity);
-            let existing =
-                self.find_file(identity).filter(|existing| existing.is_usable(&log, since));
-            let indexed = match existing {
-                Some(existing) if log.compressed => Ok(existing),
-                Some(existing) => existing.index_new_blocks(log.bytes),
-                None if log.compressed => {
-                    IndexedFile::from_compressed(identity, log, &self.place, since)
-                }
-                None => IndexedFile::from_uncompressed(identity, log, since),
-            };
-            match indexed {
+            match self.index_file(identity, log, since) {
                 Ok(indexed) => self.insert_file(indexed),
                 Err(error) => result = Err(error),
             }
@@ -172,6 +162,24 @@ impl Index {
         indexed_files.retain(|indexed| present_files.contains(&indexed.identity));
         trim(&mut indexed_files, since, TOKENS_MAX);
         result
+    }
+
+    /// Extends the index of one file, or builds it anew if there is no usable one.
+    fn index_file(
+        &self,
+        identity: FileIdentity,
+        log: EventFile,
+        since: Since,
+    ) -> io::Result<IndexedFile> {
+        let existing = self.find_file(identity).filter(|existing| existing.is_usable(&log, since));
+        match existing {
+            Some(existing) if log.compressed => Ok(existing),
+            Some(existing) => existing.index_new_blocks(log.bytes),
+            None if log.compressed => {
+                IndexedFile::from_compressed(identity, log, &self.place, since)
+            }
+            None => IndexedFile::from_uncompressed(identity, log, since),
+        }
     }
 
     /// Passes blocks to a reader, the newest first, while `should_continue` allows it. Returns
@@ -188,10 +196,9 @@ impl Index {
         // The newest lines are those that are not indexed yet.
         let mut is_complete = problems.is_empty();
         for log in opened {
-            let identity = FileIdentity::read(&log).ok();
-            let end =
-                indexed_files.iter().find(|it| Some(it.identity) == identity).map(|it| it.end);
+            let end = indexed_end(&indexed_files, &log);
             if log.compressed {
+                // A compressed file is indexed either as a whole or not at all.
                 is_complete &= end.is_some();
             } else {
                 is_complete &= read_tail(log, end, reader).unwrap_or(false);
@@ -223,6 +230,13 @@ impl Index {
         indexed_files.retain(|existing| existing.identity != indexed.identity);
         indexed_files.push(indexed);
     }
+}
+
+/// Returns the position up to which a file is indexed, or `None` if the index does not know it.
+fn indexed_end(files: &[IndexedFile], log: &EventFile) -> Option<u64> {
+    let identity = FileIdentity::read(log).ok()?;
+    let indexed = files.iter().find(|indexed| indexed.identity == identity)?;
+    Some(indexed.end)
 }
 
 /// Returns the blocks that have lines of the period, each with its file, the newest first.
@@ -334,6 +348,28 @@ impl IndexedFile {
         Ok(())
     }
 
+    fn drop_expired_blocks(&mut self, since: Since) {
+        let expired_count = self.blocks.iter().take_while(|block| block.last_ms < since.0).count();
+        if expired_count > 0 {
+            self.blocks.drain(..expired_count);
+            self.indexed_since_ms = since.0;
+        }
+    }
+
+    /// Keeps only the newest blocks that fit below `tokens_left`. Returns the room for older files.
+    fn evict_beyond(&mut self, mut tokens_left: usize) -> usize {
+        for index in (0..self.blocks.len()).rev() {
+            let block = &self.blocks[index];
+            tokens_left = tokens_left.saturating_sub(block.tokens.len());
+            if tokens_left == 0 {
+                self.evicted_until_ms = block.last_ms;
+                self.blocks.drain(..=index);
+                break;
+            }
+        }
+        tokens_left
+    }
+
     /// Returns the lines of a block, uncompressed.
     fn read(&self, block: &Block) -> io::Result<Vec<u8>> {
         let mut stored = vec![0; block.bytes];
@@ -373,8 +409,12 @@ fn read_tail(
     indexed_end: Option<u64>,
     reader: &dyn Reader,
 ) -> io::Result<bool> {
-    let unindexed_start =
-        indexed_end.filter(|end| *end <= log.bytes).unwrap_or(log.file.stream_position()?);
+    let period_start = log.file.stream_position()?;
+    let unindexed_start = match indexed_end {
+        Some(end) if end <= log.bytes => end,
+        // The file is not indexed yet, or has been truncated since.
+        _ => period_start,
+    };
     let start = unindexed_start.max(log.bytes.saturating_sub(TAIL_BYTES_MAX));
     let mut tail = vec![0; log.bytes.saturating_sub(start) as usize];
     log.file.read_exact_at(&mut tail, start)?;
@@ -387,21 +427,7 @@ fn trim(indexed_files: &mut [IndexedFile], since: Since, mut tokens_left: usize)
     indexed_files
         .sort_by_cached_key(|indexed| Reverse(indexed.blocks.last().map(|block| block.last_ms)));
     for indexed in indexed_files {
-        let expired_count =
-            indexed.blocks.iter().take_while(|block| block.last_ms < since.0).count();
-        if expired_count > 0 {
-            indexed.blocks.drain(..expired_count);
-            indexed.indexed_since_ms = since.0;
-        }
-
-        for index in (0..indexed.blocks.len()).rev() {
-            let block = &indexed.blocks[index];
-            tokens_left = tokens_left.saturating_sub(block.tokens.len());
-            if tokens_left == 0 {
-                indexed.evicted_until_ms = block.last_ms;
-                indexed.blocks.drain(..=index);
-                break;
-            }
-        }
+        indexed.drop_expired_blocks(since);
+        tokens_left = indexed.evict_beyond(tokens_left);
     }
 }

@@ -201,25 +201,32 @@ fn without_duplicates(mut events: Vec<Event>) -> Vec<Event> {
     // While a log is being compressed, it is there twice.
     events.dedup();
 
-    // All replicas record the same entries, each with its own time. The earliest is most accurate.
-    let mut entries = BTreeSet::new();
-    events.retain(|event| {
-        let entry = Event { time: String::new(), ..event.clone() };
-        if is_from_mail_log(event) {
-            return true;
-        }
-        // The insertion succeeds only for the first copy of an entry.
-        entries.insert(entry)
-    });
-
-    // If both sources have an event, that of the mail log is kept, because it has more details.
-    let logged: BTreeSet<_> =
-        events.iter().filter(|event| is_from_mail_log(event)).map(EventKey::new).collect();
-    events.retain(|event| is_from_mail_log(event) || !logged.contains(&EventKey::new(event)));
+    drop_copies_of_replicas(&mut events);
+    prefer_mail_log(&mut events);
 
     // The arrival must come first even if the clocks of the nodes differ.
     events.sort_by_key(|event| event.kind != Kind::Arrival);
     events
+}
+
+/// Keeps the first copy of each entry of the message history. All replicas record the same entries,
+/// each with its own time, and the earliest is most accurate.
+fn drop_copies_of_replicas(sorted_events: &mut Vec<Event>) {
+    let mut seen = BTreeSet::new();
+    sorted_events.retain(|event| {
+        if is_from_mail_log(event) {
+            return true;
+        }
+        // The insertion succeeds only for the first copy of an entry.
+        seen.insert(Event { time: String::new(), ..event.clone() })
+    });
+}
+
+/// Removes the events of the message history that the mail log also has, with more details.
+fn prefer_mail_log(events: &mut Vec<Event>) {
+    let logged: BTreeSet<_> =
+        events.iter().filter(|event| is_from_mail_log(event)).map(EventKey::new).collect();
+    events.retain(|event| is_from_mail_log(event) || !logged.contains(&EventKey::new(event)));
 }
 
 /// Only the events of the message history have a partition.
@@ -266,6 +273,27 @@ struct RecipientProgress {
     ends: BTreeMap<String, End>,
 }
 
+impl RecipientProgress {
+    /// Sets the result for the recipient's own address.
+    fn set_own_end(&mut self, end: End) {
+        self.ends.insert(self.address.clone(), end);
+    }
+
+    fn has_final_end(&self) -> bool {
+        self.ends.values().any(|end| end.state.is_final())
+    }
+
+    fn keep_final_ends(&mut self) {
+        self.ends.retain(|_, end| end.state.is_final());
+    }
+
+    /// Returns the result whose [`State`] is declared first, and among equal states the latest.
+    fn least_advanced_end(&self) -> End {
+        let end = self.ends.values().min_by_key(|end| (end.state, Reverse(&end.time)));
+        end.cloned().unwrap_or_default()
+    }
+}
+
 /// The recipients of a message, up to one of its events.
 #[derive(Default)]
 struct Progress {
@@ -310,8 +338,8 @@ impl Progress {
             Kind::Arrival if event.discarded => {
                 let discarded =
                     End::from_event(event, State::Bounced, "accepted and discarded by the policy");
-                for RecipientProgress { address, ends } in &mut self.recipients {
-                    ends.insert(address.clone(), discarded.clone());
+                for recipient in &mut self.recipients {
+                    recipient.set_own_end(discarded.clone());
                 }
             }
             Kind::Delivery => self.add_attempt(event, State::Delivered),
@@ -338,10 +366,10 @@ impl Progress {
             let is_expanded = self.expansions.iter().any(|expansion| expansion.from == number);
             if !is_expanded
                 && let Some(index) = self.original_recipient(number)
-                && let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index)
-                && ends.is_empty()
+                && let Some(recipient) = self.recipients.get_mut(index)
+                && recipient.ends.is_empty()
             {
-                ends.insert(address.clone(), End::from_event(event, State::Delivered, ""));
+                recipient.set_own_end(End::from_event(event, State::Delivered, ""));
             }
         }
     }
@@ -414,8 +442,8 @@ impl Progress {
     /// Marks recipients as delivered, because they have got a copy that is a message of its own.
     fn release_recipients(&mut self, indexes: Vec<usize>, event: &Event, description: &str) {
         for index in indexes {
-            if let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index) {
-                ends.insert(address.clone(), End::from_event(event, State::Delivered, description));
+            if let Some(recipient) = self.recipients.get_mut(index) {
+                recipient.set_own_end(End::from_event(event, State::Delivered, description));
             }
         }
     }
@@ -424,9 +452,9 @@ impl Progress {
     fn give_up_recipients(&mut self, indexes: Vec<usize>, event: &Event, description: &str) {
         let given_up = End::from_event(event, State::Bounced, description);
         for index in indexes {
-            if let Some(RecipientProgress { address, ends }) = self.recipients.get_mut(index) {
-                ends.retain(|_, end| end.state.is_final());
-                ends.insert(address.clone(), given_up.clone());
+            if let Some(recipient) = self.recipients.get_mut(index) {
+                recipient.keep_final_ends();
+                recipient.set_own_end(given_up.clone());
             }
         }
         self.given_up = Some(given_up);
@@ -435,8 +463,8 @@ impl Progress {
     /// Discards the results that were not final, and links the new address to the recipients.
     fn redirect_recipients(&mut self, indexes: Vec<usize>, event: &Event) {
         for index in &indexes {
-            if let Some(RecipientProgress { ends, .. }) = self.recipients.get_mut(*index) {
-                ends.retain(|_, end| end.state.is_final());
+            if let Some(recipient) = self.recipients.get_mut(*index) {
+                recipient.keep_final_ends();
             }
         }
         self.redirected.extend(&indexes);
@@ -462,23 +490,21 @@ impl Progress {
     fn into_recipients(self) -> Vec<Recipient> {
         let completion_end = self.end_after_completion();
         let mut recipients = Vec::with_capacity(self.recipients.len());
-        for (index, recipient) in self.recipients.into_iter().enumerate() {
-            let RecipientProgress { address, mut ends } = recipient;
+        for (index, mut recipient) in self.recipients.into_iter().enumerate() {
             // An address that is still deferred after completion is one to which the recipient no
             // longer led at a later attempt.
-            if completion_end.is_some() && ends.values().any(|end| end.state.is_final()) {
-                ends.retain(|_, end| end.state.is_final());
+            if completion_end.is_some() && recipient.has_final_end() {
+                recipient.keep_final_ends();
             }
 
-            // The least advanced state counts, and among equal states the latest result.
-            let end = ends.values().min_by_key(|end| (end.state, Reverse(&end.time)));
-            let mut end = end.cloned().unwrap_or_default();
+            let mut end = recipient.least_advanced_end();
             if !end.state.is_final()
                 && let Some(overall) = completion_end.as_ref().or(self.held.as_ref())
             {
                 end = overall.clone();
             }
 
+            let RecipientProgress { address, ends } = recipient;
             let leads_only_to_itself =
                 ends.keys().all(|target| address_key(target) == address_key(&address));
             recipients.push(Recipient {

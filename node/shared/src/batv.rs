@@ -84,7 +84,7 @@ impl BatvSenders {
         let address = AddrSpec::new(recipient).without_needless_quotes().to_lowercase();
         let state = self.0.locked();
         let sender = state.senders.get(&address)?;
-        let is_up_to_date = now < state.current_until?;
+        let is_up_to_date = state.current_until.is_some_and(|until| now < until);
         let may_still_bounce = now <= sender.last_untagged.plus(BOUNCE_WINDOW);
         if !is_up_to_date || may_still_bounce {
             return None;
@@ -99,16 +99,17 @@ impl State {
     fn merge(&mut self, received: pb::TaggedSender) -> bool {
         let pb::TaggedSender { address, user, untagged_ms } = received;
         let last_untagged = UnixMs(untagged_ms);
-        let has_room = self.senders.len() < SENDERS_MAX;
-        match self.senders.get_mut(&address) {
-            Some(entry) if entry.last_untagged < last_untagged => {
+        if let Some(entry) = self.senders.get_mut(&address) {
+            let is_later = entry.last_untagged < last_untagged;
+            if is_later {
                 entry.last_untagged = last_untagged;
             }
-            None if has_room => {
-                self.senders.insert(address, Sender { user, last_untagged });
-            }
-            _ => return false,
+            return is_later;
         }
+        if self.senders.len() >= SENDERS_MAX {
+            return false;
+        }
+        self.senders.insert(address, Sender { user, last_untagged });
         true
     }
 

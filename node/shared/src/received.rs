@@ -28,6 +28,9 @@ const RETENTION: Duration = Duration::from_secs(30 * 86_400);
 /// The limit on the total [`weight`] of all reports. A source takes about 200 bytes.
 const SOURCES_MAX: usize = 100_000;
 
+/// The total weight to which the reports are reduced once they exceed the limit.
+const TARGET_WEIGHT: usize = SOURCES_MAX / 10 * 9;
+
 /// Sources of each kind in a summary, which must fit into one reply.
 const SUMMARY_SOURCES_MAX: usize = 1_000;
 
@@ -166,7 +169,6 @@ impl State {
     /// whichever take more. The oldest are reduced to their sums, and dropped only as a last
     /// resort.
     fn make_room(&mut self) {
-        const TARGET_WEIGHT: usize = SOURCES_MAX / 10 * 9;
         let verified_weight: usize =
             self.reports.values().filter(|report| report.is_verified).map(weight).sum();
         let evicts_verified = verified_weight > self.total_weight / 2;
@@ -185,7 +187,7 @@ impl State {
             }
         }
 
-        // If that was not enough, drop the oldest, and leave a marker of the loss.
+        // If that was not enough, drop the oldest.
         let mut dropped_keys = Vec::new();
         for (key, report) in oldest {
             if self.total_weight > TARGET_WEIGHT {
@@ -193,20 +195,20 @@ impl State {
                 dropped_keys.push(key.clone());
             }
         }
+        self.replace_with_marker(&dropped_keys, evicts_verified);
+    }
+
+    /// Removes reports whose weight has already been subtracted, and leaves a marker of the loss.
+    fn replace_with_marker(&mut self, dropped_keys: &[Key], is_verified: bool) {
         let mut latest_arrival_ms: Option<u64> = None;
-        for key in &dropped_keys {
+        for key in dropped_keys {
             if let Some(report) = self.reports.remove(key) {
                 latest_arrival_ms = latest_arrival_ms.max(Some(report.arrived_ms));
             }
         }
         if let Some(arrived_ms) = latest_arrival_ms {
             let id = OVERFLOW_ID.to_owned();
-            self.insert(pb::ReceivedReport {
-                id,
-                is_verified: evicts_verified,
-                arrived_ms,
-                ..Default::default()
-            });
+            self.insert(pb::ReceivedReport { id, is_verified, arrived_ms, ..Default::default() });
         }
     }
 
@@ -231,27 +233,37 @@ impl ReceivedReports {
         let mut state = self.0.locked();
         state.expire(now);
 
-        let mut sums: BTreeMap<(&str, &str), pb::ReportedSource> = BTreeMap::new();
+        let mut sums = Sums::new();
         for report in state.reports.values().filter(|report| report.domain == domain) {
-            let suffix = if report.is_verified { "" } else { " (unverified)" };
-            let reporter = format!("{}{suffix}", report.sender);
-            for row in &report.sources {
-                let sum = sums.entry((&row.kind, &row.source)).or_default();
-                add_up(
-                    sum,
-                    &pb::ReportedSource { reporters: vec![reporter.clone()], ..row.clone() },
-                );
-            }
+            add_report_rows(&mut sums, report);
         }
 
         for overflow in state.reports.values().filter(|report| report.id == OVERFLOW_ID) {
-            let category = if overflow.is_verified { "verified" } else { "unverified" };
-            let why = format!("the cluster had no room for its oldest {category} reports");
-            for kind in ["dmarc", "tls"] {
-                add_up(sums.entry((kind, MISSING)).or_default(), &missing(kind, &why));
-            }
+            add_overflow_rows(&mut sums, overflow);
         }
         condense(sums.into_values().collect(), SUMMARY_SOURCES_MAX)
+    }
+}
+
+/// The rows of a summary, by their kind and source.
+type Sums<'a> = BTreeMap<(&'a str, &'a str), pb::ReportedSource>;
+
+/// Adds the rows of a report, with its sender as their reporter.
+fn add_report_rows<'a>(sums: &mut Sums<'a>, report: &'a pb::ReceivedReport) {
+    let suffix = if report.is_verified { "" } else { " (unverified)" };
+    let reporter = format!("{}{suffix}", report.sender);
+    for row in &report.sources {
+        let sum = sums.entry((&row.kind, &row.source)).or_default();
+        add_up(sum, &pb::ReportedSource { reporters: vec![reporter.clone()], ..row.clone() });
+    }
+}
+
+/// Notes a loss of reports under both kinds, because the marker does not say which were lost.
+fn add_overflow_rows(sums: &mut Sums<'_>, overflow: &pb::ReceivedReport) {
+    let category = if overflow.is_verified { "verified" } else { "unverified" };
+    let why = format!("the cluster had no room for its oldest {category} reports");
+    for kind in ["dmarc", "tls"] {
+        add_up(sums.entry((kind, MISSING)).or_default(), &missing(kind, &why));
     }
 }
 

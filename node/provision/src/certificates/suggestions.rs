@@ -46,20 +46,30 @@ pub async fn follow_suggestions(plane: Plane, web: Arc<dyn Call>) {
                 && next_request_at.get(&acme.key).is_none_or(|at| *at <= now)
                 && let Some(settings) = &acme.settings
             {
-                let mut pauses = Vec::new();
-                for issued in certificate.active.iter().chain(&certificate.next) {
-                    if issued.expires_ms > now.0 {
-                        pauses.push(
-                            refresh_suggestion(&plane, &*web, &certificate.name, settings, issued)
-                                .await,
-                        );
-                    }
-                }
-                let pause = pauses.into_iter().max().unwrap_or_default().max(PAUSE_MIN);
+                let pause = refresh_unexpired(&plane, &*web, certificate, settings, now).await;
                 next_request_at.insert(acme.key.clone(), now.plus(pause));
             }
         }
     }
+}
+
+/// Asks the CA about the active and the next version of a certificate, unless they have expired.
+/// Returns the longest of their pauses.
+async fn refresh_unexpired(
+    plane: &Plane,
+    web: &dyn Call,
+    certificate: &pb::ServerCertificate,
+    settings: &pb::AcmeSettings,
+    now: UnixMs,
+) -> Duration {
+    let mut longest_pause = PAUSE_MIN;
+    for issued in certificate.active.iter().chain(&certificate.next) {
+        if issued.expires_ms > now.0 {
+            let pause = refresh_suggestion(plane, web, &certificate.name, settings, issued).await;
+            longest_pause = longest_pause.max(pause);
+        }
+    }
+    longest_pause
 }
 
 /// Asks the CA about one certificate, stores the time for its renewal, and returns the pause before
@@ -87,18 +97,26 @@ async fn refresh_suggestion(
     }
 
     let store = plane.certificates();
-    let stored = store.change(name, |certificate| {
-        let mut candidates = certificate.active.iter_mut().chain(&mut certificate.next);
-        let stored_copy = candidates.find(|candidate| candidate.chain == issued.chain);
-        let Some(stored_copy) = stored_copy else { return false };
-        stored_copy.suggested_renewal_ms = renewal_ms;
-        true
-    });
+    let stored =
+        store.change(name, |certificate| set_renewal_time(certificate, issued, renewal_ms));
     if let Err(error) = stored.await {
         tracing::warn!(name, "cannot store renewal information: {error}");
         return PAUSE_MIN;
     }
     pause
+}
+
+/// Sets the time for renewing `issued`. Returns false if `certificate` no longer has that version.
+fn set_renewal_time(
+    certificate: &mut pb::ServerCertificate,
+    issued: &pb::IssuedCertificate,
+    renewal_ms: u64,
+) -> bool {
+    let mut candidates = certificate.active.iter_mut().chain(&mut certificate.next);
+    let stored_copy = candidates.find(|candidate| candidate.chain == issued.chain);
+    let Some(stored_copy) = stored_copy else { return false };
+    stored_copy.suggested_renewal_ms = renewal_ms;
+    true
 }
 
 /// Returns a random time in the window, and the pause before the next request. The stored time is

@@ -59,9 +59,10 @@ impl Addresses {
         // A router may announce a default route without giving the machine a public IPv6 address.
         default_sources
             .retain(|address| !matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local()));
-        if default_sources.is_empty() {
-            default_sources
-                .extend(self.resolver.and_then(|resolver| source_towards(resolver.ip())));
+        if default_sources.is_empty()
+            && let Some(resolver) = self.resolver
+        {
+            default_sources.extend(source_towards(resolver.ip()));
         }
         default_sources
     }
@@ -102,14 +103,13 @@ impl Addresses {
     fn listener_addresses(&self, default_sources: &[IpAddr]) -> Vec<String> {
         let mut addresses = Vec::new();
         for &listener in &self.listeners {
-            if listener.is_unspecified() {
-                addresses.extend(
-                    default_sources
-                        .iter()
-                        .filter(|address| listener.is_ipv6() || address.is_ipv4()),
-                );
-            } else {
+            if !listener.is_unspecified() {
                 addresses.push(listener);
+            } else if listener.is_ipv6() {
+                // The IPv6 wildcard covers both address families.
+                addresses.extend_from_slice(default_sources);
+            } else {
+                addresses.extend(default_sources.iter().filter(|address| address.is_ipv4()));
             }
         }
         addresses.into_iter().map(|address| self.public_address(address).to_string()).collect()

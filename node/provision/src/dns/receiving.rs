@@ -54,49 +54,17 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     let mut findings = Vec::new();
     // Set if an MX host has a node's name, but `/etc/hosts` hides its real addresses from us.
     let mut names_a_node = false;
-    for Host { name, addresses, .. } in &hosts {
-        let node_addresses = site.exchangers.get(name);
-        if name.is_empty() {
-            findings.push(
-                Finding::error("A null MX stands beside other MX records. Remove it.")
-                    .fix(suggested_mx.clone()),
-            );
-        } else if name.parse::<IpAddr>().is_ok() {
-            let text = format!("An MX record has the address {name} instead of a name.");
-            findings.push(Finding::error(text).fix(suggested_mx.clone()));
-        } else if addresses.is_empty() {
-            let text = format!("The MX host {name} has no address.");
-            let repair = if node_addresses.is_some() {
-                address_records(site, name)
-            } else {
-                suggested_mx.clone()
-            };
-            findings.push(Finding::error(text).fix(repair));
-        } else if dns.is_alias(name).await? {
-            let text = format!(
-                "The MX host {name} is an alias (CNAME), which RFC 2181 forbids. Give it addresses, or name its target."
-            );
-            let repair = if node_addresses.is_some() {
-                address_records(site, name)
-            } else {
-                suggested_mx.clone()
-            };
-            findings.push(Finding::error(text).fix(repair));
-        } else if let Some(source) = site.sources.iter().find(|source| source.helo_name == *name)
-            && let Some(finding) = hosts_file_warning(dns, source, name).await
+    for host in &hosts {
+        if let Some(error) = invalid_host_error(dns, site, host, &suggested_mx).await? {
+            findings.push(error);
+        } else if let Some(source) =
+            site.sources.iter().find(|source| source.helo_name == host.name)
+            && let Some(warning) = hosts_file_warning(dns, source, &host.name).await
         {
             names_a_node = true;
-            findings.push(finding);
-        } else if let Some(finding) = unreachable_warning(site, name, addresses) {
-            findings.push(finding.fix(address_records(site, name)));
-        } else if node_addresses.is_some_and(|node_addresses| {
-            !addresses.iter().any(|address| node_addresses.contains(address))
-        }) {
-            let text = format!(
-                "{name} has no address of a node. That is right only if a load balancer has it. \
-                 Behind NAT, set public_address in ppswd.toml."
-            );
-            findings.push(Finding::warning(text).fix(address_records(site, name)));
+            findings.push(warning);
+        } else if let Some(warning) = address_warning(site, host) {
+            findings.push(warning.fix(address_records(site, &host.name)));
         }
     }
     findings.extend(bypass_warnings(site, &hosts));
@@ -113,6 +81,51 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
         findings.push(Finding::ok(format!("Mail goes to {names}.")));
     }
     Ok(findings)
+}
+
+/// Checks that the target of an MX record is a host name with addresses of its own.
+async fn invalid_host_error(
+    dns: &Resolver,
+    site: &Site,
+    Host { name, addresses, .. }: &Host,
+    suggested_mx: &str,
+) -> Result<Option<Finding>, DnsError> {
+    if name.is_empty() {
+        let text = "A null MX stands beside other MX records. Remove it.";
+        return Ok(Some(Finding::error(text).fix(suggested_mx.to_owned())));
+    }
+    if name.parse::<IpAddr>().is_ok() {
+        let text = format!("An MX record has the address {name} instead of a name.");
+        return Ok(Some(Finding::error(text).fix(suggested_mx.to_owned())));
+    }
+
+    let text = if addresses.is_empty() {
+        format!("The MX host {name} has no address.")
+    } else if dns.is_alias(name).await? {
+        format!(
+            "The MX host {name} is an alias (CNAME), which RFC 2181 forbids. Give it addresses, or name its target."
+        )
+    } else {
+        return Ok(None);
+    };
+    let is_our_name = site.exchangers.contains_key(name);
+    let repair = if is_our_name { address_records(site, name) } else { suggested_mx.to_owned() };
+    Ok(Some(Finding::error(text).fix(repair)))
+}
+
+/// Warns if other servers cannot reach an MX host, or if it has our name but leads to no node.
+fn address_warning(site: &Site, Host { name, addresses, .. }: &Host) -> Option<Finding> {
+    if let Some(warning) = unreachable_warning(site, name, addresses) {
+        return Some(warning);
+    }
+    let node_addresses = site.exchangers.get(name)?;
+    if addresses.iter().any(|address| node_addresses.contains(address)) {
+        return None;
+    }
+    Some(Finding::warning(format!(
+        "{name} has no address of a node. That is right only if a load balancer has it. \
+         Behind NAT, set public_address in ppswd.toml."
+    )))
 }
 
 /// Returns the A and AAAA records that one of our MX hosts should have. Empty for other hosts.
@@ -149,33 +162,38 @@ fn bypass_warnings(site: &Site, hosts: &[Host]) -> Vec<Finding> {
     let Some(our_best_preference) = our_hosts.map(|host| host.preference).min() else {
         return Vec::new();
     };
+    hosts.iter().filter_map(|host| bypass_warning(site, host, our_best_preference)).collect()
+}
 
-    let mut findings = Vec::new();
-    for Host { name, preference, addresses } in hosts {
-        let foreign_addresses = addresses.iter().filter(|address| !site.has_address(**address));
-        let foreign_addresses = Vec::from_iter(foreign_addresses.map(ToString::to_string));
-        let is_partly_ours =
-            !foreign_addresses.is_empty() && foreign_addresses.len() < addresses.len();
-        if *preference < our_best_preference && !addresses.is_empty() {
-            findings.push(Finding::warning(format!(
-                "Senders prefer {name} to this cluster. Remove its MX record, unless it passes the mail on."
-            )));
-        } else if *preference == our_best_preference
-            && !addresses.is_empty()
-            && site.exchanger(name, addresses).is_none()
-        {
-            findings.push(Finding::warning(format!(
-                "{name} has the same preference as this cluster, and gets a share of the mail. \
-                 Remove its MX record, unless it passes the mail on."
-            )));
-        } else if site.unresponsive_nodes.is_empty() && is_partly_ours {
-            findings.push(Finding::warning(format!(
-                "{name} also leads to {}, where no node is known. Remove that, unless a load balancer or NAT has it.",
-                foreign_addresses.join(", ")
-            )));
-        }
+/// Warns if one MX host draws mail away from the nodes. Senders try the lowest preference first.
+fn bypass_warning(site: &Site, host: &Host, our_best_preference: u16) -> Option<Finding> {
+    let Host { name, preference, addresses } = host;
+    if addresses.is_empty() {
+        return None;
     }
-    findings
+    if *preference < our_best_preference {
+        return Some(Finding::warning(format!(
+            "Senders prefer {name} to this cluster. Remove its MX record, unless it passes the mail on."
+        )));
+    }
+    if *preference == our_best_preference && site.exchanger(name, addresses).is_none() {
+        return Some(Finding::warning(format!(
+            "{name} has the same preference as this cluster, and gets a share of the mail. \
+             Remove its MX record, unless it passes the mail on."
+        )));
+    }
+
+    let foreign_addresses = addresses.iter().filter(|address| !site.has_address(**address));
+    let foreign_addresses = Vec::from_iter(foreign_addresses.map(ToString::to_string));
+    let is_partly_ours = !foreign_addresses.is_empty() && foreign_addresses.len() < addresses.len();
+    // An unknown address could belong to a node that has not answered.
+    if !is_partly_ours || !site.unresponsive_nodes.is_empty() {
+        return None;
+    }
+    Some(Finding::warning(format!(
+        "{name} also leads to {}, where no node is known. Remove that, unless a load balancer or NAT has it.",
+        foreign_addresses.join(", ")
+    )))
 }
 
 #[cfg(test)]

@@ -57,42 +57,54 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
 
     // A suggested record keeps the published terms, so that the domain's other senders still pass.
     let terms = Vec::from_iter(records.iter().flat_map(|record| record.split_whitespace().skip(1)));
-    let all_sources = Vec::from_iter(&site.sources);
     if records.len() > 1 {
+        let all_sources = Vec::from_iter(&site.sources);
         let text = "There are several SPF records, so none counts. Merge them.";
         return Ok(vec![Finding::error(text).fix(zone::merged_spf(domain, &all_sources, &terms))]);
     }
 
-    let lookup = Records(dns);
     let sender = format!("postmaster@{domain}");
+    if let Some(error) = spf_stranger_error(dns, site, domain, &sender, record, &terms).await? {
+        return Ok(vec![error]);
+    }
+    spf_source_problems(dns, site, domain, &sender, &terms).await
+}
+
+/// Checks that an SPF `record`, which consists of `terms`, is valid and does not allow a stranger.
+async fn spf_stranger_error(
+    dns: &dyn Dns,
+    site: &Site,
+    domain: &str,
+    sender: &str,
+    record: &str,
+    terms: &[&str],
+) -> Result<Option<Finding>, DnsError> {
+    let lookup = Records(dns);
     // A stranger's address makes the evaluation reach every term.
     let stranger =
-        spf::check(&lookup, Query { client: IMPOSSIBLE_SENDER, helo: domain, sender: &sender })
-            .await;
+        spf::check(&lookup, Query { client: IMPOSSIBLE_SENDER, helo: domain, sender }).await;
     match stranger.result {
         SpfResult::Pass => {
             let finding = Finding::error(
                 "The SPF record, or one that it includes, allows everybody to send.",
             );
             let has_pass_all = terms.iter().any(|term| matches!(*term, "all" | "+all"));
-            return Ok(vec![if has_pass_all {
-                finding.fix(zone::merged_spf(domain, &all_sources, &terms))
+            Ok(Some(if has_pass_all {
+                finding.fix(zone::merged_spf(domain, &Vec::from_iter(&site.sources), terms))
             } else {
                 finding
-            }]);
+            }))
         }
         SpfResult::PermError => {
             let text = format!(
                 "The SPF record is invalid: {}. Correct or remove that term in {record:?}.",
                 stranger.why
             );
-            return Ok(vec![Finding::error(text)]);
+            Ok(Some(Finding::error(text)))
         }
-        SpfResult::TempError => return Err(DnsError::Temporary(stranger.why)),
-        _ => {}
+        SpfResult::TempError => Err(DnsError::Temporary(stranger.why)),
+        _ => Ok(None),
     }
-
-    spf_source_problems(dns, site, domain, &sender, &terms).await
 }
 
 /// Checks that a valid SPF record, which consists of `terms`, allows all our source addresses.
@@ -179,23 +191,33 @@ pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
         )));
     }
 
-    // If the keys belong to a parent domain, DMARC must count them as aligned with this one.
-    let lookup = Records(dns);
     if signer != domain
-        && let Some(published) = dmarc::published(&lookup, domain).await.map_err(temporary)?
-        && !dmarc::are_aligned(&lookup, domain, signer).await.map_err(temporary)?
+        && let Some(warning) = alignment_warning(dns, domain, signer).await?
     {
-        let why = if published.is_dkim_strict {
-            "has adkim=s"
-        } else {
-            "makes it a separate organisation"
-        };
-        findings.push(Finding::warning(format!(
-            "Signatures of {signer} are not aligned with {domain}, whose DMARC record {why}, so \
-             forwarded mail fails DMARC. Create a key with: ppswctl dkim add {domain}"
-        )));
+        findings.push(warning);
     }
     Ok(findings)
+}
+
+/// Warns if DMARC does not count the signatures of `signer`, a parent domain, for `domain`.
+async fn alignment_warning(
+    dns: &dyn Dns,
+    domain: &str,
+    signer: &str,
+) -> Result<Option<Finding>, DnsError> {
+    let lookup = Records(dns);
+    let Some(published) = dmarc::published(&lookup, domain).await.map_err(temporary)? else {
+        return Ok(None);
+    };
+    if dmarc::are_aligned(&lookup, domain, signer).await.map_err(temporary)? {
+        return Ok(None);
+    }
+    let why =
+        if published.is_dkim_strict { "has adkim=s" } else { "makes it a separate organisation" };
+    Ok(Some(Finding::warning(format!(
+        "Signatures of {signer} are not aligned with {domain}, whose DMARC record {why}, so \
+         forwarded mail fails DMARC. Create a key with: ppswctl dkim add {domain}"
+    ))))
 }
 
 /// Checks the TXT record that publishes one DKIM key.
@@ -244,18 +266,7 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         return Ok(vec![Finding::error(error).fix(zone::repaired_dmarc(domain, own_record))]);
     };
 
-    let policy =
-        if published.domain == domain { published.policy } else { published.for_subdomains };
-    let mut findings = vec![Finding::ok(match policy {
-        Policy::None => "The policy is none, so forged mail is not refused yet.".to_owned(),
-        policy if published.is_testing => {
-            format!("The policy is {}, but only as a test.", policy.word())
-        }
-        policy if published.percent < 100 => {
-            format!("The policy is {}, for {}% of the mail.", policy.word(), published.percent)
-        }
-        policy => format!("The policy is {}.", policy.word()),
-    })];
+    let mut findings = vec![Finding::ok(describe_policy(&published, domain))];
     findings.extend(own_record.split(';').filter(|tag| is_malformed_tag(tag)).map(|faulty| {
         Finding::warning(format!(
             "Receivers ignore {:?} in the DMARC record, or the whole record. Correct or remove it.",
@@ -281,6 +292,22 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
         findings.extend(check_report_consent(dns, owner, &receiver).await);
     }
     Ok(findings)
+}
+
+/// Describes the DMARC policy for `domain`, which may inherit the record of a parent.
+fn describe_policy(published: &dmarc::Published, domain: &str) -> String {
+    let policy =
+        if published.domain == domain { published.policy } else { published.for_subdomains };
+    match policy {
+        Policy::None => "The policy is none, so forged mail is not refused yet.".to_owned(),
+        policy if published.is_testing => {
+            format!("The policy is {}, but only as a test.", policy.word())
+        }
+        policy if published.percent < 100 => {
+            format!("The policy is {}, for {}% of the mail.", policy.word(), published.percent)
+        }
+        policy => format!("The policy is {}.", policy.word()),
+    }
 }
 
 /// Returns the error that makes a domain's own DMARC records invalid, if there is one.

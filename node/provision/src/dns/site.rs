@@ -59,6 +59,22 @@ struct NatMapping {
     public: IpAddr,
 }
 
+impl NatMapping {
+    /// Adds the other side of this mapping to the addresses of an exchanger that has one side.
+    fn apply_to(&self, addresses: &mut BTreeSet<IpAddr>) {
+        let Self { local, public } = self;
+        if addresses.contains(local) {
+            addresses.insert(*public);
+        } else if addresses.contains(public) && is_private(*local) {
+            addresses.insert(*local);
+        }
+        // A local address that looks public but is translated does not lead to the node.
+        if local != public && !is_private(*local) {
+            addresses.remove(local);
+        }
+    }
+}
+
 impl Site {
     pub(super) fn new(
         configuration: &Configuration,
@@ -81,33 +97,37 @@ impl Site {
     pub(super) fn add_nodes(&mut self, nodes: Appearances) {
         let mut nat_mappings = Vec::new();
         for (node, appearance) in nodes {
-            let Some(appearance) = appearance else {
-                self.unresponsive_nodes.push(node);
-                continue;
-            };
-            // A witness is a node that handles no mail, so its report is empty.
-            let is_witness = appearance == pb::NodeAppearance::default();
-            if !is_witness {
-                let listeners =
-                    appearance.listeners.iter().filter_map(|address| address.parse().ok());
-                self.listeners.insert(node, listeners.collect());
+            match appearance {
+                Some(appearance) => self.add_node(node, appearance, &mut nat_mappings),
+                None => self.unresponsive_nodes.push(node),
             }
-            for pb::SourceAddress { address, helo_name, local_address } in appearance.sources {
-                let Ok(address) = address.parse::<IpAddr>() else { continue };
-                let local = local_address.parse().unwrap_or(address);
-                nat_mappings.push(NatMapping { local, public: address });
-                self.add_source(Source {
-                    node,
-                    address,
-                    helo_name: helo_name.to_ascii_lowercase(),
-                });
-            }
-            self.certificates.extend(appearance.certificates.into_iter().map(|shown| {
-                let chain = shown.chain.iter().map(|der| der.to_vec().into()).collect();
-                NodeCertificate { node, name: shown.name, chain }
-            }));
         }
         self.complete_exchangers(&nat_mappings);
+    }
+
+    /// Adds the report of one node, and appends both sides of each source to `nat_mappings`.
+    fn add_node(
+        &mut self,
+        node: u64,
+        appearance: pb::NodeAppearance,
+        nat_mappings: &mut Vec<NatMapping>,
+    ) {
+        // A witness is a node that handles no mail, so its report is empty.
+        let is_witness = appearance == pb::NodeAppearance::default();
+        if !is_witness {
+            let listeners = appearance.listeners.iter().filter_map(|address| address.parse().ok());
+            self.listeners.insert(node, listeners.collect());
+        }
+        for pb::SourceAddress { address, helo_name, local_address } in appearance.sources {
+            let Ok(address) = address.parse::<IpAddr>() else { continue };
+            let local = local_address.parse().unwrap_or(address);
+            nat_mappings.push(NatMapping { local, public: address });
+            self.add_source(Source { node, address, helo_name: helo_name.to_ascii_lowercase() });
+        }
+        self.certificates.extend(appearance.certificates.into_iter().map(|shown| {
+            let chain = shown.chain.iter().map(|der| der.to_vec().into()).collect();
+            NodeCertificate { node, name: shown.name, chain }
+        }));
     }
 
     /// Gives the listeners' addresses to exchangers that have none, and adds the other side of NAT.
@@ -116,16 +136,8 @@ impl Site {
             if addresses.is_empty() {
                 addresses.extend(self.listeners.values().flatten());
             }
-            for NatMapping { local, public } in nat_mappings {
-                if addresses.contains(local) {
-                    addresses.insert(*public);
-                } else if addresses.contains(public) && is_private(*local) {
-                    addresses.insert(*local);
-                }
-                // A local address that looks public but is translated does not lead to the node.
-                if local != public && !is_private(*local) {
-                    addresses.remove(local);
-                }
+            for mapping in nat_mappings {
+                mapping.apply_to(addresses);
             }
         }
     }
@@ -165,10 +177,14 @@ impl Site {
 
     /// Returns the keys of a domain, or else those of its nearest parent, which sign for it.
     pub(super) fn keys_of(&self, domain: &str) -> Vec<&pb::DkimKey> {
-        let names = std::iter::successors(Some(domain), |name| Some(name.split_once('.')?.1));
-        let mut keys =
-            names.map(|name| Vec::from_iter(self.keys.iter().filter(|key| key.domain == name)));
-        keys.find(|keys| !keys.is_empty()).unwrap_or_default()
+        let mut name = domain;
+        loop {
+            let keys = Vec::from_iter(self.keys.iter().filter(|key| key.domain == name));
+            match name.split_once('.') {
+                Some((_, parent)) if keys.is_empty() => name = parent,
+                _ => return keys,
+            }
+        }
     }
 
     /// Returns the certificate that each node presents when a client connects to our exchanger

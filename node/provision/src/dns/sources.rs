@@ -74,10 +74,24 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
     };
 
     let name = names.iter().find(|name| name.eq_ignore_ascii_case(helo_name)).unwrap_or(first);
+    let mut findings = vec![check_ptr_name(dns, source, name).await?];
+    for other in site.sources_sharing_address.iter().filter(|other| other.address == *address) {
+        if let Some(warning) = shared_address_warning(dns, other, name).await {
+            findings.push(warning);
+        }
+    }
+    Ok(findings)
+}
+
+/// Checks that the `name` in a source's PTR record leads back to it, and is its HELO name.
+async fn check_ptr_name(dns: &dyn Dns, source: &Source, name: &str) -> Result<Finding, DnsError> {
+    let Source { node, address, helo_name } = source;
     let resolved = or_empty(dns.family(name, address.is_ipv6()).await)?;
-    let finding = if let Some(finding) = hosts_file_warning(dns, source, name).await {
-        finding
-    } else if !resolved.contains(address) {
+    if let Some(warning) = hosts_file_warning(dns, source, name).await {
+        return Ok(warning);
+    }
+
+    let finding = if !resolved.contains(address) {
         let mut text =
             format!("{address} (node {node}) has the name {name}, which does not lead back to it.");
         if let Some(other) = resolved.first() {
@@ -98,25 +112,24 @@ pub(super) async fn ptr(dns: &dyn Dns, site: &Site, source: &Source) -> Checked 
         );
         Finding::warning(text).fix(zone::ptr(source))
     };
+    Ok(finding)
+}
 
-    // Other sources may greet with different names from this address. The PTR record cannot match
-    // them all, so their names only have to resolve to the address.
-    let mut findings = vec![finding];
-    for other in site.sources_sharing_address.iter().filter(|other| other.address == *address) {
-        let Source { node, helo_name, .. } = other;
-        if let Some(finding) = hosts_file_warning(dns, other, helo_name).await {
-            findings.push(finding);
-            continue;
-        }
-        let resolved = dns.family(helo_name, address.is_ipv6()).await;
-        if !resolved.is_ok_and(|resolved| resolved.contains(address)) {
-            findings.push(Finding::warning(format!(
-                "Node {node} greets as {helo_name}, which does not lead to its address {address}. \
-                 Publish that address, or set helo_name in ppswd.toml to {name}."
-            )));
-        }
+/// Checks a source that shares its address with another, but greets with a different name. The PTR
+/// record, which has `name`, cannot match both, so this HELO name only has to lead to the address.
+async fn shared_address_warning(dns: &dyn Dns, source: &Source, name: &str) -> Option<Finding> {
+    let Source { node, address, helo_name } = source;
+    if let Some(warning) = hosts_file_warning(dns, source, helo_name).await {
+        return Some(warning);
     }
-    Ok(findings)
+    let resolved = dns.family(helo_name, address.is_ipv6()).await;
+    if resolved.is_ok_and(|resolved| resolved.contains(address)) {
+        return None;
+    }
+    Some(Finding::warning(format!(
+        "Node {node} greets as {helo_name}, which does not lead to its address {address}. \
+         Publish that address, or set helo_name in ppswd.toml to {name}."
+    )))
 }
 
 /// Checks that a source is on none of the policy's block lists, nor on the most common one.
@@ -126,12 +139,7 @@ pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checke
         return Ok(vec![private_source_warning(source)]);
     }
 
-    let mut lists: Vec<&str> = site.blocklists.iter().map(String::as_str).collect();
-    let has_common =
-        lists.iter().any(|list| *list == COMMON_BLOCKLIST || list.ends_with(SUBSCRIBED_BLOCKLIST));
-    if !address.is_loopback() && !has_common {
-        lists.push(COMMON_BLOCKLIST);
-    }
+    let lists = lists_to_ask(site, address);
     if lists.is_empty() {
         return Ok(vec![Finding::warning(format!(
             "{address} (node {node}) was not looked up, because the policy uses no DNSBL."
@@ -165,6 +173,17 @@ pub(super) async fn dnsbl(dns: &dyn Dns, site: &Site, source: &Source) -> Checke
     Ok(findings)
 }
 
+/// Returns the policy's block lists, and [`COMMON_BLOCKLIST`] unless the address is a loopback one.
+fn lists_to_ask(site: &Site, address: IpAddr) -> Vec<&str> {
+    let mut lists: Vec<&str> = site.blocklists.iter().map(String::as_str).collect();
+    let has_common =
+        lists.iter().any(|list| *list == COMMON_BLOCKLIST || list.ends_with(SUBSCRIBED_BLOCKLIST));
+    if !address.is_loopback() && !has_common {
+        lists.push(COMMON_BLOCKLIST);
+    }
+    lists
+}
+
 /// Removes a subscriber's key from the name of a list, because domain managers must not see it.
 fn without_account_key(list: &str) -> &str {
     match list.split_once('.') {
@@ -195,21 +214,29 @@ enum Listing {
 async fn look_up_listing(dns: &dyn Dns, list: &str, address: IpAddr) -> Listing {
     let name = query_name(list, address);
     match or_empty(ipv4_addresses(dns, &name).await) {
-        Ok(answers) if answers.is_empty() => {}
+        Ok(answers) if answers.is_empty() => {
+            if has_test_entry(dns, list).await {
+                Listing::Absent
+            } else {
+                Listing::Unknown
+            }
+        }
         Ok(answers) if answers.iter().any(is_listing) => {
             let why = dns.texts(&name).await.unwrap_or_default().join(" ");
-            return Listing::Present { why };
+            Listing::Present { why }
         }
-        _ => return Listing::Unknown,
+        _ => Listing::Unknown,
     }
+}
 
+async fn has_test_entry(dns: &dyn Dns, list: &str) -> bool {
     for entry in [IpAddr::V4(TEST_ENTRY), IpAddr::V6(TEST_ENTRY.to_ipv6_mapped())] {
         let answers = ipv4_addresses(dns, &query_name(list, entry)).await;
         if answers.is_ok_and(|answers| answers.iter().any(is_listing)) {
-            return Listing::Absent;
+            return true;
         }
     }
-    Listing::Unknown
+    false
 }
 
 /// Whether an answer means "listed": it is in 127.0.0.0/8, but not in 127.255.255.0/24, which

@@ -22,7 +22,7 @@ use ppsw_client::{
     tls::verifier,
 };
 use ppsw_dns::Resolver;
-use ppsw_policy::dns::{Dane, Dns};
+use ppsw_policy::dns::{Dane, Dns, DnsError};
 use rustls::{
     CertificateError, Error,
     client::danger::ServerCertVerifier,
@@ -82,8 +82,31 @@ pub(super) async fn mta_sts(
 
     let mx_hosts =
         if published.mode == Mode::None { Vec::new() } else { hosts(dns, domain).await? };
+    findings.extend(mx_host_problems(site, &published, &mx_hosts, ca_file));
+
+    if findings.is_empty() {
+        findings.push(match published.mode {
+            Mode::None => Finding::ok("The policy has the mode none."),
+            _ if mx_hosts.is_empty() => {
+                Finding::warning("There is no MX host to compare with the policy.")
+            }
+            Mode::Enforce => policy_is_satisfied(site, "enforce", ca_file),
+            Mode::Testing => policy_is_satisfied(site, "testing", ca_file),
+        });
+    }
+    Ok(findings)
+}
+
+/// Checks that the policy lists each MX host, and that senders would accept its certificates.
+fn mx_host_problems(
+    site: &Site,
+    published: &policy::Policy,
+    mx_hosts: &[Host],
+    ca_file: Option<&Path>,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
     let authorities = verifier(ca_file);
-    for host in &mx_hosts {
+    for host in mx_hosts {
         if !published.allows(&host.name) {
             findings.push(Finding::error(format!(
                 "The policy lacks the line \"mx: {}\". Add it, and change the id.",
@@ -97,18 +120,7 @@ pub(super) async fn mta_sts(
         let is_enforced = published.mode == Mode::Enforce;
         findings.extend(problems.into_iter().map(|problem| problem.error_only_if(is_enforced)));
     }
-
-    if findings.is_empty() {
-        findings.push(match published.mode {
-            Mode::None => Finding::ok("The policy has the mode none."),
-            _ if mx_hosts.is_empty() => {
-                Finding::warning("There is no MX host to compare with the policy.")
-            }
-            Mode::Enforce => policy_is_satisfied(site, "enforce", ca_file),
-            Mode::Testing => policy_is_satisfied(site, "testing", ca_file),
-        });
-    }
-    Ok(findings)
+    findings
 }
 
 /// Checks that senders can reach and trust the web server from which we have fetched the policy.
@@ -201,28 +213,29 @@ fn explain_rejection(error: &Error) -> String {
 /// Short-lived certificates are always near their end, so only the last fifth of a lifetime counts.
 /// A certificate for 90 days gets the full notice of 14 days, and one for 5 days gets 1 day.
 fn expires_soon(certificate: &NodeCertificate, now: UnixTime) -> bool {
-    let leaf = certificate.chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
-    leaf.is_some_and(|(_, leaf)| {
-        let end = leaf.validity().not_after.timestamp();
-        let lifetime = end - leaf.validity().not_before.timestamp();
-        end.saturating_sub_unsigned(now.as_secs()) < NOTICE_SECONDS.min(lifetime / 5)
-    })
+    let Some(der) = certificate.chain.first() else { return false };
+    let Ok((_, leaf)) = parse_x509_certificate(der) else { return false };
+    let end = leaf.validity().not_after.timestamp();
+    let lifetime = end - leaf.validity().not_before.timestamp();
+    end.saturating_sub_unsigned(now.as_secs()) < NOTICE_SECONDS.min(lifetime / 5)
 }
 
 /// Finds the nodes that lack the certificate which others show for an MX host. Behind a load
 /// balancer, any node may get its mail.
 fn missing_certificates(site: &Site, host: &Host, exchanger: &str) -> Vec<Finding> {
     let presented = site.presented_certificates(&host.name, exchanger);
+    if presented.is_empty() {
+        return Vec::new();
+    }
+
     let is_direct =
         site.listeners.values().flatten().any(|address| host.addresses.contains(address));
     let mut findings = Vec::new();
     for (node, listeners) in &site.listeners {
         let is_reached =
             !is_direct || listeners.iter().any(|address| host.addresses.contains(address));
-        if is_reached
-            && !presented.is_empty()
-            && presented.iter().all(|certificate| certificate.node != *node)
-        {
+        let has_certificate = presented.iter().any(|certificate| certificate.node == *node);
+        if is_reached && !has_certificate {
             let text = format!("Node {node} has no certificate for {}. Install one.", host.name);
             findings.push(Finding::error(text).error_only_if(is_direct));
         }
@@ -266,44 +279,56 @@ pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
 pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     let mut findings = Vec::new();
     for host in hosts(dns, domain).await? {
-        let Some(exchanger) = site.exchanger(&host.name, &host.addresses) else {
-            if dns.own_tlsa(&host.name).await.is_ok_and(|(records, _)| !records.is_empty()) {
-                findings.push(foreign_host_warning(&host));
-            }
-            continue;
-        };
-
-        // `tlsa` returns only records that DNSSEC has validated, while `own_tlsa` returns any.
-        let mut dane = Dane { domains: vec![domain.to_owned()], ..dns.tlsa(&host.name, 25).await? };
-        let is_validated = !dane.records.is_empty();
-        if !is_validated {
-            // The resolvers of senders may validate what ours does not.
-            dane.base.clone_from(&host.name);
-            match dns.own_tlsa(&host.name).await {
-                Ok((records, _)) => dane.records = records,
-                Err(error) => findings.push(Finding::warning(format!(
-                    "The TLSA records of {} could not be checked: {error}.",
-                    host.name
-                ))),
-            }
-        }
-
-        let Some(compared) = compare_tlsa(site, &dane, exchanger, now()) else { continue };
-        let host_findings =
-            std::iter::once(compared).chain(missing_certificates(site, &host, exchanger));
-        findings.extend(host_findings.map(|finding| finding.error_only_if(is_validated)));
-        if !is_validated {
-            findings.push(Finding::warning(format!(
-                "The TLSA records of {} are not validated. Sign the zone with DNSSEC, and run a \
-                 validating resolver on each node.",
-                host.name
-            )));
+        if let Some(exchanger) = site.exchanger(&host.name, &host.addresses) {
+            check_host_tlsa(dns, site, domain, &host, exchanger, &mut findings).await?;
+        } else if let Ok((records, _)) = dns.own_tlsa(&host.name).await
+            && !records.is_empty()
+        {
+            findings.push(foreign_host_warning(&host));
         }
     }
     if findings.is_empty() {
         findings.push(Finding::ok("DANE, which is optional, is not used for this cluster."));
     }
     Ok(findings)
+}
+
+/// Adds the findings about the TLSA records of one of our MX hosts.
+async fn check_host_tlsa(
+    dns: &Resolver,
+    site: &Site,
+    domain: &str,
+    host: &Host,
+    exchanger: &str,
+    findings: &mut Vec<Finding>,
+) -> Result<(), DnsError> {
+    // `tlsa` returns only records that DNSSEC has validated, while `own_tlsa` returns any.
+    let mut dane = Dane { domains: vec![domain.to_owned()], ..dns.tlsa(&host.name, 25).await? };
+    let is_validated = !dane.records.is_empty();
+    if !is_validated {
+        // The resolvers of senders may validate what ours does not.
+        dane.base.clone_from(&host.name);
+        match dns.own_tlsa(&host.name).await {
+            Ok((records, _)) => dane.records = records,
+            Err(error) => findings.push(Finding::warning(format!(
+                "The TLSA records of {} could not be checked: {error}.",
+                host.name
+            ))),
+        }
+    }
+
+    let Some(compared) = compare_tlsa(site, &dane, exchanger, now()) else { return Ok(()) };
+    let host_findings =
+        std::iter::once(compared).chain(missing_certificates(site, host, exchanger));
+    findings.extend(host_findings.map(|finding| finding.error_only_if(is_validated)));
+    if !is_validated {
+        findings.push(Finding::warning(format!(
+            "The TLSA records of {} are not validated. Sign the zone with DNSSEC, and run a \
+             validating resolver on each node.",
+            host.name
+        )));
+    }
+    Ok(())
 }
 
 /// Compares the TLSA records of a host with the certificates that the nodes present as `exchanger`.

@@ -60,6 +60,20 @@ struct AddressRecords {
 }
 
 fn address_records(site: &Site, domain: &str) -> AddressRecords {
+    let mut inside = Vec::new();
+    let mut outside = Vec::new();
+    for (name, ip) in reachable_hosts(site) {
+        if name == domain || name.ends_with(&format!(".{domain}")) {
+            inside.push(address(name, ip));
+        } else {
+            outside.push(address(name, ip));
+        }
+    }
+    AddressRecords { own_zone: inside.join("\n"), other_zones: outside.join("\n") }
+}
+
+/// Pairs our MX and HELO names with each of their addresses that other servers can reach.
+fn reachable_hosts(site: &Site) -> BTreeSet<(&String, IpAddr)> {
     let mut hosts = BTreeSet::new();
     for (name, addresses) in &site.exchangers {
         hosts.extend(addresses.iter().map(|ip| (name, *ip)));
@@ -70,17 +84,7 @@ fn address_records(site: &Site, domain: &str) -> AddressRecords {
         }
     }
     hosts.retain(|(_, ip)| site.is_reachable(*ip));
-
-    let mut inside = Vec::new();
-    let mut outside = Vec::new();
-    for (name, ip) in hosts {
-        if name == domain || name.ends_with(&format!(".{domain}")) {
-            inside.push(address(name, ip));
-        } else {
-            outside.push(address(name, ip));
-        }
-    }
-    AddressRecords { own_zone: inside.join("\n"), other_zones: outside.join("\n") }
+    hosts
 }
 
 fn dkim_records(site: &Site, domain: &str) -> String {
@@ -211,14 +215,21 @@ pub(super) fn merged_spf(domain: &str, sources: &[&Source], terms: &[&str]) -> S
         }
     }
 
-    let redirects = terms.iter().any(|term| term.starts_with("redirect="));
-    match terms.iter().find(|term| is_all(term) && term.starts_with(['-', '~', '?'])) {
-        Some(all) => merged.push((*all).to_owned()),
-        // Adding `all` would disable the redirection.
-        None if redirects => {}
-        None => merged.push("~all".to_owned()),
+    if let Some(all) = closing_all(terms) {
+        merged.push(all.to_owned());
     }
     txt(domain, &format!("v=spf1 {}", merged.join(" ")))
+}
+
+/// Chooses the `all` that ends a merged record. A published one is kept unless it allows everybody.
+fn closing_all<'a>(terms: &[&'a str]) -> Option<&'a str> {
+    if let Some(&all) = terms.iter().find(|term| is_all(term) && term.starts_with(['-', '~', '?']))
+    {
+        return Some(all);
+    }
+    // Adding `all` would disable a redirection.
+    let redirects = terms.iter().any(|term| term.starts_with("redirect="));
+    if redirects { None } else { Some("~all") }
 }
 
 /// Whether an SPF term is the mechanism `all`, with any qualifier.
@@ -237,13 +248,7 @@ pub(super) fn repaired_dmarc(domain: &str, record: &str) -> String {
         return dmarc(domain);
     }
 
-    // Restore forgotten semicolons. Spaces may also surround the `=` of a tag, so only a space
-    // before `NAME=` is replaced.
-    let mut record = record.to_owned();
-    for name in ["p", "sp", "np", "rua", "ruf", "adkim", "aspf", "pct", "fo", "t"] {
-        record = record.replace(&format!(" {name}="), &format!(";{name}="));
-    }
-
+    let record = restore_semicolons(record);
     let policy = tag(&record, "p").filter(|word| is_policy(word)).unwrap_or("none");
     let mut tags = vec!["v=DMARC1".to_owned(), format!("p={policy}")];
     for (name, value) in record.split(';').filter_map(|tag| tag.split_once('=')) {
@@ -260,6 +265,16 @@ pub(super) fn repaired_dmarc(domain: &str, record: &str) -> String {
         }
     }
     txt(&format!("_dmarc.{domain}"), &tags.join("; "))
+}
+
+/// Restores forgotten semicolons in a DMARC record. Spaces may also surround the `=` of a tag, so
+/// only a space before `NAME=` is replaced.
+fn restore_semicolons(record: &str) -> String {
+    let mut record = record.to_owned();
+    for name in ["p", "sp", "np", "rua", "ruf", "adkim", "aspf", "pct", "fo", "t"] {
+        record = record.replace(&format!(" {name}="), &format!(";{name}="));
+    }
+    record
 }
 
 /// Adds `mailto:` to a destination for reports that has no scheme.

@@ -40,6 +40,22 @@ pub(crate) struct Audit {
     pub(crate) incomplete: Vec<String>,
 }
 
+/// An entry in a domain's table of aliases.
+#[derive(Clone, Copy)]
+struct Alias<'a> {
+    name: &'a str,
+    value: &'a str,
+}
+
+/// Where the routing of an alias begins.
+#[derive(Clone, Copy)]
+enum RouteFrom {
+    /// The address of the alias, as for real mail.
+    Alias,
+    /// The addresses in its value, because no router uses the domain's aliases yet.
+    Targets,
+}
+
 /// Warnings about one alias.
 struct Finding {
     warnings: Vec<String>,
@@ -58,9 +74,9 @@ pub(crate) async fn audit(
     if !tables.has(&table) {
         return None;
     }
-    let mut aliases: Vec<(&str, &str)> =
-        tables.entries(&table).map(|(alias, value, _)| (alias, value)).collect();
-    aliases.sort_unstable();
+    let mut aliases: Vec<Alias<'_>> =
+        tables.entries(&table).map(|(name, value, _)| Alias { name, value }).collect();
+    aliases.sort_unstable_by_key(|alias| (alias.name, alias.value));
 
     let mut audit = Audit { aliases: aliases.len(), ..Audit::default() };
     for alias in REQUIRED {
@@ -88,17 +104,19 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     /// Adds the warnings to `audit` as they are found, so that a timeout does not lose them.
-    async fn check_all(&self, aliases: &[(&str, &str)], audit: &mut Audit) {
-        let aliases_in_use = self.routers_use_aliases(aliases).await;
-        if !aliases_in_use {
+    async fn check_all(&self, aliases: &[Alias<'_>], audit: &mut Audit) {
+        let route_from = if self.routers_use_aliases(aliases).await {
+            RouteFrom::Alias
+        } else {
             audit.incomplete.push(format!(
                 "no router uses the aliases of {} yet, so loops were not checked",
                 self.domain
             ));
-        }
+            RouteFrom::Targets
+        };
 
         let mut findings = stream::iter(0..aliases.len())
-            .map(|index| self.check_alias(aliases[index], aliases_in_use))
+            .map(|index| self.check_alias(aliases[index], route_from))
             .buffered(CHECK_CONCURRENT);
         let mut checked_count = 0_usize;
         let mut dns_failures = 0_usize;
@@ -126,9 +144,9 @@ impl Checker<'_> {
     /// Whether routers use the domain's aliases. They do not while the domain is being prepared. A
     /// single alias proves nothing, because another router may take its mail first, as for
     /// `postmaster` and `abuse`.
-    async fn routers_use_aliases(&self, aliases: &[(&str, &str)]) -> bool {
+    async fn routers_use_aliases(&self, aliases: &[Alias<'_>]) -> bool {
         let lookups =
-            stream::iter(0..aliases.len()).map(|index| self.is_looked_up(aliases[index].0));
+            stream::iter(0..aliases.len()).map(|index| self.is_looked_up(aliases[index].name));
         let mut answers = lookups.buffer_unordered(CHECK_CONCURRENT);
         while let Some(is_looked_up) = answers.next().await {
             if is_looked_up {
@@ -156,8 +174,9 @@ impl Checker<'_> {
         routers.any(|router| router.lookups.iter().any(|lookup| lookup.starts_with(&lookup_prefix)))
     }
 
-    /// Routes one alias. Unless `aliases_in_use`, its targets are routed directly.
-    async fn check_alias(&self, (alias, value): (&str, &str), aliases_in_use: bool) -> Finding {
+    /// Checks the syntax of one alias, and then routes it.
+    async fn check_alias(&self, entry: Alias<'_>, route_from: RouteFrom) -> Finding {
+        let Alias { name: alias, value } = entry;
         let mut finding = Finding { warnings: Vec::new(), has_dns_failure: false };
         if is_blackhole(value) {
             return finding;
@@ -166,27 +185,31 @@ impl Checker<'_> {
         for fault in items(value).iter().filter_map(|item| item.fault(true)) {
             finding.warnings.push(one_line(&format!("{alias}: {fault}")));
         }
-        if aliases_in_use && !finding.warnings.is_empty() {
-            // Routers send the alias's mail nowhere then, so there is nothing to follow.
-            return finding;
-        }
 
-        let alias_address = format!("{alias}@{}", self.domain);
-        let starts = if aliases_in_use {
-            vec![alias_address.as_str()]
-        } else {
-            addresses_of(value).collect()
-        };
-        for start in starts {
-            let context = MessageContext::default();
-            for target in
-                route::route_to_mailboxes(self.configuration.routes(), self.dns, &context, start)
-                    .await
-            {
-                self.check_target(alias, &target, &mut finding);
+        match route_from {
+            // Routers send the mail of a faulty alias nowhere, so there is nothing to follow.
+            RouteFrom::Alias if !finding.warnings.is_empty() => {}
+            RouteFrom::Alias => {
+                let alias_address = format!("{alias}@{}", self.domain);
+                self.check_route(alias, &alias_address, &mut finding).await;
+            }
+            RouteFrom::Targets => {
+                let addresses = Vec::from_iter(addresses_of(value));
+                for address in addresses {
+                    self.check_route(alias, address, &mut finding).await;
+                }
             }
         }
         finding
+    }
+
+    /// Routes an address, and checks each target to which it leads.
+    async fn check_route(&self, alias: &str, address: &str, finding: &mut Finding) {
+        let context = MessageContext::default();
+        let routes = self.configuration.routes();
+        for target in route::route_to_mailboxes(routes, self.dns, &context, address).await {
+            self.check_target(alias, &target, finding);
+        }
     }
 
     /// Adds a warning to `finding` if mail for this target of an alias cannot be delivered.

@@ -43,36 +43,9 @@ pub(super) fn table(
     key_attribute: &str,
     value_attribute: Option<&str>,
 ) -> Result<(String, Skipped), OutputError> {
-    let mut lines = Vec::new();
-    let mut skipped = Skipped::default();
-    let mut has_entries = false;
-    let mut has_keys = false;
-    for_each_entry(text, |dn, attributes| {
-        has_entries |= dn.is_some();
-        let dn = dn.unwrap_or_default();
-        let keys = values_of(attributes, key_attribute, dn, &mut skipped)?;
-        let skipped_before = skipped.count;
-        let values =
-            value_attribute.map(|wanted| usable_values(attributes, wanted, dn, &mut skipped));
-        let has_lost_values = skipped.count > skipped_before;
-        for key in keys {
-            if !is_key(&key) {
-                skipped.add(dn, "a short key without blanks, `:` or a leading `#`", &key);
-                continue;
-            }
-            has_keys = true;
-            if has_lost_values {
-                // If no usable value is left, the key will keep its old entry.
-                skipped.keys.insert(key.to_lowercase());
-            }
-            match &values {
-                None => lines.push(key),
-                Some(values) if values.is_empty() => {}
-                Some(values) => lines.push(format!("{key}: {}", values.join(", "))),
-            }
-        }
-        Ok(())
-    })?;
+    let mut builder = Builder { key_attribute, value_attribute, ..Builder::default() };
+    for_each_entry(text, |dn, attributes| builder.add_entry(dn, attributes))?;
+    let Builder { mut lines, skipped, has_entries, has_keys, .. } = builder;
 
     if has_entries && lines.is_empty() {
         let (setting, attribute) = match value_attribute {
@@ -89,6 +62,55 @@ pub(super) fn table(
 
     lines.sort_unstable();
     Ok((dedup_ignoring_case(lines).into_iter().map(|line| line + "\n").collect(), skipped))
+}
+
+/// The lines of a table while the entries are being read.
+#[derive(Default)]
+struct Builder<'a> {
+    key_attribute: &'a str,
+    /// `None` for a table that has only keys.
+    value_attribute: Option<&'a str>,
+    lines: Vec<String>,
+    skipped: Skipped,
+    /// Whether any entry had a distinguished name. If not, an empty table is no error.
+    has_entries: bool,
+    /// Whether any key was valid. If so, an empty table is blamed on the `value_attribute`.
+    has_keys: bool,
+}
+
+impl Builder<'_> {
+    /// Adds a line for each valid key of an entry, unless the entry lacks the required values.
+    fn add_entry(
+        &mut self,
+        dn: Option<&str>,
+        attributes: &[(&str, &str)],
+    ) -> Result<(), OutputError> {
+        self.has_entries |= dn.is_some();
+        let dn = dn.unwrap_or_default();
+        let keys = values_of(attributes, self.key_attribute, dn, &mut self.skipped)?;
+        let skipped_before = self.skipped.count;
+        let values = self
+            .value_attribute
+            .map(|wanted| usable_values(attributes, wanted, dn, &mut self.skipped));
+        let has_lost_values = self.skipped.count > skipped_before;
+        for key in keys {
+            if !is_key(&key) {
+                self.skipped.add(dn, "a short key without blanks, `:` or a leading `#`", &key);
+                continue;
+            }
+            self.has_keys = true;
+            if has_lost_values {
+                // If no usable value is left, the key will keep its old entry.
+                self.skipped.keys.insert(key.to_lowercase());
+            }
+            match &values {
+                None => self.lines.push(key),
+                Some(values) if values.is_empty() => {}
+                Some(values) => self.lines.push(format!("{key}: {}", values.join(", "))),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Lists the attributes that an answer contains, for the error about a missing one.
@@ -185,11 +207,7 @@ pub(super) fn values_of(
         if !options.next().is_some_and(|name| is_same_attribute(name, wanted)) {
             continue;
         }
-        for (name, range) in options.filter_map(|option| option.split_once('=')) {
-            if name.eq_ignore_ascii_case("range") {
-                ranges.insert(range);
-            }
-        }
+        ranges.extend(options.filter_map(range_of_option));
 
         if content.starts_with('<') {
             return Err(OutputError::UrlValue { entry: entry.to_owned() });
@@ -214,6 +232,12 @@ pub(super) fn values_of(
         });
     }
     Ok(dedup_ignoring_case(values))
+}
+
+/// Returns `0-1499` for the option `range=0-1499`, which marks a part of an attribute's values.
+fn range_of_option(option: &str) -> Option<&str> {
+    let (name, range) = option.split_once('=')?;
+    name.eq_ignore_ascii_case("range").then_some(range)
 }
 
 /// Turns `SMTP:a@example.org` into `a@example.org`. A value without a type stays as it is.

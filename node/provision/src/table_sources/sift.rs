@@ -12,7 +12,10 @@ use std::{
 
 use ppsw_policy::{
     Configuration,
-    tables::line::{self, Kind, folded},
+    tables::{
+        TableError,
+        line::{self, Kind, folded},
+    },
 };
 
 use super::{error::OutputError, skipped::Skipped};
@@ -71,13 +74,7 @@ pub(super) fn usable(
             return Ok(content);
         }
 
-        let row_of_line = sieve.row_of_each_line();
-        let mut reasons_by_row = BTreeMap::new();
-        for fault in faults {
-            let row = fault.line.checked_sub(1).and_then(|line| row_of_line.get(line));
-            let Some(row) = row else { return Err(OutputError::Table(fault)) };
-            reasons_by_row.entry(*row).or_insert(fault.what);
-        }
+        let reasons_by_row = sieve.trace_to_rows(faults)?;
         sieve.replace_bad_rows(&reasons_by_row);
     }
     Err(OutputError::TooManyBadRows(std::mem::take(sieve.skipped)))
@@ -125,9 +122,14 @@ impl<'a> Sieve<'a> {
     }
 
     fn replace_garbled_rows(&mut self) {
-        let garbled = self.rows.iter().enumerate().filter(|(_, row)| is_garbled(&row.text));
         let why = "expected text in UTF-8 without control characters";
-        self.replace_bad_rows(&garbled.map(|(index, _)| (index, why.to_owned())).collect());
+        let mut reasons_by_row = BTreeMap::new();
+        for (index, row) in self.rows.iter().enumerate() {
+            if is_garbled(&row.text) {
+                reasons_by_row.insert(index, why.to_owned());
+            }
+        }
+        self.replace_bad_rows(&reasons_by_row);
     }
 
     /// Removes the rows with the given indexes, and notes the reasons. If the key of such a row has
@@ -160,6 +162,21 @@ impl<'a> Sieve<'a> {
         // Dropping the entry instead would make the user count as having left.
         let value = if self.name == "users/passwd" { "*" } else { value };
         Some(Row { text: format!("{key} : {value}").into(), is_from_active_table: true })
+    }
+
+    /// Returns the first fault of each faulty row, by its index. Faults count their lines from 1.
+    fn trace_to_rows(
+        &self,
+        faults: Vec<TableError>,
+    ) -> Result<BTreeMap<usize, String>, OutputError> {
+        let row_of_line = self.row_of_each_line();
+        let mut reasons_by_row = BTreeMap::new();
+        for fault in faults {
+            let row = fault.line.checked_sub(1).and_then(|line| row_of_line.get(line));
+            let Some(row) = row else { return Err(OutputError::Table(fault)) };
+            reasons_by_row.entry(*row).or_insert(fault.what);
+        }
+        Ok(reasons_by_row)
     }
 
     /// Returns, for each line of the table, the index of the row that it belongs to.

@@ -23,13 +23,24 @@ const STRING_OVERHEAD_BYTES: usize = 32;
 /// For example, `{uid}@store` becomes `["", "uid", "@store"]`.
 type Template<'a> = Vec<&'a str>;
 
-/// The values of one record, by the names of their fields.
-type Record<'a> = BTreeMap<&'a str, Vec<String>>;
+/// The two halves of an item in `entries`.
+struct EntryTemplate<'a> {
+    key: Template<'a>,
+    value: Template<'a>,
+}
+
+/// An LDIF entry, or a row of columns.
+#[derive(Default)]
+struct Record<'a> {
+    /// The values, by the names of their fields.
+    values: BTreeMap<&'a str, Vec<String>>,
+    /// The fields of which a value was skipped.
+    damaged_fields: BTreeSet<&'a str>,
+}
 
 #[derive(Default)]
 struct Builder<'a> {
-    /// The templates for the key and for the value of each entry.
-    templates: Vec<(Template<'a>, Template<'a>)>,
+    templates: Vec<EntryTemplate<'a>>,
     /// If this is set, only addresses in these domains become keys.
     domains: Option<&'a [String]>,
     /// The values of each key. They are sorted, because servers return records in any order.
@@ -54,7 +65,9 @@ pub(super) fn table(
     for entry in entries {
         let (key, value) = entry.split_once(' ').unwrap_or((entry, "OK"));
         fields.extend(field_names(&parse_template(entry)?));
-        builder.templates.push((parse_template(key)?, parse_template(value)?));
+        builder
+            .templates
+            .push(EntryTemplate { key: parse_template(key)?, value: parse_template(value)? });
     }
 
     if fields.iter().all(|field| field.parse::<usize>().is_ok()) {
@@ -84,34 +97,22 @@ fn field_names<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
 }
 
 impl Builder<'_> {
-    /// Adds a record for each LDIF entry. An incomplete attribute fails the whole update only if
-    /// keys are made from it.
+    /// Adds a record for each LDIF entry.
     fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
-        let key_fields = self.templates.iter().flat_map(|(key, _)| field_names(key));
+        let key_fields = self.templates.iter().flat_map(|template| field_names(&template.key));
         let key_fields: BTreeSet<&str> = key_fields.collect();
         let mut unseen_fields = fields.clone();
         let mut has_entries = false;
         ldif::for_each_entry(text, |name, attributes| {
             let Some(name) = name else { return Ok(()) };
             has_entries = true;
-            let mut damaged_fields = BTreeSet::new();
-            let mut record = Record::new();
-            for field in fields {
-                let skipped_before = self.skipped.count;
-                let values = if key_fields.contains(field) {
-                    ldif::values_of(attributes, field, name, &mut self.skipped)?
-                } else {
-                    ldif::usable_values(attributes, field, name, &mut self.skipped)
-                };
-                if self.skipped.count > skipped_before {
-                    damaged_fields.insert(*field);
-                }
+            let record = self.parse_ldif_entry(name, attributes, fields, &key_fields)?;
+            for (field, values) in &record.values {
                 if !values.is_empty() {
                     unseen_fields.remove(field);
                 }
-                record.insert(field, values);
             }
-            self.add_record(name, &record, &damaged_fields)
+            self.add_record(name, &record)
         })?;
 
         // If no entry has yielded anything, a field that never had a value is the likely cause.
@@ -128,52 +129,76 @@ impl Builder<'_> {
         Ok(())
     }
 
+    /// Reads the `fields` of an LDIF entry. An incomplete attribute fails the whole update only if
+    /// keys are made from it.
+    fn parse_ldif_entry<'f>(
+        &mut self,
+        name: &str,
+        attributes: &[(&str, &str)],
+        fields: &BTreeSet<&'f str>,
+        key_fields: &BTreeSet<&str>,
+    ) -> Result<Record<'f>, OutputError> {
+        let mut record = Record::default();
+        for field in fields {
+            let skipped_before = self.skipped.count;
+            let values = if key_fields.contains(field) {
+                ldif::values_of(attributes, field, name, &mut self.skipped)?
+            } else {
+                ldif::usable_values(attributes, field, name, &mut self.skipped)
+            };
+            if self.skipped.count > skipped_before {
+                record.damaged_fields.insert(*field);
+            }
+            record.values.insert(*field, values);
+        }
+        Ok(record)
+    }
+
     /// Adds a record for each line of tab-separated columns, which are numbered from 1.
     fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
         for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
             let name = format!("row {}", index + 1);
-            let mut damaged_fields = BTreeSet::new();
-            let mut record = Record::new();
-            for field in fields {
-                let position = field.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-                let Some(value) = position.and_then(|position| row.split('\t').nth(position))
-                else {
-                    self.skipped.note(&format!(
-                        "{name}: expected a column {field}, found none; separate the columns by tabs"
-                    ));
-                    damaged_fields.insert(*field);
-                    continue;
-                };
-                let value = value.trim();
-                if NULLS.contains(&value) {
-                    continue;
-                }
-                // Both databases print line breaks and tabs with a backslash.
-                if value.contains(|c: char| c == '\\' || c.is_control()) {
-                    self.skipped.add(&name, "one line of text without a backslash", value);
-                    damaged_fields.insert(*field);
-                } else {
-                    record.insert(field, vec![value.to_owned()]);
-                }
-            }
-            self.add_record(&name, &record, &damaged_fields)?;
+            let record = self.parse_row(&name, row, fields);
+            self.add_record(&name, &record)?;
         }
         Ok(())
     }
 
+    /// Reads the columns of a row whose numbers are in `fields`.
+    fn parse_row<'f>(&mut self, name: &str, row: &str, fields: &BTreeSet<&'f str>) -> Record<'f> {
+        let mut record = Record::default();
+        for field in fields {
+            let position = field.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
+            let Some(value) = position.and_then(|position| row.split('\t').nth(position)) else {
+                self.skipped.note(&format!(
+                    "{name}: expected a column {field}, found none; separate the columns by tabs"
+                ));
+                record.damaged_fields.insert(*field);
+                continue;
+            };
+            let value = value.trim();
+            if NULLS.contains(&value) {
+                continue;
+            }
+            // Both databases print line breaks and tabs with a backslash.
+            if value.contains(|c: char| c == '\\' || c.is_control()) {
+                self.skipped.add(name, "one line of text without a backslash", value);
+                record.damaged_fields.insert(*field);
+            } else {
+                record.values.insert(*field, vec![value.to_owned()]);
+            }
+        }
+        record
+    }
+
     /// Adds the table entries that the templates yield for a record. `name` identifies the record
-    /// in messages, and `damaged_fields` are those of which a value was skipped.
-    fn add_record(
-        &mut self,
-        name: &str,
-        record: &Record<'_>,
-        damaged_fields: &BTreeSet<&str>,
-    ) -> Result<(), OutputError> {
-        for (key_template, value_template) in &self.templates {
-            let values = expand_template(value_template, record)?;
+    /// in messages.
+    fn add_record(&mut self, name: &str, record: &Record<'_>) -> Result<(), OutputError> {
+        for template in &self.templates {
+            let values = expand_template(&template.value, record)?;
             let has_lost_values =
-                field_names(value_template).any(|field| damaged_fields.contains(field));
-            for key in expand_template(key_template, record)? {
+                field_names(&template.value).any(|field| record.damaged_fields.contains(field));
+            for key in expand_template(&template.key, record)? {
                 if self.domains.is_some_and(|domains| !is_address_in(&key, domains)) {
                     continue;
                 }
@@ -219,7 +244,7 @@ fn expand_template(template: &[&str], record: &Record<'_>) -> Result<Vec<String>
         }
         let mut memory_bytes = 0;
         for text in std::mem::take(&mut texts) {
-            for value in record.get(piece).into_iter().flatten() {
+            for value in record.values.get(piece).into_iter().flatten() {
                 count_memory(&mut memory_bytes, text.len() + value.len())?;
                 texts.push(format!("{text}{value}"));
             }

@@ -22,7 +22,7 @@ use ppsw_mail::message::Status;
 use ppsw_policy::{
     Configuration,
     dns::Dns,
-    route::{self, MessageContext, Protocol, RouteResult},
+    route::{self, MessageContext, Protocol, RouteResult, Target},
 };
 use ppsw_smtp::{FrontEnd, Login, check_password};
 use sha2::{Digest as _, Sha256};
@@ -136,7 +136,11 @@ async fn store_for_address(
         });
     }
 
-    // Take the first LMTP server that is reached over TCP, or else report the last failure.
+    first_lmtp_server(targets)
+}
+
+/// Returns the first LMTP server that is reached over TCP, or else the last failure.
+fn first_lmtp_server(targets: Vec<Target>) -> Result<IpAddr, NoStore> {
     let mut why = NoStore::Permanent("This account has no mailbox".to_owned());
     for target in targets {
         match target.result {
@@ -148,7 +152,10 @@ async fn store_for_address(
                     return Ok(*address);
                 }
             }
-            RouteResult::Fail(text) => why = NoStore::Permanent(Status::split(&text).1.to_owned()),
+            RouteResult::Fail(text) => {
+                let (_status, explanation) = Status::split(&text);
+                why = NoStore::Permanent(explanation.to_owned());
+            }
             RouteResult::Defer(_) => why = NoStore::Temporary,
             RouteResult::Deliver(_) | RouteResult::Expand(_) => {}
         }
@@ -175,14 +182,14 @@ async fn serve_nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> R
     let (service, port) = match field_text(&headers, "auth-protocol").as_str() {
         "imap" => ("imap", stores.ports.imap),
         "pop3" => ("pop3", stores.ports.pop),
-        _ => return refuse_login("This service is only for IMAP and POP", None),
+        _ => return refuse_login("This service is only for IMAP and POP"),
     };
     if field_text(&headers, "auth-method") != "plain" {
-        return refuse_login("Use plaintext authentication over TLS", None);
+        return refuse_login("Use plaintext authentication over TLS");
     }
     let user = stores.configuration.borrow().canonical_login(&field_text(&headers, "auth-user"));
     let Ok(client) = field_text(&headers, "client-ip").parse::<IpAddr>() else {
-        return refuse_login("Unknown client", None);
+        return refuse_login("Unknown client");
     };
 
     let password = field_bytes(&headers, "auth-pass");
@@ -191,19 +198,9 @@ async fn serve_nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> R
     super::count_login(service, login);
     match login {
         Login::Right => direct_to_store(&stores, &user, port).await,
-        Login::Blocked => {
-            refuse_login("Too many failed logins from your network, try again later", None)
-        }
-        Login::Unavailable => {
-            refuse_login("Passwords cannot be checked now, try again later", None)
-        }
-        Login::Wrong => {
-            let retry_seconds = match field_text(&headers, "auth-login-attempt").parse::<u32>() {
-                Ok(tries) if tries < LOGIN_ATTEMPTS_MAX => Some(RETRY_DELAY_SECONDS),
-                _ => None,
-            };
-            refuse_login("Wrong user name or password", retry_seconds)
-        }
+        Login::Blocked => refuse_login("Too many failed logins from your network, try again later"),
+        Login::Unavailable => refuse_login("Passwords cannot be checked now, try again later"),
+        Login::Wrong => refuse_wrong_password(&headers),
     }
 }
 
@@ -219,9 +216,9 @@ async fn direct_to_store(stores: &Stores, user: &str, port: u16) -> Response {
                 ("auth-port", &port.to_string()),
             ])
         }
-        Err(NoStore::Permanent(why)) => refuse_login(&why, None),
+        Err(NoStore::Permanent(why)) => refuse_login(&why),
         Err(NoStore::Temporary) => {
-            refuse_login("Your mailbox cannot be found now, try again later", None)
+            refuse_login("Your mailbox cannot be found now, try again later")
         }
     }
 }
@@ -243,7 +240,11 @@ async fn serve_dovecot(
         return (StatusCode::BAD_REQUEST, "expected protocol=imap or protocol=pop3\n")
             .into_response();
     }
+    passwd_file(&stores, port).await
+}
 
+/// Answers with the lines of all users who have a mail store and are not locked.
+async fn passwd_file(stores: &Stores, port: Option<u16>) -> Response {
     let configuration = stores.configuration.borrow().clone();
     let mut text = String::new();
     for user in logins(&configuration) {
@@ -314,14 +315,19 @@ fn forbidden() -> Response {
     (StatusCode::FORBIDDEN, text).into_response()
 }
 
-/// Refuses a login. With `retry_seconds`, the user may try again after that many seconds. Without
-/// it, nginx closes the connection.
-fn refuse_login(why: &str, retry_seconds: Option<u32>) -> Response {
-    match retry_seconds {
-        Some(seconds) => {
-            nginx_response(&[("auth-status", why), ("auth-wait", &seconds.to_string())])
+/// Refuses a login, after which nginx closes the connection.
+fn refuse_login(why: &str) -> Response {
+    nginx_response(&[("auth-status", why)])
+}
+
+/// Refuses a login, but lets the user try again after a delay if attempts are left.
+fn refuse_wrong_password(headers: &HeaderMap) -> Response {
+    let why = "Wrong user name or password";
+    match field_text(headers, "auth-login-attempt").parse::<u32>() {
+        Ok(tries) if tries < LOGIN_ATTEMPTS_MAX => {
+            nginx_response(&[("auth-status", why), ("auth-wait", &RETRY_DELAY_SECONDS.to_string())])
         }
-        None => nginx_response(&[("auth-status", why)]),
+        _ => refuse_login(why),
     }
 }
 
