@@ -29,8 +29,21 @@ const SHOWN_MAX: usize = 10;
 /// The capacity of a [`Tally`] that keeps all names.
 const UNLIMITED: usize = usize::MAX;
 
-/// Identifies a record by its hour, its node, and the id of the node's process (`run`).
-type Key = (u64, NodeId, u64);
+/// Identifies a record. The hour comes first, so that records are sorted by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    hour: u64,
+    node: NodeId,
+    /// The id of the node's process.
+    run: u64,
+}
+
+impl Key {
+    /// Returns the lowest key of an hour.
+    const fn first_of(hour: u64) -> Self {
+        Self { hour, node: 0, run: 0 }
+    }
+}
 
 /// The hourly records of all nodes.
 pub struct TrafficHours {
@@ -74,14 +87,14 @@ impl TrafficHours {
             ..self.counters.read(has_ended)
         };
         if has_ended {
-            self.records.locked().retain(|(hour, ..), _| is_kept(*hour, now));
+            self.records.locked().retain(|key, _| is_kept(key.hour, now));
         }
         if self.add(&record, now) { Some(record) } else { None }
     }
 
     /// Stores a record, unless it is outdated or too far from now. Returns whether it was stored.
     pub(super) fn add(&self, record: &pb::TrafficHour, now: UnixMs) -> bool {
-        let key = (record.hour, record.node, record.run);
+        let key = Key { hour: record.hour, node: record.node, run: record.run };
         let mut records = self.records.locked();
         let stored_revision = records.get(&key).map_or(0, |stored| stored.revision);
         if record.revision <= stored_revision || !is_kept(record.hour, now) {
@@ -97,8 +110,10 @@ impl TrafficHours {
     /// Returns the records from an hour on.
     pub(super) fn since(&self, first_hour: u64) -> impl Iterator<Item = pb::TrafficHour> + use<> {
         let records = self.records.locked();
-        let encoded: Vec<Bytes> =
-            records.range((first_hour, 0, 0)..).map(|(_, stored)| stored.encoded.clone()).collect();
+        let encoded: Vec<Bytes> = records
+            .range(Key::first_of(first_hour)..)
+            .map(|(_, stored)| stored.encoded.clone())
+            .collect();
         encoded.into_iter().filter_map(|bytes| pb::TrafficHour::decode(bytes).ok())
     }
 
@@ -106,8 +121,8 @@ impl TrafficHours {
     pub fn last_week(&self, now: UnixMs) -> Hours {
         let first_hour = (now.0 / HOUR_MS).saturating_sub(7 * 24);
         let mut hours = Hours::new();
-        for ((hour, ..), stored) in self.records.locked().range((first_hour, 0, 0)..) {
-            add_outcomes(hours.entry(*hour).or_default(), &stored.outcomes);
+        for (key, stored) in self.records.locked().range(Key::first_of(first_hour)..) {
+            add_outcomes(hours.entry(key.hour).or_default(), &stored.outcomes);
         }
         hours
     }
@@ -133,51 +148,75 @@ impl TrafficHours {
         let last_hour = now.0 / HOUR_MS;
         let first_hour = (last_hour + 1).saturating_sub(interval_count as u64 * hours_per_interval);
 
-        let names = ["accepted", "delivered", "deferred", "failed", "refused"];
-        let mut outcomes = names.map(|name| pb::TrafficSeries {
-            name: name.to_owned(),
-            counts: vec![0; interval_count],
-        });
-        let mut refusals = Tally::<String, Vec<u64>>::new(UNLIMITED);
-        let mut senders = Tally::new(UNLIMITED);
-        let mut destinations = Tally::new(UNLIMITED);
-
+        let mut totals = Totals::new(interval_count);
         for record in self.since(first_hour).take_while(|record| record.hour <= last_hour) {
             let interval = ((record.hour - first_hour) / hours_per_interval) as usize;
-            let pb::Outcomes { accepted, delivered, deferred, failed, refused, .. } =
-                record.outcomes.unwrap_or_default();
-            let counts = [accepted, delivered, deferred, failed, refused];
-            for (series, count) in outcomes.iter_mut().zip(counts) {
-                series.counts[interval] += count;
-            }
-            for refusal in &record.refusals {
-                refusals.add_with(&refusal.name, refusal.count, |counts| {
-                    counts.resize(interval_count, 0);
-                    counts[interval] += refusal.count;
-                });
-            }
-            for sender in &record.senders {
-                senders.add(&sender.name, sender.count);
-            }
-            for destination in &record.destinations {
-                destinations.add(&destination.name, destination.count);
-            }
+            totals.add(&record, interval);
         }
 
-        let refusals = refusals.top(SHOWN_MAX).into_iter();
+        let refusals = totals.refusals.top(SHOWN_MAX).into_iter();
         pb::TrafficReply {
             start_ms: first_hour * HOUR_MS,
             interval_ms: hours_per_interval * HOUR_MS,
-            outcomes: outcomes.into(),
+            outcomes: totals.outcomes.into(),
             refusals: refusals
                 .map(|(name, _, counts)| pb::TrafficSeries {
                     name: name.clone(),
                     counts: counts.clone(),
                 })
                 .collect(),
-            senders: senders.top_counts(SHOWN_MAX),
-            destinations: destinations.top_counts(SHOWN_MAX),
+            senders: totals.senders.top_counts(SHOWN_MAX),
+            destinations: totals.destinations.top_counts(SHOWN_MAX),
             recent_users: self.busiest_users(now),
+        }
+    }
+}
+
+/// The sums of the records in the period of a summary.
+struct Totals {
+    interval_count: usize,
+    outcomes: [pb::TrafficSeries; 5],
+    /// Each kind of refusal has a count for each interval, besides its total.
+    refusals: Tally<String, Vec<u64>>,
+    senders: Tally<String>,
+    destinations: Tally<String>,
+}
+
+impl Totals {
+    fn new(interval_count: usize) -> Self {
+        let names = ["accepted", "delivered", "deferred", "failed", "refused"];
+        let outcomes = names.map(|name| pb::TrafficSeries {
+            name: name.to_owned(),
+            counts: vec![0; interval_count],
+        });
+        Self {
+            interval_count,
+            outcomes,
+            refusals: Tally::new(UNLIMITED),
+            senders: Tally::new(UNLIMITED),
+            destinations: Tally::new(UNLIMITED),
+        }
+    }
+
+    /// Adds a record whose hour lies in the interval with the index `interval`.
+    fn add(&mut self, record: &pb::TrafficHour, interval: usize) {
+        let pb::Outcomes { accepted, delivered, deferred, failed, refused, .. } =
+            record.outcomes.unwrap_or_default();
+        let counts = [accepted, delivered, deferred, failed, refused];
+        for (series, count) in self.outcomes.iter_mut().zip(counts) {
+            series.counts[interval] += count;
+        }
+        for refusal in &record.refusals {
+            self.refusals.add_with(&refusal.name, refusal.count, |counts| {
+                counts.resize(self.interval_count, 0);
+                counts[interval] += refusal.count;
+            });
+        }
+        for sender in &record.senders {
+            self.senders.add(&sender.name, sender.count);
+        }
+        for destination in &record.destinations {
+            self.destinations.add(&destination.name, destination.count);
         }
     }
 }
@@ -193,7 +232,8 @@ impl Persistent for TrafficHours {
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
         let mut dumped = Vec::new();
-        for (&(hour, node, run), StoredRecord { encoded, .. }) in self.records.locked().iter() {
+        for (&Key { hour, node, run }, StoredRecord { encoded, .. }) in self.records.locked().iter()
+        {
             dumped.push(([hour, node, run].map(u64::to_be_bytes).concat(), encoded.to_vec()));
         }
         dumped

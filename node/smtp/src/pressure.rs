@@ -21,8 +21,13 @@ const PRESSURE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Caches the level of overload.
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
-    /// The latest level, with the time at which it was measured.
-    cached: Mutex<Option<(Instant, Level)>>,
+    cached: Mutex<Option<Measurement>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measurement {
+    taken_at: Instant,
+    level: Level,
 }
 
 /// Load metrics of a node.
@@ -37,6 +42,26 @@ pub(super) struct Signals {
     pub(super) commit: Duration,
     /// Bytes that can be written before the disk counts as low.
     pub(super) room_bytes: Option<u64>,
+}
+
+impl Signals {
+    /// Asks `facts` only for the metrics that the policy limits.
+    fn read(options: &Options, facts: &dyn LoadMetrics, sessions: usize) -> Self {
+        let mut signals = Self { sessions, ..Self::default() };
+        if options.shed_queue_over.is_some() {
+            signals.queue = facts.queue_length();
+        }
+        if options.shed_load_over.is_some() {
+            signals.load = facts.load();
+        }
+        if options.shed_commit_over.is_some() {
+            signals.commit = facts.commit_time();
+        }
+        if options.shed_space_under.is_some() {
+            signals.room_bytes = facts.room_bytes();
+        }
+        signals
+    }
 }
 
 /// How far the worst metric is beyond its limit: 0 for not at all, 1 for twice the limit, and so
@@ -90,22 +115,16 @@ impl Pressure {
         sessions: usize,
     ) -> Level {
         let mut cached = self.cached.locked();
-        if let Some((measured_at, level)) = *cached
-            && now.saturating_duration_since(measured_at) < PRESSURE_AGE_MAX
+        if let Some(Measurement { taken_at, level }) = *cached
+            && now.saturating_duration_since(taken_at) < PRESSURE_AGE_MAX
         {
             return level;
         }
 
-        let signals = Signals {
-            sessions,
-            // Ask only for metrics that the policy limits.
-            queue: options.shed_queue_over.map_or(0, |_| facts.queue_length()),
-            load: options.shed_load_over.and_then(|_| facts.load()),
-            commit: options.shed_commit_over.map_or(Duration::ZERO, |_| facts.commit_time()),
-            room_bytes: options.shed_space_under.and_then(|_| facts.room_bytes()),
-        };
+        let signals = Signals::read(options, facts, sessions);
         let level = worst_level(&signals, options);
-        let previous = cached.replace((now, level)).map_or(Level::NONE, |(_, level)| level);
+        let previous = cached.map_or(Level::NONE, |measurement| measurement.level);
+        *cached = Some(Measurement { taken_at: now, level });
         publish(previous, level);
         level
     }

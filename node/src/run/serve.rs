@@ -54,11 +54,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     // The other nodes must hear of the suspects at once. With this node's vote, one of them may be
     // elected and try the very message that has crashed this node.
     tasks.spawn(hooks.suspects.clone().share(plane.clone(), Arc::new(SystemClock)));
-    plane.limit_space(SpaceLimits {
-        bytes: config.check_spool_space,
-        inodes: config.check_spool_inodes,
-    });
-    plane.spool().set_log_floor(config.log_floor);
+    set_spool_limits(&config, &plane);
 
     let configuration = configured(&config, &plane, &hooks.live).await;
     let configuration = configuration.map_err(|failure| ask_for_restart(&config, failure))?;
@@ -101,6 +97,14 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _ = tokio::time::timeout(STOP_TIMEOUT, log_written).await;
     drop(plane);
     outcome.map_err(|failure| ask_for_restart(&config, failure))
+}
+
+fn set_spool_limits(config: &NodeConfig, plane: &Plane) {
+    plane.limit_space(SpaceLimits {
+        bytes: config.check_spool_space,
+        inodes: config.check_spool_inodes,
+    });
+    plane.spool().set_log_floor(config.log_floor);
 }
 
 /// Waits for a reason to stop. On SIGHUP, reopens the log files, and reloads the configuration and

@@ -58,7 +58,10 @@ impl Sandbox {
 
     /// Returns the node's user, unless that is root.
     pub fn user(&self) -> Option<&str> {
-        Some(self.get("User")).filter(|user| !["", "root", "0"].contains(user))
+        match self.get("User") {
+            "" | "root" | "0" => None,
+            user => Some(user),
+        }
     }
 
     /// Whether the unit names a runner: a service that starts the node's programs outside the
@@ -100,26 +103,31 @@ impl Sandbox {
             Access::Write => format!("BindPaths={quoted_path}"),
         };
 
-        // A path is private if the unit sees a directory of its own there instead of the host's.
-        // Only a bind mount makes the host's path visible again.
-        let is_in_home = is_below(&path, HOME_DIRS);
-        let is_bound = self.property_covers("BindPaths", &path)
-            || (access == Access::Read && self.property_covers("BindReadOnlyPaths", &path));
-        let is_private = (is_in_home && self.get("ProtectHome") == "tmpfs")
-            || (is_below(&path, &["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes");
-
-        if is_in_home && self.get("ProtectHome") == "yes" {
+        if is_below(&path, HOME_DIRS) && self.get("ProtectHome") == "yes" {
             // `ProtectHome=yes` also hides bind mounts, so it has to be relaxed first.
             Some(format!("ProtectHome=tmpfs\n{bind}"))
-        } else if is_bound {
+        } else if self.is_bind_mounted(&path, access) {
             None
-        } else if is_private {
+        } else if self.is_private(&path) {
             Some(bind)
         } else if access == Access::Write && self.is_read_only(&path) {
             Some(format!("ReadWritePaths={quoted_path}"))
         } else {
             None
         }
+    }
+
+    /// Whether a bind mount gives the unit this access to the host's path.
+    fn is_bind_mounted(&self, path: &Path, access: Access) -> bool {
+        self.property_covers("BindPaths", path)
+            || (access == Access::Read && self.property_covers("BindReadOnlyPaths", path))
+    }
+
+    /// Whether the unit sees a directory of its own there instead of the host's. Only a bind mount
+    /// makes the host's path visible again.
+    fn is_private(&self, path: &Path) -> bool {
+        (is_below(path, HOME_DIRS) && self.get("ProtectHome") == "tmpfs")
+            || (is_below(path, &["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes")
     }
 
     fn is_read_only(&self, path: &Path) -> bool {

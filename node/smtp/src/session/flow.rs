@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use ppsw_base::Status;
 use ppsw_mail::AddrSpec;
-use ppsw_observe::spread::{Failures, Kind, checksum, mailbox_checksum};
+use ppsw_observe::spread::{Failures, Kind, Witness, checksum, mailbox_checksum};
 use ppsw_policy::{Personality, Role, Unverified, transaction::Driver as _};
 use ppsw_proto::control::FlowStep;
 
@@ -33,8 +33,10 @@ enum Blame {
 /// Returns the name under which the clients of a personality are recorded. Mail that returns from
 /// a content filter is not recorded, because it was already accepted once.
 const fn source_name(personality: &Personality) -> Option<&'static str> {
+    if personality.is_reinjection {
+        return None;
+    }
     match personality.role {
-        _ if personality.is_reinjection => None,
         Role::Mx => Some("the Internet"),
         Role::Smarthost => Some("our hosts"),
         Role::Submission => Some("our users"),
@@ -64,12 +66,25 @@ impl Session {
     /// to blame, and otherwise of the step `Accept`.
     pub(super) fn record_refusal(&self, rejection: &Rejection<'_>) {
         let Some(source) = source_name(&self.dialogue.personality) else { return };
+        let blame = self.blame(rejection);
+        let witnesses = self.witnesses(rejection, blame);
+
+        let mut detail = rejection.reply.codes();
+        if let Some(rule) = rejection.reply.rule().filter(|rule| rule.line > 0) {
+            detail += &format!(" by line {} of the policy", rule.line);
+        }
+        let step = if blame == Blame::Client { FlowStep::PassRules } else { FlowStep::Accept };
+        let failure = Failures::one(self.front.clock.now(), detail, &witnesses);
+        self.front.activity.flow.failed(step, source, &failure);
+    }
+
+    /// Returns the witnesses of a refusal. The more clearly it is our fault, the more kinds it has.
+    fn witnesses(&self, rejection: &Rejection<'_>, blame: Blame) -> Vec<Witness> {
         let connection = &self.dialogue.connection;
         let client = connection.client.ip().to_string();
         let login = connection.authenticated.as_deref();
         let sender = checksum(login.or(rejection.sender).unwrap_or(&client));
         let is_own_sender = login.is_some() || connection.is_relay_host;
-        let blame = self.blame(rejection);
 
         let mut witnesses = Vec::new();
         // Strangers also try the ports for our own senders, and may be the only clients there all
@@ -91,14 +106,7 @@ impl Session {
                 witnesses.push((Kind::Victim, victim));
             }
         }
-
-        let mut detail = rejection.reply.codes();
-        if let Some(rule) = rejection.reply.rule().filter(|rule| rule.line > 0) {
-            detail += &format!(" by line {} of the policy", rule.line);
-        }
-        let step = if blame == Blame::Client { FlowStep::PassRules } else { FlowStep::Accept };
-        let failure = Failures::one(self.front.clock.now(), detail, &witnesses);
-        self.front.activity.flow.failed(step, source, &failure);
+        witnesses
     }
 
     /// Decides whose fault a refusal is. Only a temporary one can be ours.

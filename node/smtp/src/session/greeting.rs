@@ -58,13 +58,9 @@ fn greeting_text(greeting: impl std::fmt::Display) -> String {
 impl Session {
     /// Begins the session: TLS if the port requires it, the rules for connections, and the banner.
     pub(super) async fn greet(&mut self) -> Result<State, Lost> {
-        let front = self.front.clone();
-        let client = self.dialogue.connection.client.ip();
         // The nodes share each rate limit, so quota for this client is requested ahead of need.
         self.prefetch_rates(&Transaction::default());
-        let name = verified_name(&*front.eval_context.dns, client).await;
-        self.dialogue.connection.is_name_unavailable = name.is_err();
-        self.dialogue.connection.client_name = name.unwrap_or(None);
+        self.look_up_client_name().await;
         // The tap shows the session to operators who are tracing it.
         if self.tap.is_on() {
             let text = format!("connected to {}", self.dialogue.connection.server);
@@ -97,6 +93,20 @@ impl Session {
             return self.protocol_error(reply, State::Closed).await;
         }
 
+        self.send_banner(banner_addition.as_deref()).await
+    }
+
+    /// Records the client's verified host name for the rules, or that the lookup has failed.
+    async fn look_up_client_name(&mut self) {
+        let front = self.front.clone();
+        let client = self.dialogue.connection.client.ip();
+        let name = verified_name(&*front.eval_context.dns, client).await;
+        self.dialogue.connection.is_name_unavailable = name.is_err();
+        self.dialogue.connection.client_name = name.unwrap_or(None);
+    }
+
+    /// Tells the milters of the connection, and sends the banner unless one of them refuses.
+    async fn send_banner(&mut self, banner_addition: Option<&str>) -> Result<State, Lost> {
         // A health check would only disturb the milters. They can still join at MAIL.
         if !self.is_health_check {
             self.choose_milters(Stage::Connect).await;
@@ -105,7 +115,7 @@ impl Session {
             return self.say(reply, State::Ready).await;
         }
 
-        let mut banner = self.banner(front.clock.now());
+        let mut banner = self.banner(self.front.clock.now());
         if let Some(addition) = banner_addition {
             banner = format!("{banner}\n{addition}");
         }
@@ -256,24 +266,20 @@ impl Session {
             Step::Challenge(exchange, reply) => self.say(reply, State::Auth(exchange)).await,
             Step::Failed(reply) => self.protocol_error(reply, State::Ready).await,
             Step::Credentials(credentials) => self.check_credentials(credentials).await,
-            Step::Trusted(user)
-                if (self.front.is_locked)(&user) || self.policy().is_shut_out(&user) =>
-            {
-                self.refuse_login(EXTERNAL, &user, None).await
-            }
-            Step::Trusted(user) => self.accept_login(EXTERNAL, user, Proof::Elsewhere).await,
+            Step::Trusted(user) => self.finish_external(user).await,
             Step::Scram(first) => self.send_scram_challenge(first).await,
             Step::Proved(challenged, is_proof_valid) => {
-                let Challenged { user, hash, .. } = *challenged;
-                let user = self.policy().login_for(&user).unwrap_or(user);
-                // The password may have been changed during the exchange.
-                let is_hash_current = self.policy().password_hash(&user) == hash.as_deref();
-                if is_proof_valid && is_hash_current && !(self.front.is_locked)(&user) {
-                    return self.accept_login(scram::NAME, user, hash.into()).await;
-                }
-                self.refuse_login(scram::NAME, &user, None).await
+                self.finish_scram(*challenged, is_proof_valid).await
             }
         }
+    }
+
+    /// Logs in the user whom a trusted client has named, unless that user is barred.
+    async fn finish_external(&mut self, user: String) -> Result<State, Lost> {
+        if (self.front.is_locked)(&user) || self.policy().is_shut_out(&user) {
+            return self.refuse_login(EXTERNAL, &user, None).await;
+        }
+        self.accept_login(EXTERNAL, user, Proof::Elsewhere).await
     }
 
     /// Answers the first message of SCRAM. An unknown user gets a decoy, which looks the same.
@@ -288,6 +294,22 @@ impl Session {
         };
         let reply = Reply::plain(334, STANDARD.encode(text));
         self.say(reply, State::Auth(Exchange::ScramProof(Box::new(challenged)))).await
+    }
+
+    /// Accepts or refuses the login at the end of a SCRAM exchange.
+    async fn finish_scram(
+        &mut self,
+        challenged: Challenged,
+        is_proof_valid: bool,
+    ) -> Result<State, Lost> {
+        let Challenged { user, hash, .. } = challenged;
+        let user = self.policy().login_for(&user).unwrap_or(user);
+        // The password may have been changed during the exchange.
+        let is_hash_current = self.policy().password_hash(&user) == hash.as_deref();
+        if is_proof_valid && is_hash_current && !(self.front.is_locked)(&user) {
+            return self.accept_login(scram::NAME, user, hash.into()).await;
+        }
+        self.refuse_login(scram::NAME, &user, None).await
     }
 
     /// Logs the user in, and tells the client.

@@ -279,22 +279,7 @@ impl Session {
             // command.
             State::Data(receiving) => Box::pin(self.read_data(receiving)).await,
             State::Auth(exchange) => self.read_auth_response(exchange).await,
-            State::Ready => {
-                let strict = self.is_strict();
-                let mut draining = self.front.activity.draining.subscribe();
-                let drain_started =
-                    async move { draining.wait_for(|is_draining| *is_draining).await.is_ok() };
-                let line = tokio::select! {
-                    biased;
-                    _ = drain_started => {
-                        let text = "This host is no longer accepting mail, try another";
-                        let reply = Reply::new(421, reply::NOT_ACCEPTING, text).closing();
-                        return self.say(reply, State::Closed).await;
-                    }
-                    line = self.wire.line(strict) => line?,
-                };
-                self.handle_line(line, state).await
-            }
+            State::Ready => self.read_command_unless_draining().await,
             State::Envelope(_) | State::Chunks(_) => {
                 let strict = self.is_strict();
                 let line = self.wire.line(strict).await?;
@@ -302,6 +287,24 @@ impl Session {
             }
             State::Closed => Ok(State::Closed),
         }
+    }
+
+    /// Reads and handles a command outside a transaction. A drain ends the session instead.
+    async fn read_command_unless_draining(&mut self) -> Result<State, Lost> {
+        let strict = self.is_strict();
+        let mut draining = self.front.activity.draining.subscribe();
+        let drain_started =
+            async move { draining.wait_for(|is_draining| *is_draining).await.is_ok() };
+        let line = tokio::select! {
+            biased;
+            _ = drain_started => {
+                let text = "This host is no longer accepting mail, try another";
+                let reply = Reply::new(421, reply::NOT_ACCEPTING, text).closing();
+                return self.say(reply, State::Closed).await;
+            }
+            line = self.wire.line(strict) => line?,
+        };
+        self.handle_line(line, State::Ready).await
     }
 
     /// Reads and handles the next line of an AUTH exchange, which is kept out of traces.
@@ -449,11 +452,7 @@ impl Session {
         let reply =
             if has_early_input { Box::pin(self.reply_to_early_input(reply)).await } else { reply };
         let mut reply = self.soften(reply);
-        if self.sync.sent_early_input
-            && self.sync.client_must_wait
-            && self.verb == "DATA"
-            && reply.is_error()
-        {
+        if self.is_data_of_impatient_client() && reply.is_error() {
             // The content follows anyway, and its lines must not be executed as commands.
             reply = reply.closing();
         }
@@ -461,6 +460,11 @@ impl Session {
         self.trace_reply(&reply);
         self.wire.send(&reply).await?;
         Ok(if reply.closes() { State::Closed } else { next })
+    }
+
+    /// Whether the current command is DATA, from a client that does not wait for replies.
+    fn is_data_of_impatient_client(&self) -> bool {
+        self.sync.sent_early_input && self.sync.client_must_wait && self.verb == "DATA"
     }
 
     /// Sends a reply that is not the last one to its command, as PRDR does for each recipient.
@@ -486,6 +490,18 @@ impl Session {
             ..Decision::default()
         });
 
+        self.apply_side_effects(&decision);
+        if !decision.delay.is_zero() && stage != Stage::NotQuit {
+            // Earlier replies must not wait for this one.
+            if self.wire.flush().await.is_ok() {
+                sleep(decision.delay.min(RULES_DELAY_MAX)).await;
+            }
+        }
+        decision
+    }
+
+    /// Applies the switches, rate charges, log lines and user lock that rules have asked for.
+    fn apply_side_effects(&mut self, decision: &Decision) {
         self.sync.is_pipelining_off |= decision.pipelining_off;
         self.sync.is_check_off |= decision.enforce_sync_off;
         self.charges.extend_from_slice(&decision.rate_charges);
@@ -497,13 +513,6 @@ impl Session {
         {
             (self.front.lock_user)(user, reason);
         }
-        if !decision.delay.is_zero() && stage != Stage::NotQuit {
-            // Earlier replies must not wait for this one.
-            if self.wire.flush().await.is_ok() {
-                sleep(decision.delay.min(RULES_DELAY_MAX)).await;
-            }
-        }
-        decision
     }
 
     /// Prefetches quota from other nodes for the cluster-wide rate limits that rules may apply to

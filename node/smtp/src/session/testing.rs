@@ -335,14 +335,7 @@ impl Bench {
         let events = Arc::new(TestEvents::default());
         let policy = Arc::new(Mutex::new(policy));
         let locked = Arc::<Mutex<String>>::default();
-        let self_signed =
-            rcgen::generate_simple_self_signed(["submit.example".to_owned()]).unwrap();
-        let certificates = Certificates::default();
-        let key =
-            rustls::pki_types::PrivateKeyDer::try_from(self_signed.signing_key.serialize_der());
-        certificates
-            .add("submit.example", vec![self_signed.cert.der().clone()], key.unwrap())
-            .unwrap();
+        let certificates = self_signed_certificates();
         let front = FrontEnd {
             host_name: "ppsw-1.example".into(),
             cluster_tag: "(tag)".into(),
@@ -420,6 +413,15 @@ impl Bench {
     }
 }
 
+/// Creates a certificate for `submit.example`, the only personality that has one.
+fn self_signed_certificates() -> Certificates {
+    let self_signed = rcgen::generate_simple_self_signed(["submit.example".to_owned()]).unwrap();
+    let certificates = Certificates::default();
+    let key = rustls::pki_types::PrivateKeyDer::try_from(self_signed.signing_key.serialize_der());
+    certificates.add("submit.example", vec![self_signed.cert.der().clone()], key.unwrap()).unwrap();
+    certificates
+}
+
 pub(crate) trait Pipe: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 impl Pipe for DuplexStream {}
 impl Pipe for tokio_rustls::client::TlsStream<Box<dyn Pipe>> {}
@@ -441,18 +443,24 @@ impl Client {
     /// Reads one reply, with all its lines.
     pub(crate) async fn reply(&mut self) -> String {
         let mut reply = String::new();
-        loop {
-            let Some(end) = memchr::memchr(b'\n', &self.input) else {
-                if self.stream.read_buf(&mut self.input).await.unwrap_or(0) == 0 {
-                    return format!("{reply}<closed>");
-                }
-                continue;
-            };
-            let line = String::from_utf8(self.input.drain(..=end).collect()).unwrap();
+        while let Some(line) = self.read_reply_line().await {
             assert!(line.ends_with("\r\n"), "{line:?}");
             reply.push_str(&line);
             if line.as_bytes().get(3) == Some(&b' ') {
                 return reply;
+            }
+        }
+        format!("{reply}<closed>")
+    }
+
+    /// Reads a line with its line end. Returns `None` if the connection ends first.
+    async fn read_reply_line(&mut self) -> Option<String> {
+        loop {
+            if let Some(end) = memchr::memchr(b'\n', &self.input) {
+                return Some(String::from_utf8(self.input.drain(..=end).collect()).unwrap());
+            }
+            if self.stream.read_buf(&mut self.input).await.unwrap_or(0) == 0 {
+                return None;
             }
         }
     }

@@ -171,7 +171,7 @@ impl DryRun for Dialogue {
         self.write(format!("{line}\r\n").as_bytes()).await;
         self.chunk_bytes_left = chunk_bytes;
         if chunk_bytes > 0 || (self.in_message && line != ".") {
-            return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
+            return Ok(step_without_reply(line));
         }
         Ok(self.read_reply(line).await)
     }
@@ -192,6 +192,70 @@ impl DryRun for Dialogue {
         self.write(&bytes).await;
         Some(self.read_reply(".".to_owned()).await)
     }
+}
+
+impl Dialogue {
+    /// Sends a line of a BDAT chunk. If the chunk ends with the line's text, the line end comes
+    /// only from the terminal, and is dropped.
+    async fn send_chunk_line(&mut self, line: String) -> Result<pb::SessionStep, String> {
+        if line.len() as u64 > self.chunk_bytes_left {
+            let left = self.chunk_bytes_left;
+            return Err(format!("the chunk ends inside this line: it has {left} more bytes"));
+        }
+        let mut bytes = format!("{line}\r\n").into_bytes();
+        bytes.truncate(usize::try_from(self.chunk_bytes_left).unwrap_or(usize::MAX));
+        self.write(&bytes).await;
+        self.chunk_bytes_left -= bytes.len() as u64;
+        if self.chunk_bytes_left > 0 {
+            return Ok(step_without_reply(line));
+        }
+        Ok(self.read_reply(line).await)
+    }
+
+    async fn write(&mut self, bytes: &[u8]) {
+        // A session that has ended reads nothing more. The missing reply shows that.
+        let _ = self.pipe.write_all(bytes).await;
+    }
+
+    /// Reads the reply to a command, and adds the rules that led to it.
+    async fn read_reply(&mut self, command: String) -> pb::SessionStep {
+        let ReplyLines { lines: reply, ends_session: closed } = self.read_reply_lines().await;
+        self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
+
+        let mut stages = self.rules.stages.locked();
+        let stages = std::mem::take(&mut *stages);
+        let mut notes = self.rules.notes.locked();
+        pb::SessionStep { command, reply, stages, closed, notes: std::mem::take(&mut *notes) }
+    }
+
+    async fn read_reply_lines(&mut self) -> ReplyLines {
+        let mut lines = Vec::new();
+        loop {
+            let mut line = String::new();
+            if matches!(self.pipe.read_line(&mut line).await, Ok(0) | Err(_)) {
+                return ReplyLines { lines, ends_session: true };
+            }
+            let line = line.trim_end();
+            lines.push(line.to_owned());
+            // A hyphen after the code announces another line.
+            if line.as_bytes().get(3) != Some(&b'-') {
+                // The server closes the connection after these two codes.
+                let ends_session = line.starts_with("421") || line.starts_with("221");
+                return ReplyLines { lines, ends_session };
+            }
+        }
+    }
+}
+
+/// One reply of the server, or as much of it as came before the pipe was closed.
+struct ReplyLines {
+    lines: Vec<String>,
+    ends_session: bool,
+}
+
+/// Returns the step for a line after which the server expects more content.
+fn step_without_reply(line: String) -> pb::SessionStep {
+    pb::SessionStep { command: line, ..pb::SessionStep::default() }
 }
 
 /// The session's end of the pipe. It counts as encrypted as soon as TLS begins, without a
@@ -229,54 +293,6 @@ impl AsyncWrite for PipeTransport {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_shutdown(context)
-    }
-}
-
-impl Dialogue {
-    /// Sends a line of a BDAT chunk. If the chunk ends with the line's text, the line end comes
-    /// only from the terminal, and is dropped.
-    async fn send_chunk_line(&mut self, line: String) -> Result<pb::SessionStep, String> {
-        if line.len() as u64 > self.chunk_bytes_left {
-            let left = self.chunk_bytes_left;
-            return Err(format!("the chunk ends inside this line: it has {left} more bytes"));
-        }
-        let mut bytes = format!("{line}\r\n").into_bytes();
-        bytes.truncate(usize::try_from(self.chunk_bytes_left).unwrap_or(usize::MAX));
-        self.write(&bytes).await;
-        self.chunk_bytes_left -= bytes.len() as u64;
-        if self.chunk_bytes_left > 0 {
-            return Ok(pb::SessionStep { command: line, ..pb::SessionStep::default() });
-        }
-        Ok(self.read_reply(line).await)
-    }
-
-    async fn write(&mut self, bytes: &[u8]) {
-        // A session that has ended reads nothing more. The missing reply shows that.
-        let _ = self.pipe.write_all(bytes).await;
-    }
-
-    /// Reads the reply to a command, and adds the rules that led to it.
-    async fn read_reply(&mut self, command: String) -> pb::SessionStep {
-        let mut reply: Vec<String> = Vec::new();
-        let closed = loop {
-            let mut line = String::new();
-            match self.pipe.read_line(&mut line).await {
-                Ok(0) | Err(_) => break true,
-                Ok(_) => reply.push(line.trim_end().to_owned()),
-            }
-            let last = reply.last().map_or("", String::as_str);
-            // A hyphen after the code announces another line.
-            if last.as_bytes().get(3) != Some(&b'-') {
-                // The server closes the connection after these two codes.
-                break last.starts_with("421") || last.starts_with("221");
-            }
-        };
-        self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
-
-        let mut stages = self.rules.stages.locked();
-        let stages = std::mem::take(&mut *stages);
-        let mut notes = self.rules.notes.locked();
-        pb::SessionStep { command, reply, stages, closed, notes: std::mem::take(&mut *notes) }
     }
 }
 

@@ -72,6 +72,11 @@ pub(super) fn is_accused(role: Role) -> bool {
     role >= Role::Executing
 }
 
+/// Whether the message with the history `crashes` was executing during `crash`.
+fn was_executing(crashes: &BTreeMap<CrashId, Suspicion>, crash: CrashId) -> bool {
+    crashes.get(&crash).is_some_and(|suspicion| is_accused(suspicion.role))
+}
+
 impl Evidence {
     pub(super) fn new(started: UnixMs) -> Self {
         Self { started, ..Self::default() }
@@ -101,31 +106,37 @@ impl Evidence {
         let mut has_new = false;
         for report in reports {
             let Ok(id) = report.message.parse() else { continue };
-            let at = UnixMs(report.at_ms);
-            let role = match report.role() {
-                // This process has survived the crash, so it was no failure of the whole site.
-                Role::Program if self.started < at => Role::Alone,
-                role => role,
-            };
-            let suspicion =
-                Suspicion { role, settled: report.settled, at, is_inherited: report.is_inherited };
-
+            let suspicion = self.suspicion_from(report);
             let is_new = self.merge(id, report.crash, suspicion);
-            if is_new && !report.settled {
-                has_new = true;
-                if self.unsettled(id).count() > 1 {
-                    // The other node may have been down when the earlier crash was reported.
-                    self.unsent.insert(id);
-                }
+            if report.settled {
+                continue;
             }
+            has_new |= is_new;
 
-            let stored = self.messages.get(&id).and_then(|crashes| crashes.get(&report.crash));
-            if !report.settled && stored.is_some_and(|stored| stored.settled) {
-                // The other node has not heard that the suspicion is settled.
+            // The other node may have been down when an earlier crash was reported, or may not have
+            // heard that this suspicion is settled. In both cases, it has to be told.
+            let has_earlier_crash = is_new && self.unsettled(id).count() > 1;
+            if has_earlier_crash || self.is_settled(id, report.crash) {
                 self.unsent.insert(id);
             }
         }
         has_new
+    }
+
+    /// Converts a report, and raises the role `Program` if this process has survived the crash.
+    fn suspicion_from(&self, report: &pb::Suspicion) -> Suspicion {
+        let at = UnixMs(report.at_ms);
+        let role = match report.role() {
+            // A survivor proves that the crash was no failure of the whole site.
+            Role::Program if self.started < at => Role::Alone,
+            role => role,
+        };
+        Suspicion { role, settled: report.settled, at, is_inherited: report.is_inherited }
+    }
+
+    fn is_settled(&self, id: MessageId, crash: CrashId) -> bool {
+        let Some(crashes) = self.messages.get(&id) else { return false };
+        crashes.get(&crash).is_some_and(|suspicion| suspicion.settled)
     }
 
     /// Raises every role `Program` of an accused message to `Alone`. This is for a cluster of one
@@ -219,7 +230,7 @@ impl Evidence {
 
         for (position, first) in crashes.iter().enumerate() {
             for second in &crashes[position + 1..] {
-                if self.count_executing_in_both([*first, *second]) == 1 {
+                if self.count_executing_in_both(*first, *second) == 1 {
                     return true;
                 }
             }
@@ -228,13 +239,11 @@ impl Evidence {
     }
 
     /// Counts the messages that were executing during both crashes, even those cleared since.
-    fn count_executing_in_both(&self, crashes: [CrashId; 2]) -> usize {
-        let in_both = self.messages.values().filter(|by_crash| {
-            crashes.iter().all(|crash| {
-                by_crash.get(crash).is_some_and(|suspicion| is_accused(suspicion.role))
-            })
-        });
-        in_both.count()
+    fn count_executing_in_both(&self, first: CrashId, second: CrashId) -> usize {
+        self.messages
+            .values()
+            .filter(|crashes| was_executing(crashes, first) && was_executing(crashes, second))
+            .count()
     }
 
     /// The messages that must be held.

@@ -145,10 +145,7 @@ impl Suspects {
         state.evidence.expire(clock.now());
         if let Some(crash) = crash {
             log_crash(&crash);
-            for (id, role) in crash.messages {
-                let at = if is_accused(role) { crash.last_trial } else { clock.now() };
-                state.evidence.suspect(id, crash.number, role, at);
-            }
+            state.suspect_messages_of(crash, clock);
         }
         state.restart_report_wait(clock.instant());
 
@@ -169,37 +166,35 @@ impl Suspects {
     pub async fn share(self, plane: Plane, clock: Arc<dyn Clock>) {
         let started = clock.instant();
         loop {
-            let mut other_nodes = plane.sharing();
-            other_nodes.retain(|node| *node != plane.node());
-            let reasons = Reasons::in_cluster(&plane, &*clock, started);
+            let Round { news, unsaved, journal } = self.prepare_round(&plane, &*clock, started);
+            tokio::join!(
+                broadcast_news(&plane, news),
+                save_evidence(journal, unsaved),
+                ticks::pause(BROADCAST_PERIOD)
+            );
+        }
+    }
 
-            // With a lease, this node has applied all changes of the membership.
-            let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
-            let (suspicions, unsaved) = {
-                let mut state = self.0.locked();
-                state.other_nodes = other_nodes;
-                state.reasons = reasons;
-                if is_only_node {
-                    state.evidence.blame_programs_without_survivor();
-                }
-                state.evidence.expire(clock.now());
-                let unsaved = state.evidence.take_unsaved().zip(state.journal.clone());
-                (state.evidence.take_update(), unsaved)
-            };
+    /// Brings the state up to date with the cluster and the time, and takes the evidence that has
+    /// to be sent and saved. `started` is the time of the first round.
+    fn prepare_round(&self, plane: &Plane, clock: &dyn Clock, started: Instant) -> Round {
+        let mut other_nodes = plane.sharing();
+        other_nodes.retain(|node| *node != plane.node());
+        let reasons = Reasons::in_cluster(plane, clock, started);
 
-            let broadcast = async {
-                if !suspicions.is_empty() {
-                    let crashes = Some(pb::CrashNews { node: plane.node(), suspicions });
-                    plane.broadcast(pb::ClientNews { crashes, ..Default::default() }).await;
-                }
-            };
-            let save = async {
-                if let Some((evidence, journal)) = unsaved {
-                    // Fails only while the runtime shuts down.
-                    let _ = spawn_blocking(move || journal.save(evidence)).await;
-                }
-            };
-            tokio::join!(broadcast, save, ticks::pause(BROADCAST_PERIOD));
+        // With a lease, this node has applied all changes of the membership.
+        let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
+        let mut state = self.0.locked();
+        state.other_nodes = other_nodes;
+        state.reasons = reasons;
+        if is_only_node {
+            state.evidence.blame_programs_without_survivor();
+        }
+        state.evidence.expire(clock.now());
+        Round {
+            unsaved: state.evidence.take_unsaved(),
+            journal: state.journal.clone(),
+            news: state.evidence.take_update(),
         }
     }
 
@@ -277,6 +272,30 @@ impl Suspects {
     }
 }
 
+/// The evidence that one round of [`Suspects::share`] saves and sends.
+struct Round {
+    /// All evidence, if it has changed since the last round.
+    unsaved: Option<Vec<pb::Suspicion>>,
+    journal: Option<Arc<Journal>>,
+    news: Vec<pb::Suspicion>,
+}
+
+async fn broadcast_news(plane: &Plane, suspicions: Vec<pb::Suspicion>) {
+    if !suspicions.is_empty() {
+        let crashes = Some(pb::CrashNews { node: plane.node(), suspicions });
+        plane.broadcast(pb::ClientNews { crashes, ..Default::default() }).await;
+    }
+}
+
+async fn save_evidence(journal: Option<Arc<Journal>>, unsaved: Option<Vec<pb::Suspicion>>) {
+    if let Some(journal) = journal
+        && let Some(evidence) = unsaved
+    {
+        // Fails only while the runtime shuts down.
+        let _ = spawn_blocking(move || journal.save(evidence)).await;
+    }
+}
+
 impl std::fmt::Debug for Suspects {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Suspects").finish_non_exhaustive()
@@ -284,6 +303,14 @@ impl std::fmt::Debug for Suspects {
 }
 
 impl State {
+    /// Suspects the messages that were in flight when the last process of this node crashed.
+    fn suspect_messages_of(&mut self, crash: Crash, clock: &dyn Clock) {
+        for (id, role) in crash.messages {
+            let at = if is_accused(role) { crash.last_trial } else { clock.now() };
+            self.evidence.suspect(id, crash.number, role, at);
+        }
+    }
+
     /// Restarts the time for which trials wait for the reports of other nodes.
     fn restart_report_wait(&mut self, now: Instant) {
         self.last_suspicion_at = Some(now);

@@ -79,14 +79,7 @@ impl Cluster {
 
     /// Starts everything, and watches it. Returns only with an error.
     pub(super) async fn run(&mut self, args: &DevArgs) -> Result<(), DevError> {
-        let zone_dir = self.plan.path("dns");
-        // With `--policy`, the DNS server invents answers for names outside its zone files.
-        let other_names =
-            if self.plan.site.is_some() { OtherNames::Invented } else { OtherNames::Missing };
-        let name_server = NameServer::start(self.plan.dns(), &zone_dir, other_names)
-            .await
-            .map_err(DevError::file("DNS server"))?;
-        self.name_server = Some(name_server);
+        self.start_name_server().await?;
         // The balancer listens until this guard is dropped.
         let _balancer = balancer::start(&self.plan).await.map_err(DevError::file("balancer"))?;
         self.start_sink()?;
@@ -103,14 +96,7 @@ impl Cluster {
         if self.is_new {
             // From now on, the nodes run what was pushed, and DIR/config is the copy that users
             // edit.
-            // On a busy machine, a node that compiles the policy can miss a keep-alive, which
-            // closes the connection. Pushing the same files again is harmless.
-            let push_failed = self.push_config().await.is_err();
-            if push_failed {
-                self.push_config()
-                    .await
-                    .map_err(|error| control_error("push DIR/config", error))?;
-            }
+            self.push_config_with_retry().await?;
             self.wait_until_ready().await?;
         }
 
@@ -121,6 +107,27 @@ impl Cluster {
             result = self.watch(args.restart) => result,
             result = traffic, if args.traffic => result.map_err(DevError::file("--traffic")),
         }
+    }
+
+    async fn start_name_server(&mut self) -> Result<(), DevError> {
+        let zone_dir = self.plan.path("dns");
+        // With `--policy`, the DNS server invents answers for names outside its zone files.
+        let other_names =
+            if self.plan.site.is_some() { OtherNames::Invented } else { OtherNames::Missing };
+        let name_server = NameServer::start(self.plan.dns(), &zone_dir, other_names)
+            .await
+            .map_err(DevError::file("DNS server"))?;
+        self.name_server = Some(name_server);
+        Ok(())
+    }
+
+    /// Tries the push twice. On a busy machine, a node that compiles the policy can miss a
+    /// keep-alive, which closes the connection. Pushing the same files again is harmless.
+    async fn push_config_with_retry(&self) -> Result<(), DevError> {
+        if self.push_config().await.is_ok() {
+            return Ok(());
+        }
+        self.push_config().await.map_err(|error| control_error("push DIR/config", error))
     }
 
     async fn push_config(&self) -> Result<(), OperatorError> {
@@ -177,16 +184,18 @@ impl Cluster {
         let mut last_error = String::new();
         for _ in 0..start_polls_max() {
             self.check_children()?;
-            match Operator::connect(self.plan.control(1), admin).await {
-                Ok(operator) => match operator.create_token().await {
-                    Ok(token) => return Ok(token),
-                    Err(error) => last_error = error.to_string(),
-                },
+            match self.request_token(admin).await {
+                Ok(token) => return Ok(token),
                 Err(error) => last_error = error.to_string(),
             }
             tokio::time::sleep(START_POLL_PERIOD).await;
         }
         Err(DevError::Control { what: "make a join token", reason: last_error })
+    }
+
+    async fn request_token(&self, admin: &Path) -> Result<String, OperatorError> {
+        let operator = Operator::connect(self.plan.control(1), admin).await?;
+        operator.create_token().await
     }
 
     async fn wait_until_ready(&mut self) -> Result<(), DevError> {
@@ -223,15 +232,18 @@ impl Cluster {
         let mut last_error = OperatorError::NoNode;
         for node in self.nodes.iter().filter(|node| node.alive()) {
             let Role::Node(number) = node.role else { continue };
-            match Operator::connect(self.plan.control(number), &self.plan.path("viewer")).await {
-                Ok(operator) => match operator.status().await {
-                    Ok(status) => return Ok(status),
-                    Err(reason) => last_error = reason,
-                },
+            match self.request_status(number).await {
+                Ok(status) => return Ok(status),
                 Err(reason) => last_error = reason,
             }
         }
         Err(last_error)
+    }
+
+    async fn request_status(&self, node: u16) -> Result<ClusterStatus, OperatorError> {
+        let operator =
+            Operator::connect(self.plan.control(node), &self.plan.path("viewer")).await?;
+        operator.status().await
     }
 
     /// Reports processes that end, and starts nodes again if `restart` is set. Returns only with an
@@ -272,9 +284,7 @@ impl Cluster {
             let status = child.newly_ended().map_err(DevError::file("state of a process"))?;
             if let Some(status) = status {
                 let log = log_path(plan, child.role);
-                let text = files::read_text(&log, FILE_BYTES_MAX).unwrap_or_default();
-                let lines: Vec<&str> = text.lines().collect();
-                let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
+                let tail = log_tail(&log);
                 return Err(DevError::ChildEnded {
                     what: process_name(child.role),
                     status: status.to_string(),
@@ -369,6 +379,13 @@ fn log_path(plan: &Plan, role: Role) -> std::path::PathBuf {
         Role::Node(node) => plan.node_dir(node).join("log/process.log"),
         Role::Sink => plan.path("sink.log"),
     }
+}
+
+/// Returns the last lines of a log, or nothing if it cannot be read.
+fn log_tail(log: &Path) -> String {
+    let text = files::read_text(log, FILE_BYTES_MAX).unwrap_or_default();
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
 }
 
 fn resume(dir: &Path) -> Result<Plan, DevError> {

@@ -24,6 +24,7 @@ use ppsw_control::{
     requeue::{History, Tally},
     state::ControlMachine,
 };
+use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::SystemDisk,
     log::is_old_copy,
@@ -60,11 +61,18 @@ pub struct SalvageArgs {
     credentials: Option<PathBuf>,
 }
 
+/// The node that has written a log.
+#[derive(Clone)]
+struct Owner {
+    cluster: String,
+    node: NodeId,
+}
+
 /// A log in a data directory.
 struct LogSource {
     log: PathBuf,
-    /// Cluster and number of the node, if they are known.
-    owner: Option<(String, NodeId)>,
+    /// This is `None` if the data directory has no readable identity.
+    owner: Option<Owner>,
     /// Whether its entries may contradict those of the other logs.
     diverged: bool,
     /// The lock on the data directory, which is held for as long as its log is in use.
@@ -100,7 +108,7 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
         return requeue(&logs, &address, &credentials).await;
     }
     // The error is ignored, because standard output may be closed early.
-    let _ = list(&logs, args.json);
+    let _ = if args.json { list_as_json(&logs) } else { list_as_text(&logs) };
     Ok(())
 }
 
@@ -109,22 +117,29 @@ pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
 fn read_logs(sources: &[LogSource]) -> Result<Vec<LogSet>, Failure> {
     let (diverged, shared): (Vec<&LogSource>, Vec<&LogSource>) =
         sources.iter().partition(|source| source.diverged);
-    let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
     let mut log_sets = Vec::new();
-    for set in sets.filter(|set| !set.is_empty()) {
-        let logs: Vec<PathBuf> = set.iter().map(|source| source.log.clone()).collect();
-        let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
-        salvage.damage().iter().for_each(|damage| report_loss(damage));
-        let history = History {
-            cluster: cluster_name(sources, &salvage)?,
-            diverged: set.iter().any(|source| source.diverged),
-            salvage,
-        };
-        let nodes =
-            set.iter().map(|source| source.owner.as_ref().map_or(0, |(_, node)| *node)).collect();
-        log_sets.push(LogSet { history, nodes });
+    if !shared.is_empty() {
+        log_sets.push(read_together(&shared, sources)?);
+    }
+    for source in diverged {
+        log_sets.push(read_together(&[source], sources)?);
     }
     Ok(log_sets)
+}
+
+/// Merges the logs of `set`, and reports their damage. Any of `all_sources` may name the cluster.
+fn read_together(set: &[&LogSource], all_sources: &[LogSource]) -> Result<LogSet, Failure> {
+    let logs: Vec<PathBuf> = set.iter().map(|source| source.log.clone()).collect();
+    let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
+    salvage.damage().iter().for_each(|damage| report_loss(damage));
+    let history = History {
+        cluster: cluster_name(all_sources, &salvage)?,
+        diverged: set.iter().any(|source| source.diverged),
+        salvage,
+    };
+    let nodes =
+        set.iter().map(|source| source.owner.as_ref().map_or(0, |owner| owner.node)).collect();
+    Ok(LogSet { history, nodes })
 }
 
 /// Returns each waiting message once, with the logs that contain it.
@@ -175,8 +190,11 @@ fn find_sources(given_dir: &Path) -> Result<Vec<LogSource>, Failure> {
     let log = if is_data_dir { given_dir.join("log") } else { given_dir.to_owned() };
     // The operator may also name a log directly, including a copy that was moved aside or kept.
     let is_log_dir = given_dir.ends_with("log") || kept::is_copy(given_dir);
-    let data = given_dir.parent().filter(|_| !is_data_dir && is_log_dir).unwrap_or(given_dir);
-    let owner = identity::of_data(data);
+    let data = match given_dir.parent() {
+        Some(parent) if is_log_dir && !is_data_dir => parent,
+        _ => given_dir,
+    };
+    let owner = identity::of_data(data).map(|(cluster, node)| Owner { cluster, node });
     let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
     // A node does not change a kept copy.
     let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
@@ -191,17 +209,11 @@ fn find_sources(given_dir: &Path) -> Result<Vec<LogSource>, Failure> {
 
 /// Returns the name of the cluster to which all directories belong.
 fn cluster_name(sources: &[LogSource], salvage: &Salvage) -> Result<String, Failure> {
-    let mut owners = sources.iter().filter_map(|source| Some((source, source.owner.as_ref()?)));
-    if let Some((first, (cluster, _))) = owners.next() {
-        return match owners.find(|(_, (other, _))| other != cluster) {
-            None => Ok(cluster.clone()),
-            Some((second, (other, _))) => Err(format!(
-                "expected directories of one cluster: {} is of {cluster}, {} of {other}. Salvage each cluster alone",
-                first.log.display(),
-                second.log.display()
-            )
-            .into()),
-        };
+    for source in sources {
+        if let Some(owner) = &source.owner {
+            check_same_cluster(sources, &owner.cluster, &source.log)?;
+            return Ok(owner.cluster.clone());
+        }
     }
 
     // No directory has an identity left, so take the name from the control group's log.
@@ -209,6 +221,26 @@ fn cluster_name(sources: &[LogSource], salvage: &Salvage) -> Result<String, Fail
     salvage.replay_control(&control);
     let name = control.watch().borrow().cluster.clone();
     Ok(if name.is_empty() { UNKNOWN_CLUSTER.to_owned() } else { name })
+}
+
+/// Fails if a source is known to belong to another cluster than `cluster`, that of `first_log`.
+fn check_same_cluster(
+    sources: &[LogSource],
+    cluster: &str,
+    first_log: &Path,
+) -> Result<(), Failure> {
+    for source in sources {
+        let Some(Owner { cluster: other, .. }) = &source.owner else { continue };
+        if other != cluster {
+            return Err(format!(
+                "expected directories of one cluster: {} is of {cluster}, {} of {other}. Salvage each cluster alone",
+                first_log.display(),
+                source.log.display()
+            )
+            .into());
+        }
+    }
+    Ok(())
 }
 
 /// Names something that is lost on standard error, which may be closed.
@@ -221,24 +253,33 @@ fn say(line: &str) {
     let _ = writeln!(io::stdout(), "{line}");
 }
 
-fn list(log_sets: &[LogSet], json: bool) -> io::Result<()> {
+/// Describes each waiting message as `ppswctl queue list` does.
+fn queue_items(log_sets: &[LogSet]) -> impl Iterator<Item = pb::QueueItem> {
+    messages(log_sets).map(|(logs, salvaged)| {
+        let node = logs.nodes.get(salvaged.log).copied().unwrap_or_default();
+        listing::item(&salvaged.message, salvaged.partition, node, None)
+    })
+}
+
+fn list_as_text(log_sets: &[LogSet]) -> io::Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let now_ms = SystemClock.now().0;
-    let mut separator = "[";
-    for (logs, salvaged) in messages(log_sets) {
-        let node = logs.nodes.get(salvaged.log).copied().unwrap_or_default();
-        let item = listing::item(&salvaged.message, salvaged.partition, node, None);
-        if json {
-            write!(out, "{separator}{}", listing::item_json(&item))?;
-            separator = ",";
-        } else {
-            writeln!(out, "{}", listing::item_lines(&item, now_ms, None))?;
+    for item in queue_items(log_sets) {
+        writeln!(out, "{}", listing::item_lines(&item, now_ms, None))?;
+    }
+    out.flush()
+}
+
+fn list_as_json(log_sets: &[LogSet]) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    write!(out, "[")?;
+    for (index, item) in queue_items(log_sets).enumerate() {
+        if index > 0 {
+            write!(out, ",")?;
         }
+        write!(out, "{}", listing::item_json(&item))?;
     }
-    if json {
-        // If there was no message, the opening bracket has not been written yet.
-        writeln!(out, "{}]", if separator == "[" { "[" } else { "" })?;
-    }
+    writeln!(out, "]")?;
     out.flush()
 }
 
@@ -257,7 +298,10 @@ fn export(log_sets: &[LogSet], dir: &Path) -> Result<(), Failure> {
         }
         let head = maildir::envelope_fields(message);
         let prepend = std::iter::once_with(|| salvage.prepend(&salvaged));
-        match maildir.store(&name, &head, prepend.chain(salvage.body(&salvaged)))? {
+        // A failure to write ends the export, but a damaged message is only left out.
+        let stored_or_damaged =
+            maildir.store(&name, &head, prepend.chain(salvage.body(&salvaged)))?;
+        match stored_or_damaged {
             Ok(()) => written += 1,
             Err(damage) => report_loss(&damage),
         }

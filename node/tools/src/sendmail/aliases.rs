@@ -48,31 +48,42 @@ impl Aliases {
     pub(super) fn parse(text: &str, include: Include<'_>) -> Self {
         let mut aliases = Self::default();
         let mut reader = TargetReader { include, include_count: 0, faults: Vec::new() };
-        for (number, line) in logical_lines(text) {
+        for LogicalLine { number, text: line } in logical_lines(text) {
             let (name, value) = name_and_value(&line);
             let name = name.to_lowercase();
-            match value.filter(|value| !name.is_empty() && !split_items(value).is_empty()) {
-                None => {
-                    let why = format!("expected `name: address, address`, found {:?}", line.trim());
-                    reader.faults.push(why);
-                }
-                Some(_) if AddrSpec::new(&name).parts().is_some() => {
-                    reader.faults.push(format!("expected a name without a domain, found {name:?}"));
-                }
-                Some(_) if aliases.get(&name).is_some() => {
-                    reader.faults.push(format!("{name} has an earlier entry: join the two"));
-                }
-                Some(value) => {
+            match aliases.check_entry(&line, &name, value) {
+                Ok(value) => {
                     aliases.entries.insert(name.clone(), reader.targets(value, 0));
                 }
+                Err(why) => reader.faults.push(why),
             }
             // Errors are looked up by local part, so remove any domain from the name.
-            let name = AddrSpec::new(&name).parts_or("").0;
+            let (name, _domain) = AddrSpec::new(&name).parts_or("");
             for why in reader.faults.drain(..) {
                 aliases.faults.push(AliasError { line: number, name: name.to_owned(), why });
             }
         }
         aliases
+    }
+
+    /// Returns the value of a line if it makes a valid new entry, or else the reason why not.
+    fn check_entry<'a>(
+        &self,
+        line: &str,
+        name: &str,
+        value: Option<&'a str>,
+    ) -> Result<&'a str, String> {
+        let value = value.unwrap_or_default();
+        if name.is_empty() || split_items(value).is_empty() {
+            return Err(format!("expected `name: address, address`, found {:?}", line.trim()));
+        }
+        if AddrSpec::new(name).parts().is_some() {
+            return Err(format!("expected a name without a domain, found {name:?}"));
+        }
+        if self.get(name).is_some() {
+            return Err(format!("{name} has an earlier entry: join the two"));
+        }
+        Ok(value)
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&[Target]> {
@@ -89,16 +100,27 @@ fn name_and_value(line: &str) -> (&str, Option<&str>) {
     (name, rest.trim_start().strip_prefix(':'))
 }
 
+/// A line with its continuation lines.
+struct LogicalLine {
+    /// The number of its first line in the file.
+    number: usize,
+    text: String,
+}
+
 /// Joins lines with those after them that begin with white space, and leaves out comments.
-/// Each result comes with the number of its first line.
-fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let mut lines: Vec<(usize, String)> = Vec::new();
+fn logical_lines(text: &str) -> Vec<LogicalLine> {
+    let mut lines: Vec<LogicalLine> = Vec::new();
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         let line = without_comment(line);
-        match lines.last_mut() {
-            _ if line.trim().is_empty() => {}
-            Some((_, last)) if line.starts_with([' ', '\t']) => last.push_str(line),
-            _ => lines.push((index + 1, line.to_owned())),
+        if line.trim().is_empty() {
+            continue;
+        }
+        if line.starts_with([' ', '\t'])
+            && let Some(last) = lines.last_mut()
+        {
+            last.text.push_str(line);
+        } else {
+            lines.push(LogicalLine { number: index + 1, text: line.to_owned() });
         }
     }
     lines
@@ -160,24 +182,23 @@ impl TargetReader<'_> {
     /// Reads the targets in an included file. After an error, one target stands for all of them.
     fn read_include(&mut self, path: &str, depth: usize) -> Vec<Target> {
         self.include_count += 1;
-        let is_allowed = depth < INCLUDE_DEPTH_MAX && self.include_count <= INCLUDES_MAX;
-        let text = if is_allowed {
-            (self.include)(path)
-        } else {
-            Err(io::Error::other("there are too many includes, or they form a loop"))
-        };
-        match text {
+        if depth >= INCLUDE_DEPTH_MAX || self.include_count > INCLUDES_MAX {
+            let why = "there are too many includes, or they form a loop";
+            self.faults.push(format!("cannot include {path}: {why}"));
+            return vec![Target::Undeliverable(format!(":include:{path}"))];
+        }
+        match (self.include)(path) {
             Ok(text) => {
                 let lines = logical_lines(&text);
-                lines.iter().flat_map(|(_, line)| self.targets(line, depth + 1)).collect()
+                lines.iter().flat_map(|line| self.targets(&line.text, depth + 1)).collect()
             }
             Err(error) => {
                 let why = format!("cannot include {path}: {error}");
                 self.faults.push(why.clone());
-                if is_allowed && error.kind() != io::ErrorKind::NotFound {
-                    vec![Target::Unreadable(why)]
-                } else {
+                if error.kind() == io::ErrorKind::NotFound {
                     vec![Target::Undeliverable(format!(":include:{path}"))]
+                } else {
+                    vec![Target::Unreadable(why)]
                 }
             }
         }

@@ -111,18 +111,10 @@ fn read_content(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option
     let mut content = Vec::new();
     let mut is_too_large = false;
     loop {
-        let mut line = Vec::new();
-        if io::Read::take(&mut *input, line_bytes_max as u64).read_until(b'\n', &mut line)? == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "message without an end"));
-        }
-        if line.len() == line_bytes_max && !line.ends_with(b"\n") {
-            // The rest of the line must not be mistaken for the final dot.
-            input.skip_until(b'\n')?;
+        let ContentLine::Whole(line) = read_content_line(input, line_bytes_max)? else {
             is_too_large = true;
             continue;
-        }
-
-        trim_line_end(&mut line);
+        };
         if line == b"." {
             return Ok(if is_too_large { None } else { Some(content) });
         }
@@ -132,6 +124,27 @@ fn read_content(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option
             is_too_large = content.len() > bytes_max;
         }
     }
+}
+
+enum ContentLine {
+    /// The text of the line, without its line end.
+    Whole(Vec<u8>),
+    /// The line was longer than the limit, and has been skipped.
+    TooLong,
+}
+
+fn read_content_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<ContentLine> {
+    let mut line = Vec::new();
+    if io::Read::take(&mut *input, bytes_max as u64).read_until(b'\n', &mut line)? == 0 {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "message without an end"));
+    }
+    if line.len() == bytes_max && !line.ends_with(b"\n") {
+        // The rest of the line must not be mistaken for the final dot.
+        input.skip_until(b'\n')?;
+        return Ok(ContentLine::TooLong);
+    }
+    trim_line_end(&mut line);
+    Ok(ContentLine::Whole(line))
 }
 
 #[cfg(test)]

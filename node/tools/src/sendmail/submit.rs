@@ -66,6 +66,11 @@ pub(super) struct RecipientResults {
 }
 
 impl RecipientResults {
+    /// Refuses a recipient without asking a node.
+    fn refuse_locally(&mut self, address: String, status: Status, text: &str) {
+        self.refused.push(Refusal { address, why: Diagnostic::local(status, text) });
+    }
+
     /// Records a node's answer for a recipient that has been taken out of `waiting`.
     fn record(&mut self, address: String, answer: RecipientResult) {
         match answer {
@@ -147,18 +152,15 @@ fn refuse_malformed(message: &Message) -> RecipientResults {
         ..RecipientResults::default()
     };
     for address in message.recipients.iter().cloned() {
-        let why = if let Some(why) = &sender_fault {
-            Diagnostic::local(
-                Status::BAD_SENDER,
-                &format!("The sender is not a mail address: {why}"),
-            )
-        } else if let Some(why) = mailbox_fault(&address) {
-            Diagnostic::local(Status::BAD_SYNTAX, &format!("This is not a mail address: {why}"))
+        if let Some(fault) = &sender_fault {
+            let text = format!("The sender is not a mail address: {fault}");
+            results.refuse_locally(address, Status::BAD_SENDER, &text);
+        } else if let Some(fault) = mailbox_fault(&address) {
+            let text = format!("This is not a mail address: {fault}");
+            results.refuse_locally(address, Status::BAD_SYNTAX, &text);
         } else {
             results.waiting.push(address);
-            continue;
-        };
-        results.refused.push(Refusal { address, why });
+        }
     }
     results
 }
@@ -220,23 +222,9 @@ impl Handover<'_> {
         results: &mut RecipientResults,
     ) -> Result<(), NodeError> {
         let mut session = self.open(to).await?;
-        let notifications = &self.message.notifications;
-        let mail = Mail {
-            sender: self.message.sender.clone(),
-            size: self.content.len() as u64,
-            eight_bit: !self.content.is_ascii(),
-            // The client finds out whether it is needed.
-            smtputf8: true,
-            ret: notifications.ret,
-            envelope_id: notifications.envelope_id.clone(),
-            ..Mail::default()
-        };
-        let recipients = results.waiting.iter().map(|to| Rcpt {
-            address: to.clone(),
-            notify: notifications.notify.clone(),
-            original: String::new(),
-        });
-        let recipients: Vec<Rcpt> = recipients.collect();
+        let mail = self.mail_command();
+        let recipients: Vec<Rcpt> =
+            results.waiting.iter().map(|address| self.rcpt_command(address)).collect();
 
         let mut body = InMemoryBody(Some(self.content.clone()));
         let client = ClientOptions::default();
@@ -260,6 +248,28 @@ impl Handover<'_> {
             results.record(address, answer);
         }
         if is_late { Err(NodeError::Silent) } else { Ok(()) }
+    }
+
+    fn mail_command(&self) -> Mail {
+        let notifications = &self.message.notifications;
+        Mail {
+            sender: self.message.sender.clone(),
+            size: self.content.len() as u64,
+            eight_bit: !self.content.is_ascii(),
+            // The client finds out whether it is needed.
+            smtputf8: true,
+            ret: notifications.ret,
+            envelope_id: notifications.envelope_id.clone(),
+            ..Mail::default()
+        }
+    }
+
+    fn rcpt_command(&self, address: &str) -> Rcpt {
+        Rcpt {
+            address: address.to_owned(),
+            notify: self.message.notifications.notify.clone(),
+            original: String::new(),
+        }
     }
 
     async fn open(&self, to: SocketAddr) -> Result<Session, NodeError> {

@@ -38,21 +38,14 @@ impl Settings {
     /// so that a command that has failed can be repeated with other flags.
     pub(super) fn plan(args: &MachineArgs, peer: Option<IpAddr>) -> Result<Self, Failure> {
         let path = Path::new(PATH);
-        let settings = match files::read(path, NODE_CONFIG_BYTES_MAX) {
-            // The file is kept unless it is still the unedited, annotated example.
-            Ok(found) if found != ppsw_config::annotated()?.as_bytes() => {
-                let config = NodeConfig::parse(path, &found)?;
-                check_flags(args, &config)?;
-                say(&format!("Using the existing settings in {PATH}."));
-                Self { config, new_content: None }
-            }
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(format!("cannot read {PATH}: {error}").into());
-            }
-            _ => {
-                let text = compose(args, peer)?;
-                Self { config: NodeConfig::parse(path, text.as_bytes())?, new_content: Some(text) }
-            }
+        let settings = if let Some(found) = read_edited_file()? {
+            let config = NodeConfig::parse(path, &found)?;
+            check_flags(args, &config)?;
+            say(&format!("Using the existing settings in {PATH}."));
+            Self { config, new_content: None }
+        } else {
+            let text = compose(args, peer)?;
+            Self { config: NodeConfig::parse(path, text.as_bytes())?, new_content: Some(text) }
         };
         settings.check()?;
         Ok(settings)
@@ -97,6 +90,17 @@ impl Settings {
             "In your firewall, open the ports {http} and {control} only to nodes, operators and monitoring."
         )
     }
+}
+
+/// Reads [`PATH`]. Returns `None` if it is missing, or is still the unedited, annotated example.
+fn read_edited_file() -> Result<Option<Vec<u8>>, Failure> {
+    let found = match files::read(Path::new(PATH), NODE_CONFIG_BYTES_MAX) {
+        Ok(found) => found,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(format!("cannot read {PATH}: {error}").into()),
+    };
+    let is_example = found == ppsw_config::annotated()?.as_bytes();
+    Ok(if is_example { None } else { Some(found) })
 }
 
 fn check_port_free(address: SocketAddr) -> Result<(), Failure> {
@@ -154,27 +158,8 @@ fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), Conflictin
 
 /// Returns the text of a new `ppswd.toml`. Values without a flag are detected or asked for.
 fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> {
-    let name = match &args.name {
-        Some(name) => name.clone(),
-        None => host::name()?,
-    };
-    if !host::is_qualified(&name) {
-        return Err(format!("--name: expected a name with its domain, found {name:?}").into());
-    }
-
-    let address = match args.address {
-        Some(address) => address,
-        // The peer uses the cluster address, so it does not restrict the address for mail.
-        None if args.cluster_address.is_some() => host::address(None)?,
-        None => host::address(peer)?,
-    };
-    for (flag, given) in [("--address", args.address), ("--cluster-address", args.cluster_address)]
-    {
-        if let Some(any) = given.filter(IpAddr::is_unspecified) {
-            return Err(format!("{flag}: expected one address of this machine, found {any}").into());
-        }
-    }
-
+    let name = choose_name(args)?;
+    let address = choose_mail_address(args, peer)?;
     let data =
         std::path::absolute(args.data.as_deref().unwrap_or_else(|| Path::new(DEFAULT_DATA_DIR)))?;
     let machine = Machine {
@@ -194,6 +179,35 @@ fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> 
         ));
     }
     Ok(render_toml(args, &machine))
+}
+
+/// Returns the given or detected host name, which must have a domain.
+fn choose_name(args: &MachineArgs) -> Result<String, Failure> {
+    let name = match &args.name {
+        Some(name) => name.clone(),
+        None => host::name()?,
+    };
+    if !host::is_qualified(&name) {
+        return Err(format!("--name: expected a name with its domain, found {name:?}").into());
+    }
+    Ok(name)
+}
+
+/// Returns the address for mail. Fails if a flag gives a wildcard for it or for the cluster.
+fn choose_mail_address(args: &MachineArgs, peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
+    let address = match args.address {
+        Some(address) => address,
+        // The peer uses the cluster address, so it does not restrict the address for mail.
+        None if args.cluster_address.is_some() => host::address(None)?,
+        None => host::address(peer)?,
+    };
+    for (flag, given) in [("--address", args.address), ("--cluster-address", args.cluster_address)]
+    {
+        if let Some(any) = given.filter(IpAddr::is_unspecified) {
+            return Err(format!("{flag}: expected one address of this machine, found {any}").into());
+        }
+    }
+    Ok(address)
 }
 
 /// The facts about this machine that its settings depend on.
@@ -217,7 +231,9 @@ fn render_toml(args: &MachineArgs, machine: &Machine<'_>) -> String {
         "# Settings of this node. `ppswd config` and ppswd.toml(5) describe all of them.\n"
             .to_owned();
     text += &toml_line("name", machine.name);
-    text.extend(args.site.as_deref().map(|site| toml_line("site", site)));
+    if let Some(site) = &args.site {
+        text += &toml_line("site", site);
+    }
     text += &toml_line("data", machine.data);
     text += &toml_line("log", "/var/log/ppswd");
     text += &toml_line("config", "/etc/ppswd/config");
@@ -239,7 +255,9 @@ fn render_toml(args: &MachineArgs, machine: &Machine<'_>) -> String {
         text += "\n[[source]]\n";
         text += &toml_line("personality", "*");
         text += &toml_line("address", mail);
-        text.extend(args.public_address.map(|public| toml_line("public_address", public)));
+        if let Some(public) = args.public_address {
+            text += &toml_line("public_address", public);
+        }
     }
     text
 }

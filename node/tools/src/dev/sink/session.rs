@@ -36,6 +36,19 @@ enum Reaction {
     Slow,
 }
 
+/// A recipient whose RCPT command was accepted.
+struct Recipient {
+    address: String,
+    reaction: Reaction,
+}
+
+impl Recipient {
+    /// Whether it is also accepted after the content, which is when LMTP reports a full mailbox.
+    fn gets_message(&self) -> bool {
+        self.reaction != Reaction::Quota
+    }
+}
+
 /// Next step after a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
@@ -50,7 +63,7 @@ pub(super) struct Session {
     /// Whether addresses in UTF-8 are accepted (RFC 6531).
     offers_smtputf8: bool,
     sender: Option<String>,
-    recipients: Vec<(String, Reaction)>,
+    recipients: Vec<Recipient>,
     connection: Connection,
 }
 
@@ -125,15 +138,17 @@ impl Session {
         if !self.offers_smtputf8 && parameters.any(|word| word.eq_ignore_ascii_case("SMTPUTF8")) {
             return self.reply("555 5.5.4 SMTPUTF8 is not offered");
         }
-        match path(argument, "FROM:") {
-            Some(sender) if !self.supports_address(sender) => self.reply(NEEDS_SMTPUTF8),
-            Some(_) if self.sender.is_some() => self.reply("503 5.5.1 one MAIL at a time"),
-            Some(sender) => {
-                self.sender = Some(sender.to_owned());
-                self.reply("250 2.1.0 ok");
-            }
-            None => self.reply("501 5.5.4 expected MAIL FROM:<address>"),
+        let Some(sender) = path(argument, "FROM:") else {
+            return self.reply("501 5.5.4 expected MAIL FROM:<address>");
+        };
+        if !self.supports_address(sender) {
+            return self.reply(NEEDS_SMTPUTF8);
         }
+        if self.sender.is_some() {
+            return self.reply("503 5.5.1 one MAIL at a time");
+        }
+        self.sender = Some(sender.to_owned());
+        self.reply("250 2.1.0 ok");
     }
 
     fn rcpt(&mut self, argument: &str) {
@@ -154,7 +169,7 @@ impl Session {
             (Reaction::Fail, _) => self.reply("550 5.1.1 refused on request"),
             (Reaction::Quota, Protocol::Smtp) => self.reply("452 4.2.2 over quota on request"),
             (reaction, _) => {
-                self.recipients.push((recipient.to_owned(), reaction));
+                self.recipients.push(Recipient { address: recipient.to_owned(), reaction });
                 self.reply("250 2.1.5 ok");
             }
         }
@@ -166,7 +181,7 @@ impl Session {
 
     /// Receives the content, stores it unless all recipients are over quota, and replies.
     async fn data(&mut self) -> io::Result<()> {
-        let any_accepted = self.recipients.iter().any(|(_, reaction)| *reaction != Reaction::Quota);
+        let any_accepted = self.recipients.iter().any(Recipient::gets_message);
         let mut draft = self.maildir.begin(self.envelope_fields());
         // Each call appends to the buffer, and returns true once it has read the final dot.
         while !self.connection.content(&mut draft.buffer).await? {
@@ -180,7 +195,7 @@ impl Session {
 
     /// Replies to the final dot: once by SMTP, once for each recipient by LMTP.
     async fn reply_to_content(&mut self, store_result: io::Result<()>) {
-        if self.recipients.iter().any(|(_, reaction)| *reaction == Reaction::Slow) {
+        if self.recipients.iter().any(|recipient| recipient.reaction == Reaction::Slow) {
             tokio::time::sleep(SLOW_REPLY_DELAY).await;
         }
         let reply = match store_result {
@@ -190,10 +205,11 @@ impl Session {
         match self.protocol {
             Protocol::Smtp => self.reply(&reply),
             Protocol::Lmtp => {
-                for (_, reaction) in std::mem::take(&mut self.recipients) {
-                    match reaction {
-                        Reaction::Quota => self.reply("452 4.2.2 over quota on request"),
-                        _ => self.reply(&reply),
+                for recipient in std::mem::take(&mut self.recipients) {
+                    if recipient.gets_message() {
+                        self.reply(&reply);
+                    } else {
+                        self.reply("452 4.2.2 over quota on request");
                     }
                 }
             }
@@ -204,10 +220,8 @@ impl Session {
     fn envelope_fields(&self) -> Vec<u8> {
         let sender = self.sender.as_deref().unwrap_or_default();
         let mut head = format!("X-Sink-Envelope: <{sender}>\r\n");
-        for (recipient, _) in
-            self.recipients.iter().filter(|(_, reaction)| *reaction != Reaction::Quota)
-        {
-            head.push_str(&format!("X-Sink-Recipient: <{recipient}>\r\n"));
+        for recipient in self.recipients.iter().filter(|recipient| recipient.gets_message()) {
+            head.push_str(&format!("X-Sink-Recipient: <{}>\r\n", recipient.address));
         }
         head.into_bytes()
     }

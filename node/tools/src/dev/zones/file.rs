@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use hickory_proto::{
-    rr::{LowerName, Name, RData, RecordSet, RrKey},
+    rr::{LowerName, Name, RData, RecordSet, RecordType, RrKey},
     serialize::txt::{ParseError, Parser},
 };
 
@@ -80,18 +80,25 @@ fn unfold(text: &str) -> Result<String, ZoneError> {
 
 /// Turns the placeholders back into underscores, in owner names and in record data.
 fn with_underscores(records: Records) -> Records {
-    let sets = records.into_iter().map(|(RrKey { name: owner, record_type }, set)| {
-        let owner = restore_name(&owner);
-        let mut restored = RecordSet::with_ttl(owner.clone(), record_type, set.ttl());
-        for record in set.records_without_rrsigs() {
-            let mut record = record.clone();
-            record.name = owner.clone();
-            restore_record_data(&mut record.data);
-            restored.insert(record, 0);
-        }
-        (RrKey::new(LowerName::new(&owner), record_type), restored)
-    });
-    sets.collect()
+    let mut restored = Records::new();
+    for (key, set) in records {
+        let owner = restore_name(&key.name);
+        let set = restore_set(&set, &owner, key.record_type);
+        restored.insert(RrKey::new(LowerName::new(&owner), key.record_type), set);
+    }
+    restored
+}
+
+/// Copies a set of records under the name `owner`, and restores their data.
+fn restore_set(set: &RecordSet, owner: &Name, record_type: RecordType) -> RecordSet {
+    let mut restored = RecordSet::with_ttl(owner.clone(), record_type, set.ttl());
+    for record in set.records_without_rrsigs() {
+        let mut record = record.clone();
+        record.name = owner.clone();
+        restore_record_data(&mut record.data);
+        restored.insert(record, /* serial */ 0);
+    }
+    restored
 }
 
 /// Restores the data of types that contain names or texts and matter for mail.
@@ -122,12 +129,13 @@ fn restore_octets(text: &[u8]) -> Vec<u8> {
     let mut restored = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((&first, others)) = rest.split_first() {
-        let (octet, after) = match rest.strip_prefix(PLACEHOLDER.as_bytes()) {
-            Some(after) => (b'_', after),
-            None => (first, others),
-        };
-        restored.push(octet);
-        rest = after;
+        if let Some(after) = rest.strip_prefix(PLACEHOLDER.as_bytes()) {
+            restored.push(b'_');
+            rest = after;
+        } else {
+            restored.push(first);
+            rest = others;
+        }
     }
     restored
 }

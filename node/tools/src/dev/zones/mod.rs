@@ -64,11 +64,18 @@ pub(super) enum OtherNames {
 /// All zones, as the files in the directory had them at one time.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
-    /// The zones by their origins. A zone that answers SERVFAIL is `None`.
-    zones: BTreeMap<LowerName, Option<Zone>>,
+    /// The zones by their origins.
+    zones: BTreeMap<LowerName, ZoneState>,
     /// The state of the files when they were read, by which changes are detected.
     stamps: Vec<(PathBuf, Stamp)>,
     pub(super) others: OtherNames,
+}
+
+#[derive(Debug)]
+enum ZoneState {
+    Loaded(Zone),
+    /// The zone answers SERVFAIL, because its file is faulty or asks for that.
+    Broken,
 }
 
 #[derive(Debug, Default)]
@@ -95,7 +102,7 @@ impl Zones {
                 Ok(zone) => zone,
                 Err(fault) => {
                     faults.push(format!("{}: {fault}", path.display()));
-                    None
+                    ZoneState::Broken
                 }
             };
             zones.insert(LowerName::new(&origin), zone);
@@ -130,25 +137,28 @@ impl Zones {
         ZoneAnswer::Failure
     }
 
-    /// Answers from the closest zone above `name`, without following a CNAME. A name that is in no
-    /// file may get a generated answer.
+    /// Answers without following a CNAME. A name that is in no file may get a generated answer.
     fn answer_once(&self, name: &LowerName, kind: RecordType) -> ZoneAnswer {
+        let answer = self.answer_from_files(name, kind);
+        if matches!(answer, ZoneAnswer::NoName(_))
+            && let Some(generated) = self.generated_answer(name, kind)
+        {
+            return generated;
+        }
+        answer
+    }
+
+    /// Answers from the closest zone above `name`.
+    fn answer_from_files(&self, name: &LowerName, kind: RecordType) -> ZoneAnswer {
         let mut origin = name.clone();
         while !origin.is_root() {
             match self.zones.get(&origin) {
-                Some(Some(zone)) => match zone.answer(&origin, name, kind) {
-                    ZoneAnswer::NoName(soa) => {
-                        return self
-                            .generated_answer(name, kind)
-                            .unwrap_or(ZoneAnswer::NoName(soa));
-                    }
-                    answer => return answer,
-                },
-                Some(None) => return ZoneAnswer::Failure,
+                Some(ZoneState::Loaded(zone)) => return zone.answer(&origin, name, kind),
+                Some(ZoneState::Broken) => return ZoneAnswer::Failure,
                 None => origin = origin.base_name(),
             }
         }
-        self.generated_answer(name, kind).unwrap_or(ZoneAnswer::NoName(None))
+        ZoneAnswer::NoName(None)
     }
 
     fn generated_answer(&self, name: &LowerName, kind: RecordType) -> Option<ZoneAnswer> {
@@ -163,27 +173,26 @@ impl Zones {
 
 impl Zone {
     fn answer(&self, origin: &LowerName, name: &LowerName, kind: RecordType) -> ZoneAnswer {
-        if self.names.contains(name) {
-            return self
-                .answer_from_owner(name, name, kind)
-                .unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)));
-        }
+        let answer = if self.names.contains(name) {
+            self.answer_from_owner(name, name, kind)
+        } else if let Some(wildcard) = self.wildcard_for(origin, name) {
+            self.answer_from_owner(&wildcard, name, kind)
+        } else {
+            return ZoneAnswer::NoName(self.soa(origin));
+        };
+        answer.unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)))
+    }
+
+    /// Returns the wildcard that covers a name which does not exist, if the zone has one.
+    fn wildcard_for(&self, origin: &LowerName, name: &LowerName) -> Option<LowerName> {
         // The closest name that exists decides whether a wildcard applies (RFC 4592 §3.3.1).
         let mut encloser = name.base_name();
         while !self.names.contains(&encloser) && origin.zone_of(&encloser) && encloser != *origin {
             encloser = encloser.base_name();
         }
-        let Ok(wildcard) =
-            Name::from_str("*").and_then(|star| star.append_domain(&Name::from(encloser)))
-        else {
-            return ZoneAnswer::NoName(self.soa(origin));
-        };
-        let wildcard = LowerName::new(&wildcard);
-        if !self.names.contains(&wildcard) {
-            return ZoneAnswer::NoName(self.soa(origin));
-        }
-        self.answer_from_owner(&wildcard, name, kind)
-            .unwrap_or_else(|| ZoneAnswer::NoRecord(self.soa(origin)))
+        let star = Name::from_str("*").ok()?;
+        let wildcard = LowerName::new(&star.append_domain(&Name::from(encloser)).ok()?);
+        if self.names.contains(&wildcard) { Some(wildcard) } else { None }
     }
 
     /// Answers with the records of `owner`, or else its CNAME, renamed to `name`. The two names
@@ -217,14 +226,20 @@ fn cname_target(records: &[Record]) -> Option<LowerName> {
     Some(LowerName::new(&target.0))
 }
 
-/// Reads the zone in a file. Returns `None` if the file asks for SERVFAIL.
-fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, file::ZoneError> {
+/// Reads the zone in a file.
+fn read_zone(path: &Path, origin: &Name) -> Result<ZoneState, file::ZoneError> {
     let text = files::read_text(path, ZONE_FILE_BYTES_MAX)?;
     if text.lines().any(|line| line.trim_end() == BROKEN) {
-        return Ok(None);
+        return Ok(ZoneState::Broken);
     }
     let records = file::parse(&text, origin)?;
-    // A name also exists if only names below it have records, so add all ancestors in the zone.
+    let names = existing_names(&records, origin);
+    Ok(ZoneState::Loaded(Zone { records, names }))
+}
+
+/// Returns the owners of the records, and their ancestors in the zone. A name also exists if only
+/// names below it have records.
+fn existing_names(records: &file::Records, origin: &Name) -> BTreeSet<LowerName> {
     let mut names = BTreeSet::from([LowerName::new(origin)]);
     for key in records.keys() {
         let mut name = key.name().clone();
@@ -236,7 +251,7 @@ fn read_zone(path: &Path, origin: &Name) -> Result<Option<Zone>, file::ZoneError
             name = name.base_name();
         }
     }
-    Ok(Some(Zone { records, names }))
+    names
 }
 
 /// Answers questions about the generated names of addresses, in both directions.
