@@ -81,6 +81,8 @@ enum WordHosts {
     NotFound(String),
     /// The DNS did not answer. The other words may still have hosts.
     TemporaryFailure(String),
+    /// This machine is a backup MX, and the DNS did not answer for another MX host.
+    BackupWithoutAnswer(String),
     /// The word is malformed.
     Invalid(String),
 }
@@ -123,6 +125,10 @@ impl Search<'_> {
                 }
                 WordHosts::TemporaryFailure(why) => {
                     temporary_failure = temporary_failure.or(Some(why))
+                }
+                WordHosts::BackupWithoutAnswer(why) => {
+                    temporary_failure = temporary_failure.or(Some(why));
+                    break;
                 }
                 WordHosts::Invalid(why) => return HostOutcome::TemporaryFailure(why),
             }
@@ -175,8 +181,10 @@ impl Search<'_> {
 
         if !resolved.hosts.is_empty() {
             WordHosts::Hosts { hosts: resolved.hosts, is_backup: resolved.own_rank.is_some() }
-        } else if resolved.own_rank.is_some() {
+        } else if matches!(resolved.own_rank, Some(OwnRank::Best)) {
             WordHosts::Own
+        } else if resolved.own_rank.is_some() {
+            resolved.temporary_failure.map_or(WordHosts::Own, WordHosts::BackupWithoutAnswer)
         } else if let Some(why) = resolved.temporary_failure {
             WordHosts::TemporaryFailure(why)
         } else {
@@ -507,6 +515,13 @@ mod tests {
             let found = route(configuration.routes(), &dns, &MessageContext::default(), to).await;
             assert_eq!(shown(&found), format!("{to} {expected}"));
         }
+
+        // A backup MX waits for the address of the better MX, and uses no fallback.
+        let dns = dns.broken("far.example");
+        let to = "a@partner.example";
+        let found = route(configuration.routes(), &dns, &MessageContext::default(), to).await;
+        let found = shown(&found);
+        assert!(found.contains("== far.example: "), "{found}");
     }
 
     #[test]
