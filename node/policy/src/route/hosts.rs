@@ -51,6 +51,19 @@ pub(super) enum HostOutcome {
     Pass(String),
 }
 
+/// The result of a search for the hosts of a domain.
+pub(super) struct DomainHosts {
+    pub(super) outcome: HostOutcome,
+    /// This machine is an MX host of the domain, with any preference.
+    pub(super) is_own_mx: bool,
+}
+
+impl From<HostOutcome> for DomainHosts {
+    fn from(outcome: HostOutcome) -> Self {
+        Self { outcome, is_own_mx: false }
+    }
+}
+
 /// The parameters of a search.
 pub(super) struct Search<'a> {
     pub(super) definitions: &'a Definitions,
@@ -242,35 +255,45 @@ impl Search<'_> {
     }
 
     /// Finds the hosts of exactly this domain. If it is in `mx_domains`, it must have an MX record.
-    pub(super) async fn hosts_of_domain(
+    async fn hosts_of_domain(&self, domain: &str, mx_domains: &List, port: u16) -> HostOutcome {
+        self.search_domain(domain, mx_domains, port).await.outcome
+    }
+
+    /// Like [`Self::hosts_of_domain`], but also says whether this machine is one of the hosts.
+    pub(super) async fn search_domain(
         &self,
         domain: &str,
         mx_domains: &List,
         port: u16,
-    ) -> HostOutcome {
+    ) -> DomainHosts {
         let (mut mx, has_mx) = match self.lookups.mx(domain).await {
             Ok(mx) => (mx, true),
             Err(DnsError::NoRecord) => {
                 if self.definitions.holds(mx_domains, Subject::Domain(domain)) {
-                    return HostOutcome::NotFound("the domain has no MX record".to_owned());
+                    return HostOutcome::NotFound("the domain has no MX record".to_owned()).into();
                 }
                 (vec![Mx { preference: 0, host: domain.to_owned() }], false)
             }
-            Err(DnsError::NoName) => return HostOutcome::NotFound("no such domain".to_owned()),
+            Err(DnsError::NoName) => {
+                return HostOutcome::NotFound("no such domain".to_owned()).into();
+            }
             Err(DnsError::Temporary(why)) => {
-                return HostOutcome::TemporaryFailure(format!("host lookup: {why}"));
+                return HostOutcome::TemporaryFailure(format!("host lookup: {why}")).into();
             }
         };
         mx.retain(|mx| !mx.host.is_empty());
         if mx.is_empty() {
             return HostOutcome::NoMailHost(format!(
                 "5.1.10 {domain} does not accept mail (null MX)"
-            ));
+            ))
+            .into();
         }
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
 
-        self.resolve_addresses(mx, port, has_mx, Source::Dns).await.into_domain_outcome(has_mx)
+        let resolved = self.resolve_addresses(mx, port, has_mx, Source::Dns).await;
+        let is_own_mx = resolved.own_rank.is_some();
+        DomainHosts { outcome: resolved.into_domain_outcome(has_mx), is_own_mx }
     }
 
     /// Looks up the addresses of hosts in parallel. Omits hosts without addresses. If this machine
@@ -487,6 +510,7 @@ mod tests {
              dnslookup \"here\" domains=\"*.here.example\" transport=\"smtp\"\n\
              manualroute \"store\" domains=\"store.example\" route=\"127.0.0.1:24\" transport=\"smtp\"\n\
              manualroute \"relay\" domains=\"partner.example\" route=\"{{domain}}/mx 203.0.113.1\" transport=\"smtp\"\n\
+             nexthop \"hops\" domains=\"hops.example\" relayhost=\"partner.example, [203.0.113.1]\" transport=\"smtp\"\n\
              dnslookup \"parked\" domains=\"parked.example\" ignore-hosts=\"::1\" transport=\"smtp\"\n\
              manualroute \"self\" domains=\"self.example\" route=\"127.0.0.1\" transport=\"smtp\"\n}}\n\
              transports {{ smtp \"smtp\" port={PORT} }}"
@@ -508,6 +532,7 @@ mod tests {
             ("a@six.here.example", "== lowest numbered MX record points to local host"),
             ("a@backup.here.example", "here far.example:9"),
             ("a@partner.example", "relay far.example:9"),
+            ("a@hops.example", "hops far.example:9"),
             ("a@parked.example", "parked far.example:9"),
             ("a@self.example", "== remote host address is the local host"),
             ("a@store.example", "store 127.0.0.1:24"),
@@ -518,10 +543,11 @@ mod tests {
 
         // A backup MX waits for the address of the better MX, and uses no fallback.
         let dns = dns.broken("far.example");
-        let to = "a@partner.example";
-        let found = route(configuration.routes(), &dns, &MessageContext::default(), to).await;
-        let found = shown(&found);
-        assert!(found.contains("== far.example: "), "{found}");
+        for to in ["a@partner.example", "a@hops.example"] {
+            let found = route(configuration.routes(), &dns, &MessageContext::default(), to).await;
+            let found = shown(&found);
+            assert!(found.contains("== far.example: "), "{found}");
+        }
     }
 
     #[test]

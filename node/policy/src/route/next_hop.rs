@@ -19,7 +19,7 @@ use super::{
     address::{View, as_value},
     ask::{RouterOutcome, RouterOutput, declines, misfits},
     destination::{Destination, Host, Protocol, Tls},
-    hosts::{HostOutcome, RouteOptions, Search as HostSearch, renumber_preferences},
+    hosts::{DomainHosts, HostOutcome, RouteOptions, Search as HostSearch, renumber_preferences},
     manual_route::ManualRoute,
     resolver::AddressResolver,
     router::{DnsLookup, NextHop, NotFound, Router, Transport},
@@ -374,7 +374,7 @@ impl HostSearch<'_> {
             futures::future::join_all(hops.iter().map(|hop| self.hosts_of_hop(hop))).await;
         let mut hosts: Vec<Host> = Vec::new();
         let mut temporary_failure = None;
-        for found in outcomes {
+        for DomainHosts { outcome: found, is_own_mx } in outcomes {
             match found {
                 HostOutcome::Hosts(mut fallbacks) => {
                     let next_rank =
@@ -390,6 +390,10 @@ impl HostSearch<'_> {
                 HostOutcome::TemporaryFailure(why) => temporary_failure = Some(why),
                 _ => {}
             }
+            // A later next hop would send the mail back to a backup MX. Postfix also stops here.
+            if is_own_mx {
+                break;
+            }
         }
         hosts.truncate(limits::MX_HOSTS_MAX);
         if !hosts.is_empty() {
@@ -402,13 +406,13 @@ impl HostSearch<'_> {
     }
 
     /// Finds the hosts of one next hop. Only SMTP uses MX records.
-    async fn hosts_of_hop(&self, hop: &Hop) -> HostOutcome {
+    async fn hosts_of_hop(&self, hop: &Hop) -> DomainHosts {
         let port = hop.port.unwrap_or(self.transport.port);
         if !hop.by_mx || self.transport.protocol != Protocol::Smtp {
-            return self.single_host(&hop.host, port).await;
+            return self.single_host(&hop.host, port).await.into();
         }
-        let mut found = self.hosts_of_domain(&hop.host, &List::default(), port).await;
-        if let HostOutcome::Hosts(hosts) = &mut found {
+        let mut found = self.search_domain(&hop.host, &List::default(), port).await;
+        if let HostOutcome::Hosts(hosts) = &mut found.outcome {
             hosts.iter_mut().for_each(|host| host.demands.gateway = Some(hop.host.clone()));
         }
         found
