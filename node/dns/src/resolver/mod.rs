@@ -277,22 +277,26 @@ impl Resolver {
     ) -> Result<RecordSet, NoRecords> {
         let mut query = Query::query(name.clone(), kind);
         let mut signed = verification == Verification::WithDnssec;
+        // The shortest TTL so far. No result is valid for longer than the aliases that lead to it.
+        let mut chain_ttl = Duration::MAX;
         for _ in 0..ALIASES_MAX {
-            let answer = self.ask(&query, verification).await.map_err(|e| to_no_records(&e))?;
+            let answer = self.ask(&query, verification).await.map_err(|error| {
+                let missing = to_no_records(&error);
+                NoRecords { ttl: missing.ttl.min(chain_ttl), ..missing }
+            })?;
             signed &= answer.authentic_data;
             let found = read_records(&answer, &query);
+            chain_ttl = chain_ttl.min(found.ttl);
             if !found.records.is_empty() {
-                return Ok(RecordSet { signed, ..found });
+                return Ok(RecordSet { signed, ttl: chain_ttl, ..found });
             }
             let negative_ttl = answer.negative_ttl();
+            let ttl = ttl_or_zero(negative_ttl).min(chain_ttl);
             if answer.response_code == ResponseCode::NXDomain {
-                return Err(NoRecords { error: DnsError::NoName, ttl: ttl_or_zero(negative_ttl) });
+                return Err(NoRecords { error: DnsError::NoName, ttl });
             }
             if negative_ttl.is_some() || found.name == *query.name() {
-                return Err(NoRecords {
-                    error: DnsError::NoRecord,
-                    ttl: ttl_or_zero(negative_ttl),
-                });
+                return Err(NoRecords { error: DnsError::NoRecord, ttl });
             }
             query = Query::query(found.name, kind);
         }
@@ -604,10 +608,50 @@ fn ttl_of(answer: &Result<RecordSet, NoRecords>) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use hickory_resolver::proto::op::Message;
+    use hickory_resolver::proto::{
+        op::{Message, OpCode},
+        rr::{Record, rdata::CNAME},
+    };
     use tokio::net::UdpSocket;
 
     use super::*;
+
+    /// Answers one question, with an alias of a short TTL or with the address of its target.
+    async fn answer_without_chain(server: &UdpSocket) {
+        let mut datagram = [0; 512];
+        let (length, client) = server.recv_from(&mut datagram).await.unwrap();
+        let question = Message::from_vec(&datagram[..length]).unwrap();
+        let query = question.queries[0].clone();
+        let owner = query.name().clone();
+        let target = Name::from_ascii("target.example.").unwrap();
+        let record = if owner == target {
+            Record::from_rdata(owner, 3600, RData::A(A(Ipv4Addr::new(192, 0, 2, 1))))
+        } else {
+            Record::from_rdata(owner, 30, RData::CNAME(CNAME(target)))
+        };
+        let mut answer = Message::response(question.metadata.id, OpCode::Query);
+        answer.metadata.recursion_available = true;
+        answer.add_answer(record);
+        answer.queries.push(query);
+        server.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
+    }
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods, reason = "a name server for this test")]
+    async fn records_expire_with_their_alias() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let dns = Resolver::new(&[server.local_addr().unwrap()]).unwrap();
+        let serving = tokio::spawn(async move {
+            loop {
+                answer_without_chain(&server).await;
+            }
+        });
+        let alias = Name::from_ascii("alias.example.").unwrap();
+        let answer = dns.look_up_records(alias, RecordType::A).await;
+        serving.abort();
+        assert!(answer.is_ok());
+        assert_eq!(ttl_of(&answer), Duration::from_secs(30));
+    }
 
     #[tokio::test]
     #[allow(clippy::disallowed_methods, reason = "a name server for this test")]
