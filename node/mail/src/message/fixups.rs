@@ -147,7 +147,7 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
         && !keeps_sender
         && let Some(user) = submitter.authenticated
     {
-        added.field(&block.name(SENDER), user);
+        added.field(&block.name(SENDER), &preferably_ascii(user));
     }
     let added = added.finish();
 
@@ -320,6 +320,12 @@ mod tests {
         assert_eq!(submit(header, None, false), (String::new(), left));
         let two = "Date: d\r\nMessage-ID: <a@b>\r\nFrom: u@d.org, v@d.org\r\n";
         assert_eq!(submit(two, Some("u@d.org"), false).0, "Sender: u@d.org\r\n");
+    }
+
+    #[test]
+    fn added_sender_has_an_ascii_domain() {
+        let (added, _) = submit("From: other@x.org\r\n", Some("u@bücher.example"), false);
+        assert!(added.ends_with("Sender: u@xn--bcher-kva.example\r\n"), "{added}");
     }
 
     #[test]
