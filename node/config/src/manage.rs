@@ -36,8 +36,8 @@ pub struct ManageConfig {
     /// Claim that contains the user name or the mail address. An address in `email` or
     /// `preferred_username` counts only if the provider has verified it.
     pub oidc_claim: String,
-    /// Accept `oidc_claim` without the provider's verification. Set this only if users cannot choose
-    /// its value themselves.
+    /// Accept the claim in `oidc_claim` even if the provider has not verified it. Set this only if
+    /// users cannot choose the claim's value.
     pub oidc_trust_claim: bool,
     /// HTTP header in which a trusted reverse proxy, such as Apache with Shibboleth, passes the user
     /// name. The proxy must strip this header from incoming requests.
