@@ -3,6 +3,11 @@
 //! A redirection or copy makes an open relay if the client controls the domain of the new address.
 //! To detect that, the address is filled in from a [`Probe`], a made-up envelope in which the
 //! characters that the client chooses are marked. A [`Choice`] reports that they reach the domain.
+//!
+//! For example, take the table entry `/^(.+)=(.+)@example\.org$/ REDIRECT $1@$2`. The domain of the
+//! new address consists of characters from the local part, so anybody can reach `bob@example.net`
+//! by writing to `bob=example.net@example.org`. The action `REDIRECT $1@example.org` would leave
+//! the client no choice of domain.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -91,6 +96,8 @@ impl<'a> ProbedRule<'a> {
         {
             trial.choices.push((choice, probe.clone()));
         }
+        // This probe may have matched no entry. Naming the tables lets the caller derive further
+        // probes from their patterns.
         let patterns = search.tables.iter().filter(|table| self.may_add_recipients(table));
         trial.tables.extend(patterns.map(ToString::to_string));
     }
@@ -148,6 +155,8 @@ impl<'a> ProbedRule<'a> {
                 Step::Set(name, template) => {
                     tables.extend(names_of_tables(template));
                     let value = template.fill_variable(&facts);
+                    // Several rules may set this variable, and we do not know which of them would
+                    // run. To keep the worst case, a constant never replaces an earlier value.
                     let has_client_text = !value.span().has_only_empty_values();
                     if has_client_text || facts.variable(name).is_none() {
                         facts.variables.insert(name, value);
@@ -184,6 +193,8 @@ impl<'a> ProbedRule<'a> {
 }
 
 /// Returns the searches in access and content tables, except those for an address or a login.
+///
+/// Searches for an address are covered by `try_address_tables`, and a stranger has no login.
 fn searches_outside_envelope(source: &Source) -> Vec<&Search> {
     match source {
         Source::Table(Key::Login | Key::Address(_), _) => Vec::new(),
@@ -217,11 +228,16 @@ fn chosen_domain(address: OneAddress) -> Option<Choice> {
 /// generating example keys for most entries.
 fn may_capture_recipient(action: &str) -> bool {
     let keyword = action.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
+    // If the keyword itself has a capture, as in `/^X-Action: (.*)/ $1`, the client can turn it
+    // into `REDIRECT`.
     keyword.contains('$') || ["REDIRECT", "BCC"].contains(&&*keyword) && action.contains('$')
 }
 
 /// Returns three variants of a key, in which the client supplies a domain, an address or a whole
 /// action.
+///
+/// We do not know how much of the action a capture provides. The variants suit `REDIRECT x@$1`,
+/// `REDIRECT $1` and a bare `$1` respectively.
 fn key_variants(key: &Example) -> Vec<Filled> {
     let mut key_variants = Vec::new();
     for filler in [DOMAIN.to_owned(), format!("x@{DOMAIN}"), format!("REDIRECT x@{DOMAIN}")] {
@@ -261,6 +277,10 @@ fn domain_choice_in_action(action: Span<'_>) -> Option<Choice> {
 }
 
 /// A session in which a stranger has chosen everything that a client can.
+///
+/// The envelope comes from the probe. Other facts that a client chooses, such as its HELO name, are
+/// all [`DOMAIN`]. Facts that the site controls are all `qualify_domain`, so that an address built
+/// from them stays in one of the site's own domains.
 struct ProbeFacts<'a> {
     acls: Acls<'a>,
     probe: &'a Probe,

@@ -5,6 +5,10 @@
 //! In `deny senders="*@spam.example" log="spam"`, the verb is `deny`, `senders` is a condition, and
 //! `log` is a modifier. The compiling functions report errors to the [`Compiler`] and continue.
 //! Their `stage` is `None` in an auxiliary ACL, which any stage may call.
+//!
+//! The types come first in this file. Compilation then descends from `compile_acl` through
+//! `compile_rules` and `compile_rule` to `compile_modifier` and `compile_control`. Conditions are
+//! compiled in the module `condition`.
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
@@ -118,7 +122,8 @@ pub(crate) struct Test {
     pub(crate) text: Box<str>,
     pub(crate) negated: bool,
     pub(crate) condition: Condition,
-    /// Whether the condition is [`ResultSource::Plain`]. Cached, because every evaluation needs it.
+    /// Whether the result follows from the session and the tables alone, without asking a service
+    /// or counting anything ([`ResultSource::Plain`]). Cached, because every evaluation needs it.
     pub(crate) is_plain: bool,
 }
 
@@ -136,6 +141,7 @@ pub(crate) enum Control {
         sender_retain: bool,
         domain: Option<Template<Domain>>,
     },
+    /// Withdraws allowances that the site's own clients get, such as `MAIL` without a greeting.
     Strict(Vec<Tolerance>),
     EnforceSyncOff,
     PipeliningOff,
@@ -159,7 +165,10 @@ impl Acl {
 }
 
 impl Verb {
-    /// The class of the verb's refusals. `accept` and `discard` refuse only after `endpass`.
+    /// Returns whether the verb refuses temporarily (`Later`, 4xx) or permanently (`Never`, 5xx).
+    ///
+    /// `accept` and `discard` refuse only after `endpass`. The result is `None` for `warn`, which
+    /// never refuses, and for `check`, where the action decides.
     fn refusal_class(self) -> Option<Class> {
         match self {
             Self::Defer => Some(Class::Later),
@@ -190,6 +199,9 @@ impl Rule {
     }
 
     /// The default codes for a refusal, derived from the conditions.
+    ///
+    /// The first condition that tests a limit provides them, such as 5.3.4 for `size-over`. Without
+    /// such a condition, the codes are left unset.
     pub(crate) fn default_codes(&self) -> Codes {
         for step in &self.steps {
             if let Step::Test(test) = step
@@ -293,7 +305,9 @@ fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap
         if !child.entries().is_empty() {
             compiler.errors.at(span, format!("{word:?} takes only a block of rules"));
         }
-        // Every personality needs the stage `rcpt`, so an empty one is a way to close it.
+        // A missing stage accepts, but an empty one refuses, because no rule in it accepts. That is
+        // easily written by mistake. `rcpt` gets no warning: it cannot be left out, so an empty
+        // block is a legitimate way to refuse all recipients.
         if inner.is_empty() && stage != Stage::Rcpt && stage.can_refuse() {
             let message =
                 format!("the empty stage {word} refuses everything; add `accept`, or remove it");
@@ -333,7 +347,8 @@ fn compile_rules(
         }
         let errors_before = compiler.errors.len();
         let Some(rule) = compile_rule(node, stage, compiler) else { continue };
-        // A condition with an error is missing in the compiled rule, which then seems to have none.
+        // A condition with an error is left out of the compiled rule. The rule may then look
+        // unconditional, which must not cause a second, false error about the next one.
         let is_intact = compiler.errors.len() == errors_before;
         if reachability == Reachability::Reachable && is_intact && rule.always_decides() {
             reachability = Reachability::Unreachable;
@@ -344,6 +359,9 @@ fn compile_rules(
 }
 
 /// Returns a condition without any effect that follows the last modifier of a `warn` rule.
+///
+/// Steps run in their written order, so `warn log="seen" hosts="+inside"` logs every client. With
+/// another verb, the last condition would at least affect the verdict.
 fn ineffective_condition(rule: &Rule) -> Option<&Test> {
     let [before @ .., Step::Test(last)] = &rule.steps[..] else { return None };
     let has_modifier = before.iter().any(|step| !matches!(step, Step::Test(_)));
@@ -510,6 +528,8 @@ fn compile_modifier(
         "log" => compile_text(setting, "a text", compiler).map(Step::Log),
         "delay" => compile_delay(setting, compiler),
         "add-header" => compile_add_header(setting, compiler),
+        // A name alone removes all fields of that name. With a second value, the next arm removes
+        // only those whose content matches.
         "remove-header" if setting.values.len() <= 1 => {
             let name = setting.text("a name like \"X-Spam\"", &mut compiler.errors)?;
             field_name(name, setting, compiler).map(Step::RemoveHeader)

@@ -4,6 +4,14 @@
 //! Each node counts what clients do with it, and tells the others a few seconds later. So every node
 //! recognises a flood that is spread over all of them. The node that uses this crate carries the
 //! news, and keeps the records over restarts. Losing some only makes clients unknown again.
+//!
+//! A reputation belongs to a *network* (a /24 in IPv4, a /48 in IPv6), because large senders use
+//! many addresses. A *reset* records that an operator has erased the reputation of a network.
+//!
+//! State travels in two forms. [`Clients::take_pending`] returns the events since its last call,
+//! which [`Clients::learn`] adds to the counts of another node. [`Clients::snapshot`] and
+//! [`Clients::records`] return totals. Both sides have mostly counted the same events in those, so
+//! [`Clients::restore`] keeps the larger count instead of adding them.
 
 mod counts;
 mod greylist;
@@ -91,7 +99,8 @@ impl Clients {
         Self { state: Arc::clone(&self.state), is_read_only: true }
     }
 
-    /// Counts something that a client did. `domain` is that of the sender.
+    /// Counts something that a client did, both for its whole network and for that network's mail
+    /// from `domain`. This is the sender's domain, which is empty for a bounce.
     pub fn count(&self, client: IpAddr, domain: &str, event: ClientEvent, now: UnixMs) {
         if self.is_read_only {
             return;
@@ -126,9 +135,12 @@ impl Clients {
         })
     }
 
-    /// Records a delivery attempt for greylisting, and returns the rest of its `delay`, or `None`
-    /// if it may pass. It then does not wait again for some weeks. `client` is the address and the
-    /// host name of the client.
+    /// Records a delivery attempt for greylisting. Returns the rest of its `delay`, or `None` if it
+    /// may pass.
+    ///
+    /// Once a combination of client, sender and recipient has passed, it is not delayed again for
+    /// some weeks. `client` is the IP address and the host name. A client is identified by the
+    /// domain of its name, or else by its network, so a retry from a sibling host counts too.
     pub fn wait(
         &self,
         client: (IpAddr, Option<&str>),
@@ -174,8 +186,10 @@ impl Clients {
         });
     }
 
-    /// Forgets the reputation of all clients in a network, and tells the other nodes. Returns the
-    /// network, which is larger than `network` if they share their reputation with others.
+    /// Forgets the reputation of all clients in a network, and tells the other nodes.
+    ///
+    /// Returns the network that was really reset, which can be larger. For example, `192.0.2.7/32`
+    /// has no reputation of its own, so all of `192.0.2.0/24` is forgotten.
     pub fn forget(&self, network: IpNet, now: UnixMs) -> IpNet {
         let shared = reputation::network_of(network.addr());
         let network = if shared.contains(&network) { shared } else { network.trunc() };
@@ -240,6 +254,9 @@ impl Clients {
 
     /// Merges records of another node, or from before a restart. If only one side knows of a reset,
     /// the other side's histories of that network are dropped.
+    ///
+    /// The side that has missed a reset, perhaps because it was down, still has the counts that the
+    /// operator erased. Merging keeps the larger count, and would bring them back.
     pub fn restore(&self, records: Records, now: UnixMs) {
         self.with_state(|state| {
             state.resets.expire(now);
@@ -284,6 +301,8 @@ impl ClientState {
 impl RecordFilter {
     fn matches(&self, subject: &ReputationKey) -> bool {
         let Self { network, domain } = self;
+        // The record of a whole network includes the events of its records for single domains, so
+        // an unfiltered list would otherwise show them twice.
         if network.is_none() && domain.is_none() {
             return subject.domain.is_none();
         }

@@ -4,6 +4,9 @@
 //! Such a rule is a [`Barrier`], and an affix that a router ignores is a [`Disguise`]. The check
 //! takes sample addresses that a barrier closes, and adds each disguise to them. It warns if the
 //! result passes the barriers and is delivered in a simulation.
+//!
+//! A rule *closes* an address if its test of the local part goes against that address. It may
+//! refuse the address outright, or merely not accept it and leave it to the rules below.
 
 use futures::FutureExt as _;
 use ppsw_mail::AddrSpec;
@@ -60,7 +63,8 @@ impl Configuration {
     /// Returns a warning for each rule that a sender can get past in this way.
     pub(super) fn bypass_warnings(&self) -> Vec<TableError> {
         let disguises: Vec<_> = self.routing.routers.iter().flat_map(disguises).collect();
-        // A pattern names nobody, so the site's own names are tried too.
+        // Sample addresses normally come from the barrier's own lists and tables. A regular
+        // expression provides none, so the names of the site's users and aliases are tried too.
         let site_names = self.known_names();
         let mut warnings = Vec::new();
         for acl in self.personality_names() {
@@ -134,6 +138,8 @@ impl Configuration {
             return None;
         }
         let disguised = disguise.apply(local, domain);
+        // Another rule may already refuse the disguised form, in which case there is no gap. One
+        // that merely does not accept it is no protection, because a later rule still can.
         let is_closed = barrier.closes(&disguised, definitions)
             || acl_barriers.iter().any(|it| it.refuses && it.closes(&disguised, definitions));
         if is_closed { None } else { Some(disguised) }
@@ -166,6 +172,13 @@ impl Configuration {
 
     /// Explains that `address` is closed but `disguised` is not. `selector` is that of the barrier
     /// that closes it, or `None` if a router does.
+    ///
+    /// The caller puts "this rule" or "this router" before the result, which reads:
+    ///
+    /// ```text
+    /// closes all@example.org, but not all+x@example.org, which the router "aliases" also takes;
+    /// write `recipient_delimiter "+" everywhere=#true`
+    /// ```
     fn describe_bypass(
         &self,
         selector: Option<Selector<'_>>,
@@ -177,7 +190,9 @@ impl Configuration {
         let delimiters = options.recipient_delimiter.as_str();
         let is_access = matches!(selector, Some(Selector::Access(_)));
         let is_delimiter = delimiters.contains(disguise.mark);
-        // The delimiter makes no difference to a pattern table.
+        // Access tables always try an address without its suffix, and other conditions do so with
+        // `everywhere`. If the address got through in spite of that, the barrier is something like
+        // a pattern table, which sees only the whole address. Advising the option would not help.
         let is_applied = is_delimiter && (options.is_delimiter_everywhere || is_access);
         let advice = if disguise.is_subaddress && !is_applied {
             let wanted = [delimiters, if is_delimiter { "" } else { disguise.mark }].concat();
@@ -305,8 +320,11 @@ fn addresses(names: &[String], domains: Vec<String>) -> impl Iterator<Item = Str
     complete.into_iter().cloned().chain(completed)
 }
 
-/// Returns the affixes that make no difference to a router. One that it requires, such as
-/// `-request`, makes another address, unless it is a mere separator before a free text.
+/// Returns the prefixes and suffixes with which a router still reaches the same recipient.
+///
+/// Every optional affix is such a disguise. A required one usually is not: `staff-request` is a
+/// different recipient from `staff`, and a rule for one is not meant for the other. The exception
+/// is a single separator next to free text, as in `anna+x`, which counts even if it is required.
 fn disguises(router: &Router) -> Vec<Disguise<'_>> {
     let Some(affix) = &router.affix else { return Vec::new() };
     let mut found = Vec::new();

@@ -3,6 +3,14 @@
 //!
 //! The search first finds envelopes that the rules accept from a stranger (an [`Entrance`]). It then
 //! tries variations of them (probes) on each statement, and simulates a session for each finding.
+//!
+//! A *stranger* is a client that has not logged in and may not relay. A *statement* is a rewriting
+//! rule, a router or an ACL rule, and it offers a *choice* if text from the stranger determines
+//! where it sends mail. For example, `address "*=*@example.edu" to="{1}@{2}"` lets anybody reach
+//! `bob@example.net` by writing to `bob=example.net@example.edu`.
+//!
+//! The rules must admit clients from *two unrelated networks*, because a single test address might
+//! happen to lie in a network that the site trusts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,6 +81,13 @@ struct EntryLocation {
 }
 
 impl StrangersChoice {
+    /// Words the choice as a warning, for example:
+    ///
+    /// ```text
+    /// a stranger can choose the domain of a recipient here: mail from <x@a.example> to
+    /// <bob=b.example@example.edu> leads to b.example; end it with a domain of yours, or take it
+    /// from a table
+    /// ```
     fn warning(&self) -> TableError {
         let (noun, remedy) = match self.choice.kind {
             Chosen::Domain => ("the domain of a recipient", "end it with a domain of yours"),
@@ -110,6 +125,10 @@ struct Entrance<'a> {
     is_assumed: bool,
     /// The domains to which accepted local parts are passed on, each with a recipient that leads
     /// there. [`TRACED_LOCAL_PART`] stands for the local part.
+    ///
+    /// If a router redirects all of `example.org` to `store.internal`, this maps `store.internal`
+    /// to `carried-part@example.org`. A stranger can then reach the statements for
+    /// `store.internal`, even though the rules refuse recipients in that domain.
     inner_domains: BTreeMap<String, String>,
 }
 
@@ -122,7 +141,9 @@ impl Configuration {
             choices.extend(self.strangers_choices(personality).await);
         }
 
-        // Keep one choice for each statement, and none if the statement is reported as a relay.
+        // Several personalities can reach the same statement. Relayed choices sort first, so such a
+        // choice is the one that survives the removal of duplicates. Dropping it afterwards leaves
+        // no warning for a statement that is already reported as an open relay.
         let mut seen = BTreeSet::new();
         choices.sort_by_key(|it| (it.line(), !it.is_relayed));
         choices.retain(|it| seen.insert((it.line(), it.entry.clone())));
@@ -203,7 +224,9 @@ impl Configuration {
             }
         }
 
-        // No probe was accepted, but an analysis of the rules may still show a way in.
+        // No probe was accepted, but the rules may just want something that the probes lack, such
+        // as a certain form of HELO name. The symbolic search in `relay` can tell whether a
+        // stranger could meet such conditions.
         let connection =
             self.strangers_connections(personality).into_iter().find(|it| self.may_enter(it))?;
         let mut entrance = Entrance {
@@ -228,6 +251,7 @@ impl Configuration {
 
     /// Varies the first plain envelopes, with the null sender and with examples from the rules.
     fn special_probes(&self, personality: &str, plain: &[Probe]) -> Vec<Probe> {
+        // `plain` has two probes for each domain, and the first two are for `qualify_domain`.
         let mut varied_probes: Vec<Probe> =
             plain.iter().take(2).map(Probe::with_null_sender).collect();
         let examples = envelope_examples(self.acls(), &self.rules_of(personality));
@@ -379,6 +403,8 @@ impl Configuration {
         to: &str,
         choice: &Choice,
     ) -> bool {
+        // These only get a warning. A choice is doubtful if the site may own all the domains that
+        // it allows, as with `dept$2.example` where the capture is a digit.
         if choice.kind != Chosen::Domain || choice.is_doubtful {
             return false;
         }

@@ -6,6 +6,9 @@
 //! Most submodules add the methods for one topic to [`Configuration`].
 //!
 //! A *personality* is the role in which the server meets a connection, with a host name and an ACL.
+//!
+//! This file has loading first, then the reports for `policy check`, then the methods that run
+//! rules and rewrite addresses. The rest answers single questions about options and tables.
 
 mod accounts;
 mod actions;
@@ -232,6 +235,8 @@ impl Configuration {
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
         personalities.named = server.addresses().collect();
         let return_paths = OnceLock::new();
+        // The ACL `local` serves connections without a personality. It is private if it admits only
+        // the node's own machine, which affects the signing of its mail and `list-approved`.
         let local = acls.iter().find(|acl| acl.name == "local");
         let local_is_private = local.and_then(|acl| localhost_only_lists(acl, &lists)).is_some();
         let definitions = Definitions {
@@ -325,7 +330,9 @@ impl Configuration {
         let mut decision =
             evaluate::run(self.acls(), stage, connection, transaction, context).await;
 
-        // Built-in checks of the recipients may override the verdict of the rules.
+        // An objection is a built-in check that overrides the rules. It refuses an accepted
+        // recipient that cannot be rewritten, or in which a stranger has hidden a route to another
+        // host. It also turns a refusal into a deferral if our own configuration is missing.
         let listing = listing.as_ref();
         let objection =
             self.objection(stage, &mut decision, connection, transaction, eval_context, listing);
@@ -455,7 +462,10 @@ impl Configuration {
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
     /// header and the changes, or `None` if nothing changes.
-    /// With `keeps_author`, no address in `From` moves to another domain.
+    ///
+    /// With `keeps_author`, no address in `From` moves to another domain. Sessions set it for a
+    /// stranger's mail if the rules check SPF, DKIM or DMARC, so that the recipient sees the domain
+    /// that was checked.
     pub fn rewrite_header(
         &self,
         set: &RuleSet,
@@ -468,6 +478,8 @@ impl Configuration {
         let rewritten = self.rewrites.apply_to_header(set, &self.definitions, header, |change| {
             !keeps_author || !changes_author_domain(change)
         });
+        // Even if no rule has matched, adding a domain to bare addresses may have changed the
+        // header. That alone gives a new header with an empty list of changes.
         rewritten.or_else(|| Some((qualified?, Vec::new())))
     }
 
@@ -477,6 +489,9 @@ impl Configuration {
     }
 
     /// Whether a domain gets the longer of the built-in retry schedules (`retry_own_domains`).
+    ///
+    /// Without that option, the domains come from five tables whose names have this built-in
+    /// meaning.
     #[must_use]
     pub fn retries_longer(&self, domain: &str) -> bool {
         const TABLES: [&str; 4] = ["domainlist", "longshort", "special_routes", "ppswnames"];
@@ -497,8 +512,11 @@ impl Configuration {
         self.definitions.tables.get("users/passwd", user).filter(|hash| !hash.is_empty())
     }
 
-    /// Returns the name that all checks of a login must use. A directory takes many spellings for
-    /// the same user, whereas a name in `users/passwd` is a user of its own however it is spelt.
+    /// Returns the name that all checks of a login must use.
+    ///
+    /// A directory accepts many spellings for one user, such as `Anna` and `anna`. They are reduced
+    /// to one, so that a check cannot be evaded by typing another. A name that leads to an entry in
+    /// `users/passwd` stays as it was typed, because another spelling may be another user there.
     pub fn canonical_login(&self, typed: &str) -> String {
         let canonical = ppsw_mail::canonical_login(typed);
         if canonical.is_empty() || (canonical != typed && self.is_listed_login(typed)) {
@@ -687,6 +705,10 @@ impl Configuration {
 
 /// Returns a new [`Listing`] if the recipient's local part contains a route (`%`, `!` or `@`). It
 /// records whether the policy explicitly lists that local part.
+///
+/// A stranger's mail to `bob%example.net@ours.example` is normally refused if the next hop could
+/// follow that route. If the rules find this very local part in a table or list, however, it is a
+/// real name at the site, and `check_untrusted_route` lets it pass.
 fn listing_for(stage: Stage, transaction: &Transaction) -> Option<Listing> {
     let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
     if has_route(recipient) { Some(Listing::default()) } else { None }

@@ -8,6 +8,14 @@
 //!
 //! A finding must hold for clients in two unrelated networks, since one of them might belong to the
 //! site. It is *confirmed* if a simulated session gets the recipient accepted.
+//!
+//! A *stranger* is a client on the Internet without a login or a certificate, and a *foreign*
+//! domain is one that the policy does not spell out, so that anybody might own it.
+//!
+//! Three functions derive further clients from a stranger's IP address. `neighbour_of` gives a
+//! substitute in case the policy blocks that address. `address_outside_network_of` gives the
+//! second, unrelated network. `far_from` tells a relay for everybody from one for a very wide
+//! network.
 
 mod warnings;
 mod wide_networks;
@@ -48,13 +56,22 @@ const ROUTED_RECIPIENTS_MAX: usize = 32;
 const ROUTED_SENDERS_MAX: usize = 16;
 
 /// A way in which a personality relays mail from a stranger.
+///
+/// It is displayed as one line with an example, the cause and a remedy:
+///
+/// ```text
+/// OPEN RELAY: personality "mx" (any address) takes mail from <stranger@sender-test.example> to
+/// <victim@relay-test.example> from any client, such as 192.0.2.77; the path is line 5 (accept);
+/// it depends on no address, certificate or login of the client, so its acl needs an earlier …
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenRelay {
     pub personality: String,
     /// Unspecified if the personality is not tied to an address.
     pub server: IpAddr,
     pub client: IpAddr,
-    /// The verified name that the stranger must have, if it matters. It is empty for none.
+    /// The verified host name that the stranger must have. `None` means that no special name is
+    /// needed, and an empty string that the stranger must have no name at all.
     pub client_name: Option<String>,
     /// The HELO name that the stranger must give, if it matters.
     pub helo: Option<String>,
@@ -211,6 +228,9 @@ impl Configuration {
         distant_stranger.client.set_ip(far_from(stranger.client.ip()));
         finding.is_confirmed =
             self.admits(stranger, helo, &finding.sender, &finding.recipient).await;
+        // The two networks that `first_path` has tried share a /8, or a /16 in IPv6. If a client
+        // far outside it is refused, the rules do test the address, and the likely mistake is a
+        // prefix that is too short. That needs different advice.
         finding.by_network = finding.is_confirmed
             && !self.admits(distant_stranger, helo, &finding.sender, &finding.recipient).await;
         Some(finding)
@@ -266,6 +286,10 @@ impl Configuration {
     }
 
     /// Whether some address in a foreign domain passes `verify="recipient"`.
+    ///
+    /// The search in `relay` does not model routers, so it is given this answer beforehand. If no
+    /// router takes foreign domains, a rule that accepts all verified recipients is safe. A router
+    /// may serve only certain domains or senders, so examples from its conditions are tried too.
     async fn routes_foreign_domains(&self, personality: &str) -> bool {
         let mut domain_items = Vec::new();
         let mut sender_items = Vec::new();
@@ -426,6 +450,8 @@ fn unconfirmed_relay(personality: &str, connection: &Connection, path: Path<'_>)
         personality: personality.to_owned(),
         server: connection.server.ip(),
         client: connection.client.ip(),
+        // `NAME` is the first name that the search tries. If that one works, the report need not
+        // mention a name.
         client_name: Some(path.client_name).filter(|name| name != NAME),
         helo: Some(path.helo).filter(|name| name != NAME),
         sender: path.sender,
@@ -440,6 +466,9 @@ fn unconfirmed_relay(personality: &str, connection: &Connection, path: Path<'_>)
 }
 
 /// Returns the text of a rule, with the conditions and variables in its block.
+///
+/// `rule.place.text` lacks the block, which may be the very reason why the rule is on the path. The
+/// result looks like `accept acl="partner" { set "acl_m_ok" "1" }`.
 fn text_with_block(rule: &Rule) -> String {
     let mut block = Vec::new();
     for step in &rule.steps {

@@ -10,6 +10,10 @@
 //! - A restoration gives the period of a supposed newcomer to their predecessor.
 //!
 //! A *grant* is a right that a table gives to a name. It is *void* for a later owner of that name.
+//!
+//! *Choices* are a person's settings, such as those for forwarding and spam. The first owner of
+//! `anna@example.org` has the id `anna`, or the whole address if that would be ambiguous. A later
+//! owner gets an id of the form `ADDRESS/TIME`, and so does not inherit the record.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -24,6 +28,10 @@ use crate::accounts::{
 
 impl Configuration {
     /// Returns the account under which something is kept about a name, even if its owner has left.
+    ///
+    /// A record under exactly this name that belongs to no account comes first, so that the
+    /// administrator can rename or remove those that [`Self::unclear_records`] reports. Otherwise
+    /// the result is the present owner of the name or, if there is none, its last recorded owner.
     #[must_use]
     pub fn account_on_file(&self, name: &str) -> Option<Account> {
         let routes = self.routes();
@@ -102,6 +110,14 @@ impl Configuration {
     }
 
     /// Describes the records of older versions whose owner is in doubt.
+    ///
+    /// Older versions stored a record under the local part alone, which is ambiguous if several
+    /// domains have that name. A description then begins like this:
+    ///
+    /// ```text
+    /// The choices stored for anna are not applied, as they may be those of anna@a.example or
+    /// anna@b.example. Assign them with …
+    /// ```
     #[must_use]
     pub fn unclear_records(&self) -> Vec<String> {
         let periods = History::all(self.tables()).flat_map(|(_, history)| history.periods);
@@ -188,6 +204,9 @@ impl Configuration {
         }
 
         let mut new_history = self.history_of(new);
+        // Removing a password from `users/passwd` also disables its owner's application passwords
+        // and tokens. That is recorded under the address, so it has to follow the person, or the
+        // rename would make those credentials work again.
         new_history.inherit_lost_passwords(self.routes().lost_passwords(&old.address));
         let old_history = if self.rename_to_undo(old, new).is_some() {
             prepare_return(&mut new_history, &old.id);
@@ -205,7 +224,7 @@ impl Configuration {
         Ok(entries)
     }
 
-    /// Erases a person. If the tables still have the name, it begins anew.
+    /// Erases a person. If the tables still have the name, it passes to a new, empty account.
     ///
     /// # Errors
     /// The person was erased before.
@@ -256,6 +275,8 @@ impl Configuration {
         }
 
         let mut entries = Vec::new();
+        // If the returning person was taken for a newcomer, the newcomer's periods become theirs.
+        // If nobody counts as the holder, they need a new period, which `until_ms: 0` leaves open.
         if let Some(id) = &holder_id {
             replace_person(&mut history, id, &earlier.id);
             entries.push(record_deletion(&Account::of_record(id)));
@@ -275,6 +296,8 @@ impl Configuration {
         }
         if let Some(last) = history.periods.last_mut() {
             last.survives_rollback = false;
+            // Grants were made void to keep them from a newcomer. Those that the person held when
+            // they left apply again.
             last.void_grants.retain(|grant| !earlier.held_grants.contains(grant));
         }
         entries.push(history.table_line(&address));
@@ -308,6 +331,9 @@ impl Configuration {
     }
 
     /// Returns the history of an address that a person gives up, or `None` if they have no address.
+    ///
+    /// An account has no address if it stands for an unclaimed record, of which only the id is
+    /// known.
     fn vacated_history(&self, account: &Account, moment: Moment) -> Option<History> {
         let routes = self.routes();
         let address = &account.address;
@@ -322,7 +348,9 @@ impl Configuration {
             && routes.holder(&mailbox).is_some()
             && !routes.is_old_alias(&mailbox)
         {
-            // The tables still have the mailbox, so it goes to a new person without any grants.
+            // The tables still have the mailbox, so it needs an owner. `begin_period` makes up the
+            // id of a new person, for whom all present grants are void. This change does not come
+            // from a version of the tables, so rolling them back must not undo it.
             let period = Period {
                 since_ms: moment.now_ms,
                 void_grants: self.grants_of(account),

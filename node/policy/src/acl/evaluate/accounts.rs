@@ -77,6 +77,9 @@ fn is_spam_mark(edit: &Edit) -> bool {
 }
 
 /// Withdraws the score of a filter, and any refusal or hold for spam.
+///
+/// Without a score, neither a rule's limit nor the recipient's own thresholds can be exceeded. A
+/// refusal or hold that the filter has ordered for another reason stays in force.
 fn exempt_from_spam_actions(result: &mut FilterResult) {
     if result.found_spam {
         result.verdict = Verdict::Accept;
@@ -133,6 +136,8 @@ impl Evaluation<'_> {
             return self.check_password_authors(password);
         }
 
+        // An empty sender is the null sender `<>`, which claims nobody's address. The `From` field
+        // of such a message is still checked at `data`.
         let sender = &self.transaction.sender;
         if !sender.is_empty() && !self.password_allows_sender(password, sender) {
             return Some(sender_refusal(sender));
@@ -174,6 +179,9 @@ impl Evaluation<'_> {
     }
 
     /// Whether a password may use an address in `From`, as it is now or as it was before rewriting.
+    ///
+    /// The header is rewritten before this check. A password for `anna@example.org` must keep
+    /// working if the site itself turns that address into `Anna.Lee@example.org`.
     fn password_allows_author(&self, password: &ApplicationPassword, author: &str) -> bool {
         let rewritten = &self.transaction.rewritten_authors;
         let change = rewritten.iter().find(|change| change.new.eq_ignore_ascii_case(author));
@@ -234,6 +242,8 @@ impl Evaluation<'_> {
         }
         if exceeds_choice(score, choices.hold) {
             let reason = format!("it looks like spam ({} points)", f64::from(score) / 100.0);
+            // Recipients can release mail that is held as spam. They must not be able to do that if
+            // a virus may have contributed to the score.
             let is_spam = !self.suspects_virus;
             self.add_edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
         } else if !self.decision.edits.iter().any(is_spam_mark) {
@@ -269,7 +279,10 @@ impl Evaluation<'_> {
             return false;
         }
 
-        // A DMARC pass proves the author. Otherwise, neither DMARC nor SPF may raise a doubt.
+        // Anybody can claim an address from the recipient's list, so the match alone is not enough.
+        // If the authors are on the list, a DMARC pass settles the matter, because DMARC
+        // authenticates the domain in `From`. It says nothing about the envelope sender, and some
+        // domains have no DMARC policy (`none`). In those cases SPF must not object either.
         let dmarc = checks.finding(Check::Dmarc).await.result_keywords;
         if dmarc.contains(&"pass") && accepts_authors {
             return true;
@@ -280,6 +293,10 @@ impl Evaluation<'_> {
     }
 
     /// Softens the opinion of a spam filter as far as the recipient wants that.
+    ///
+    /// Mail from a sender whom the recipient always accepts loses both its score and its spam mark.
+    /// Other mail loses only the mark, and only if its score is within the recipient's own `junk`
+    /// threshold. A result that may be due to a virus is never softened.
     pub(super) fn apply_choices(&mut self, result: &mut FilterResult) {
         self.suspects_virus |= result.found_malware || result.hints_at_virus;
         let Some(choices) = &self.transaction.settings.choices else { return };
@@ -299,6 +316,10 @@ impl Evaluation<'_> {
     }
 
     /// Whether a rule looks at the spam score of a message, and at nothing else in it.
+    ///
+    /// This decides whether recipients may release a message that the rule holds. Plain conditions,
+    /// such as those on the client or the sender, are ignored. Any other condition, such as a DMARC
+    /// result, may be a second reason for the hold, which a user must not overrule.
     pub(super) fn is_about_spam(&self, rule: &Rule) -> bool {
         if self.suspects_virus {
             return false;

@@ -2,6 +2,10 @@
 //!
 //! An action either gives a verdict or lets the next rule run, which the methods here express as
 //! `None`. Changes to a message that has not arrived yet wait in the connection's pending actions.
+//!
+//! An *action* is written like the value in one of Postfix's access tables, for example `OK`,
+//! `REJECT text` or `REDIRECT address`. It can also be a list of *restrictions*, each of which is a
+//! built-in test such as `reject_non_fqdn_sender`, or the name of an ACL.
 
 use ppsw_mail::smtp::codes::Codes;
 
@@ -139,6 +143,9 @@ impl Evaluation<'_> {
 
     /// Applies an action that concerns the whole message. `cause` describes what has matched.
     pub(super) fn apply_effect(&mut self, effect: Effect<'_>, cause: &str) -> Option<Verdict> {
+        // If the DNS has failed to give the client's name, this rule may have been reached only
+        // because the name is missing. Discarding and redirecting cannot be undone, so the client
+        // is asked to try again instead. The module `client_name` has the details.
         if matches!(effect, Effect::Discard(_) | Effect::Redirect(_)) && self.must_withhold_action()
         {
             return Some(self.defer_for_client_name());
@@ -167,6 +174,8 @@ impl Evaluation<'_> {
             }
             Effect::Discard(text) => {
                 self.log(&format!("discarding because of {}", cause_with_text(cause, text)));
+                // The message is still to come. This note makes the remaining stages of the
+                // transaction discard it too, without running their rules.
                 if self.stage < Stage::Data {
                     self.connection
                         .pending_actions
@@ -202,6 +211,10 @@ impl Evaluation<'_> {
     }
 
     /// Records that the client has put a route, as in `user%host`, into a new recipient.
+    ///
+    /// The next hop trusts us and might follow that route, which would make an open relay. A
+    /// recipient that a rule adds never passes through `RCPT`, where routes are checked, so
+    /// `Configuration::hold_for_routes` checks it once the rules have accepted the message.
     fn note_unchecked_route(&mut self, address: &str) {
         if self.stage == Stage::Data {
             self.decision.unchecked_routes.push(address.to_owned());
@@ -242,8 +255,12 @@ impl Evaluation<'_> {
         Some(self.verdict_of_refusal(refusal))
     }
 
-    /// Notes a deferral that replaces a later acceptance. If a refusal would be deferred too, this
-    /// ends the ACL with `Accept`, which `stage_verdict` then turns into the deferral.
+    /// Carries out `DEFER_IF_PERMIT`, which notes a deferral that replaces a later acceptance.
+    ///
+    /// The rules normally go on, because one of them may still refuse permanently. If
+    /// `DEFER_IF_REJECT` is pending too, both outcomes end in a deferral, so the ACL can stop here.
+    /// The `Accept` that stops it lets no mail through: `stage_verdict` replaces it with the
+    /// deferral, or before `rcpt` keeps the deferral for the recipients that follow.
     pub(super) fn defer_if_permit(&mut self, refusal: Refusal) -> Option<Verdict> {
         if self.check_state.warns_only {
             self.log(&format!("would defer: {}", refusal.text));
@@ -284,6 +301,8 @@ impl Evaluation<'_> {
     }
 
     /// Words a refusal as Postfix does, because programs that read logs and bounces know that form.
+    ///
+    /// An example is `<anna@example.org>: Sender address rejected: Access denied`.
     pub(super) fn postfix_rejection_text(&self, subject: Key, text: &str) -> String {
         let (name, kind) = self.describe_subject(subject);
         bounded(&format!("<{name}>: {kind} rejected: {text}"))

@@ -1,4 +1,8 @@
 //! Evaluates conditions, and explains their results.
+//!
+//! `evaluate_condition` handles the conditions that ask a service, count something or call other
+//! rules. It passes the rest to `evaluate_simple_condition`, which the search for open relays also
+//! uses. The methods from `explain_condition` onwards only describe results.
 
 use std::net::IpAddr;
 
@@ -28,7 +32,10 @@ impl Evaluation<'_> {
             return truth;
         }
         match condition {
-            // These may need the client's name, which the DNS has failed to give.
+            // The first three arms apply if the DNS lookup of the client's name has failed, so that
+            // the client may have a name that we do not know. They cover the ways to read that
+            // name: a list of hosts, `{client_name}`, and a variable that depends on it. They can
+            // return `NeedsName` instead of yes or no.
             Condition::InList(ListSubject::Client, list) if self.lacks_client_name() => {
                 Box::pin(self.hosts_without_name(list)).await
             }
@@ -61,6 +68,8 @@ impl Evaluation<'_> {
             }
             Condition::DnsLists(lists, threshold) => {
                 let truth = self.dns_lists(lists, *threshold).await;
+                // A hit has replaced `self.reason`, so any codes that an earlier condition has left
+                // no longer belong to it.
                 if truth == Truth::Yes {
                     self.codes = Codes::default();
                 }
@@ -114,6 +123,8 @@ impl Evaluation<'_> {
             if truth == decisive || truth == Truth::Later || self.check_state.discards {
                 return truth;
             }
+            // A later member can still decide the group without the client's name: `any` holds if
+            // one member does, whatever this one would have given.
             if truth == Truth::NeedsName {
                 result = truth;
             }
@@ -231,6 +242,9 @@ impl Evaluation<'_> {
     }
 
     /// Describes the facts behind the result of a condition.
+    ///
+    /// Call this directly after evaluating the condition, because it reads what that has left in
+    /// fields such as `self.reason`. An empty text means that there is nothing to add.
     pub(super) fn explain_condition(&self, condition: &Condition) -> String {
         let connection = &*self.connection;
         let client = connection.client.ip().to_canonical();
@@ -320,6 +334,8 @@ impl Evaluation<'_> {
     }
 
     /// Describes why a list does or does not contain a fact of the session, such as the sender.
+    ///
+    /// Each value gets one clause, such as `<anna@example.org> matches no item`.
     fn explain_list_match(&self, list_subject: ListSubject, list: &List) -> String {
         let connection = &*self.connection;
         if list_subject == ListSubject::User {
@@ -394,7 +410,11 @@ impl Evaluation<'_> {
 }
 
 /// Returns the result that a simulation assumes for a condition, or `None` if it evaluates that as
-/// usual. A simulation counts nothing, and assumes that the client behaves well.
+/// usual.
+///
+/// A simulation asks whom the rules admit in principle, and must not count anything. It therefore
+/// assumes a client that stays within all rates, has waited out greylisting, finds the queue short,
+/// and gives a sender and names that pass verification.
 const fn simulated_truth(condition: &Condition) -> Option<Truth> {
     match condition {
         Condition::RateOver(..) | Condition::Greylist(_) | Condition::QueueOver(_) => {

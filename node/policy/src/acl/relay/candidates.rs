@@ -13,6 +13,15 @@
 //! 3. A fragment that is only a local part or a domain is completed to an address.
 //!
 //! It produces too many candidates rather than too few, because the caller tests each of them.
+//!
+//! An example remembers which of its characters are *fixed* by the policy and which are *chosen* by
+//! the stranger, such as those that fill a wildcard. It is foreign if the fixed end does not cover
+//! the name that has to be registered. Thus `*example.edu` gives foreign examples, because anybody
+//! can register `badexample.edu`, but `*.example.edu` gives none.
+//!
+//! In [`CandidateVisitor`], the methods from `visit_condition` to `visit_regex` are step 1,
+//! `visit_with_fragments` is step 2, and `visit_completions` is step 3. Every candidate leaves
+//! through `pass_to_visitor`.
 
 use std::rc::Rc;
 
@@ -74,6 +83,10 @@ enum BareText {
 }
 
 /// How well the candidates of a question represent the texts for which its answer is yes.
+///
+/// It tells the caller how much follows if no candidate fits. The solver proves a contradiction
+/// only from `Complete` candidates. `Partial` ones still suffice to conclude that no foreign name
+/// gets a yes, and `Uncombined` ones prove nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Coverage {
     /// The candidates represent all such texts.
@@ -394,7 +407,9 @@ impl<'v> CandidateVisitor<'v> {
     fn visit_pattern_rule(&mut self, table: &str, rule: &Rc<PatternRule<'v>>) {
         let mut can_each_match = true;
         for (expression, must_match) in rule.expressions.iter().copied() {
-            // The examples of a negated expression are those that escape the rule.
+            // An origin filters out the candidates that do not match the rule. That would be wrong
+            // for a negated expression, whose examples are meant to be those that escape the rule.
+            // An expression with assertions, which are its further sources, is not filtered either.
             let is_positive = must_match && expression.sources().count() == 1;
             self.origin = if is_positive {
                 Some(PatternOrigin {
@@ -411,6 +426,9 @@ impl<'v> CandidateVisitor<'v> {
         }
         if rule.expressions.len() > 1 {
             self.is_complete = false;
+            // Take `/^sales/` inside `if /\.com$/`. Some address matches both, although no example
+            // of either pattern need do so. That is no concern if one of the patterns has not even
+            // matched a usable candidate of its own.
             let positive = rule.expressions.iter().filter(|(_, must_match)| *must_match);
             self.is_uncombined |= can_each_match && positive.count() > 1;
         }
@@ -422,9 +440,12 @@ impl<'v> CandidateVisitor<'v> {
         {
             return true;
         }
+        // The key `anna@` matches in every domain, whereas `anna@example.org` names its domain.
         if key.contains('@') {
             return key.ends_with('@');
         }
+        // A key may also match its subdomains. A stranger can get one below a public suffix such as
+        // `ac.uk`, but not below `example.org`.
         let subdomain = Example::fixed(&format!(".{}", key.trim_start_matches(['*', '.'])));
         key == "*" || Example::chosen("x").followed_by(&subdomain).is_foreign_below(self.suffixes)
     }
@@ -474,6 +495,9 @@ impl<'v> CandidateVisitor<'v> {
     }
 
     /// Visits a text and the fragments into which the separators cut it.
+    ///
+    /// If a rule looks up `from:{sender}`, the key `from:anna@example.org` is not itself a sender.
+    /// Cutting it at the separator `from:` gives the sender that finds this key.
     fn visit_with_fragments(&mut self, example: &Example, bare_text: BareText) {
         let mut fragments = vec![example.clone()];
         for separator in &self.separators {
@@ -577,7 +601,9 @@ impl<'v> CandidateVisitor<'v> {
                 return false;
             }
         }
-        // An earlier rule may shadow this example without shadowing all texts for which it stands.
+        // The first matching rule of a table wins. If an earlier rule happens to catch this
+        // example, other texts that fit the same wildcards may still reach our rule. The example
+        // then fails to represent them, so the candidates are no longer complete.
         if self.is_complete && !self.input.is_foreign && !example.is_exact() {
             let found = self.tables.lookup(&origin.table, key);
             self.is_complete = found.is_some_and(|found| found.value == origin.rule.value);

@@ -8,6 +8,10 @@
 //!   text. The same question always has the same number, so a session cannot answer it both ways.
 //! - Anything else is a *free choice*: the stranger is assumed to get whichever result they want.
 //!   That may report a relay that does not exist, which is safer than missing one.
+//!
+//! A name is *foreign* if the stranger could register its domain, so a domain that the policy
+//! spells out is never foreign. Two texts are restricted to such names: the recipient that is to be
+//! relayed, and the client's verified host name. Senders and HELO names can be forged at will.
 
 use ppsw_base::Glob;
 
@@ -71,6 +75,7 @@ impl<'a> RelaySearch<'_, 'a> {
             Condition::All(tests) => self.split_by_group(tests, Group::All, sessions),
             Condition::Any(tests) => self.split_by_group(tests, Group::Any, sessions),
             Condition::Acl(index) => self.split_by_subroutine(*index, sessions),
+            // A stranger has neither a login nor a verified certificate.
             Condition::InList(ListSubject::User | ListSubject::Certificate, _) => {
                 SessionsByResult::of(false, sessions)
             }
@@ -86,6 +91,8 @@ impl<'a> RelaySearch<'_, 'a> {
                 no: self.sets.minus(sessions, self.defer_if_permit_sessions),
                 deferred: SessionSet::NONE,
             },
+            // Verification asks the routers. If they take no foreign domain, it cannot succeed for
+            // the recipient that is to be relayed.
             Condition::Verify(Verify::Recipient, _)
                 if self.latest_inputs.is_relaying && !self.routes_foreign_domains =>
             {
@@ -133,6 +140,9 @@ impl<'a> RelaySearch<'_, 'a> {
                 self.split_by_failure(sessions)
             }
             ResultSource::Asks => {
+                // The analysis cannot ask the service or the counter. A stranger can pick a sender
+                // domain that is in a DNS list, so such a query may have any result. They cannot
+                // pick their IP address, so a query for that is assumed to find nothing.
                 let is_client_controlled = direct_facts.iter().any(Fact::is_chosen)
                     || templates.iter().any(|text| self.is_chosen_freely(text));
                 if is_client_controlled {
@@ -148,7 +158,9 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Whether the stranger may be able to choose the value of a template.
     fn is_chosen_freely(&self, text: &Template) -> bool {
         for fact in text.facts().chosen_in(self.stage).iter() {
-            // A list that names a foreign domain makes it one of the site's partners.
+            // A text that must be foreign gives no free choice. If a DNS list that the site
+            // consults names such a domain, we regard it as a partner's and no longer as a
+            // stranger's.
             if self.latest_inputs.input(fact).is_none_or(|input| !input.is_foreign) {
                 return true;
             }
@@ -321,11 +333,16 @@ impl<'a> RelaySearch<'_, 'a> {
         if chosen_facts.is_empty() {
             return AnswerSource::Certain(self.stranger.answer(question, None));
         }
+        // A condition is false if its template needs a table entry that cannot exist. The test of a
+        // variable is the exception: it fills in its template even if an entry is missing, so the
+        // comparison can still hold.
         let needs_entries =
             !matches!(question.subject, QuestionSubject::Condition(Condition::Variable { .. }));
         if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
             return AnswerSource::Certain(false);
         }
+        // The solver looks for one text at a time. It cannot handle a question that relates two of
+        // them, such as the sender and the HELO name, or a fact that is not a text.
         let [fact] = chosen_facts[..] else { return AnswerSource::FreeChoice };
         let Some(input) = self.latest_inputs.input(fact) else { return AnswerSource::FreeChoice };
         if input.is_foreign && !self.may_hold_for_foreign_name(question, input, facts) {
@@ -357,6 +374,8 @@ impl<'a> RelaySearch<'_, 'a> {
         input: ClientInputId,
         facts: FactSet,
     ) -> bool {
+        // The cache is shared between connections and keyed by the subject alone. It must not hold
+        // an answer that also depends on a variable or on another fact, such as the IP address.
         let is_cacheable = question.variables.is_empty() && facts.iter().all(|it| it == input.fact);
         let key = question.subject.id();
         if is_cacheable && let Some(holds) = self.table_cache.holds_for_foreign_domains.get(&key) {
@@ -367,6 +386,8 @@ impl<'a> RelaySearch<'_, 'a> {
             holds = self.stranger.answer(question, Some((input.fact, text)));
             !holds
         });
+        // A name might match several patterns at once although no candidate does, so assume the
+        // worse case.
         holds |= coverage == Coverage::Uncombined;
         if is_cacheable {
             self.table_cache.holds_for_foreign_domains.insert(key, holds);
@@ -455,7 +476,10 @@ impl<'a> RelaySearch<'_, 'a> {
         SessionsByResult { yes: SessionSet::NONE, no: failure.no, deferred: failure.yes }
     }
 
-    /// Splits by a question. Without a number, every session may have either answer.
+    /// Splits by the answer to a question.
+    ///
+    /// `number` is `None` if the limit on questions has been reached. Every session then goes into
+    /// both results, so that no relay is overlooked.
     fn split_by_question(
         &mut self,
         number: Option<usize>,
@@ -472,6 +496,9 @@ impl<'a> RelaySearch<'_, 'a> {
 }
 
 /// Whether a table may have an entry for a key of this form.
+///
+/// `key_pattern` is `None` if the key contains a foreign domain or cannot be filled in. Only a
+/// pattern table is then assumed to match.
 fn may_have_key(tables: &Tables, table: &str, key_pattern: Option<&Glob>) -> bool {
     if tables.is_patterns(table) {
         return true;

@@ -13,6 +13,15 @@
 //!    `conditions`). The declarations of the conditions say which splits the stranger controls.
 //! 2. Pick an accepted session, and look for texts that give its answers (`solve`). If the answers
 //!    contradict each other, discard it and pick another.
+//!
+//! A domain is *foreign* if a stranger could register it, which excludes all domains that the
+//! policy spells out. `*example.edu` matches foreign domains such as `badexample.edu`, whereas
+//! `*.example.edu` matches none.
+//!
+//! The second step is needed because the first treats questions as independent. Given
+//! `deny senders="*@a.example"` followed by `accept senders="bob@a.example"`, it accepts the
+//! session that answers no and then yes. Only the second step finds that no sender gives those
+//! answers.
 
 pub(crate) mod address_classes;
 pub(crate) mod candidates;
@@ -111,7 +120,9 @@ pub(crate) fn find<'a>(
         UntrustedClient { acls, personality, connection, context, suffixes: cache.suffixes };
     let repetitions = relevant_repetitions(acls);
 
-    // Most policies are closed whatever their variables contain, which is much quicker to show.
+    // First let every variable contain anything. That covers whatever earlier commands could have
+    // set, so none of them has to be modelled (hence 0 repetitions). Most policies refuse to relay
+    // even then, which saves the much slower exact search below.
     if repetitions > 0 {
         let mut search =
             RelaySearch::new(&stranger, cache, Variables::unknown(), routes_foreign_domains);
@@ -141,7 +152,11 @@ pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Conne
     search.run_stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
 }
 
-/// Returns how many earlier commands can matter. They leave nothing behind but variables.
+/// Returns how many rounds of earlier commands the search models.
+///
+/// Earlier commands matter only through the variables that they set. For example, a rule may set a
+/// variable for a local recipient, and another may accept any later recipient once it is set. One
+/// variable can in turn unlock the next, so there is a round for each, up to a limit.
 fn relevant_repetitions(acls: Acls<'_>) -> usize {
     let mut names = BTreeSet::new();
     for step in acls.list.iter().flat_map(Acl::rules).flat_map(|rule| &rule.steps) {
@@ -192,7 +207,9 @@ impl<'a> RelaySearch<'_, 'a> {
         self.latest_inputs.helo = helo;
         sessions = self.run_stage_without_deferral(Stage::Helo, sessions);
         for _ in 0..repetitions {
-            // A refused greeting leaves the former name in force, but its rules have run.
+            // A refused greeting leaves the former name in force, but its rules have run and may
+            // have set variables. Sessions in which the new greeting is accepted are dropped here,
+            // because the loop above already covers a name that replaces an earlier one.
             self.latest_inputs.helo = numbers.fresh();
             let greeted = self.run_optional_command(Stage::Helo, sessions);
             sessions = self.sets.minus(sessions, greeted);
@@ -242,6 +259,8 @@ impl<'a> RelaySearch<'_, 'a> {
             let answers = self.sets.example_answers(accepted)?;
             let conflict = match self.find_texts(&answers, &budget) {
                 Ok(texts) => return Some(self.describe_relay_path(&answers, &texts)),
+                // Give up and report the path with default texts. A false alarm is safer than
+                // declaring a policy closed while accepted sessions remain unexamined.
                 Err(_) if conflicts >= CONFLICTS_MAX => {
                     return Some(self.describe_relay_path(&answers, &HashMap::new()));
                 }
@@ -309,6 +328,9 @@ impl<'a> RelaySearch<'_, 'a> {
         let has_this_session = self.sets.membership_test(answers);
         let mut rules: Vec<(&Rule, Stage, bool)> = Vec::new();
         for effect in &self.rule_effects {
+            // Leave out assignments to variables that nothing reads. A rule can have several
+            // effects, such as setting a variable and accepting, but should be listed once for
+            // them.
             let matters =
                 effect.variable.is_none_or(|name| self.variables.read_variables.contains(name));
             let is_repeated =

@@ -7,6 +7,11 @@
 //!
 //! The functions that run rules and checks share one convention. They take the `sessions` that
 //! reach them, add those that they decide to `verdicts`, and return the rest, which go on.
+//!
+//! The calls descend from `run_stage` through `run_rules` to `run_rule`. A `check` rule continues
+//! in `run_check`, and mostly ends in `apply_ruling`. A *ruling* is the action of an access table,
+//! reduced to its effect on the verdict: all `REJECT` entries have the same ruling, whatever their
+//! texts. A large table therefore needs a question for each ruling instead of each entry.
 
 use std::{collections::HashMap, rc::Rc};
 
@@ -81,12 +86,16 @@ impl LatestClientInputs {
     /// Identifies the input in which the client gave a fact, if that fact is a text.
     pub(super) fn input(self, fact: Fact) -> Option<ClientInputId> {
         let number = match fact {
+            // A connection has only one host name, so its number never changes.
             Fact::ClientName => 0,
             Fact::Helo => self.helo,
             Fact::Sender => self.sender,
             Fact::Recipient => self.recipient,
             _ => return None,
         };
+        // A foreign input must lie in a domain that the stranger could register. That applies to
+        // the client's name, which is verified in the DNS, and to the recipient that is to be
+        // relayed. In the other inputs, the stranger can also claim one of the site's own names.
         let is_foreign =
             fact.chooser() == Chooser::DomainOwner || fact == Fact::Recipient && self.is_relaying;
         Some(ClientInputId { fact, number, is_foreign })
@@ -208,6 +217,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 self.depth -= 1;
                 undecided
             }
+            // Calling an ACL with stages, or nesting too deeply, defers in a real session too.
             _ => {
                 self.sets.add(&mut verdicts.deferred_sessions, sessions);
                 SessionSet::NONE
@@ -228,6 +238,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             }
             self.count_step();
             if self.is_exhausted() {
+                // The remaining rules could do anything. Acceptance alone would not be the worst
+                // case, because a caller may negate this ACL and accept those whom it refuses.
                 *verdicts = Verdicts {
                     accepted_sessions: SessionSet::ALL,
                     refused_sessions: SessionSet::ALL,
@@ -247,6 +259,9 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         sessions: SessionSet,
         verdicts: &mut Verdicts,
     ) -> SessionSet {
+        // `matched` shrinks to the sessions that have passed every condition so far. Those that
+        // fail one go on to the next rule, except that `require` and `endpass` refuse them. A
+        // temporary failure defers the command, except in a `warn` rule.
         let mut matched = sessions;
         let mut undecided_sessions = SessionSet::NONE;
         let mut refuses_on_failure = rule.verb == Verb::Require;
@@ -351,6 +366,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             Source::Action(action) => {
                 self.apply_ruling(AccessRuling::of(action), sessions, verdicts)
             }
+            // A stranger has not logged in, so the variant for users does not apply. All other
+            // variants refuse a stranger whose sender has an owner in the tables.
             Source::SenderLogins(_, SenderLoginCheck::Authenticated) => sessions,
             Source::SenderLogins(search, _) => {
                 let subject =
@@ -383,7 +400,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         let mut undecided = has_entry.no;
         for &ruling in self.rulings(search).iter() {
             let has_ruling = match ruling {
-                // A pattern fills in this ruling, so no entry gives it as it is written.
+                // An action such as `$1` is filled in from the stranger's text. A lookup never
+                // returns it as it is written, so asking for this ruling would always give no.
                 AccessRuling::Restrictions(list) if list.contains('$') => {
                     self.split_by_free_choice(has_entry.yes)
                 }
@@ -442,6 +460,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             AccessRuling::Defer => self.sets.add(&mut verdicts.deferred_sessions, sessions),
             AccessRuling::Discard => {}
             AccessRuling::NoDecision => return sessions,
+            // The search does not track this action, which only turns a later refusal into a
+            // deferral. Allowing the session to be refused, be deferred or go on covers that.
             AccessRuling::DeferIfReject => {
                 return self.apply_client_controlled_test(sessions, verdicts);
             }
