@@ -6,6 +6,10 @@
 //! An import has two steps. [`find`] tells the client which messages the cluster has already, and
 //! chooses the partition. The client then streams each other message as a head and pieces of
 //! content. [`relay`] passes them to the partition's leader, where [`here`] commits the message.
+//!
+//! An imported message gets a new id. Its *former id* consists of the cluster that it came from and
+//! the id that it had there. Partitions remember former ids, so that an operator can repeat an
+//! interrupted import without queueing mail twice.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -51,8 +55,15 @@ pub(crate) async fn find(
     let Findings { mut existing_ids, partitions, silent } =
         ask_members(context, &state, &request).await;
 
-    // If the messages come from this very cluster, it has them already, unless a recovery has lost
-    // them. Those of a partition that did not answer are imported anyway, as it delivers nothing.
+    // The salvaged log may come from a node of this very cluster. The cluster has then queued or
+    // delivered its messages already, unless a recovery or a rebuild has lost their log entries.
+    // `State::had` tells this from the position of each entry. There are two exceptions:
+    //
+    // A `diverged` log contradicts the cluster's history, so the same position may hold another
+    // message here. For such a log, only the leaders' answers count (see `has_own_message`).
+    //
+    // The messages of a partition for which no leader has answered are imported anyway, because a
+    // partition without a leader does not deliver its own copies.
     if request.cluster == context.identity().cluster && !request.diverged {
         for message in &request.messages {
             let position = Position { term: message.term, index: message.index };
@@ -156,13 +167,18 @@ pub(crate) async fn find_here(
     Ok(reply)
 }
 
-/// Whether a partition has a message of its own cluster, or has the entry that brought it.
+/// Whether a message that was salvaged from this same cluster is, or once was, in a partition.
+///
+/// A message that has been delivered is no longer in the queue, but the log entry that added it may
+/// still exist, and is then recognised by its checksum. The request has checksums and arrival times
+/// only if the salvaged log has diverged from the cluster's.
 async fn has_own_message(
     partition: &Partition,
     id: MessageId,
     message: &pb::FormerMessage,
 ) -> bool {
-    // A process that went back in time may have used an id twice, so compare the arrival times too.
+    // A node that was rolled back to a snapshot may have given the same id to two messages, so the
+    // arrival times are compared too.
     if let Some(queued) = partition.get(id)
         && message.received_ms.is_none_or(|received| received == queued.envelope.received.0)
     {
@@ -224,7 +240,8 @@ pub(crate) async fn send(
     Ok(client.import(pieces).await?.into_inner())
 }
 
-/// Returns the node that leads a partition.
+/// Returns the node that leads a partition, or `None` if no leader is known. A node without a
+/// replica of the partition has to ask the voters.
 async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
     if let Some(replica) = context.spool.get(partition) {
         return replica.group().leader();
@@ -277,6 +294,7 @@ pub(crate) async fn here(
             context.hooks.imported(new_id, &import);
             Ok(pb::ImportReply { id: new_id.to_string() })
         }
+        // Another request has imported the same message since the check above.
         Reply::Refused(_) if replica.has_imported(import.former()) => {
             Ok(pb::ImportReply::default())
         }

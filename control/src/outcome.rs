@@ -1,8 +1,13 @@
 //! Forwards the outcome of a delivery attempt to the node that leads its partition.
 //!
-//! This is needed when the leadership moves during an attempt. [`forward`] tries the leader that it
-//! knows, or else each voter, and follows their hints until one has run [`record`] successfully. On
-//! the wire, the leader 0 means that none is known. The rest of the file converts the outcome.
+//! An *outcome* says which addresses of a message were delivered, deferred or failed, and includes
+//! the messages that the attempt has created, such as bounces. Only the leader can write it to the
+//! log. If the leadership moves during an attempt, the former leader must therefore pass the
+//! outcome on, or the new one would deliver the message again.
+//!
+//! [`forward`] tries the leader that it knows, or else each voter, until one has run [`record`]
+//! successfully. A node that does not lead answers with a *hint*, which is the node that it takes
+//! for the leader, or 0 if it knows none. The rest of the file converts the outcome.
 //!
 //! Outcomes are encoded differently here than in the log, because release 0.1.0 only understands
 //! this encoding between nodes.
@@ -108,6 +113,8 @@ pub(crate) async fn record(
             Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
                 Wire::NotLeader(leader.unwrap_or(0))
             }
+            // After a timeout, the entry may still be committed. The sender just tries again,
+            // because recording an outcome twice is harmless.
             Err(error) => Wire::Unknown(error.to_string()),
         },
     };
@@ -152,6 +159,7 @@ async fn record_at(
             metrics::counter!("ppsw_forwarded_outcomes_total").increment(1);
             Ok(())
         }
+        // A hint that names the refusing node itself would only lead back to it, so it is ignored.
         Some(pb::record_reply::Result::NotLeader(leader)) if leader != 0 && leader != node => {
             Err(NotRecorded { leader: Some(leader) })
         }
@@ -200,8 +208,11 @@ fn read_created(created: pb::CreatedMessage) -> Result<Created, WireError> {
     Ok(Created::new(read_id(&created.id)?, read_envelope(envelope)?, created.content))
 }
 
-/// Encodes a message that the attempt has created, such as a bounce. The wire format cannot express
-/// a long or held message, so those are refused.
+/// Encodes a message that the attempt has created, such as a bounce.
+///
+/// Two kinds of message are refused. A long one has its body in the log instead of in the outcome,
+/// so there is no content to send. A held one would lose its hold, for which the wire format has no
+/// field. A list post that waits for a moderator would then go straight to the members.
 fn write_created(created: &Created) -> Result<pb::CreatedMessage, WireError> {
     let content = created.content().filter(|_| created.envelope.quarantine.is_none());
     let content = content.ok_or(WireError::NotForwardable)?;
@@ -252,6 +263,8 @@ fn read_result(result: pb::AddressResult) -> Result<AddressOutcome, WireError> {
         recipient: result.recipient,
         address: result.address,
         verdict,
+        // The obstacle (the next hop at which the address waits, and why) travels inside the
+        // encoded reason. If an older node has sent no reason, it is derived from the text.
         obstacle: take_obstacle(&mut reason),
         reason: read_reason(reason, &result.text),
         text: result.text,

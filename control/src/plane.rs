@@ -1,7 +1,10 @@
-//! The public handle of a node's control plane. It starts and stops all parts, and none imports it.
+//! The public handle of a node's control plane, which starts and stops all of its parts.
 //!
 //! [`Plane::start`] opens the identity, the log, the control group and the partitions, in this
 //! order, and then spawns the server and the background tasks. Most other methods only delegate.
+//!
+//! The rest of the node calls the control plane through [`Plane`]. Calls in the other direction,
+//! for example to stop taking SMTP sessions, go through [`NodeHooks`].
 
 mod help_desk;
 mod start;
@@ -117,6 +120,8 @@ impl Plane {
         let disk_of_checkpoints = Arc::clone(&disk);
         let log = open_log(&options, disk).await?;
         let logged_groups = log.groups();
+        // The address book remembers that this node has had replicas, so its log has been lost.
+        // Having forgotten its votes, the node could vote twice in the same election.
         if book.started && logged_groups.is_empty() {
             return Err(start::log_lost(&options, identity.node));
         }
@@ -129,6 +134,8 @@ impl Plane {
         let mut listener = serve::listen(options.listen)?;
         let machine = Arc::new(ControlMachine::default());
         let (unknown_operator_sender, unknown_operators) = mpsc::channel(UNKNOWN_OPERATORS_MAX);
+        // `machine` holds the local replica's state, which can lag. `state` is the newest one that
+        // this node knows from any source. It stays empty until the `Agent` publishes one.
         let state = watch::Sender::default();
         let guard = Guard {
             cluster: identity.cluster.clone(),
@@ -150,7 +157,8 @@ impl Plane {
             logged_groups.into_iter().filter(|id| *id != CONTROL_GROUP).collect();
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
         let own_member = pb::Member { http, ..member(node, options.listen.to_string()) };
-        // Reconstruct the cluster's state from the local log and the address book.
+        // Until the control group answers, `Context::last_state` falls back on this state, which is
+        // reconstructed from the local log and the address book.
         let recalled = Arc::new(recall(&control, &book, own_member, &partitions).await);
 
         let spool = Spool::with_options(
@@ -411,6 +419,8 @@ impl Plane {
         drain::give_away(&self.context).await;
         self.context.spool.save().await;
         self.context.groups.shutdown().await;
+        // `stop` ends the background tasks, whereas `closed` ends the gRPC server. The server goes
+        // last, because it also receives the Raft messages of the handovers above.
         self.context.closed.cancel();
         let tasks = std::mem::take(&mut *self.tasks.locked());
         for mut task in tasks {
@@ -481,9 +491,10 @@ impl Plane {
             if reason.trim().is_empty() { "a rule has matched".to_owned() } else { reason };
         let context = Arc::clone(&self.context);
         let user = user.to_owned();
+        // A duration of 0 makes the lock last until an operator ends it.
         tokio::spawn(async move {
             let request = pb::LockUserRequest { user: user.clone(), reason, duration_ms: 0 };
-            // The rule matches again at the user's next attempt.
+            // No retry is needed, because the policy asks again at the user's next attempt.
             if let Err(status) = serve::users::lock(&context, "policy".to_owned(), request).await {
                 tracing::warn!(user, error = status.message(), "cannot lock a user");
             }
@@ -554,7 +565,8 @@ impl Plane {
         self.context.may_use_clock()
     }
 
-    /// Returns the current point in the state's history. Take it before reading tables to edit.
+    /// Returns the current point in the state's history. Take it before reading tables to edit, so
+    /// that [`Self::edit`] can tell whether somebody else has changed them in the meantime.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         Stamp(self.context.last_state())
@@ -721,7 +733,10 @@ async fn refuse_copy(
     Ok(())
 }
 
-/// Starts the local replica of the control group. Waits if that needs an entry from another node.
+/// Starts the local replica of the control group.
+///
+/// If an entry is damaged, this waits for a copy from another node. Meanwhile, `waiting` serves
+/// this node's intact entries, or two damaged nodes could wait for each other forever.
 async fn open_control(
     groups: &Groups,
     machine: &Arc<ControlMachine>,

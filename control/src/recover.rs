@@ -2,6 +2,10 @@
 //!
 //! The node becomes the only voter of all its groups, and the other members count as removed. One
 //! write to the log does all of it, so a crash leaves either the old cluster or the new one.
+//!
+//! Raft cannot make this change, because changing the voters needs the majority that has been lost.
+//! So [`recover`] works directly on the log of the stopped node. Its groups are *dormant*, which
+//! means that they are stored in the log but are not running.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -122,6 +126,7 @@ fn surviving_partitions(state: &State, groups: &StoredGroups) -> BTreeSet<Partit
     groups
         .iter()
         .filter(|(id, _)| **id != CONTROL_GROUP && !state.is_retired(**id))
+        // A group without voters is one of which the log has nothing, so it is no usable replica.
         .filter(|(_, group)| !group.voters.is_empty())
         .map(|(id, _)| *id)
         .collect()
@@ -150,12 +155,17 @@ async fn go_on_alone(
     let home = PartitionId::try_from(node).unwrap_or(PartitionId::MAX);
     let mut partitions = BTreeMap::new();
     for id in surviving.into_iter().chain([home]) {
-        // The new term must exceed the last one that the control group has recorded.
+        // A lineage lists the first log entry of each Raft term. `continued` extends it by a term
+        // far above any that this replica or the control group knows. The lost nodes may have
+        // written entries that never arrived here, and the jump ensures that no new entry gets the
+        // same term and index as one of those.
         let known_term = state.lineage(id).terms().last().map_or(0, |last| last.term);
         partitions.insert(id, dormant::continued(log, id, known_term)?);
     }
 
-    // Compute the state of the control group without the other members.
+    // Compute the state of the control group without the other members. The address book may know a
+    // later revision, or a newer node, than the log does. The new state must be above both, because
+    // this node ignores older revisions and node numbers must never be reused.
     let input = RecoveryInput {
         partitions,
         revision: book.revision,
@@ -242,7 +252,9 @@ async fn member_answers(dialer: &PeerDialer, node: NodeId) -> Result<bool, Plane
         )));
     }
 
-    // A refusal is an answer too, unless it comes from the connection instead of the node.
+    // A member that replies with an error is still alive. But tonic also reports a failed
+    // connection as a `Status`, which then has the code `Unavailable` or a transport error as its
+    // source.
     Ok(status.code() != Code::Unavailable && status.source().is_none())
 }
 
@@ -254,8 +266,10 @@ struct GroupVoters {
 }
 
 impl GroupVoters {
-    /// Whether the nodes in `up` are a majority. A set that consists of `this_node` alone does not
-    /// count, because it says nothing about the others.
+    /// Whether the nodes in `up` are a majority of each set of voters.
+    ///
+    /// A set that consists of `this_node` alone does not count. It always has a majority, so it
+    /// would prevent a recovery even if every other node is lost.
     fn can_go_on_with_others(&self, this_node: NodeId, up: &BTreeSet<NodeId>) -> bool {
         !self.sets.is_empty()
             && self.sets.iter().all(|set| has_majority(set, up) && *set != [this_node])

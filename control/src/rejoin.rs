@@ -9,6 +9,10 @@
 //! 3. `log`, `sled` and `identity` get the suffix `.aside-N`, where N is the old number. A mount
 //!    point or a symbolic link stays, and its files move into a subdirectory with that name.
 //! 4. `identity.next` is renamed to `identity`.
+//!
+//! In this file, *quarantined* and *set aside* both refer to the data renamed in step 3. They have
+//! nothing to do with held spam, or with a node that stands aside. `sled` has the local
+//! checkpoints.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +45,7 @@ use crate::{
 /// Time between two rounds of asking all members.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Continues "node 3 …" in the status of a node that waits.
+/// The status of a node that waits. Operators see it as "node 3 cannot use its log, and waits …".
 const WAITING_STATUS: &str =
     "cannot use its log, and waits to rejoin the cluster under a new number";
 
@@ -71,6 +75,7 @@ pub struct QuarantinedLogs(pub Vec<PathBuf>);
 /// If the directory cannot be read.
 pub fn set_aside(data: &Path) -> Result<QuarantinedLogs, PlaneError> {
     let mut found = Vec::new();
+    // If `log` is a mount point or a link, `move_aside` has put the old logs inside it.
     for dir in [data.to_owned(), data.join("log")] {
         let names = files::names(&dir, &format!("log{ASIDE}"))?;
         found.extend(names.into_iter().map(|name| dir.join(name)));
@@ -171,6 +176,7 @@ fn replace_identity(
         ca: reply.ca,
         certificate: reply.certificate,
         key,
+        // A node that has the CA's key keeps it. In the reply, an empty text means no key.
         ca_key: old.ca_key.or(Some(reply.ca_key)).filter(|key| !key.is_empty()),
     };
     identity.store_as(&data.join(NEXT_IDENTITY_DIR), data, &AddressBook::new(members))?;
@@ -187,6 +193,7 @@ pub fn finish_rejoin(data: &Path) -> Result<Option<NodeId>, PlaneError> {
     if !files::exists(&next) {
         return Ok(None);
     }
+    // The old identity is renamed last. If it is gone, an earlier run has completed step 3.
     if files::exists(&identity::dir(data)) {
         let old = Identity::load(data)?.node;
         for name in QUARANTINED_DIRS {
@@ -202,6 +209,10 @@ pub fn finish_rejoin(data: &Path) -> Result<Option<NodeId>, PlaneError> {
 }
 
 /// Renames a directory, or empties it into a subdirectory if it leads to another disk.
+///
+/// For node 3, `log` normally becomes `log.aside-3`. But a mount point cannot be renamed, and
+/// renaming a symbolic link would put the new log on the wrong disk. In these cases, the files move
+/// to `log/log.aside-3`.
 fn move_aside(dir: &Path, prefix: &str, old: NodeId) -> io::Result<()> {
     let aside = format!("{prefix}{old}");
     if !dir.is_symlink() {
@@ -294,10 +305,13 @@ fn reason_to_wait(status: &Status) -> Result<Option<String>, PlaneError> {
     }
     let message = status.message().to_owned();
     match status.code() {
+        // A group has no majority without this node, so its log may have the last copy of a
+        // message. That can change when other nodes start.
         Code::FailedPrecondition => Ok(Some(message)),
         Code::Unavailable | Code::DeadlineExceeded => Ok(None),
         // The answer is not from the member: the connection broke.
         _ if status.source().is_some() => Ok(None),
+        // The old number still answers at its known address, so this machine is a clone.
         Code::AlreadyExists => Err(PlaneError::Copy(message)),
         _ => Err(PlaneError::Refused(message)),
     }

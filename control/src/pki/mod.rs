@@ -10,6 +10,11 @@
 //! The file `ca.pem` begins with the CA that signs. While a CA is being replaced, the old one
 //! follows, and then a *link*, which is the new CA signed by the old one. Every node sends this
 //! file with its certificate, so that peers that trust only one CA accept certificates of both.
+//!
+//! [`Authority`] creates and signs certificates, and [`peer`] reads the identity from one. Most
+//! other functions extract a single fact from PEM text. The submodules get a request signed by a
+//! node that has the CA's key (`issue`), check an operator's files (`own`), and verify servers
+//! (`verify`).
 
 pub(crate) mod issue;
 mod own;
@@ -145,7 +150,7 @@ impl Role {
     /// Parses the role of an operator.
     ///
     /// # Errors
-    /// Names the roles.
+    /// If the text is not `admin`, `operator` or `viewer`. The message lists these roles.
     pub fn parse_operator(text: &str) -> Result<Self, String> {
         let role = Self::parse(text).filter(|role| *role != Self::Node);
         role.ok_or_else(|| format!("expected the role admin, operator or viewer, not {text:?}"))
@@ -165,7 +170,10 @@ impl Authority {
         Ok((Self::load(&certificate, &key_pem, cluster)?, key_pem))
     }
 
-    /// Loads a CA. `certificates` may contain others, too.
+    /// Loads the CA whose certificate matches `key`.
+    ///
+    /// This need not be the first of the `certificates`. After a crash during a replacement of the
+    /// CA, `ca.pem` may already begin with the new CA while the stored key is still the old one.
     ///
     /// # Errors
     /// If the PEM is invalid, the key type is unsupported, or no certificate fits the key.
@@ -234,6 +242,9 @@ impl Authority {
         let role = Role::parse_operator(&wanted.role).map_err(PkiError::Unfit)?;
         let request = parse_request(csr)?;
         let mut params = base_params(role.as_str(), &self.cluster, &wanted.name, now);
+        // This is an attribute of the subject, not the certificate's own serial number. A
+        // revocation is compared with the exact time of creation, which `not_before` cannot supply,
+        // because it is backdated and rounded to a day.
         let serial_number = DnType::CustomDnType(SERIAL_NUMBER.to_vec());
         params.distinguished_name.push(serial_number, wanted.created_ms.to_string());
         if wanted.expires_ms > 0 {
@@ -286,6 +297,9 @@ pub fn request(key: &str) -> Result<String, PkiError> {
 }
 
 /// Returns the SHA-256 of the public key in a certificate request.
+///
+/// The control group stores this hash with each member that it admits. A machine that repeats its
+/// request to join is recognised by it, and gets the same node number again.
 ///
 /// # Errors
 /// If the request is malformed, or was not signed by its own key.
@@ -357,6 +371,8 @@ pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
 
 /// Whether a node has to renew its certificate, because it ends soon, because it was made while the
 /// clock was wrong, or because it is not from `ca`, the name of the CA that signs now.
+///
+/// If `ca` is `None`, the issuer is not checked.
 ///
 /// # Errors
 /// If the certificate is malformed.

@@ -10,6 +10,9 @@
 //!    the voters of the partitions that this node leads.
 //!
 //! Changes of a group can take long, so they run as tasks. A group is skipped while it has one.
+//!
+//! The *book* is the [`AddressBook`], a small file beside the node's identity. It has what the node
+//! needs at its next start before the control group answers, such as the other members' addresses.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -52,6 +55,9 @@ const REVISION_INTERVAL: Duration = Duration::from_millis(500);
 const CHECKPOINT_ENTRIES: u64 = 512;
 
 /// How far this node's replica of the control group has caught up with its own log.
+///
+/// After a start, the replica passes through old states while it applies its log. The node must not
+/// act on those, so it takes the state from other nodes until the replay is done.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Replay {
     /// No leader has been seen yet, or the log is still empty.
@@ -146,6 +152,8 @@ impl Agent {
             // The remaining steps need to know what is wanted.
             return;
         }
+        // `started` makes the next start treat an empty log as lost data. It depends on the local
+        // log as well as on the state, so it can change without a new revision.
         if self.book.started != self.context.has_replicas(&state) {
             self.update_book(&state).await;
         }
@@ -157,6 +165,9 @@ impl Agent {
     }
 
     /// Starts to replace the replicas that have diverged. This works without the cluster's state.
+    ///
+    /// A replica has diverged if its leader lacks entries that the replica knows to be committed.
+    /// It then refuses all requests, until it has been saved and replaced by an empty one.
     fn replace_diverged(&mut self) {
         let partitions = self.context.spool.partitions().into_iter().map(|it| it.group());
         for group in partitions.chain(self.context.groups.get(CONTROL_GROUP)) {
@@ -208,6 +219,9 @@ impl Agent {
             return;
         }
 
+        // The first state after a start may be older than the one that this node knew before. If
+        // its source merely lags, it is ignored below. But the control group may also have lost
+        // changes, for example because its voters were restored from snapshots.
         if !self.context.state().known() && new_state.revision < self.book.revision {
             self.follow_rollback().await;
         }
@@ -221,6 +235,8 @@ impl Agent {
         }
         // From now on the state says whether this node is drained, not the flag from the last run.
         self.context.was_drained.store(false, Ordering::Relaxed);
+        // The repair of damaged entries asks the dialer which nodes are being removed by force, so
+        // that it does not wait for copies from them.
         let lost = new_state.removals.keys().copied().filter(|node| new_state.is_lost(*node));
         self.context.dialer.set_lost(lost.collect());
         self.update_book(&new_state).await;
@@ -230,6 +246,7 @@ impl Agent {
     /// back in time. Otherwise the node would wait for changes that no longer exist.
     async fn follow_rollback(&mut self) {
         let reports = self.context.reports(&self.context.recalled).await;
+        // Only a leader with a lease reports this revision, so it cannot be from a lagging replica.
         let confirmed = reports.values().filter_map(|report| report.confirmed_revision).max();
         if let Some(revision) = confirmed.filter(|revision| *revision < self.book.revision) {
             let known = self.book.revision;
@@ -306,6 +323,8 @@ impl Agent {
         let must_not_lead = drained
             || self.context.wrong_clock().is_some()
             || self.context.stands_aside(self.context.node);
+        // The running task is obsolete if the node may lead again. It is also of the wrong kind if
+        // a drain has begun or ended while a fault persists, and is then replaced below.
         if drained != self.was_told_to_drain || !must_not_lead {
             self.abort_handovers();
         }
@@ -342,6 +361,8 @@ impl Agent {
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
         let signs = self.context.identity().ca_key.is_some();
         let is_announcing = self.announce_task.as_ref().is_some_and(|task| !task.is_finished());
+        // Besides the addresses, this covers two flags. The first announcement sets `started`,
+        // without which a node gets no replicas, and `signs` says that it has the CA's key.
         let are_addresses_current = member.started
             && member.signs == signs
             && member.control == control
@@ -361,6 +382,7 @@ impl Agent {
             return;
         }
 
+        // An empty name leaves the stored one as it is.
         let mut host_name = String::new();
         if state.require_level(NAMES_LEVEL).is_ok() {
             host_name.clone_from(&options.name);
@@ -394,6 +416,7 @@ impl Agent {
             self.unstarted_partitions().into_iter().filter(|id| !self.group_tasks.contains_key(id))
         {
             match self.context.spool.open(id).await {
+                // It takes no new mail until `open_partitions` has checked that it should.
                 Ok(partition) => partition.set_open(false),
                 // The repair has logged what the replica waits for.
                 Err(LogError::AwaitsEntry(_)) => {}
@@ -437,8 +460,11 @@ impl Agent {
         }
     }
 
-    /// Initialises the home partition, which is the one with this node's number. This happens only
-    /// once, as other nodes may have it later.
+    /// Creates the Raft group of the home partition, which is the one with this node's number.
+    ///
+    /// This must happen only once. The node may later lose its replica while other nodes carry on
+    /// with the partition. Initialising its new, empty replica would start a second, conflicting
+    /// history, so `home_made` is stored outside the log.
     async fn initialise_home(&mut self, partition: &Partition) {
         if let Err(error) = partition.group().initialise(&[self.context.node]).await {
             tracing::warn!(partition = partition.id(), %error, "cannot initialise the partition");
@@ -460,6 +486,7 @@ impl Agent {
         let has_wrong_voters =
             !wanted.is_empty() && !is_settled(&context.control.status(), &wanted);
         let misplaced = placement::misplaced(state);
+        // While the log is being replayed, an empty state does not show that the cluster is new.
         let needs_founding = !state.known() && self.replay == Replay::Done;
         let needs_changes = state.known() && (has_wrong_voters || !misplaced.is_empty());
         if !needs_founding && !needs_changes {
@@ -567,7 +594,8 @@ async fn found_cluster(context: &Context) {
         tracing::warn!(%error, "cannot submit the first command of the cluster");
         return;
     }
-    // The first messages would otherwise be treated as in a cluster with old nodes.
+    // A cluster begins at feature level 0. The level is raised at once, or the first messages would
+    // be handled without the newer features, as if some members ran an old release.
     let feature_level = FEATURE_LEVEL;
     let configure = pb::Configure { feature_level, ..pb::Configure::default() };
     match context.command(Change::Configure(configure)).await {

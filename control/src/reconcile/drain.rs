@@ -10,6 +10,10 @@
 //!
 //! The control group stores which nodes are drained. Only the node itself knows its progress, and
 //! works that out again after a restart.
+//!
+//! Handovers also happen without a drain. A node that has a wrong clock, or that *stands aside*
+//! because its disk or network fails, skips the first phase ([`lead_nothing`]). A process that is
+//! stopping makes one brief try ([`give_away`]).
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -110,6 +114,8 @@ fn has_running_attempts(context: &Context) -> bool {
 /// Transfers leadership before the node stops. The other nodes then need no election, and do not
 /// have to wait for delivery attempts that may still run.
 pub(crate) async fn give_away(context: &Context) {
+    // A witness leads only briefly, after it has won an election. It must not record a handover,
+    // because its successor still has to wait for the deliveries of the leader that has failed.
     if context.is_witness() {
         return;
     }
@@ -157,6 +163,8 @@ pub(crate) async fn hand_over(
 ) -> Result<(), ChangeError> {
     // Delivery also resumes if this future is dropped, which is harmless if another node leads.
     let resume = ResumeOnDrop(partition);
+    // This stops new attempts. The running ones get time to finish, because the successor delivers
+    // at once after a handover, and could repeat them.
     partition.quiesce();
     let id = partition.id();
     if !poll_until(ATTEMPTS_TIMEOUT, || context.hooks.attempts_before_handover(id) == 0).await {
@@ -219,6 +227,7 @@ async fn hand_over_all(
     let publish_progress = async {
         loop {
             context.drain_progress.send_modify(|published| {
+                // The errors of the previous try stay visible to the operator during this one.
                 let trouble = std::mem::take(&mut published.trouble);
                 *published = pb::DrainProgress { trouble, ..pending_handovers(context) };
             });
@@ -251,6 +260,7 @@ async fn hand_over_to_any_successor(
     for to in candidates {
         match hand_over(context, partition, to).await {
             Ok(()) => return Ok(()),
+            // The transfer has failed, but this node no longer leads, which is all that it wanted.
             Err(_) if !partition.group().leads() => return Ok(()),
             Err(error) => {
                 last_error = HandoverError::Failed { partition: partition.id(), to, error };
@@ -278,6 +288,7 @@ struct SuccessorRank {
     is_drained: bool,
     stands_aside: bool,
     /// The node is not the one that the group itself suggests.
+    /// That suggestion is the voter with the most entries among those that answer.
     is_second_choice: bool,
     /// The last entry that the node has confirmed. Higher indexes come first.
     matched_index: Reverse<Option<u64>>,
@@ -292,7 +303,8 @@ pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
     let mut others = status.voters;
     others.retain(|node| *node != context.node && !state.is_witness(*node));
     if context.stands_aside(context.node) && !context.draining() {
-        // These would hand the group back at once.
+        // This node hands over only because of its own fault. A node that is drained or faulty too
+        // would hand the group back at once, so it is not even a last resort.
         others.retain(|node| !state.drained(*node) && !context.stands_aside(*node));
     }
     others.sort_by_key(|node| SuccessorRank {

@@ -1,4 +1,5 @@
 //! The service for operators. `ppswctl` calls any node, which asks the others.
+//! [`access`] has checked the caller's role, except where the role needed depends on the arguments.
 //!
 //! Messages are *unconfirmed* if they were read from a replica of a partition without a leader.
 //! Only nodes may choose the `replicas` to read, so that field is cleared in an operator's request.
@@ -322,6 +323,7 @@ impl Admin for Service {
         let by = caller_name(&request);
         tracing::info!(by, "new SRS secret");
         let mut secret = secrets::add_path_secret(&self.0, by).await?;
+        // The reply only describes the secret. It omits the value, even in its encrypted form.
         secret.sealed.clear();
         Ok(Response::new(pb::RotateSecretReply { secret: Some(secret) }))
     }
@@ -762,7 +764,7 @@ fn unconfirmed_pages(
     .flatten()
 }
 
-/// Streams what one node reports. If it does not answer, or stops, the last page names it.
+/// Streams one node's queue. If the node fails to answer, the last page lists it as `silent`.
 pub(super) fn queue_of(
     context: &Arc<Context>,
     node: NodeId,

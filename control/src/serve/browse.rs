@@ -1,7 +1,11 @@
 //! Counts the queued messages that match a filter, groups them, and lists the first ones.
 //!
-//! The queue keeps totals for each *class* of similar messages. Most filters need only those. The
-//! others take one pass over all messages.
+//! The queue keeps totals for each *class*, which is a set of messages that differ only in their
+//! ids, times, clients and the local parts of their recipients. Most filters need only those
+//! totals. The others take one pass over all messages.
+//!
+//! A *group* here is a row of the result, not a Raft group. It counts the matching messages that
+//! share a recipient domain, a sender, or a reason for waiting.
 //!
 //! The node that the console asks sends the request to the leaders of all partitions. Each runs a
 //! [`Search`], and answers with its largest groups and its first messages by id. The asking node
@@ -27,10 +31,12 @@ use crate::{
     tally::Tally,
 };
 
-/// Groups that a node counts at the same time, in a few megabytes.
+/// The most groups that a node counts at once, which takes a few megabytes. Beyond that, [`Tally`]
+/// forgets the rarer half, so counts can be too low.
 const GROUPS_COUNTED_MAX: usize = 20_000;
 
-/// A node reports more groups than are shown, because the counts of all nodes are added up.
+/// A node reports more groups than are shown, because a group that is small on each node may be
+/// among the largest once the counts are added up.
 const GROUPS_REPORTED_MAX: usize = 1_000;
 const GROUPS_SHOWN_MAX: usize = 50;
 
@@ -43,7 +49,7 @@ const RECIPIENTS_LISTED_MAX: usize = 5;
 /// Bytes of an error that describes a group.
 const EXAMPLE_BYTES_MAX: usize = 300;
 
-/// The condition that selects a group, and its value.
+/// The filter condition that selects a group, such as `(Condition::Domain, "example.org")`.
 type GroupKey = (Condition, String);
 
 /// Counted groups, each with its oldest message.
@@ -138,10 +144,13 @@ impl Question for pb::BrowseRequest {
             if !partition.group().is_led() || !search.filter.can_search(partition.id()) {
                 continue;
             }
+            // If the filter asks for another node (0 means any), nothing here matches. The
+            // partition still counts as searched, or it would be reported as missing.
             search.reply.searched.push(partition.id());
             if only_node != 0 && only_node != context.node {
                 continue;
             }
+            // A selection needs the individual recipients, which the totals do not have.
             if search.filter.is_about_classes() && search.selection.is_none() {
                 search.count_by_classes(&partition).await;
             } else {
@@ -186,6 +195,8 @@ impl Search {
         partition.count(UnixMs(u64::MAX)).await;
         let mut totals = pin!(scan(partition.classes()));
         while let Some(total) = totals.next().await {
+            // To bound its memory, a queue with many classes merges those of different senders.
+            // Such a total names only one of them, so it cannot be used if the sender matters.
             if total.has_other_senders && self.depends_on_sender(&total.class) {
                 self.count_class_members(partition, &total).await;
             } else {
@@ -234,6 +245,7 @@ impl Search {
             total.first_received,
             Location { id: total.first, partition: partition.id() },
         );
+        // `first` is the lowest id of the class. If it does not fit on the page, no other id does.
         if self.has_room_for(total.first) {
             for id in partition.members(total, self.after, self.limit) {
                 self.add_to_page(id, partition.id());

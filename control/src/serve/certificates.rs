@@ -56,6 +56,7 @@ pub(super) async fn set(
 
     issued.key = seal(&vault, Purpose::TlsKey(&name), key.as_bytes())?;
     let stored = update(context, &name, |current| {
+        // The entry is built afresh, which also ends any renewal by ACME.
         let mut certificate = pb::ServerCertificate {
             name: name.clone(),
             by: by.clone(),
@@ -102,7 +103,11 @@ pub(super) async fn order(
         // The key is parsed only to check that it can sign the request.
         KeyPair::from_pem(&key).map_err(|_| unusable_key(&key))?;
 
-        // Repeating the same order keeps its progress.
+        // An operator may repeat the command, for example to change another setting. If the key,
+        // the names and the CA stay the same, the progress is kept. `issued` says that a
+        // certificate for them exists already, and `order_url` is the unfinished order to resume,
+        // or empty. Without `issued`, a waiting certificate does not fit this order, so it is
+        // dropped.
         let is_repeated = wanted_key.is_none() && is_same_order(&previous_order, &settings);
         let issued = previous_order.issued && is_repeated;
         let order_url = if is_repeated { previous_order.order_url } else { String::new() };
@@ -230,8 +235,12 @@ pub(super) async fn remove(
     Ok(reply_without_keys([removed]))
 }
 
-/// Refuses to take the certificate `name` away from a host that may have TLSA records. Hosts that
-/// are not in `kept` return to each node's own files, which the cluster cannot check against them.
+/// Refuses to take the certificate `name` away from a host that may have TLSA records.
+///
+/// For a host name that is not in `kept`, each node goes back to its own certificate file. The
+/// cluster cannot check those files against the records. `remedy` completes the error, as in
+/// "mx2.example.org would lose the certificate of the cluster, but it has TLSA records, so mail
+/// from servers that use DANE could stop: name it too, or …".
 async fn check_dropped_names(
     context: &Context,
     name: &str,
@@ -264,6 +273,7 @@ fn vault(context: &Context) -> Result<Vault, Status> {
     context.vault().map_err(Status::failed_precondition)
 }
 
+/// Encrypts a secret, so that it can be stored in the control state.
 fn seal(vault: &Vault, purpose: Purpose<'_>, plain: &[u8]) -> Result<Bytes, Status> {
     vault.encrypt(purpose, plain).map(Bytes::from).map_err(Status::internal)
 }

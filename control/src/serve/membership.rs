@@ -56,7 +56,9 @@ pub(super) async fn drain(
     }
 
     tracing::info!(node, by, force, "drain requested");
-    // The state machine allows a second drained node only by force.
+    // The state machine allows a second drained node only by force. But an operator may drain a
+    // whole site for maintenance, so the flag is also set if all drained nodes are in this node's
+    // site. That does not skip the safety check, which has already run above.
     let force = force || joins_drained_site(node, &state);
     let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
     context.command_and_wait(Change::StartDrain(drain)).await?;
@@ -143,7 +145,9 @@ pub(super) async fn remove(
         check_removal(context, &state, node, force).await?;
     }
 
-    // Log entries that are damaged on the other nodes may be lost together with this one.
+    // Other nodes may be waiting for this one to supply log entries that are damaged on their own
+    // disks. Declaring it lost gives those entries up, so the operator must agree to that
+    // separately. `given_up` lists them, and stays empty if there are none.
     let mut given_up = String::new();
     if force && !state.is_lost(node) {
         given_up = safety::entries_that_depend_on(node, &context.survey(&state).await).join("\n");
@@ -175,6 +179,8 @@ async fn check_removal(
     let checked =
         check_with_retries(context, |state, status| removal_is_safe(node, force, state, status));
     checked.await.map_err(|why| Status::failed_precondition(why.to_string()))?;
+    // The survey shows only whether the node answers this one. It may be alive behind a broken
+    // link, so the other members are asked to try too.
     if force && state.has_started(node) && reach::is_running(&context.dialer, node).await {
         return Err(Status::failed_precondition(format!(
             "node {node} answers other nodes, and --force is for one that never comes back: repair its connection to \
@@ -242,7 +248,10 @@ async fn enable_rebuilds(
     })
 }
 
-/// Keeps new replicas from nodes that do not answer, so that mail does not stay on a single disk.
+/// Marks the nodes that do not answer as away, without waiting for the usual delay.
+///
+/// A rebuilt partition has its mail on a single disk until it gets more voters. Marking these nodes
+/// makes the placement prefer nodes that can take a copy now.
 async fn mark_silent_nodes_away(
     context: &Context,
     state: &State,
@@ -273,6 +282,7 @@ pub(super) async fn rebuild(context: Arc<Context>, id: PartitionId) -> Result<()
         if context.groups.get(id).is_some_and(|group| group.is_led()) {
             return Err(Status::failed_precondition("the partition has a leader"));
         }
+        // An error is returned only at the end, because the replica must start again in any case.
         let continued = context.spool.while_stopped(id, become_only_voter(&context, id)).await;
         let partition = context.spool.open(id).await.map_err(internal)?;
         // A partition whose home node is leaving or gone accepts no new mail.
@@ -286,8 +296,12 @@ pub(super) async fn rebuild(context: Arc<Context>, id: PartitionId) -> Result<()
 async fn become_only_voter(context: &Context, id: PartitionId) -> Result<(), Status> {
     let log = context.groups.log();
     let highest_known_term = context.state().lineage(id).terms().last().map_or(0, |last| last.term);
+    // The lineage lists where each term of this replica begins. It ends with a new term, which is
+    // higher than any that the lost voters can have reached.
     let lineage = dormant::continued(log, id, highest_known_term).map_err(internal)?;
-    // This comes first, or `ppswd salvage` could skip messages that the partition has lost.
+    // `ppswd salvage` assumes that the cluster has every entry of a partition, unless a recorded
+    // lineage says otherwise. So the lineage is recorded first. In the opposite order, a crash
+    // between the steps would make a later salvage skip messages that the partition has lost.
     context.command(Change::RecordRebuild(lineage_to_proto(id, &lineage))).await?;
     let groups = BTreeMap::from([(id, Continuation { lineage, state: None })]);
     dormant::go_on_alone(log, context.node, groups).await.map_err(internal)?;

@@ -2,6 +2,10 @@
 //!
 //! The access control has already checked that the caller is a member. Most methods return only
 //! this node's share of an answer, and the node that an operator has asked combines the shares.
+//!
+//! By convention, a function with `here` in its name computes that share, and its counterpart with
+//! `everywhere` asks all nodes. `hooks` leads out of the control plane to the parts of this process
+//! that handle mail. The calls are defined in `proto/proto/control.proto`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,6 +32,7 @@ pub(crate) struct Service(pub(crate) Arc<Context>);
 
 #[tonic::async_trait]
 impl Node for Service {
+    /// Submits another node's command to the control group, if this node leads it.
     async fn propose(
         &self,
         request: Request<pb::ProposeRequest>,
@@ -72,6 +77,7 @@ impl Node for Service {
         Ok(Response::new(self.0.checkup(request.into_inner())))
     }
 
+    /// Makes this node stop standing aside after failed health checks, for `ppswctl undrain`.
     async fn return_to_service(
         &self,
         _: Request<pb::ReturnToServiceRequest>,
@@ -80,6 +86,7 @@ impl Node for Service {
         Ok(Response::new(pb::ReturnToServiceReply {}))
     }
 
+    /// Asks this node's name servers on behalf of the caller.
     async fn resolve(
         &self,
         request: Request<pb::ResolveRequest>,
@@ -90,6 +97,8 @@ impl Node for Service {
         Ok(Response::new(pb::ResolveReply { response }))
     }
 
+    /// Makes this node the only voter of a partition that a forced removal has left without a
+    /// majority.
     async fn rebuild(
         &self,
         request: Request<pb::RebuildRequest>,
@@ -152,6 +161,7 @@ impl Node for Service {
         request.into_inner().answer(&self.0).await.map(Response::new)
     }
 
+    /// Finds held spam by its recipients.
     async fn quarantine(
         &self,
         request: Request<pb::QuarantineRequest>,
@@ -214,6 +224,7 @@ impl Node for Service {
         secrets::open(&self.0).map(Response::new).map_err(Status::failed_precondition)
     }
 
+    /// Like `open_secrets`, but returns only the TLS certificates, with their keys decrypted.
     async fn open_certificates(
         &self,
         _: Request<pb::OpenSecretsRequest>,
@@ -264,6 +275,8 @@ impl Node for Service {
         Ok(Response::new(pb::TimeReply { now_ms: self.0.now().0 }))
     }
 
+    /// Answers once this node obeys a new standing rule, and counts the deliveries that were too
+    /// far advanced for the rule to stop them.
     async fn await_rule(
         &self,
         request: Request<pb::AwaitRuleRequest>,
@@ -271,6 +284,8 @@ impl Node for Service {
         request.into_inner().answer(&self.0).await.map(Response::new)
     }
 
+    /// Answers once this node uses an edit of tables. It also answers if that takes too long, so
+    /// the reply does not prove that the edit is in use.
     async fn await_edit(
         &self,
         request: Request<pb::AwaitEditRequest>,
@@ -373,6 +388,7 @@ impl Node for Service {
         Ok(Response::new(futures::stream::iter(pages).map(Ok).boxed()))
     }
 
+    /// Reports how long this node's replicated log is, and what keeps it from being trimmed.
     async fn log(&self, _: Request<pb::LogRequest>) -> Result<Response<pb::NodeLog>, Status> {
         Ok(Response::new(log::here(&self.0)))
     }

@@ -67,7 +67,9 @@ async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
 fn led_sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
     let led = context.led().into_iter().map(|partition| Source {
         partition: partition.id(),
+        // A leader that has been cut off from its majority still takes itself for the leader.
         unconfirmed: !partition.group().is_led(),
+        // A review covers only held mail, and leaves out the spam of untrusted clients.
         messages: if request.for_review {
             Box::new(partition.for_review())
         } else {
@@ -134,6 +136,9 @@ pub(super) fn describer(
         let lock = locks.of(&message.envelope.origin.authenticated, now);
         let given_up_ms = hooks.expiry(message).map_or(0, |expiry| expiry.0);
         let mut item = item(message, partition, node, lock);
+        // The scheduler knows if a message has not been tried because of its destination. This
+        // explanation is shown for recipients that have no error yet, or only an outdated one about
+        // a pause. The error of a real attempt is never replaced.
         if let Some(why) = why_waiting(message.id) {
             for (shown, recipient) in item.recipients.iter_mut().zip(&message.recipients) {
                 if only_waits_for_its_turn(recipient, now) {
@@ -166,7 +171,8 @@ pub(crate) async fn pages_here(
     Ok(paginate(items.fuse().boxed()))
 }
 
-/// Collects items into pages of about [`PAGE_BYTES`]. The stream must be fused.
+/// Collects items into pages of about [`PAGE_BYTES`]. The stream must be fused, because it is
+/// polled once more after its end has completed the last page.
 fn paginate(
     items: stream::BoxStream<'static, pb::QueueItem>,
 ) -> impl Stream<Item = pb::QueuePage> + Send {
@@ -350,7 +356,11 @@ impl Summary {
         self.add_recipients(message, held);
     }
 
-    /// Counts the open recipients of a message, and the message as deferred if one of them is.
+    /// Counts the recipients of a message whose delivery has not ended.
+    ///
+    /// If one of them is deferred, the message counts under `bounces` if it is a bounce, and
+    /// otherwise under `deferred`, unless it is held. So the total `deferred` has only ordinary
+    /// mail that will be tried again by itself, whereas a domain's has all deferred recipients.
     fn add_recipients(&mut self, message: &QueuedMessage, held: bool) {
         let received_ms = message.envelope.received.0;
         let is_bounce = message.envelope.sender.is_empty();
@@ -368,8 +378,11 @@ impl Summary {
                 is_deferred = true;
                 part.deferred = 1;
                 part.bounces = u64::from(is_bounce);
+                // Held mail is not retried, and 0 stands for no time at all.
                 part.next_retry_ms =
                     if held { 0 } else { entry.next_due.max(message.not_before).0 };
+                // Addresses are masked, as in "452 <***> is full", so the same error for different
+                // recipients is counted as one.
                 part.last_error = public_error(entry.reason, &entry.last_error, address);
                 // The errors of bounces have no weight in the choice of the most frequent one.
                 part.last_error_recipients = u64::from(!is_bounce);

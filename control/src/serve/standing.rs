@@ -51,6 +51,8 @@ pub(super) async fn add(
     tracing::info!(rule = rule.id, by = rule.by, reason = rule.reason, "standing rule created");
     let stops_deliveries = rule.order.is_some() || !rule.destination.is_empty();
     if stops_deliveries {
+        // This adds two facts to the reply: how many deliveries were too far advanced to be
+        // stopped, and which partitions have not confirmed the rule in time.
         obeying::confirm(context, &mut rule).await;
     }
     Ok(rule)
@@ -75,6 +77,8 @@ fn checked_rule(
         }
         None => None,
     };
+    // The request has no field for the kind of rule. One that is none of the other kinds is a
+    // suspension, and must have a valid destination.
     let is_suspension = order.is_none() && shed.is_none() && !soft_bounce;
     let destination = if is_suspension { parse_destination(&destination)? } else { destination };
     if let Some(shed) = &shed {
@@ -91,6 +95,7 @@ fn checked_rule(
         destination,
         shed,
         soft_bounce,
+        // A grace period is a fifth kind of rule, which only the activation of a version creates.
         grace: None,
         by,
         reason,
@@ -211,6 +216,8 @@ pub(super) async fn cancel(
             "there is no standing rule {missing}: `ppswctl queue rules` shows all"
         )));
     }
+    // Soft bounce can be turned on by a rule or by the policy. Cancelling only the rule would
+    // report success, although nothing would change for the mail.
     if request.soft_bounce && context.hooks.has_soft_bounce_option() {
         return Err(Status::failed_precondition(
             "soft bounce stays on, because the policy has the option `soft_bounce`: remove it \
@@ -265,6 +272,9 @@ fn suspends(rule: &pb::StandingRule, destination: &str) -> bool {
 type Chunks = BoxStream<'static, Result<pb::CatChunk, Status>>;
 
 /// Streams a message from a partition that this node leads, or from the request's `replicas`.
+///
+/// `replicas` names partitions without a leader. Content from them, or from a leader that has lost
+/// its majority, is marked `unconfirmed`, because this node's copy may be out of date.
 pub(super) async fn cat_here(
     context: &Context,
     request: &pb::CatRequest,
@@ -315,6 +325,8 @@ pub(super) async fn cat_anywhere(
     {
         return Ok(chunks);
     }
+    // A node that has not answered may have the message, so a plain "not found" could be wrong. The
+    // error then reads "no message 1vN3kq-000001-02 in the queue, but nodes 2, 3 do not answer".
     if silent.is_empty() {
         return Err(not_found);
     }

@@ -44,7 +44,10 @@ const DIFF_ENTRIES_MAX: usize = 1_000;
 /// Changed files that `ppswctl tables diff` shows.
 const DIFF_FILES_MAX: usize = 1_000;
 
-/// Returns which blobs this node lacks for a push, and for which generation the push would be made.
+/// Returns which blobs this node lacks for a push, and the current generation.
+///
+/// The generation is a counter of activations. The client sends it back as `expected`, so that its
+/// push is refused if somebody else has pushed or rolled back in the meantime.
 pub(super) async fn offer(
     context: &Context,
     files: Vec<pb::FileRef>,
@@ -158,6 +161,10 @@ async fn read_uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Statu
 }
 
 /// Turns the result of an activation into a reply, counts it, and reports a refusal as an event.
+///
+/// A refusal is an ordinary reply instead of a gRPC error. Its flags tell `ppswctl` which option
+/// would overrule it: `--force` if it is `forcible`, and also `--allow-open-relay` if `open_relay`
+/// is set.
 fn activation_reply(
     context: &Context,
     kind: &'static str,
@@ -177,6 +184,9 @@ fn activation_reply(
         Ok(ActivationOutcome::Unchanged(active)) => {
             ("unchanged", Ok(ActivateResult::Unchanged(active)))
         }
+        // The rollback would bring back passwords, rights or relay networks that have been
+        // withdrawn, so the operator is asked first. Nothing has happened yet that could be
+        // counted.
         Ok(ActivationOutcome::Unconfirmed(revived)) => {
             return Ok(pb::ActivateReply { result: Some(ActivateResult::Unconfirmed(revived)) });
         }
@@ -251,8 +261,10 @@ async fn diff_sides(context: &Arc<Context>, request: pb::DiffRequest) -> Result<
     Ok(DiffSides { before, after })
 }
 
-/// Whether a diff of the file or directory `only` includes a path. Tables that only the cluster
-/// writes are included only if they are named.
+/// Whether a diff of the file or directory `only` includes a path. An empty `only` means all files.
+///
+/// For example, `lists/staff` includes `lists/staff/members`, but not `lists/staff2/members`.
+/// Tables that only the cluster writes, such as `lists/staff/bounces`, must be named exactly.
 fn is_compared(path: &str, only: &str) -> bool {
     match path.strip_prefix(only) {
         Some("") => true,
@@ -331,7 +343,8 @@ pub(super) async fn files_of(
         hashes.insert(path.to_owned(), BlobHash::of(&content));
         contents.push(content);
     }
-    // The comparison reads blobs. Nothing refers to these, so they are removed in an hour.
+    // Callers read files by their hashes, but a table with edits in the journal has no blob yet, so
+    // one is stored for it. No version refers to these blobs, so they are removed after an hour.
     files::store(context, contents).await.map_err(status)?;
     Ok(hashes)
 }
@@ -371,6 +384,8 @@ pub(super) async fn export(context: &Arc<Context>, path: &str) -> Result<Chunks,
 
 /// Returns the files of a version as they were pushed, in the form of a backup.
 pub(super) async fn pull(context: &Arc<Context>, version: u64) -> Result<Chunks, Status> {
+    // To `files_of`, 0 would mean the active files with all edits. No pushed version has this
+    // number.
     if version == 0 {
         return Err(Status::failed_precondition(Refusal::NothingPushed));
     }
@@ -431,6 +446,7 @@ pub(super) async fn versions(
     state: Arc<State>,
 ) -> Result<pb::Versions, Status> {
     let versions = state.versions.to_proto();
+    // Without a listing or any edits, the state has everything, and no blobs need to be read.
     if state.versions.listing.is_none() && state.journal.last == 0 {
         return Ok(versions);
     }

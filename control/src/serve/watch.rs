@@ -106,14 +106,17 @@ pub(super) async fn events_everywhere(
     let duration = events::duration(request.for_ms)?;
     // The operator wants only the events about this node, or all of them if it is 0.
     let only_node = request.node;
-    // This node ends the stream, so the others are asked for the longest possible time.
+    // This node ends the stream, so the others are asked for the longest possible time. All members
+    // are asked even if the operator has named one, because `node` says whom an event is about, not
+    // who has observed it.
     let node_request = pb::EventsRequest { node: 0, for_ms: longest_watch_ms(), ..request };
     let mut streams = vec![events_here(context, &node_request)?];
     for node in context.last_state().members.keys().copied().filter(|node| *node != context.node) {
         streams.push(remote_events(context, node, node_request));
     }
 
-    // Merge the first pages, which have the past events.
+    // Merge the first pages, which have the past events. A node that is down does not block this,
+    // because its first page is the one that reports the trouble.
     let first_pages = join_all(streams.iter_mut().map(|pages| pages.next())).await;
     let mut past: Vec<pb::EventsPage> = first_pages.into_iter().flatten().collect();
     let events = take_past_events(&mut past, &request);
@@ -135,6 +138,8 @@ fn take_past_events(pages: &mut [pb::EventsPage], request: &pb::EventsRequest) -
         pages.iter_mut().flat_map(|page| std::mem::take(&mut page.events)).collect();
     events.retain(|event| request.node == 0 || event.node == request.node);
     events.sort_by_key(|event| event.time_ms);
+    // Without a start time, the operator wants the `last` events of the whole cluster. Each node
+    // has sent up to that many, so the merged list must be cut again.
     if request.since_ms == 0 {
         let count_to_keep = usize::try_from(request.last).unwrap_or(usize::MAX);
         events.drain(..events.len().saturating_sub(count_to_keep));
@@ -143,6 +148,9 @@ fn take_past_events(pages: &mut [pb::EventsPage], request: &pb::EventsRequest) -
 }
 
 /// Streams the events of another node, except those that every node reports.
+///
+/// Every node sees a change of the control state, and marks its event as `everywhere`. Only this
+/// node's copy is passed on, or the operator would see the event once for each member.
 fn remote_events(
     context: &Arc<Context>,
     node: NodeId,
@@ -168,7 +176,8 @@ fn longest_watch_ms() -> u64 {
 trait Page: Send + 'static {
     /// Creates a page that says why the node sends nothing.
     fn trouble(node: NodeId, why: String) -> Self;
-    /// Returns the time of the newest item.
+    /// Returns the time of the newest item, after which a new connection resumes. It is `None` for
+    /// an empty page, and always for a trace, which cannot be resumed.
     fn newest_ms(&self) -> Option<u64>;
 }
 

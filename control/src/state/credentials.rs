@@ -9,6 +9,9 @@
 //! The CA is replaced in three steps: a new one is added, each node *adopts* it by getting a new
 //! certificate, and the old one is *retired*. `State::authorities` is empty before the first
 //! replacement, `[old, new]` during a replacement, and `[new]` after it.
+//!
+//! The state does not list every certificate that works. One that was made directly on a node, for
+//! example by `ppswd init`, is recorded only when it is first used.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -153,6 +156,7 @@ impl State {
             Some(last) if admins.iter().all(is_invalidated) => {
                 Err(Refusal::LastAdmin(last.name.clone()))
             }
+            // This includes the case that no admin is valid now, which the command cannot worsen.
             _ => Ok(()),
         }
     }
@@ -168,7 +172,9 @@ impl State {
             self.check_admin_remains(retire.at_ms, |credential| credential.authority != new.name);
         let Err(last_admin) = remains else { return Ok(()) };
 
-        // A trial on a copy shows whether there is a second reason to report.
+        // The refusal suggests `--force`, which also gives up all other credentials of the old CA.
+        // So the command is tried on a copy of the state, and if that is refused too, the operator
+        // hears of both problems at once.
         match self.clone().retire_authority(retire) {
             Ok(()) => Err(last_admin),
             Err(other) => Err(Refusal::Both(Box::new(other), Box::new(last_admin))),
@@ -193,6 +199,7 @@ impl State {
                 return Err(Refusal::TooManyCredentials { max: CREDENTIALS_MAX });
             }
         }
+        // `state` depends on the time, so it is not stored. `list_credentials` computes it.
         let credential = pb::Credential { state: String::new(), ..credential };
         Arc::make_mut(&mut self.credentials).insert(key, credential);
         Ok(())
@@ -229,6 +236,8 @@ impl State {
 
         let credentials = Arc::make_mut(&mut self.credentials);
         for mut credential in revoked {
+            // A revocation covers only certificates made until its time. If this one was made by a
+            // node whose clock was ahead, `at_ms` alone would leave it valid.
             credential.revoked_ms = credential.created_ms.max(*at_ms);
             credential.revoked_by.clone_from(by);
             credential.state.clear();
@@ -277,6 +286,7 @@ impl State {
                 return Err(Refusal::CaTooLong);
             }
         }
+        // The original CA is not in the state, so the first replacement takes it from the command.
         let old = newest_ca.cloned().unwrap_or(old);
         self.authorities = Arc::new(vec![old, new]);
         self.adopted.clear();

@@ -7,6 +7,9 @@
 //! about a recipient, and a message matches if one recipient fulfils them. Listings use
 //! [`Filter::matches`], whereas actions use [`Filter::open_recipients`] to affect only the
 //! recipients that match.
+//!
+//! A recipient is *open* until it has been delivered or has failed. Its [`Cause`] says why it still
+//! waits, for example that it is held, or the status code of its last error.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -53,7 +56,8 @@ pub(crate) struct Filter {
     /// Earliest time of reception.
     received_from: Option<UnixMs>,
     ids: BTreeSet<MessageId>,
-    /// The recipients that an operator has seen and confirmed. If it is set, no others match.
+    /// The recipients that an operator has seen and confirmed. If it is set, no others match, so an
+    /// action cannot affect mail that has only begun to match since the operator looked.
     within: Option<Arc<Selection>>,
     /// Mail of these users counts as held.
     locks: Locks,
@@ -196,6 +200,10 @@ impl Filter {
     }
 
     /// Whether a message matches. Its finished recipients count too.
+    ///
+    /// The state is checked apart from the other conditions on recipients. For example,
+    /// `--state deferred --domain a.test` matches if one recipient is deferred and another is at
+    /// `a.test`. [`Self::open_recipients`] is stricter, and requires both of the same recipient.
     pub(crate) fn matches(&self, message: &QueuedMessage) -> bool {
         let envelope = &message.envelope;
         let id_matches = self.ids.is_empty() || self.ids.contains(&message.id);
@@ -260,6 +268,8 @@ impl Filter {
         Cause::of(message, recipient, lock.is_some())
     }
 
+    /// Checks the address, the domain, the selection and the cause against one recipient. A
+    /// finished recipient is not waiting for anything, so it matches no cause.
     fn matches_recipient(&self, message: &QueuedMessage, entry: &RecipientEntry) -> bool {
         let address = &entry.recipient.address;
         self.recipient.as_ref().is_none_or(|pattern| pattern.matches(address))
@@ -310,6 +320,8 @@ fn parse_id(text: &str) -> Result<MessageId, Status> {
 ///
 /// # Errors
 /// If a condition is empty or cannot match anything.
+/// An empty condition is not treated as a missing one, because a script with an unset variable
+/// could then drop everybody's mail.
 pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, Status> {
     let filter = filter.unwrap_or_default();
     let sender = parse_option("sender", filter.sender, Pattern::sender)?;
@@ -377,6 +389,8 @@ pub fn check_filter_supported(
     filter: &pb::QueueFilter,
     settings: &pb::Settings,
 ) -> Result<(), String> {
+    // The conditions are tested from the newest feature level to the oldest. Each level includes
+    // the earlier ones, so the first condition that is present decides.
     if filter.user.as_deref() == Some(Pattern::NOBODY) {
         return require_level(settings, NO_USER_LEVEL);
     }

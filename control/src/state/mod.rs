@@ -91,7 +91,8 @@ const VERSION: u32 = 1;
 pub struct State {
     /// Id of the cluster, in hexadecimal. Empty before the first command.
     pub cluster: String,
-    /// The first node, which has the CA's key.
+    /// The node that is asked first to sign certificates. It is the founder of the cluster, or the
+    /// survivor of the last `ppswd recover`. The CAs themselves are in `authorities`.
     pub authority: NodeId,
     pub members: BTreeMap<NodeId, pb::Member>,
     /// The wanted voters of each partition.
@@ -182,7 +183,8 @@ fn check_level(settings: &pb::Settings, level: u32) -> Result<(), Refusal> {
 }
 
 impl State {
-    /// Whether this replica has seen the first command of the cluster.
+    /// Whether this state describes a cluster, instead of being the empty one that a node starts
+    /// with. It does once it includes the founding command, which adds the first member.
     #[must_use]
     pub fn known(&self) -> bool {
         !self.members.is_empty()
@@ -232,6 +234,9 @@ impl State {
     }
 
     /// Applies an entry of the log.
+    ///
+    /// A refused command may leave `self` partly changed. [`ControlMachine`] therefore applies each
+    /// command to a copy, and keeps the copy only if the command succeeds.
     pub fn apply(&mut self, payload: &Bytes) -> Reply {
         let command = match pb::Command::decode(payload.clone()) {
             Ok(command) => command,
@@ -446,7 +451,10 @@ impl State {
         Ok(id)
     }
 
-    /// Sets the wanted voters of a partition. They must include a home node that is present.
+    /// Sets the wanted voters of a partition, and creates the partition if it is new.
+    ///
+    /// The voters must include the home node while that is *present*, which means that it has
+    /// started and is neither away nor being removed.
     fn place(&mut self, place: pb::Place) -> Result<(), Refusal> {
         if let Some(non_member) = place.voters.iter().find(|node| !self.members.contains_key(node))
         {
@@ -457,6 +465,8 @@ impl State {
         if omits_home || place.voters.is_empty() {
             return Err(Refusal::NoHomeReplica(home));
         }
+        // A partition outlives its home node until it is empty, and can get new voters meanwhile.
+        // Once it has been retired, a late command must not bring it back.
         if !self.members.contains_key(&home) && !self.partitions.contains_key(&place.partition) {
             return Err(Refusal::PartitionRetired(place.partition));
         }
@@ -471,6 +481,9 @@ impl State {
         if self.drained(drain.node) {
             return Ok(());
         }
+        // A drained node is about to be stopped, and stopping two can cost a group its majority.
+        // Two simultaneous requests could both pass the safety check of the node that serves them,
+        // but here they are applied one after the other.
         if let Some(other) = self.drains.keys().next()
             && !drain.force
         {
@@ -505,6 +518,7 @@ impl State {
             // The command was repeated after a lost answer.
             return Ok(());
         }
+        // The id is only a part of the hash, so another token may have it already.
         if create.hash.len() != TOKEN_HASH_BYTES || self.tokens.contains_key(&id) {
             return Err(Refusal::UnusableToken);
         }

@@ -4,6 +4,10 @@
 //! [`explore`] is a breadth-first search over [`World`]s. In each one, [`World::check`] compares
 //! the losses that the cluster claims to survive with what happens in the model. A cluster is
 //! written with one letter per node, which is its site. `-` is no site, and a capital is a witness.
+//!
+//! For example, `aabW` has two nodes in site a, one in site b, and a witness in a third site. A
+//! failure is reported with a history such as `aabW, Stop(2), StayAway(2)..`, where each dot is one
+//! round of reconciliation. Set `PPSW_MORE_EVENTS=1` to search one event deeper.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -98,6 +102,8 @@ impl World {
         running.min_by_key(|node| (self.state.is_witness(*node), !wanted.contains(node)))
     }
 
+    /// Makes up the reports that the running nodes would send. The model has no logs or delays, so
+    /// all replicas are equally up to date, and each leader has just heard from its majority.
     fn reports(&self) -> Reports {
         let mut reports: Reports = self.up.iter().map(|node| (*node, <_>::default())).collect();
         for (id, voters) in &self.voters {
@@ -172,6 +178,8 @@ impl World {
         let forced = !self.up.contains(&node);
         let is_last = self.state.staying().all(|it| it == node || self.state.is_witness(it));
         let verdict = removal_is_safe(node, forced, &self.state, status);
+        // An operator must always be able to get rid of a dead node, provided that the control
+        // group works and that another node remains to handle mail.
         if forced && !is_last && self.has_majority(CONTROL_GROUP, &self.up) {
             assert_eq!(verdict, Ok(()), "{}: a dead node cannot be removed", self.history);
         }
@@ -205,6 +213,8 @@ impl World {
         }
         for (partition, voters) in placement::misplaced(&self.state) {
             if self.command(Change::Place(pb::Place { partition, voters })).is_some() {
+                // As in a real cluster, a new partition begins with its home node as the only
+                // voter.
                 self.voters.entry(partition).or_insert_with(|| vec![partition.into()]);
             }
         }
@@ -245,6 +255,8 @@ impl World {
     /// The size below which a group shrinks only if an operator removes a voter.
     fn fewest_voters(&self, id: u32) -> usize {
         let wanted = match id {
+            // With sites, the layout may choose fewer than five voters to survive the loss of a
+            // site.
             CONTROL_GROUP if self.state.layout().has_sites() => 3,
             CONTROL_GROUP => 5,
             _ => self.state.voters(),
@@ -279,7 +291,8 @@ impl World {
             assert!(claim_holds, "{history}: node {node} is called safe to stop, and is not");
         }
 
-        // A cluster of its three original nodes works with any two of them.
+        // A cluster of its three original nodes works with any two of them. Numbers are never
+        // reused, so `next_node == 4` shows that no fourth node has ever joined.
         let has_three = self.state.next_node == 4 && self.state.staying().count() == 3;
         if has_three && self.up.len() >= 2 {
             assert!(self.all_groups_work(&self.up), "{history}: two of three nodes do not work");
@@ -316,6 +329,7 @@ impl World {
             key.extend(flags.map(u8::from));
             key.push(removals.get(node).map_or(0, |removal| 1 + u8::from(removal.forced)));
         }
+        // `u8::MAX` ends each list, so that [1, 2], [3] and [1], [2, 3] get different keys.
         for voters in partitions.values().chain(self.voters.values()) {
             key.extend(voters.iter().map(|node| *node as u8).chain([u8::MAX]));
         }
