@@ -10,6 +10,10 @@
 //!
 //! The *control group* is the Raft group that holds this state. Each *partition* of the queue is a
 //! Raft group too. A *witness* is a node that votes in groups but takes no mail.
+//!
+//! After the accessors, this file answers two questions: why the node is not ready for mail
+//! ([`Context::not_ready`]), and what it tells others about itself ([`Context::report`]). The
+//! submodules add further methods to [`Context`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -195,6 +199,10 @@ impl Context {
 
     /// Parses a queue filter, and limits it to the remembered selection that it names, if any.
     /// Mail of locked users counts as held.
+    ///
+    /// A *remembered selection* is the set of recipients that an earlier request has found and
+    /// shown to an operator. Naming it keeps the confirmed command from touching mail that has come
+    /// to match since. If this node does not know the number, the filter matches nothing.
     pub(crate) fn filter(&self, filter: Option<pb::QueueFilter>) -> Result<Filter, tonic::Status> {
         let selection_id = filter.as_ref().and_then(|filter| filter.remembered);
         let selection = selection_id.map(|selection_id| self.remembered.locked().get(selection_id));
@@ -238,13 +246,16 @@ impl Context {
         if self.draining() {
             reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
+        // A node *stands aside* when it has found a fault in itself, and leaves its work to others.
         reasons.extend(self.why_aside().map(NotReady::Other));
         reasons.extend(self.wrong_clock().map(NotReady::Other));
         if !self.state().known() {
             reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
             reasons.extend(self.moved_without_peers().map(NotReady::Other));
         }
+        // The node must run the policy and tables that are active in the cluster.
         reasons.extend(self.store.behind(&self.state()));
+        // A witness cannot announce its role while some node is too old to understand it.
         reasons.extend(self.unknown_as_witness().map(NotReady::Other));
         if !self.is_witness() {
             reasons.extend(self.home_trouble());
@@ -260,7 +271,8 @@ impl Context {
             return Some(NotReady::Other(format!("partition {home} has not started yet")));
         };
         if !group.leads() {
-            // A replica still remembers a leader that is gone.
+            // A replica still remembers a leader that is gone. So name the leader only if it has
+            // been heard from recently, which `is_led` checks.
             let text = match group.leader() {
                 Some(leader) if group.is_led() => {
                     format!("partition {home} is led by node {leader}")
@@ -269,6 +281,8 @@ impl Context {
             };
             return Some(NotReady::Other(text));
         }
+        // A leader that is cut off still believes that it leads. Its *lease* shows that a majority
+        // has answered it recently. `expects_lease` also tolerates a renewal that is a little late.
         if !group.expects_lease() {
             return Some(NotReady::Other(format!("partition {home} has no majority")));
         }
@@ -311,6 +325,7 @@ impl Context {
     /// Reports the status of this node, for other nodes.
     pub(crate) fn report(&self) -> pb::NodeReport {
         let partitions = self.spool.partitions();
+        // The control group holds no mail, so its number of messages is 0.
         let groups = std::iter::once(group_report(&self.control, 0))
             .chain(partitions.iter().map(partition_report))
             .collect();
@@ -353,6 +368,10 @@ impl Context {
     }
 
     /// Returns the revision of the state if this node is certain that there is no newer one.
+    ///
+    /// Only the leader of the control group can be certain, and only while it has its lease. A
+    /// restarted node that remembers a higher revision learns from this that the group has lost its
+    /// latest changes, and stops waiting for them.
     fn confirmed_revision(&self) -> Option<u64> {
         if self.control.has_lease() { Some(self.newest_state().revision) } else { None }
     }
@@ -441,7 +460,9 @@ impl Context {
         let ca = identity.authority()?.ok_or(VaultError::NoCaKey(self.node))?;
         let name = pki::ca_name(ca.certificate())?;
 
-        // If the CA has been replaced, its key only unlocks the vault of the first CA.
+        // The secrets are always encrypted with a key that is derived from the cluster's first CA.
+        // If our CA is a later one, the `vault` derived above is therefore not the real one. It
+        // only decrypts `sealed_vault`, in which the real key was stored when the CA was replaced.
         let state = self.newest_state();
         match state.authorities.iter().find(|ca| ca.name == name) {
             Some(ca) if !ca.sealed_vault.is_empty() => vault.decrypt_vault(&ca.sealed_vault),

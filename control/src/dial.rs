@@ -4,6 +4,10 @@
 //!
 //! When the certificate of this node is replaced, running requests continue, and new ones use new
 //! connections.
+//!
+//! Channels connect at their first request. So getting a client does not show that its node is up,
+//! and `None` only means that the node's address is unknown, or that the address or the TLS
+//! settings are invalid.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -100,7 +104,9 @@ impl PeerDialer {
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
         let mut book = self.book.locked();
         let PeerAddresses { addresses: old_addresses, redirects, channels, .. } = &mut *book;
-        // A channel stays if the recorded address is unchanged, or is now the one that it uses.
+        // Suppose a node has moved from A to B, and we have found it there and redirected it. While
+        // the control group still records A, the channel to B must stay. It also stays when the
+        // record changes to B. Only a third address, or the node's removal, closes it.
         channels.retain(|(node, _), _| {
             let new = addresses.get(node);
             let recorded = old_addresses.get(node);
@@ -202,6 +208,10 @@ impl PeerDialer {
             return Some(channel.clone());
         }
         let address = book.address(node)?;
+        // On the bulk channel, a ping can wait behind large frames, so it gets a generous timeout.
+        // The other channels carry short messages, and should notice a hanging peer in seconds.
+        // They also use small packets, which still cross a path that silently drops large ones, so
+        // that a node can report that very fault.
         let (keep_alive, packets) = match purpose {
             ChannelUse::Cluster(PeerChannel::Bulk) => (limits::KEEP_ALIVE_ENTRIES, Packets::Full),
             ChannelUse::Cluster(PeerChannel::Control) | ChannelUse::DnsLookups => {
@@ -315,14 +325,22 @@ fn unusable_identity(error: impl std::error::Error) -> PkiError {
     PkiError::Unfit(format!("the certificates in data/identity cannot be used: {error}"))
 }
 
-/// The TLS server name of a client that accepts any node. `ppswctl` sent it up to 0.5.0.
+/// The TLS server name of a client that accepts any node.
+///
+/// Joining machines send it, and so did `ppswctl` up to 0.5.0. It is not checked against the
+/// certificate, but tells the server what kind of client this is. A node that cannot start yet
+/// fails the handshake for this name, because nothing else makes an old `ppswctl` try its next
+/// address.
 pub(crate) const ANY_NODE: &str = "any-node.ppswitch.internal";
 
 /// Like [`ANY_NODE`], for a client that can also deal with a node that cannot start yet.
 pub(crate) const ANY_NODE_EVEN_WAITING: &str = "any-node-even-waiting.ppswitch.internal";
 
-/// Returns the certificate of this node with those of the CAs. Joining machines check these, and
-/// peers that trust only one of two CAs find the link between them.
+/// Returns the certificate of this node, followed by those of the CAs.
+///
+/// A joining machine has only the fingerprint in its token, so it needs the CA's certificate from
+/// us. And while the CA is being replaced, a peer may trust only the old or only the new one. It
+/// then finds the certificate that links the two in this chain.
 fn chain(identity: &Identity) -> String {
     format!("{}{}", identity.certificate, identity.ca)
 }

@@ -2,8 +2,12 @@
 //!
 //! This crate knows nothing about SMTP, the policy or deliveries. The node implements the traits
 //! here, one for each area, and passes them in as [`NodeHooks`]. Most default methods behave like a
-//! node that lacks the feature. A method whose comment ends in "Blocks" may compute for long, and
+//! node that lacks the feature. A method whose summary ends in "Blocks" may compute for long, and
 //! must not run on a thread of the asynchronous runtime.
+//!
+//! The seven traits that make up [`NodeHooks`] come first, and their errors follow. The last two
+//! traits are for objects that the node hands out: [`Compiled`] is a policy with its tables, and
+//! [`DryRun`] is a simulated SMTP session.
 
 use std::{any::Any, collections::BTreeSet, io, net::SocketAddr, sync::Arc};
 
@@ -58,6 +62,10 @@ pub trait DrainHooks: Send + Sync + 'static {
     /// Returns the number of delivery attempts that are running for a partition.
     fn attempts_in_flight(&self, partition: PartitionId) -> usize;
     /// Returns the number of those attempts that another leader of the partition might repeat.
+    ///
+    /// A handover waits only for these. An attempt that merely awaits the reply to its final dot
+    /// can record a short deferral for its addresses. The next leader then leaves them alone, so
+    /// that attempt no longer counts.
     fn attempts_before_handover(&self, partition: PartitionId) -> usize {
         self.attempts_in_flight(partition)
     }
@@ -263,7 +271,8 @@ pub trait QueueHooks: Send + Sync + 'static {
 pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the names of all personalities in the policy.
     fn personalities(&self) -> Vec<String>;
-    /// Describes the stored records whose owner is ambiguous.
+    /// Describes the users' settings that older releases have stored, and that cannot be assigned
+    /// to one person with certainty. Each text tells the operator how to assign or erase them.
     async fn unclear_records(&self) -> Vec<String> {
         Vec::new()
     }
@@ -307,6 +316,9 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Begins the grace period after a push of a new configuration. During it, failures that the
     /// earlier configuration `baseline` would not have caused become deferrals. Without a baseline,
     /// no queued mail fails.
+    ///
+    /// This gives the operator time to roll back before a mistake bounces mail. `suspension` has
+    /// the end of the period, and the reason that is shown for the waiting mail.
     fn begin_grace(&self, _suspension: Suspension, _baseline: Option<Arc<dyn Compiled>>) {}
     /// Ends the grace period: failures are permanent again, and the mail that has waited is
     /// retried.
@@ -327,7 +339,7 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     fn trim_history(&self, history: Bytes, _now: UnixMs) -> Bytes {
         history
     }
-    /// Returns the managed domains, or only the one with this name.
+    /// Returns the managed domain with the name `only`, or all of them if that is empty.
     ///
     /// # Errors
     /// See [`HookError`].
@@ -513,8 +525,11 @@ pub trait Compiled: Any + Send + Sync {
     fn synonyms(&self, name: &str) -> Vec<String> {
         vec![name.to_owned()]
     }
-    /// Returns the entries that record the added and removed users if `after` replaces this one.
-    /// If `edited` names tables, no others differ. Blocks.
+    /// Returns the table entries that record which users arrive and leave if `after` replaces this
+    /// configuration. Blocks.
+    ///
+    /// They must be stored before the switch, so that a new owner of an address is not taken for
+    /// the previous one. If `edited` names tables, no others differ. If it is empty, any may.
     fn turnover(&self, _after: &dyn Compiled, _edited: &[String], _moment: Moment) -> Vec<Entry> {
         Vec::new()
     }
@@ -524,6 +539,11 @@ pub trait Compiled: Any + Send + Sync {
     }
     /// Returns the times at which release 0.5.0 may have mistaken a user with a new password for a
     /// new user. Blocks.
+    ///
+    /// If a password was removed and later reissued, that release took its user for a new owner of
+    /// the address, and withheld their queued mail. The stored history does not say whether the
+    /// mailbox stayed. So the caller finds the configurations from each of these times, which are
+    /// in Unix milliseconds, and passes them to [`Self::free_withheld_mail`].
     fn doubtful_arrivals(&self) -> BTreeSet<u64> {
         BTreeSet::new()
     }

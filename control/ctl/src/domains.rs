@@ -1,5 +1,13 @@
 //! `domains list|show|set|unset|fetch|check`: manages the domains whose aliases are maintained by
 //! their own managers. The aliases are either uploaded, or fetched from a web server.
+//!
+//! An uploaded file goes through [`tables::set`] like any other table. For a web server, `ppswctl`
+//! only stores the URL and the login, and the cluster fetches the file every hour. The *live* file
+//! is the one by which mail is routed. If a fetch fails, or returns a file that cannot be used, the
+//! cluster records a *problem*, and the live file stays in use.
+//!
+//! The commands come first. The structs after them define the JSON output, and their `Display`
+//! defines the text.
 
 use std::{fmt, process::ExitCode};
 
@@ -49,6 +57,8 @@ pub(crate) async fn set(
 ) -> Result<(), Failure> {
     let SetDomain { domain, url, user, password_file, ca_file, .. } = options;
     let domain = canonical(&domain).into_owned();
+    // The argument parser accepts these three options only together. The `else` branch therefore
+    // means that there is no `--url`, and that the operator wants to upload files.
     let (Some(url), Some(user), Some(password_file)) = (url, user, password_file) else {
         let files = [("aliases", options.aliases), ("managers", options.managers)];
         let directory = format!("domains/{domain}");
@@ -132,6 +142,7 @@ async fn query_domains(admin: &mut Admin, domain: &str) -> Result<Vec<DomainInfo
     Ok(admin.list_domains(request).await?.into_inner().domains)
 }
 
+/// Fills the column `status` of `domains list`. A `last_success` of 0 means "never".
 fn describe_fetch_state(https: &HttpsSource<'_>) -> String {
     match (&https.problem, https.last_success) {
         (Some(problem), _) => format!("{} since {}", problem.kind, format_time(problem.since)),
@@ -174,6 +185,7 @@ struct Domain<'a> {
     aliases: u64,
     addresses: u64,
     managers: u64,
+    /// `None` if the aliases are not fetched from a web server.
     https: Option<HttpsSource<'a>>,
 }
 
@@ -242,6 +254,8 @@ impl<'a> HttpsSource<'a> {
             last_success: Time(https.succeeded_ms),
             last_change: Time(https.changed_ms),
             next_fetch: Time(https.next_due_ms),
+            // The cluster keeps a fingerprint of the last problem about which it has sent mail.
+            // Without one, there is no notification to show.
             told: if https.told_fingerprint.is_empty() { None } else { Some(Time(https.told_ms)) },
             last_report: Time(https.reported_ms),
             live: https.live.as_ref().map(ActiveAliasFile::new),
@@ -351,6 +365,10 @@ impl fmt::Display for SourceUnset<'_> {
 #[derive(Serialize)]
 struct FetchReport<'a> {
     domain: &'a str,
+    /// One of `changed`, `unchanged`, `not-modified` and `problem`.
+    ///
+    /// With `unchanged`, the web server has sent a file, which turned out to have the same aliases.
+    /// With `not-modified`, it has only said that there is no newer file, so `live` is `None`.
     result: &'static str,
     live: Option<ActiveAliasFile<'a>>,
     problem: Option<FetchProblem<'a>>,
@@ -391,7 +409,8 @@ struct CheckReport<'a> {
     /// The checks that were left out, each with the reason.
     incomplete: &'a [String],
     problem: Option<FetchProblem<'a>>,
-    /// The id of the message in which the report was sent.
+    /// The id of the message in which the report was sent. It is `None` if the operator has not
+    /// asked for that, or if there was nothing to report.
     letter: Option<&'a str>,
     /// Whether the operator has asked for the report to be sent.
     #[serde(skip)]

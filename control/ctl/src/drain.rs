@@ -130,12 +130,17 @@ async fn follow_drain(
         *last_step = text;
 
         let is_unsafe_too_long = last_safe_at.elapsed() > UNSAFE_TIME_MAX;
+        // Two independent things decide whether to go on waiting: whether the node is idle, and
+        // whether the cluster can do without it. In a cluster of three with one node down, for
+        // example, a second node can hand over all its work, but its vote is still needed.
         match Survival::of(&status).may_stop(node) {
             Ok(()) if is_idle => {
                 print_remaining_tolerance(&status, printer);
                 return DrainEnd::SafeToStop;
             }
-            // Some destination needs this node's address, and waiting would not change that.
+            // Some destination takes mail only from this node's IP address. Waiting would not
+            // change that, and any stranger's server can cause it. So it only earns a warning, and
+            // the next arm does not count it as time during which a stop was unsafe.
             Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return DrainEnd::IdleButUnsafe(why),
             Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe_at = Instant::now(),
             // An election or a failed probe may be over in a moment, so wait even with `force`.
@@ -150,6 +155,9 @@ async fn follow_drain(
 }
 
 /// Prints which failures the cluster survives without its drained nodes, if any node names a site.
+///
+/// A site is a group of nodes that can fail together. `any_site` says whether the cluster survives
+/// the loss of any one of them, and is `None` if no sites are configured.
 fn print_remaining_tolerance(status: &StatusReply, printer: &StepPrinter<'_>) {
     let survival = Survival::without_drained(status);
     if survival.any_site().is_some() {
@@ -228,6 +236,8 @@ fn handover_state(status: &StatusReply, node: u64) -> Handover {
             Handover { is_idle, text: describe_progress(&progress) }
         }
         None => {
+            // The leader 0 means that a partition has none. The silent node may have led it, so the
+            // handover is not complete until another node has been elected.
             let leaderless = status.partitions.iter().find(|partition| partition.leader == 0);
             let text = match leaderless {
                 None => "does not answer; others lead all partitions".to_owned(),
@@ -287,6 +297,15 @@ fn list_led_groups(progress: &DrainProgress) -> String {
 }
 
 /// Describes the phase of a drain, and whatever holds it up.
+///
+/// A delivery is *unanswered* if it has sent the whole message and waits for the reply. If the node
+/// stopped now, nobody would learn the result, and the message would be sent again. The text is one
+/// line, such as:
+///
+/// ```text
+/// handing over partition 2 (40 messages, 1 attempt in flight); waiting for 1 answer,
+/// without which these may arrive twice: 1vN3kq-000001-02 to mx.example.org
+/// ```
 fn describe_progress(progress: &DrainProgress) -> String {
     let mut text = describe_phase(progress);
     if progress.unanswered_count > 0 {

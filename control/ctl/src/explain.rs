@@ -73,7 +73,8 @@ pub(crate) async fn session(
         }
     }
 
-    // An older node ignores the file, and still waits for the content.
+    // The reply 354 invites the client to send the message. If that was the last reply although we
+    // have sent a file, the node runs an older release, which ignores `Input::Content`.
     if has_message && awaits_content {
         return Err(Failure::Refused(
             "this node cannot check a file: update ppswd there".to_owned(),
@@ -85,6 +86,9 @@ pub(crate) async fn session(
 
 /// Describes the connection to simulate. If `directory` lists the files of an uploaded policy, the
 /// node uses them instead of the active version.
+///
+/// In the request, port 0 selects the usual port of the service. An empty `user` or `certificate`
+/// means that the simulated client has not logged in, or has shown no certificate.
 fn opening_request(options: &Session, directory: Vec<FileRef>) -> SessionOpen {
     SessionOpen {
         client: options.client.to_string(),
@@ -143,6 +147,8 @@ fn read_inputs(
     }
 }
 
+/// Sends the whole file in parts, of which the first short one is marked as the last. That part is
+/// empty if the size of the file is a multiple of [`PART_BYTES`].
 fn send_file(file: &mut File, send: &impl Fn(Input) -> io::Result<()>) -> io::Result<()> {
     file.rewind()?;
     loop {
@@ -167,12 +173,28 @@ impl fmt::Display for Dialogue<'_> {
     }
 }
 
+/// One command of the client, with the reply and the reasons for it.
+///
+/// The text has this layout, in which 12 is the line of a rule in `policy.kdl`:
+///
+/// ```text
+/// > COMMAND
+///     STAGE of acl "NAME":
+///        12  RULE
+///              CONDITION: yes (WHY)
+///              EFFECT
+///            => VERDICT
+///     NOTE
+/// < REPLY
+/// ```
 #[derive(Serialize)]
 struct Step<'a> {
     command: &'a str,
     reply: &'a [String],
     stages: Vec<Stage<'a>>,
+    /// Sentences about an accepted message, such as who sent it and whether it would be signed.
     notes: &'a [String],
+    /// Whether the session is over after this step.
     closed: bool,
 }
 
@@ -288,6 +310,8 @@ fn write_rules(f: &mut fmt::Formatter<'_>, rules: &[Rule<'_>], indent: usize) ->
     for rule in rules {
         let line = if rule.line == 0 { "-".to_owned() } else { rule.line.to_string() };
         writeln!(f, "{:indent$}{line:>5}  {}", "", rule.text)?;
+        // The line number and the gap after it take seven columns, so nine put the conditions two
+        // columns to the right of the rule's text.
         write_conditions(f, &rule.conditions, indent + 9)?;
         for effect in rule.effects {
             writeln!(f, "{:indent$}         {effect}", "")?;

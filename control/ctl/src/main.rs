@@ -2,6 +2,13 @@
 //!
 //! [`run`] passes each command to the module that implements it. Most commands call a node over
 //! gRPC, and turn the reply into a [`Report`], which is printed as text or, with `--json`, as JSON.
+//!
+//! This file has three parts: [`Failure`] with the exit codes, the functions through which all
+//! output goes, and the dispatch of the commands. The command line itself is defined in [`args`].
+//!
+//! Output can quote text that strangers have chosen, such as addresses and SMTP replies. Reports
+//! and notes therefore pass through [`terminal::without_overrides`], which escapes the Unicode
+//! characters that would reverse the direction of the text on the operator's screen.
 
 #![warn(clippy::print_stdout, clippy::print_stderr, reason = "`say!` and `note!` do not panic")]
 
@@ -143,7 +150,9 @@ impl From<tonic::Status> for Failure {
         match status.code() {
             Code::Unavailable => Self::Unreachable(status.message().to_owned()),
             Code::DeadlineExceeded => Self::TimedOut(status.message().to_owned()),
-            // The error does not come from the node, but from the connection to it.
+            // A status that a node has sent has no source error. One with a source was made on this
+            // side, from a failure of the connection, so we cannot tell how far the node has got.
+            // `deepest` returns the innermost cause.
             _ if status.source().is_some() => Self::Unreachable(format!(
                 "lost the connection to the node ({}). The command may have been carried out: check before you repeat it",
                 client::deepest(&status)
@@ -171,8 +180,9 @@ fn main() -> ExitCode {
     // Fails only if a provider is already installed, and nothing else installs one.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 
-    // The connection runs on its own thread. A node closes it if a ping is not answered within a
-    // second, and a command can block for longer on a large table or on output that nobody reads.
+    // The connection runs on its own thread, so that it keeps answering HTTP/2 pings while a
+    // command blocks on a large table or on output that nobody reads. A node closes a connection
+    // whose pings go unanswered.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = match runtime {
@@ -191,7 +201,8 @@ fn main() -> ExitCode {
 
 /// Prints why the command has failed, and returns its exit code.
 fn report_failure(failure: &Failure, matches: &ArgMatches, json: bool) -> ExitCode {
-    // Nodes do not know the name of the command, so insert it into their message.
+    // A node sees only the gRPC call, and not the command that the operator has typed. So where its
+    // refusal says "this command needs ...", we make that "`queue hold` needs ...".
     let name = format!("`{}` needs", command_name(matches));
     let text = failure.to_string().replacen("this command needs", &name, 1);
     // If a result has been printed, a second object would make the output invalid JSON.
@@ -252,6 +263,10 @@ fn write_note(text: fmt::Arguments<'_>) {
 }
 
 /// Runs the command. Those with exit codes of their own return early.
+///
+/// Each arm connects by itself, because some commands, such as `policy check`, need no cluster.
+/// Most get one connection from `target.connect()`. Those that run for long, such as `drain`, get
+/// the addresses from [`address::find`] instead, so that they can connect again if a node stops.
 async fn run(args: Args) -> Result<ExitCode, Failure> {
     let Args { cluster, address, credentials, viewer, json, command } = args;
     let target = Target { cluster, address, credentials, viewer };
@@ -340,6 +355,8 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         }
         Command::Resume { destination } => {
             let mut admin = target.connect().await?;
+            // A suspension is a standing rule. `cancel` selects rules by number or by destination:
+            // here the list of numbers is empty, and for `queue cancel` the destination is.
             standing::cancel(&mut admin, Vec::new(), &destination, json).await?;
         }
         Command::Log(filter) => {
@@ -524,6 +541,9 @@ async fn run_tables(
         }
         TablesCommand::Export { table } => tables::export(admin, &table, json).await?,
         TablesCommand::Rollback { version, reason, author, yes } => {
+            // An old version can bring back passwords or rights that have since been withdrawn.
+            // With this flag, the node lists them instead of rolling back, so it is set only if
+            // somebody is there to confirm.
             let asks_first = !yes && !json && preview::is_interactive();
             let request =
                 ppsw_proto::control::RollbackRequest { version, author, reason, asks_first };

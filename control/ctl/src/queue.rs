@@ -55,6 +55,9 @@ pub(crate) async fn summary(
 }
 
 /// Requests the totals, and asks again if a change of leaders has left gaps in them.
+///
+/// Gaps are *transient* if every partition has a leader by now, so that another attempt may get a
+/// complete answer. If a partition still has none, the incomplete answer is returned at once.
 async fn fetch_summary(admin: &mut Admin, filter: Filter) -> Result<(QueueSummary, Gaps), Failure> {
     let mut attempts = 0;
     loop {
@@ -70,6 +73,13 @@ async fn fetch_summary(admin: &mut Admin, filter: Filter) -> Result<(QueueSummar
 }
 
 /// Says how and why a destination is slowed down, and when its queue will be empty.
+///
+/// The text begins with an empty line, which sets it off from the output above it:
+///
+/// ```text
+/// example.org is slowed to 2 connections. Its queue of 40 messages is not moving.
+///     Reason: 421 too many connections
+/// ```
 fn describe_slowdown(slowed: &Slowed) -> String {
     let Slowed(destination) = slowed;
     let queue = match (destination.waiting, slowed.empty_in()) {
@@ -152,7 +162,9 @@ impl fmt::Display for Summary<'_> {
 #[derive(Serialize)]
 struct Slowdown<'a> {
     destination: &'a str,
+    /// The reply with which the destination throttles us, or `None` if the policy sets the limits.
     reply: Option<&'a str>,
+    /// `None` here or in `messages_per_hour` means that there is no limit of that kind.
     connections: Option<u32>,
     messages_per_hour: Option<u64>,
     waiting: u64,
@@ -223,6 +235,9 @@ pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(
         return gaps.check();
     }
 
+    // The message may be in a partition that could not be searched, so we must not claim that it is
+    // gone. `Unknown` has the same exit code as `Incomplete`, but tells `main` that no result has
+    // been printed, so that `--json` prints the error object.
     if let Err(Failure::Incomplete(why)) = gaps.check() {
         let text = format!("no message {id} in the partitions that are known.\n{why}");
         return Err(Failure::Unknown(text));
@@ -394,6 +409,9 @@ fn pattern_text(pattern: Option<Pattern>) -> Option<String> {
 }
 
 /// Converts a filter for the nodes, and notes the current leaders.
+///
+/// After its request, the caller uses [`LeadersBefore::gaps`] to learn whether the answer is
+/// complete. This fails if the filter has a condition that not all nodes understand.
 pub(crate) async fn prepare(
     admin: &mut Admin,
     filter: Filter,
@@ -440,6 +458,8 @@ pub(crate) struct Totals<'a> {
     oldest: Time,
     domains: Vec<Domain<'a>>,
     held: u64,
+    /// The messages that wait for another attempt, without held ones and bounces. It is `None` if
+    /// the answer comes from an older release, which does not count them.
     deferred: Option<u64>,
     bounces: u64,
     ages: Vec<AgeGroup>,

@@ -2,6 +2,21 @@
 //!
 //! Routers may replace an address by others, so the addresses form a tree, whose nodes are called
 //! *stops*. The output shows this tree, and then the *targets*, which are the final addresses.
+//!
+//! For an alias with one target, the text has this layout. The numbers are lines of `policy.kdl`.
+//!
+//! ```text
+//! info@example.org
+//!    40  aliases: OUTCOME
+//!   anna@example.org
+//!      40  aliases: OUTCOME
+//!      52  users: OUTCOME
+//! => anna@example.org: router users, transport lmtp
+//!    host store.example.org [192.0.2.7]:24 preference 0
+//!    by way of info@example.org
+//! ```
+//!
+//! As in the mail log, `=>` marks a delivery, `==` a deferral, and `**` a failure.
 
 use std::{fmt, process::ExitCode};
 
@@ -92,6 +107,9 @@ async fn route_offline(
 }
 
 /// Hides the simulator's placeholder IP address, which could be mistaken for a real one.
+///
+/// The simulator does not ask the DNS. It assumes that a host without records in `tests.kdl`
+/// exists, and gives it [`ASSUMED_ADDRESS`], which is an ordinary public address.
 fn hide_assumed_address(reply: &mut RouteReply) {
     let assumed = ASSUMED_ADDRESS.to_string();
     let routers = reply.stops.iter_mut().flat_map(|stop| &mut stop.routers);
@@ -220,6 +238,8 @@ impl<'a> Router<'a> {
 #[derive(Serialize)]
 struct Target<'a> {
     address: &'a str,
+    /// The addresses that have led to this one, beginning with the recipient. The list is empty if
+    /// no router has changed the address.
     parents: &'a [String],
     /// The address for bounces, if routing has set one. Otherwise it is empty.
     errors_to: &'a str,
@@ -228,6 +248,7 @@ struct Target<'a> {
     /// If this delivery is an additional copy, the router that has made it.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<&'a str>,
+    /// `None` if the reply has no result that this release knows, which counts as unroutable.
     #[serde(flatten)]
     outcome: Option<TargetResult<'a>>,
 }
@@ -247,6 +268,8 @@ impl<'a> Target<'a> {
 
 impl fmt::Display for Target<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // An empty address has two meanings. Usually routing has left the sender alone, and there
+        // is nothing to say. With `discards_errors`, it is the null sender, and is shown as `<>`.
         let errors_note = match self.errors_to {
             "" if !self.discards_errors => String::new(),
             address => format!(", errors to <{address}>"),

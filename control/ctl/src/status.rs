@@ -4,6 +4,11 @@
 //! group is a *partition* of the queue. In a reply, the leader 0 means that a group has none.
 //!
 //! The structs in this file define the JSON output, and their `Display` defines the text.
+//!
+//! The commands come first, with [`ask`] and [`find_node`], which other commands use too.
+//! [`Status`] and its parts follow, and then the two tables of the text: [`node_table`] and
+//! [`group_table`]. The reply does not say which failures the cluster would survive, or whether a
+//! node may be stopped. [`Survival`] works that out from it.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -134,7 +139,9 @@ impl<'a> Sender<'a> {
 pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failure> {
     let named = match names::find(&status.nodes, given) {
         Ok(named) => named,
-        // A node that knows no partitions may not know all members either.
+        // A node that knows no partitions has not learned the cluster's state, so its list of
+        // members may be incomplete too. It would be wrong to say that the given node does not
+        // exist.
         Err(_) if status.partitions.is_empty() => {
             return Err(Failure::Unknown(unknown_partitions(status).join("\n")));
         }
@@ -172,6 +179,7 @@ struct Status<'a> {
     cluster: &'a str,
     /// The node that has answered the request.
     asked: u64,
+    /// The verdict on whether mail is flowing, with which the text begins.
     flow: Option<Flow>,
     nodes: NodeList<'a>,
     partitions: Vec<Group<'a>>,
@@ -264,7 +272,9 @@ impl<'a> Removed<'a> {
 #[derive(Serialize)]
 struct Survives {
     text: String,
+    /// How many nodes can fail, whichever they are, before some group stops.
     nodes: usize,
+    /// Whether the cluster survives the loss of any one site. `None` if no node names a site.
     any_site: Option<bool>,
     sites: Vec<Site>,
 }
@@ -374,7 +384,8 @@ struct Node<'a> {
     /// The time at which it will take up its work again.
     returns_at: Option<Time>,
     feature_level: Option<u32>,
-    /// The paths of old copies of its log that the node has kept.
+    /// The paths of replicas that the node has saved because they had committed entries which their
+    /// leader lacked.
     kept: Option<Vec<&'a str>>,
     damaged: Option<Vec<Damaged<'a>>>,
     /// The reason why the node cannot finish starting, if its process has reported one.
@@ -626,6 +637,8 @@ fn group_row(name: String, group: &GroupStatus) -> [String; 6] {
     let has_leader = group.leader != 0;
     let is_partition = group.id != 0;
     let leader = if has_leader { group.leader.to_string() } else { "none".to_owned() };
+    // Without a leader, the count comes from a replica that cannot know which of its last entries
+    // are committed. Some of these messages may have been delivered already.
     let unconfirmed = if is_partition && !has_leader { " unconfirmed" } else { "" };
     [
         name,
@@ -638,6 +651,9 @@ fn group_row(name: String, group: &GroupStatus) -> [String; 6] {
 }
 
 /// Lists the voters and learners. During a membership change, it shows the old and new voters.
+///
+/// Learners receive the log without voting, and follow a plus sign. For example,
+/// `changing: 1 2 → 1 2 3 + 4` means that node 3 is becoming a voter, and node 4 is a learner.
 fn format_voters(group: &GroupStatus) -> String {
     let sets: Vec<String> = group.joint.iter().map(|set| join_numbers(&set.nodes)).collect();
     let voters = match sets.as_slice() {

@@ -6,6 +6,13 @@
 //!
 //! A table's *place* is its directory, such as `tables` or `lists/NAME`. The structs in this file
 //! define the JSON output, and their `Display` defines the text.
+//!
+//! For example, if version 7 runs as generation 20, setting the members of a list leads to
+//! generation 21 of the same version. A rollback to version 6 then starts generation 22. The *live*
+//! tables are those of the active version, with the separately set ones on top.
+//!
+//! The commands that change something come first, and all end in [`print_activation`]. Then come
+//! `versions`, `diff`, `export` and `status`, each followed by the structs of its output.
 
 use std::{fmt, path::PathBuf};
 
@@ -42,10 +49,14 @@ const LIVE_TABLES: u64 = 0;
 pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Result<(), Failure> {
     let Push { dir, reason, author, force, allow_open_relay } = options;
     let files = unpushed::read(&dir)?;
+    // These only print warnings: about unusable password hashes, and those of `policy check`.
+    // Errors are left to the node, which refuses the push.
     crate::policy::warn_of_hashes(&files);
     crate::policy::warn_before_push(&files).await;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
+    // `--force` also overrides the open-relay check, although the operator may have meant it only
+    // to let a table shrink. So show the findings, unless they were explicitly allowed.
     if let ActivationResult::Activated(activated) = &pushed.done
         && !allow_open_relay
     {
@@ -108,6 +119,10 @@ fn check_name(place: &str) -> Result<(), Failure> {
 }
 
 /// Replaces the tables of a domain or a list for which a file is given.
+///
+/// `files` pairs the name of each table with its file, or with `None` to leave it as it is.
+/// [`Import`] converts CSV files and Excel workbooks to the text of a table. It collects the
+/// invalid rows of all files, so that they are reported together before anything is sent.
 pub(crate) async fn set(
     admin: &mut Admin,
     place: &str,
@@ -151,7 +166,8 @@ pub(crate) async fn reset(
     check_name(place)?;
     let paths = tables.iter().map(|table| (table_path(place, table), None)).collect();
     let reason = reason.unwrap_or_else(|| format!("{place} reset"));
-    // The change is forced, because the pushed tables may be much smaller than the live ones.
+    // A node normally refuses a change that shrinks a table by much. Here that is expected, because
+    // the pushed tables may be much smaller than the live ones.
     let force = true;
     let author = String::new();
     print_activation(client::change(admin, paths, author, reason, force).await?, None, as_json)
@@ -228,7 +244,9 @@ struct Activated<'a> {
     /// The separately set tables that still override the pushed ones.
     kept: &'a [String],
     entries: u64,
+    /// The time until a majority of the nodes was ready to switch.
     prepared_ms: u64,
+    /// The time until all of `nodes` had switched.
     took_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     sent: Option<Uploaded>,
@@ -489,6 +507,7 @@ pub(crate) async fn diff(
     let a = resolve_version(admin, &a).await?;
     let (b, directory) = match b {
         Side::Version(b) => (resolve_version(admin, &b).await?, Vec::new()),
+        // The uploaded files take the place of version `b`, so the 0 is only a placeholder.
         Side::Directory(dir) => (0, unpushed::upload(admin, &dir).await?),
     };
     let path = table.map(path_from_table_name).unwrap_or_default();
@@ -687,6 +706,7 @@ fn status_row(node: &Node<'_>, report: &pb::TablesReport) -> [String; 7] {
         why => format!("behind: {why}"),
     };
     let version = match report.version {
+        // The node runs no pushed version, but the directory from its own configuration file.
         0 => "local directory".to_owned(),
         version => version.to_string(),
     };
@@ -713,6 +733,7 @@ struct Node<'a> {
     since: Option<Time>,
     /// Whether the node runs the active generation.
     current: bool,
+    /// Why the node does not run the active generation. It is empty if no reason is known.
     trouble: &'a str,
     #[serde(skip)]
     report: Option<&'a pb::TablesReport>,

@@ -10,6 +10,11 @@
 //!
 //! A detour begins when a server accepts a message from a peer's address ([`Detours::carried`]). It
 //! ends when the direct path works again, or when no message has needed it for [`DETOUR_LIFETIME`].
+//!
+//! There are two kinds of [`Obstacle`], and they need different evidence. If a server is
+//! *unreachable*, a connection without any mail can test that, so these checks are counted. If it
+//! has *blocked* our address, there are no checks, and each message counts that it refuses from us
+//! and then accepts from a peer.
 
 use std::{
     cmp::Reverse,
@@ -69,7 +74,8 @@ pub struct Carried<T> {
     pub obstacle: Obstacle,
     /// The lender whose address the server has accepted.
     pub through: NodeId,
-    /// The other lenders that were not turned away.
+    /// The other peers that lend their addresses, and that the server has not turned away. If none
+    /// of them is available, a drain of `through` warns that this mail depends on that node.
     pub untried: Vec<NodeId>,
     /// The caller's description of the connections with which it checks the server.
     pub way: T,
@@ -167,6 +173,8 @@ impl<T: Clone> Detours<T> {
             self.forget_oldest();
         }
 
+        // Evidence carries over only from a detour that is still current and has the same obstacle.
+        // Otherwise failed checks and refusals would be added up in one counter.
         let previous =
             self.detours.remove(&ends).filter(|detour| detour.avoids(last.obstacle, now));
         if let Some(previous) = &previous
@@ -195,12 +203,19 @@ impl<T: Clone> Detours<T> {
     }
 
     /// Notes that a server has spoken to this node. Returns whether that ends a detour.
+    ///
+    /// An answer disproves only that the server is unreachable. A server that blocks us answers
+    /// too, so that kind of detour stays until [`Self::accepted`] ends it.
     pub fn reached(&mut self, ends: Ends) -> bool {
         self.end_if(ends, |last| last.obstacle == Obstacle::Unreachable)
     }
 
     /// Notes that a server has accepted mail from this node's own address. Returns whether that
     /// ends a detour.
+    ///
+    /// One server may host many domains, each with its own block list. Mail that is accepted for
+    /// another domain shows that this node is not blocked in general, so the evidence is reset. But
+    /// the detour stays, because the domain that has refused us still needs it.
     pub fn accepted(&mut self, ends: Ends, domain: &str) -> bool {
         if let Some(detour) = self.detours.get_mut(&ends) {
             detour.evidence = 0;
@@ -284,7 +299,10 @@ impl<T: Clone> Detours<T> {
         self.detours.retain(|_, detour| detour.is_current(now));
         let is_at_fault = self.has_fault(Obstacle::Unreachable, now);
 
-        // The servers with the most evidence come first, to confirm a fault or to notice its end.
+        // Only a few checks begin at once, so the order matters. A single server can confirm a
+        // fault, so until then those with the most evidence come first. Afterwards, all servers
+        // that have confirmed it come first (`false` sorts before `true`) and take turns, because
+        // the fault lasts as long as any of their detours.
         let mut due: Vec<_> =
             self.detours.iter_mut().filter(|(_, detour)| detour.is_check_due(now)).collect();
         if is_at_fault {
@@ -347,10 +365,13 @@ impl<T: Clone> Detours<T> {
     fn has_fault(&self, obstacle: Obstacle, now: Instant) -> bool {
         let detours = self.detours.values().filter(|detour| detour.avoids(obstacle, now));
         let mut evidence = detours.map(|detour| detour.evidence);
-        // Tests can switch on this deliberate bug in a debug build.
+        // Tests can switch on this deliberate bug in a debug build. It blames the node for any
+        // detour, without waiting for evidence that its peers fare better.
         if is_broken(Rule::Difference) {
             return evidence.next().is_some();
         }
+        // Checks must fail in a row at one server, because random failures at many servers would
+        // soon add up. Refusals are summed over all servers.
         match obstacle {
             Obstacle::Unreachable => evidence.any(|checks| checks >= CHECKS_FOR_FAULT),
             Obstacle::Blocked => evidence.fold(0, u32::saturating_add) >= REFUSALS_FOR_FAULT,
@@ -370,6 +391,9 @@ impl<T: Clone> Detours<T> {
     }
 
     /// Names the server with the most evidence for an obstacle, and the lenders in use.
+    ///
+    /// The text continues a sentence that begins with the node, for example "cannot connect to port
+    /// 25 of mx.example and 2 more; that mail leaves through node 1".
     fn describe_fault(&self, obstacle: Obstacle, now: Instant) -> Option<NodeFault> {
         let matching = self.detours.iter().filter(|(_, detour)| detour.avoids(obstacle, now));
         let ((_, to), clearest) = matching.clone().max_by_key(|(_, detour)| detour.evidence)?;

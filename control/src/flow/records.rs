@@ -6,6 +6,13 @@
 //!
 //! [`FlowRecords::report`] selects the records that matter most for the cluster's verdict. It
 //! includes successes, because a success here shows that another node's failures are no outage.
+//!
+//! The *verdict* is the sentence of `ppswctl status` that says whether mail is flowing. Failures
+//! are an *outage* if neither a stranger nor a few broken recipients can explain them.
+//!
+//! Deliveries have four steps. `Store` is a server or program that the policy names. `OwnDomain`
+//! and `ForeignDomain` are single domains whose servers are found in the DNS, ours and other
+//! people's respectively. `Outbound` stands for all foreign domains together.
 
 use std::{
     cmp::Reverse,
@@ -64,6 +71,7 @@ struct Working<'a> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_outage: bool,
+    /// The name has worked before and has failed since, unlike a mistyped domain that never worked.
     has_stopped_working: bool,
     senders: usize,
     failures: u64,
@@ -81,6 +89,8 @@ impl Failing<'_> {
     }
 
     fn report(&self, step: FlowStep, now: UnixMs) -> pb::StepReport {
+        // Waiting mail may have failed before the last success, and merely not have been retried
+        // yet. All of it is reported, but only the later failures can prove an outage.
         let is_conclusive = self.failures.after(self.succeeded).are_outage(step);
         let streak = self.failures.to_report(step, now);
         pb::StepReport {
@@ -135,7 +145,8 @@ impl FlowRecords {
     /// Records failures, unless there has been a success after them.
     pub fn failed(&self, step: FlowStep, name: &str, failures: &Failures) {
         self.update(step, name, |record| {
-            // A failure in the millisecond of the last success has still come after it.
+            // `None` is less than any time, so this also holds if there has never been a success. A
+            // failure in the same millisecond as the last success counts as later.
             if record.succeeded <= Some(failures.last) {
                 record.failures.add(failures);
             }
@@ -144,6 +155,7 @@ impl FlowRecords {
 
     /// Marks a name as broken, by recording a failure that proves an outage on its own.
     pub fn is_broken(&self, step: FlowStep, name: &str, now: UnixMs) {
+        // The number normally tells senders or recipients apart. A proof concerns none, so it is 0.
         self.failed(step, name, &Failures::one(now, String::new(), &[(Kind::Proof, 0)]));
     }
 
@@ -158,7 +170,9 @@ impl FlowRecords {
         let count_before = records.len();
         records.retain(|name, _| failed.contains(name));
         if records.len() < count_before {
-            // The cause of the deferrals is gone. On a quiet night, no message would show that.
+            // Something that was broken, such as a virus scanner, works again or is no longer used.
+            // The deferrals that it has caused are recorded under `Accept`, where only an accepted
+            // message would clear them. On a quiet night, the alarm would thus outlast the repair.
             for record in steps.entry(FlowStep::Accept).or_default().values_mut() {
                 record.failures = Failures::default();
             }
@@ -301,10 +315,12 @@ fn describe_bouncing(
         subject: hop.to_owned(),
         reason: failures.detail.clone(),
         seconds_left,
+        // The gRPC handler fills in the number of this node.
         node: 0,
     })
 }
 
+/// Keeps the half of the records whose last success or failure is the most recent.
 fn forget_older_half(records: &mut BTreeMap<String, Record>) {
     let mut all = Vec::from_iter(std::mem::take(records));
     all.sort_by_key(|(_, record)| Reverse(record.succeeded.max(Some(record.failures.last))));

@@ -7,6 +7,10 @@
 //! Each step is judged by the [`StepAssessment`] method named after it. A problem is critical
 //! only if it stops mail or logins on every node that has tried. Otherwise it is a warning, whose
 //! text continues the sentence "Mail is flowing, but".
+//!
+//! A *source* of mail is the name of an `Accept` or `PassRules` step: "the Internet", "our hosts",
+//! "our users", or the empty string for any other personality. `Accept` fails when a refusal blames
+//! this system, and `PassRules` when it blames the client.
 
 use ppsw_base::NodeId;
 use ppsw_proto::control::FlowStep;
@@ -103,6 +107,9 @@ impl StepAssessment<'_> {
     }
 
     /// Names the nodes on which the step fails, for a sentence with a negation.
+    ///
+    /// The result completes a text such as "clamd has not answered on ...", which is why all nodes
+    /// together are called "any node".
     fn failing_nodes_text(&self) -> String {
         if self.fails_on_every_node() {
             return "any node".to_owned();
@@ -118,6 +125,10 @@ impl StepAssessment<'_> {
     }
 
     /// Returns the sources whose mail has all been deferred or refused since this step has failed.
+    ///
+    /// A source counts if some node has failures for it, which shows that its clients have tried,
+    /// and no node has had a success since this step began to fail. A source that has never
+    /// succeeded passes that test too, because `None` is less than any time.
     fn refused_sources(&self) -> Vec<&str> {
         let mut sources = Vec::new();
         for (&(kind, name), step) in self.steps {
@@ -133,6 +144,8 @@ impl StepAssessment<'_> {
     }
 
     /// Returns a sentence that names the refused sources, or `None` if there are none.
+    ///
+    /// An example is "No mail from the Internet or our hosts is accepted since TIME".
     fn refused_mail_text(&self) -> Option<String> {
         let mut sources = self.refused_sources();
         if sources.is_empty() {
@@ -187,7 +200,9 @@ impl StepAssessment<'_> {
                     .warning(format!("DNS lookups have been failing on every node since {since}")),
             );
         }
-        // A lookup that hangs is not yet a failure of any message.
+        // Either deliveries fail, or nothing has been accepted since the resolver broke. The latter
+        // is critical even without a recorded failure, because a message whose lookup still hangs
+        // has not failed yet.
         Some(RESOLVER.critical(format!(
             "Mail that needs the DNS has been delayed since {since}: lookups fail on every node"
         )))
@@ -226,6 +241,9 @@ impl StepAssessment<'_> {
             )));
         }
 
+        // Two cases remain that deserve a warning. Logins may have failed everywhere, but nobody
+        // has tried lately, so we cannot tell whether the server is back. Or they fail on some
+        // nodes while they succeed on others.
         let was_outage =
             self.failures.are_outage(self.kind) && !self.facts.are_current(&self.failures);
         if !was_outage && self.broken_nodes().is_empty() {
@@ -276,6 +294,10 @@ impl StepAssessment<'_> {
     /// any number of them by sending junk.
     fn refusals(&self) -> Option<Problem> {
         let failures = &self.failures;
+        // Some mail is always refused, so a series of refusals without a success needs more to be
+        // suspicious. Either it has hit several senders, and is too long to be chance, given the
+        // share of mail that was refused before it began. Or it has hit several of our own users or
+        // hosts. In both cases, it must also have lasted for some time.
         let usual = Usual::before(failures.first, self.facts.hours);
         let is_unusual =
             failures.has_several(Kind::Sender) && failures.count >= usual.refusals_in_a_row_max();

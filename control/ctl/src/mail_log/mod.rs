@@ -49,6 +49,8 @@ pub(crate) async fn log(
     if !results.rejections.is_empty() {
         entries.sort_by_key(Entry::time);
     }
+    // The nodes have applied the limit already, but separately: each sends its own newest refusals,
+    // in addition to the accepted messages. So the merged list is cut again, at its older end.
     let excess = entries.len().saturating_sub(limit as usize);
     entries.drain(..excess);
 
@@ -60,7 +62,8 @@ pub(crate) async fn log(
     results.warn_of_gaps();
 
     let status = status::ask(admin).await?;
-    // The search for rejected mail was added at this feature level.
+    // The search for rejected mail was added at this feature level. If the cluster is below it,
+    // some node may run an older release, which ignores that part of the query.
     if !only_accepted
         && require_level(&status.settings.unwrap_or_default(), REHEARSAL_LEVEL).is_err()
     {
@@ -113,6 +116,9 @@ impl<'a> Entry<'a> {
 }
 
 /// Shows how a message ended that is no longer in the queue. Returns false if that is not known.
+///
+/// `queue show` falls back on this. A message that has only just left the queue may not have its
+/// last line in the mail log yet, so an unsuccessful search is repeated once after a pause.
 pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool {
     let mut ended = find_ended_message(admin, id).await;
     if ended.is_none() {
@@ -189,12 +195,16 @@ fn build_query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
     let end_ms = if until_ms == 0 { now_ms } else { until_ms };
     let since_ms = match filter.since {
         Some(since) => unix_ms(since, now_ms),
+        // An id names one message, which should be found however old it is.
         None if !filter.id.is_empty() => 0,
         None => end_ms.saturating_sub(millis(DEFAULT_PERIOD)),
     };
 
     MailLogQuery {
-        // A search by id is only for accepted messages.
+        // The two flags look crossed because their meanings differ. On the command line,
+        // `--accepted` and `--rejected` each mean "only these". In the query, `rejected` adds the
+        // refusals, and `not_accepted` leaves out the accepted messages. A search by queue id or by
+        // Message-ID is only for accepted messages.
         rejected: !filter.accepted && filter.id.is_empty() && filter.message_id.is_none(),
         not_accepted: filter.rejected,
         sender: filter.sender.map(|pattern| pattern.text().to_owned()),
@@ -242,6 +252,8 @@ impl fmt::Display for Ended<'_> {
     }
 }
 
+/// The JSON form of an [`Entry`]. Accepted messages and refusals share it, and only a refusal has
+/// the field `rejected`.
 #[derive(Serialize)]
 struct Message<'a> {
     id: Option<&'a str>,

@@ -90,6 +90,9 @@ pub(super) struct OpenMessage {
 
 impl OpenMessage {
     /// Whether a message has used this entry, so that another arrival must be a new message.
+    ///
+    /// An entry can exist before the line that names its client, because any line with its key
+    /// opens it. So its mere existence does not show that the server has reused an id.
     fn is_in_use(&self) -> bool {
         self.envelope.is_some()
             || self.original.is_some()
@@ -101,13 +104,16 @@ impl OpenMessage {
     /// names it: `env-from` or `env-to`.
     pub(super) fn record_rewrite(&mut self, field: &str, old: &str, new: &str, rule: u64) {
         match field {
-            // Rule 0 is the check of a signed return path.
+            // ppswitch logs "rule 0" when it decodes a return path that it has signed (SRS or
+            // BATV). A replay lacks the cluster's secret, so it cannot check the signature.
             _ if rule == 0 => self.unreplayable_cause = Some(Unknown::Secret),
             "env-from" => {
                 // Only the first rewrite starts from the address that the client gave.
                 self.given_sender.get_or_insert_with(|| old.to_owned());
             }
             "env-to" => {
+                // Collapse a chain of rewrites. After `a` to `b` and `b` to `c`, the map leads from
+                // `c` straight to `a`, which is the address that must be replayed.
                 let given = self.given_recipients.remove(old).unwrap_or_else(|| old.to_owned());
                 self.given_recipients.insert(new.to_owned(), given);
             }
@@ -130,7 +136,12 @@ impl OpenMessage {
         }
     }
 
-    /// Adds a delivery attempt. It replaces an earlier attempt unless it is less informative.
+    /// Adds a delivery attempt. `address` is the final address, or `None` if the log omits it.
+    ///
+    /// Only one result is kept for each recipient and final address, normally the latest. But
+    /// `Waiting` and `Failed` name no host, so they replace nothing except `Waiting`. If a host
+    /// defers a message until it expires, for example, we keep that host: the replay compares where
+    /// mail was routed, and not whether it arrived.
     pub(super) fn add_attempt(&mut self, recipient: &str, address: Option<&str>, end: DeliveryEnd) {
         self.has_unknown_addresses |= address.is_none();
         let deliveries = &mut self.accepted.deliveries;
@@ -289,6 +300,8 @@ impl<'a> Collector<'a> {
     /// Counts the line that says that the mail for a recipient continues as the message `copy`.
     pub(super) fn record_forwarding(&mut self, key: &str, recipient: &str, copy: &str) {
         let entry = self.count_message_line(copy);
+        // Unlike in `is_in_use`, deliveries do not count here. The copy is already in the queue
+        // when this line is written, so its own lines may come first.
         let is_new =
             entry.envelope.is_none() && entry.original.is_none() && entry.copies.is_empty();
         let Some(open) = self.open.get_mut(key) else { return };
@@ -297,6 +310,8 @@ impl<'a> Collector<'a> {
             return open.add_attempt(recipient, None, DeliveryEnd::Local);
         }
 
+        // If the forwarding message is itself a copy, link the new one to the first message of the
+        // chain. Only that has a client and an envelope that can be replayed.
         let link = match &open.original {
             Some(original) => original.clone(),
             None => Original { key: key.to_owned(), recipient: recipient.to_owned() },
@@ -370,6 +385,9 @@ impl<'a> Collector<'a> {
             return;
         }
 
+        // So far, the flag has only meant that the message has left the queue. In the record, it
+        // promises that all final addresses are listed, so that any other address to which the
+        // policy leads can be reported as a change.
         accepted.is_complete &= !open.has_unknown_addresses;
         envelope.recipients = recipients.into_iter().take(ADDRESSES_MAX).collect();
         envelope.sender = open.given_sender.or_else(|| accepted.sender.clone()).unwrap_or_default();
@@ -405,7 +423,8 @@ fn take_given_recipients(
     accepted: &Accepted,
     rewrites: &BTreeMap<String, String>,
 ) -> BTreeSet<String> {
-    // Prefer the logged list of recipients, because deliveries may be missing or shared.
+    // Prefer the logged list of recipients. The deliveries can miss a recipient that has not been
+    // tried yet, or whose final address was already reached through another recipient.
     let mut recipients: BTreeSet<String> = envelope
         .recipients
         .drain(..)

@@ -6,6 +6,10 @@
 //! Only the first difference of each recipient is reported. The comparison goes in this order:
 //! whether the mail is refused, discarded or held; where each logged delivery would go; whether the
 //! policy adds final addresses; and whether it rewrites the sender differently.
+//!
+//! The simulator does not ask the DNS. Where the policy routes by MX records, it invents a host,
+//! which [`assumed_mx`] recognises. Such a delivery cannot be compared here, so it is collected in
+//! `by_mx`, and the module `mx` checks it after the replay.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -240,6 +244,9 @@ impl<'a> LogAndSimulation<'a> {
             }
         }
 
+        // Now look the other way, for targets that the log lacks, including those of recipients
+        // that rules have added. Their absence proves something only if the log is known to list
+        // all final addresses of the message.
         let added = self.outcome.added.iter().flat_map(Recipient::targets);
         let mut targets = recipient.targets().iter().chain(added);
         if self.logged.is_complete && targets.any(|target| self.is_new_target(target, ends)) {
@@ -260,7 +267,8 @@ impl<'a> LogAndSimulation<'a> {
         if was_discarded && targets_without_copies(recipient).all(is_discarded) {
             return true;
         }
-        // Exim also lists the recipients that it has discarded.
+        // Exim's arrival line also lists the recipients that it has discarded. If the message has
+        // deliveries, but none for this recipient, the log is thus consistent with a discard.
         let only_others_have_deliveries = ends.is_empty() && !self.logged.deliveries.is_empty();
         matches!(recipient.fate, Fate::Discarded) && only_others_have_deliveries
     }
@@ -281,6 +289,8 @@ impl<'a> LogAndSimulation<'a> {
     }
 
     /// Checks whether the policy rewrites the sender differently.
+    ///
+    /// Only a logged sender with a domain is compared, which leaves out the null sender of bounces.
     fn sender_difference(&self) -> Option<Difference> {
         let sender = self.logged.sender.as_ref()?;
         if sender.contains('@') && !AddrSpec::new(sender).is_same(&self.outcome.sender) {
@@ -324,6 +334,11 @@ impl<'a> LogAndSimulation<'a> {
     }
 
     /// Whether the policy leads to a final address that the log does not account for.
+    ///
+    /// A discarded target never counts, because nobody would get mail through it. A target that
+    /// would fail or be deferred is excused if the log also shows mail of this recipient going
+    /// nowhere. That may well be the same failure, since servers differ in the address that they
+    /// name for it.
     fn is_new_target(&self, target: &Target, ends: &[LoggedDelivery<'_>]) -> bool {
         !self.logged_addresses.contains(&AddrSpec::new(&target.address).key())
             && !is_discarded(target)
@@ -366,6 +381,7 @@ fn is_delivered(target: &Target) -> bool {
     matches!(target.result, RouteResult::Deliver(_)) && !is_discarded(target)
 }
 
+/// Whether the logged mail went nowhere: it was discarded, or it bounced before any host was asked.
 fn is_lost(end: &DeliveryEnd) -> bool {
     matches!(end, DeliveryEnd::Discarded | DeliveryEnd::Unroutable | DeliveryEnd::Failed)
 }
@@ -379,13 +395,18 @@ fn end_difference(
 ) -> Option<Difference> {
     // First compare whether the mail is delivered at all, and then the next hop.
     let to = match (&target.result, end) {
+        // A local delivery is consistent with a discard, because the record does not tell a mailbox
+        // from an alias to `/dev/null`.
         (_, DeliveryEnd::Discarded | DeliveryEnd::Local) if is_discarded(target) => return None,
         _ if is_discarded(target) => return Some(Difference::in_routing(ChangeKind::Discarded)),
         (_, DeliveryEnd::Discarded) => return Some(Difference::in_routing(ChangeKind::Kept)),
         (RouteResult::Deliver(_), DeliveryEnd::Unroutable) => {
             return Some(Difference::in_routing(ChangeKind::Deliverable));
         }
+        // This includes `Failed`. Unlike `Unroutable`, it may have been due to the DNS of that day,
+        // so a route for the address is no sign that the configuration differs.
         (RouteResult::Deliver(to), _) => to,
+        // The policy does not deliver the mail, and neither did the logged server.
         (RouteResult::Defer(_), DeliveryEnd::Waiting)
         | (_, DeliveryEnd::Unroutable | DeliveryEnd::Failed) => return None,
         _ => return Some(Difference::in_routing(ChangeKind::Undeliverable)),
@@ -438,6 +459,7 @@ fn check_next_hop(
                 domain.eq_ignore_ascii_case(AddrSpec::new(&target.address).domain())
             })
         }),
+        // The log names no host, so there is nothing that the route could contradict.
         _ => true,
     }
 }

@@ -8,6 +8,14 @@
 //!
 //! Fields follow, such as `H=` for the other host and `T=` for the transport. A refusal has no
 //! flag, and begins with `H=`. The parsers return `None` if they do not understand a line.
+//!
+//! A message to the alias `info@example.org` leaves lines like these, shown without time and id:
+//!
+//! ```text
+//! <= a@example.net H=mx.example.net [192.0.2.1] P=esmtp S=310 for info@example.org
+//! => b@example.org <info@example.org> R=users T=smtp H=store.example.org [192.0.2.2]
+//! Completed
+//! ```
 
 use std::iter::from_fn;
 
@@ -38,6 +46,8 @@ pub(super) fn strip_timestamp(line: &str) -> Option<&str> {
         }
     }
 
+    // Drop anything that is attached to the seconds, such as `.123`. Then skip a zone such as
+    // `+0100` and a process id such as `[4711]`.
     rest = rest.split_once(' ').map_or("", |(_, rest)| rest);
     while let Some((word, after)) = rest.split_once(' ')
         && word.starts_with(['+', '-', '['])
@@ -69,6 +79,8 @@ fn parse_message_line(id: &str, text: &str, collector: &mut Collector<'_>) -> Op
     let (first, rest) = text.split_once(' ').unwrap_or((text, ""));
     match first {
         "<=" => return parse_arrival(id, rest, collector),
+        // An ACL has discarded the whole message. This is marked as *unexplained*, because the rule
+        // may have looked at the content, which a replay does not have.
         "=>" if rest.starts_with("blackhole (") => {
             collector.count_message_line(id).accepted.set_unexplained(Handling::Discarded);
         }
@@ -101,8 +113,9 @@ fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<
     let sender = words.next().map(|sender| if sender == "<>" { "" } else { sender })?;
     // Skip the optional field that may stand between the sender and the host.
     words.next_if(|word| word.starts_with("R=") || word.starts_with("O="));
+    // A bounce or a message from the command line has no SMTP client, and so cannot be replayed. It
+    // gets no envelope, and its lines will be counted as incomplete.
     if !words.peek()?.starts_with("H=") {
-        // A bounce, or a message from the command line.
         collector.count_message_line(id);
         return Some(());
     }
@@ -130,7 +143,9 @@ fn parse_arrival(id: &str, text: &str, collector: &mut Collector<'_>) -> Option<
 
 /// Reads `H=… F=<…> rejected RCPT <…>: TEXT` and its relatives.
 fn parse_refusal(id: Option<&str>, line: &str, collector: &mut Collector<'_>) -> Option<()> {
-    // The phrase that comes first in the line ends the fields.
+    // The phrase that comes first in the line ends the fields. The position matters because
+    // `temporarily rejected RCPT <` contains all three. ` RCPT <` comes first only if nothing was
+    // rejected, as in the line about a discarded recipient.
     let phrase_positions = [" temporarily rejected ", " rejected ", " RCPT <"]
         .iter()
         .filter_map(|words| line.find(words).map(|offset| (offset, *words)));
@@ -227,7 +242,8 @@ fn parse_attempt(
     text: &str,
     collector: &mut Collector<'_>,
 ) -> Option<()> {
-    // The reason follows the fields, and may look like them. Only a deferral names its host there.
+    // The reason follows the fields after a colon. It is free text that may look like fields, so it
+    // is cut off for a failure. A deferral must keep it, because its `H=` can come after the colon.
     let fields = match text.split_once(": ") {
         Some((fields, _reason)) if outcome == Outcome::Failed => fields,
         _ => text,
@@ -246,7 +262,10 @@ fn parse_attempt(
             Outcome::Delivered => DeliveryEnd::Local,
         }
     };
-    // Local deliveries show a local part, a file or a command.
+    // Only a final mail address can be compared with the policy's targets. A local delivery shows a
+    // local part, a `/file` or a `|command` instead, and the last two may contain an `@`. A
+    // deferral without a transport has happened during routing, so its address may yet lead to
+    // others. A failure is final even without a transport.
     let is_final = address.contains('@')
         && !address.starts_with(['/', '|'])
         && (transport.is_some() || outcome == Outcome::Failed);

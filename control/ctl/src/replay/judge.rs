@@ -4,6 +4,15 @@
 //! simulator has to *guess* them. The first evaluation uses harmless defaults. If its result
 //! differs from the log, other combinations of guesses are tried. If one of them reproduces the
 //! log, the record is said to depend on that fact. Only a difference that remains is a change.
+//!
+//! Suppose the log shows a client that was "blocked using" a DNS list. By default no client is
+//! listed, so the policy accepts it. With the opposite guess, a policy that asks such a list
+//! refuses it, and the record depends on DNS lists. A policy that asks none accepts the client
+//! under every guess, and that is reported as a change.
+//!
+//! The simulator holds the state of the search. `begin` says which facts may vary, `advance`
+//! selects the next combination, and `changed` lists the facts that did not have their defaults in
+//! the last evaluation, in the order in which the rules asked about them.
 
 use ppsw_mail::{AddrSpec, smtp::reply::Reply};
 use ppsw_policy::{
@@ -152,6 +161,8 @@ async fn try_other_guesses(
         let outcome = simulator.run(envelope).await;
         let comparison = compare::compare(envelope, logged, &outcome);
         if comparison.changes.is_empty() {
+            // Several guesses may have changed, but the report names only one. The last is the
+            // closest to the rule that has decided.
             return guesses.changed().pop().map_or(Replay::Unchanged, Replay::DependsOn);
         }
         let latest = Run { outcome, comparison, facts_asked: guesses.facts_asked() };
@@ -178,6 +189,8 @@ fn is_closer_to_log(latest: &Run, closest: &Run, simulator: &Simulator) -> bool 
     latest.comparison.distance() < closest.comparison.distance() || (is_tie && is_further)
 }
 
+/// Whether the guesses have sent the client to another server address or port. Another ACL may
+/// apply there, so a larger number of questions does not show that the run has got further.
 fn may_select_other_rules(changed: &[Unknown]) -> bool {
     changed.iter().any(|fact| matches!(fact, Unknown::Server | Unknown::Service))
 }
@@ -240,7 +253,10 @@ async fn remove_all_copies(
         return had_copies;
     }
 
-    // A refused message has no copies, but it may have been refused because of them.
+    // The outcome of a refused message shows no copies. Yet the copies, which we have replayed as
+    // if the client had given them, may be the very reason for the refusal. So run each recipient
+    // alone to see which of the others it produces. These runs restart the guesses, which is why
+    // the caller must evaluate the envelope again even if nothing is removed.
     for recipient in envelope.recipients.clone() {
         let alone = Envelope { recipients: vec![recipient], ..envelope.clone() };
         let outcome_alone = run_with_acceptable_content(simulator, &alone).await;
@@ -251,6 +267,10 @@ async fn remove_all_copies(
 
 /// Removes the recipients that the policy itself adds to the others, and returns whether there
 /// were any. Postfix logs such copies like recipients that the client gave.
+///
+/// With `always_bcc`, for example, every message has a delivery to the archive. If that address
+/// were replayed in an RCPT command, the policy might refuse it, although no client ever sent it.
+/// If all recipients look like copies, none is removed, because the client must have given one.
 fn remove_copies(envelope: &mut Envelope, outcome: &SimulationResult) -> bool {
     if outcome.added.is_empty() && outcome.targets().all(|target| target.copy.is_none()) {
         return false;
@@ -274,7 +294,9 @@ fn is_copy(address: &str, outcome: &SimulationResult) -> bool {
     others.flat_map(Recipient::targets).any(|target| is_copy_to(target, address))
 }
 
+/// Whether `target` is a copy that was sent to `address`, which may be an alias on the way to it.
 fn is_copy_to(target: &Target, address: AddrSpec<'_>) -> bool {
+    // The first parent is the recipient whose mail was copied.
     let mut aliases = target.parents.iter().skip(1);
     target.copy.is_some()
         && (address.is_same(&target.address) || aliases.any(|alias| address.is_same(alias)))
@@ -294,7 +316,9 @@ fn complete_envelope(envelope: &mut Envelope, refused_at: Stage, qualify_domain:
     if envelope.recipients.is_empty() {
         envelope.recipients.push(format!("postmaster@{qualify_domain}"));
     }
-    // An empty name means that the refused address had no domain of its own.
+    // `faulty_name` is the name whose DNS lookup the logged refusal blames. It is empty if the
+    // refused address had no domain, and then the domain that the policy would append takes its
+    // place.
     if let Some(name) = envelope.faulty_name.as_mut().filter(|name| name.is_empty()) {
         qualify_domain.clone_into(name);
     }
@@ -334,6 +358,10 @@ async fn judge_refusal(
         if let Some(fact) = changed.iter().rfind(|fact| logged.possible_causes.has(**fact)) {
             return Replay::DependsOn(*fact);
         }
+        // The logged text points to none of these facts, but two other signs are good enough. If it
+        // contains the rule's own reply, we have found the rule that refused. Or the defaults were
+        // refused too, only with 4xx for 5xx or the reverse, and another guess about the client,
+        // such as a login, has corrected that.
         if is_quoted_in_log(&reply, logged)
             || (is_refused_by_default && is_explained_by_client(&changed, &reply, logged))
         {

@@ -97,6 +97,8 @@ impl Postfix {
 
         let (first, rest) = text.split_once(": ").unwrap_or((text, ""));
         match daemon {
+            // postscreen(8) turns clients away before they reach smtpd(8), because of DNS lists or
+            // of their behaviour. Neither can be reconstructed from an envelope.
             "postscreen" if first == "reject" => {
                 collector.record_unreplayable(if rest.contains("blocked using") {
                     Unknown::DnsList
@@ -105,6 +107,8 @@ impl Postfix {
                 });
             }
             "smtpd" => return self.parse_smtpd(line, service, id, text, collector),
+            // cleanup(8) runs the header and body checks, and shows the message to milters. Its
+            // actions thus depend on the content, which the log does not have.
             "cleanup" => match first {
                 "reject" | "discard" | "hold" | "redirect" | "bcc" | "filter" | "milter-reject"
                 | "milter-discard" | "milter-hold" => {
@@ -119,6 +123,10 @@ impl Postfix {
     }
 
     /// Derives the service from a syslog name such as `postfix/submission`, if that is possible.
+    ///
+    /// By default, smtpd logs under the same name on all ports, so a plain `postfix` tells nothing.
+    /// Once a line has shown that this site gives its submission services their own names, the
+    /// plain name is taken to mean port 25. Until then the result is `None`.
     fn identify_service(&mut self, service: &str) -> Option<Service> {
         let service = match service.rsplit(['/', '-']).next() {
             Some("submission") => Some(Service::Submission),
@@ -142,6 +150,8 @@ impl Postfix {
         let session = self.sessions.get_with(session_key(line), Arc::default);
         let session = &mut *session.locked();
         let key = message_key(line, id);
+        // The value is taken, so that only the very next line can withdraw that recipient. If the
+        // rejection comes later, it is about another RCPT command, and the first one stands.
         let last_added_recipient = session.last_added_recipient.take();
 
         if let Some(text) = text.strip_prefix("client=") {
@@ -233,7 +243,8 @@ impl Session {
 
     /// Remembers an action until its message gets an id.
     fn add_pending(&mut self, action: Action) {
-        // Actions for another sender belong to an earlier transaction.
+        // Actions for another sender belong to an earlier transaction, which never got an id. Those
+        // without a sender came before MAIL, so they concern the session and are kept.
         self.pending_actions
             .retain(|earlier| earlier.sender.is_none() || earlier.sender == action.sender);
         self.pending_actions.truncate(PENDING_ACTIONS_MAX);
@@ -311,6 +322,8 @@ impl Action {
         // The queue manager may never see the message, so no other line may name its addresses.
         open.has_unknown_addresses = true;
         envelope.recipients.extend(self.recipient);
+        // smtpd logs the sender as the client gave it. That also stands in for the rewritten
+        // sender, unless the queue manager names one.
         open.accepted.sender = open.accepted.sender.take().or_else(|| self.sender.clone());
         open.given_sender = self.sender;
     }
@@ -422,7 +435,9 @@ fn parse_delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
             return Some(Delivery { recipient, address: None, end: DeliveryEnd::Local });
         }
         _ if daemon == "discard" => DeliveryEnd::Discarded,
+        // error(8) bounces the addresses that the configuration has routed to it.
         _ if daemon == "error" && status == "bounced" => DeliveryEnd::Unroutable,
+        // A relay without an IP address is on this machine, like a pipe or a Unix socket.
         _ if relay != "none" => DeliveryEnd::Local,
         _ if status == "bounced" => DeliveryEnd::Failed,
         _ => DeliveryEnd::Waiting,

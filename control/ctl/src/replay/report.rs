@@ -40,8 +40,12 @@ pub(super) struct Report {
     not_compared: BTreeMap<Unknown, usize>,
     /// The deliveries that the policy would route by MX records, keyed by domain and logged host.
     pub(super) by_mx: BTreeMap<(String, String), MxHostUsage>,
-    /// Deliveries by MX records whose hosts were not compared.
+    /// The number of deliveries by MX records whose hosts were not compared.
+    ///
+    /// Every such delivery is counted here at first, even if `by_mx` has no room for it. After the
+    /// replay, the module `mx` subtracts those that it could judge.
     pub(super) mx_unchecked: usize,
+    /// Whether MX records were looked up, as `--check-mx` requests.
     pub(super) has_checked_mx: bool,
 }
 
@@ -126,6 +130,8 @@ impl Report {
         let group = self.groups.entry(key).or_default();
         group.count += count;
 
+        // Judgements do not arrive in the order of the logs. So even a full group takes a change
+        // that comes before its last example, and then drops that example.
         let precedes_last_example =
             group.examples.last_key_value().is_some_and(|((last, _), _)| place < *last);
         if group.examples.len() < self.examples_max || precedes_last_example {
@@ -256,6 +262,8 @@ impl fmt::Display for Summary<'_> {
     }
 }
 
+/// The logged deliveries. One is not compared if the log omits its final address, or if its message
+/// cannot be replayed or depends on a fact that the log omits.
 #[derive(Serialize)]
 struct Deliveries {
     compared: usize,
@@ -271,6 +279,15 @@ struct Lines {
     first_unreadable: Option<String>,
 }
 
+/// The printed form of a [`Group`], for example:
+///
+/// ```text
+/// 3 recipients would be refused instead of accepted
+///   cause: THE RULE THAT REFUSES THEM
+///   mail.log:17 [192.0.2.1]: <a@example.net> to <b@example.org>
+///     was: b@example.org went to store.example.org:25
+///     now: rejected: 550 unknown user
+/// ```
 #[derive(Serialize)]
 struct Cause<'a> {
     kind: &'static str,
