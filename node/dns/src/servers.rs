@@ -49,8 +49,12 @@ const EDNS_PROVEN_FOR: Duration = Duration::from_secs(3_600);
 pub(super) struct Servers {
     pub(super) addresses: Vec<SocketAddr>,
     /// The number of times that the resolver had changed its servers before it got these.
+    ///
+    /// It is part of the cache key of DANE results, which are valid only for the servers that gave
+    /// them.
     pub(super) generation: u64,
-    /// Each server by the first protocol, then each by the second, and so on.
+    /// The channels in their order of preference: all servers by UDP, then all by TCP, and finally
+    /// all without EDNS.
     channels: Vec<Channel>,
 }
 
@@ -119,8 +123,10 @@ impl Servers {
         wants_dnssec: bool,
     ) -> Result<DnsResponse, NetError> {
         let begun = SystemClock.instant();
-        // A server may leave out the AD bit without EDNS. So a question that is merely slow or
-        // difficult, which a stranger can arrange, must not fall back to asking without EDNS.
+        // The AD bit says that DNSSEC protects an answer. A server may leave it out if it is asked
+        // without EDNS, and a signed domain would then lose the protection of DANE. So while EDNS
+        // is known to work, such a question does not fall back to asking without it merely because
+        // it is slow or fails, which a stranger can arrange.
         let knows_edns = self.has_answered_with_edns(begun);
         let needs_edns = wants_dnssec && knows_edns;
         let mut channels = self.choose_order(begun);
@@ -140,7 +146,9 @@ impl Servers {
                 Ok(Some((channel, Err(e)))) if is_temporary(&e) => {
                     let is_answer = matches!(e, NetError::Dns(_));
                     if is_answer {
-                        // The server would give the same answer again, unless EDNS is the cause.
+                        // The server has replied with an error such as SERVFAIL, and would do so by
+                        // TCP too, so its other channels are dropped. Only the one without EDNS
+                        // stays, if EDNS may have caused the error.
                         let blames_edns = may_refuse_edns(&e, knows_edns);
                         channels.retain(|other| {
                             other.server != channel.server
@@ -185,10 +193,12 @@ impl Channel {
     fn new(server: SocketAddr, protocol: Protocol) -> Result<Self, NetError> {
         let mut options = ResolverOpts::default();
         // The next channel is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer.
-        // The last resort gets less time, so that a name without an answer does not fail later.
+        // The channels without EDNS start last, so they get less time. Otherwise they would prolong
+        // the wait for a name that gets no answer on any channel.
         let timeout_factor = if protocol.has_edns() { ANSWER_TIMEOUT_FACTOR } else { 1 };
         options.timeout = DNS_ATTEMPT_TIMEOUT * timeout_factor as u32;
-        // Sessions, deliveries and other nodes each have their own limit.
+        // Sessions, deliveries and other nodes may each have `DNS_QUESTIONS_MAX` open questions,
+        // and the pool needs room for all three groups.
         options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
         let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
 
@@ -284,6 +294,9 @@ const fn may_refuse_edns(error: &NetError, knows_edns: bool) -> bool {
 }
 
 /// Whether another server may give a better answer.
+///
+/// hickory also reports the answer that a name or record does not exist as an error. That is the
+/// only error which ends the search.
 const fn is_temporary(error: &NetError) -> bool {
     !matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
 }

@@ -5,6 +5,10 @@
 //! [`Scan`] for each check. The body reaches the task through a channel, and ends with `None`.
 //! [`Chunks`] keeps a short message, so that it can be sent again to the next server. If no server
 //! gives a verdict, the result is the fallback that the policy has set for the filter.
+//!
+//! A *filter* is an entry of the policy, and its *servers* are the addresses at which it can be
+//! reached. A server's circuit breaker opens after several failures in a row. Messages then skip
+//! that server, except for an occasional one that tests whether it is back.
 
 use std::{
     pin::pin,
@@ -56,8 +60,9 @@ type CheckFuture = BoxFuture<'static, FilterResult>;
 /// A server with either kind of connection.
 #[derive(Clone, Debug)]
 enum AnyServer {
-    /// Keeps no idle connections.
+    /// A server of clamd, spamd or a milter. It keeps no idle connections.
     Plain(Arc<Server<Connection>>),
+    /// A server of rspamd, whose HTTP connections are reused for later messages.
     Http(Arc<Server<rspamd::Link>>),
 }
 
@@ -84,8 +89,10 @@ impl Filters {
         &*self.dialer
     }
 
-    /// Passes each task through `wrap` before it is spawned, so that it can become a part of the
-    /// caller's work.
+    /// Passes each task through `wrap` before it is spawned.
+    ///
+    /// The node passes `contain::inherit`, so that a panic in a check is attributed to the work
+    /// that has started it.
     #[must_use]
     pub fn with_tasks(self, wrap: fn(CheckFuture) -> CheckFuture) -> Self {
         Self { wrap: Some(wrap), ..self }
@@ -114,8 +121,10 @@ impl Filters {
         self.spawn(filter, None, Box::pin(check))
     }
 
-    /// Like [`Self::scan`], for a body that the caller passes on. It occupies a connection
-    /// meanwhile, so it must not wait for a client.
+    /// Like [`Self::scan`], for a body that the caller passes to [`Scan::add`].
+    ///
+    /// A long message occupies one of the server's limited connections until [`Scan::end`]. So the
+    /// body must not come straight from an SMTP client, whose slow upload would tie that up.
     #[must_use]
     pub fn begin(&self, filter: &Arc<Filter>, facts: &Arc<Facts>, header: &[u8]) -> Scan {
         let (sender, check) = self.prepare(filter, facts, header);
@@ -156,6 +165,8 @@ impl Filters {
     /// negotiates a connection. The test bypasses the connection limits and circuit breakers, on
     /// which strangers have an influence.
     pub async fn works(&self, filter: &Filter, facts: &Facts) -> bool {
+        // A confined dialer is a sandbox that refuses outside servers on purpose, so a failed test
+        // would say nothing about the filter.
         if self.dialer.is_confined() {
             return true;
         }
@@ -334,6 +345,8 @@ async fn ask_servers(
                     server.failed();
                 }
                 last_failure = failure;
+                // The chunks of a long message are dropped as they are read. Once that has begun,
+                // the message cannot be sent to another server.
                 if !chunks.rewind() {
                     break;
                 }

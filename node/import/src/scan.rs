@@ -68,8 +68,11 @@ enum Token<'a> {
     Separator(char),
 }
 
-/// Reads the addresses to which an alias leads. Names are allowed only where they cannot be
-/// mistyped addresses.
+/// Reads the addresses to which an alias leads.
+///
+/// Names are allowed only where they cannot be mistyped addresses. `Anna <anna@example.org>` is
+/// accepted, but `anna@example.org Ben` is not, because Ben may be a second target that would
+/// silently get no mail.
 ///
 /// # Errors
 /// An explanation of each mistake.
@@ -97,6 +100,8 @@ pub(crate) fn has_special_target(text: &str) -> bool {
 }
 
 /// Whether a word looks like an address that has lost its `@`.
+///
+/// That is true of `anna.example.org`, which ends like a domain, but not of `J.Smith` or `Dr.`.
 pub(crate) fn is_mistyped_address(word: &str) -> bool {
     let Some((_, ending)) = word.rsplit_once('.') else { return false };
     let is_top_level_domain =
@@ -249,6 +254,12 @@ impl Scan {
 }
 
 /// Returns an address together with the neighbouring word that seems to be a part of it, if any.
+///
+/// A blank may be a mistyped dot. If `anna smith@example.org` were read as a name and an address,
+/// Anna's mail would go to somebody else. The same goes for `A. smith@example.org` and for
+/// `Anna Smith@example.org`, whereas `Anna anna@example.org` is accepted as a name and an address.
+///
+/// The word after the address counts only if the domain has no dot, as in `anna@example org`.
 fn with_torn_part(before: &[&str], address: &str, after: Option<&str>) -> Option<String> {
     if let Some(previous) = before.last() {
         let is_capitalized_pair = before.len() == 1 && !address.starts_with(char::is_lowercase);
@@ -303,6 +314,11 @@ fn is_name(token: &Token<'_>) -> bool {
 }
 
 /// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
+///
+/// The piece must consist of plain words, and the next one of given names followed by an address in
+/// angle brackets. Only the last word of the surname must not begin in lower case, which allows
+/// `van Dijk` but not the user name `root`. If both sides have several words, as in
+/// `Anna Smith, Ben Jones <ben@example.org>`, they are two people, and the first lacks an address.
 fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
     let Some(last_word) = piece.last().and_then(as_word) else { return false };
     let given_name_count = next.iter().take_while(|token| is_name(token)).count();
@@ -381,6 +397,7 @@ fn push_enclosed<'a>(
     let after = &text[length..];
     match opening {
         '<' => tokens.push(Token::Angle(inner)),
+        // `Anna [mailto:anna@example.org]` means the same as `Anna <anna@example.org>`.
         '[' if inner.starts_with("mailto:") => tokens.push(Token::Angle(inner)),
         '(' | '[' => tokens.push(Token::Comment(inner)),
         // A quoted local part belongs to the domain after it.
@@ -388,7 +405,8 @@ fn push_enclosed<'a>(
             length += word_length(after);
             tokens.push(Token::Word(&text[..length]));
         }
-        // A quoted cell. It has no quotation marks, so this recurses only once.
+        // Quotes around addresses, as in a cell of CSV, are ignored, unless a `<` follows and makes
+        // them a display name. `inner` has no quotation marks, so this recurses only once.
         '"' if inner.contains('@') && !after.trim_start().starts_with('<') => {
             tokens.extend(tokenize(inner));
         }

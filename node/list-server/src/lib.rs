@@ -5,6 +5,10 @@
 //! becomes a `Job`, whose methods for each purpose are in the submodules. A job delivers nothing
 //! itself, but creates new messages, such as a notice or the copy for `LIST-outgoing`.
 //!
+//! A *post* is a message for the members, and a *notice* is one that the list writes itself, such
+//! as a request for confirmation. An *outcome* is the entry in the spool's replicated log that
+//! records the result of a delivery attempt.
+//!
 //! The messages that a list creates are stored in the same outcome that finishes the incoming one.
 //! So members get each post once, even if this node dies. Only the beginning of a message is ever
 //! in memory (see `content`).
@@ -153,10 +157,12 @@ impl ListProgram for Lists {
         };
 
         let configuration = program.deps.configuration.borrow().clone();
+        // `meaning` removes the quoting, so that `"staff"@example.org` finds the list `staff`.
         let address = AddrSpec::new(address).meaning();
         let address = canonical_address(&address);
         let (local, domain) = AddrSpec::new(&address).parts_or("");
-        // A reply address may have the list's name in a short form.
+        // If an address such as `LIST-confirm+KEY` would be too long, our notices put a hash in the
+        // place of the list's name. A reply to such an address gets the name back here.
         let expanded_local = with_full_name(local, list_names(&configuration));
         let local = expanded_local.as_deref().unwrap_or(local);
         let found =
@@ -242,7 +248,8 @@ fn refusal_by_envelope(
     list: &List<'_>,
     message: &QueuedMessage,
 ) -> Option<RecipientResult> {
-    // A banned sender gets no bounce, whatever the size of the post.
+    // A banned sender gets no bounce, whatever the size of the post. Returning `None` leaves the
+    // post to the full check, which discards it silently.
     if is_banned(configuration.tables(), list, &message.envelope.sender) {
         return None;
     }
@@ -258,6 +265,9 @@ fn add_provenance(received: &mut Received, envelope: &Envelope, configuration: &
 
     let Some(provenance) = &envelope.provenance else { return };
     received.is_spam |= provenance.filters >= FilterVerdict::Spam;
+    // `signs` means that the sender may use the address in `From`. The policy can also let users
+    // pass on the message of an author at another site, whose address nobody has verified. Such a
+    // post is marked, so that it does not gain that author's right to post to the list.
     if !provenance.signs {
         let domain = AddrSpec::new(&provenance.author).domain();
         received.is_on_behalf = kind == SenderKind::User
@@ -364,8 +374,12 @@ impl Job<'_> {
         &self.program.deps
     }
 
-    /// Whether the list itself has queued the message for this address. A post of another list can
-    /// arrive here too, if this address is among its members.
+    /// Whether the list itself has queued the message for this address.
+    ///
+    /// Such a message is trusted: a request to join, for example, counts as approved. The kind
+    /// `ListPost` alone does not prove this, because a post of another list arrives here too if
+    /// this address is among its members. But that post was queued for the other list's
+    /// `LIST-outgoing`, so its first recipient differs.
     fn is_queued_by_list(&self) -> bool {
         let envelope = &self.message.envelope;
         let first = envelope.recipients.first();
@@ -373,8 +387,10 @@ impl Job<'_> {
             && first.is_some_and(|first| AddrSpec::new(&first.address).is_same(self.address))
     }
 
-    /// Queues a message without a body for another address of the list. It comes back to this
-    /// program.
+    /// Queues a message without a body for another address of the list.
+    ///
+    /// The message comes back to this program, which thus keeps its pending work in the queue. It
+    /// stands for a request to join that awaits approval, or for the next summary of held messages.
     async fn queue_own(
         &mut self,
         envelope: Envelope,
@@ -433,6 +449,8 @@ impl Job<'_> {
     /// Counts an automatic reply to an address that may be forged. Returns whether it may be sent.
     async fn may_reply_to(&self, to: &str) -> bool {
         let deps = self.deps();
+        // If an earlier attempt at this message has counted the reply, its outcome was not stored
+        // and the reply was never sent. The limit must not apply to it a second time.
         deps.is_repeated_attempt(self.message.id, self.address).await || deps.may_reply_to(to).await
     }
 

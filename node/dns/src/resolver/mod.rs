@@ -4,9 +4,9 @@
 //!
 //! 1. The method of [`Dns`] answers from the cache for its record type if it can.
 //! 2. [`Resolver::ask_within_limits`] limits time and concurrency, and records the metrics.
-//! 3. [`Resolver::follow_aliases`] asks again for the target of each CNAME that is left open.
-//! 4. [`peers`] asks our servers and, depending on the [`Verification`], has other nodes confirm a
-//!    denial.
+//! 3. [`Resolver::follow_aliases`] asks again if an answer has a CNAME but nothing on its target.
+//! 4. [`peers`] asks *our servers*, the recursive servers that this node is configured with.
+//!    Depending on the [`Verification`], it has other nodes of the cluster confirm a denial.
 //!
 //! A *denial* is an answer that a name or record does not exist. Records and denials are cached for
 //! their TTL. Temporary errors are not cached.
@@ -90,6 +90,7 @@ pub struct Resolver {
     signed_mx_cache: TextCache,
     /// The results of the last self-check of our servers.
     findings: Mutex<checks::Findings>,
+    /// The evidence on whether our servers work at all, from which [`Self::is_broken`] answers.
     outage: Mutex<checks::Outage>,
     comparisons: peers::Comparisons,
 }
@@ -152,6 +153,8 @@ impl Resolver {
             upstream,
             question_permits: Semaphore::new(limits::DNS_QUESTIONS_MAX),
             session_question_permits: Semaphore::new(limits::DNS_QUESTIONS_MAX),
+            // Each cache gets its label for the metrics, and a function that returns the heap
+            // memory of one record. An IP address uses none.
             mx_cache: AnswerCache::new("MX", |mx| mx.host.len()),
             hosts_file: HostsFile::new("/etc/hosts".as_ref()),
             address_cache: AnswerCache::new("addresses", |_| 0),
@@ -261,6 +264,8 @@ impl Resolver {
             let error = DnsError::Temporary("no answer in time".to_owned());
             Err(NoRecords { error, ttl: Duration::ZERO })
         });
+        // One failure may be the fault of the name rather than of our servers. So it only raises a
+        // suspicion, which a node without peers then tests in `check_alone`.
         if matches!(answer, Err(NoRecords { error: DnsError::Temporary(_), .. })) {
             self.outage.locked().is_suspected = true;
         }
@@ -284,6 +289,8 @@ impl Resolver {
                 let missing = to_no_records(&error);
                 NoRecords { ttl: missing.ttl.min(chain_ttl), ..missing }
             })?;
+            // The result counts as signed only if every answer along the chain has the AD bit.
+            // Otherwise a forged alias could lead to the signed records of another domain.
             signed &= answer.authentic_data;
             let found = read_records(&answer, &query);
             chain_ttl = chain_ttl.min(found.ttl);
@@ -295,11 +302,15 @@ impl Resolver {
             if answer.response_code == ResponseCode::NXDomain {
                 return Err(NoRecords { error: DnsError::NoName, ttl });
             }
+            // An answer without records is final if it has a SOA record, which marks a denial and
+            // supplies the negative TTL (RFC 2308 §3), or if it has no alias to follow. Otherwise
+            // the server has stopped at an alias, and we ask for its target ourselves.
             if negative_ttl.is_some() || found.name == *query.name() {
                 return Err(NoRecords { error: DnsError::NoRecord, ttl });
             }
             query = Query::query(found.name, kind);
         }
+        // The aliases form a loop or too long a chain. A TTL of zero keeps this out of the cache.
         Err(NoRecords { error: DnsError::NoRecord, ttl: Duration::ZERO })
     }
 }
@@ -309,6 +320,7 @@ impl Resolver {
 fn read_records(answer: &DnsResponse, query: &Query) -> RecordSet {
     let mut name = query.name();
     let mut ttl = u32::MAX;
+    // A question for the CNAME record asks about the alias itself, so none is followed.
     let aliases_max = if query.query_type() == RecordType::CNAME { 0 } else { ALIASES_MAX };
     for _ in 0..aliases_max {
         let Some(alias) = find_alias(answer, name) else { break };
@@ -355,6 +367,7 @@ fn localhost_fallback(
 ) -> Result<RecordSet, NoRecords> {
     const LOOPBACK: [IpAddr; 2] =
         [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+    // `NoRecord` means that the servers do know the name, so their answer stands.
     if missing.error == DnsError::NoRecord {
         return Err(missing);
     }
@@ -435,6 +448,7 @@ fn mnemonic(code: ResponseCode) -> String {
         ResponseCode::ServFail => "SERVFAIL".to_owned(),
         ResponseCode::Refused => "REFUSED".to_owned(),
         ResponseCode::FormErr => "FORMERR".to_owned(),
+        // The module `referrals` reports a referral as an error with the code NOERROR.
         ResponseCode::NoError => "the resolver sent a referral; it must offer recursion".to_owned(),
         other => other.to_string(),
     }
@@ -574,7 +588,8 @@ fn merge_families(
         return Ok(addresses);
     }
 
-    // A temporary failure of either family outweighs a denial of the other.
+    // A temporary failure of either family outweighs a denial of the other. The host may have
+    // addresses in the family that failed, so its mail must wait rather than bounce.
     if let Err(NoRecords { error: error @ DnsError::Temporary(_), .. }) = ipv6 {
         return Err(error);
     }

@@ -4,8 +4,10 @@
 //! A *denial* is an answer that a name or record does not exist. An answer is *borrowed* if that of
 //! a peer is used instead of ours. Servers *invent* addresses if they give some for any name.
 //!
-//! Our own answer is *believed* unless the self-checks of our servers cast doubt on it. A believed
-//! answer is replaced only if both peers agree against it, and is *settled* once one confirms it.
+//! Our own answer is *believed* unless the self-checks of our servers cast doubt on it. These
+//! checks (see `checks`) ask for names whose answers are known, such as the root zone. At most two
+//! peers are asked. A believed answer is replaced only if both agree against it, so the question is
+//! *settled* as soon as one of them confirms it.
 //!
 //! [`Resolver::ask`] takes one of two paths. Normally it waits for our own servers, and uses their
 //! records at once. Only a denial or a failure is compared with the answers of the peers. But if
@@ -231,7 +233,10 @@ impl Resolver {
             return own.await;
         };
 
-        // Wait for our own servers alone, until they are both silent and unhealthy.
+        // Healthy servers are waited for until the caller's timeout, because a slow answer may be
+        // due to the name. Their health is looked at again after each `OWN_SERVERS_TIMEOUT`. All
+        // questions share `is_silent`, so once one has waited for unhealthy servers in vain, the
+        // later ones skip this loop and ask the peers at once.
         let is_silent = &self.comparisons.is_silent;
         while !is_silent.load(Ordering::Relaxed) || self.health(peers) == Health::Sound {
             match timeout(OWN_SERVERS_TIMEOUT, &mut own).await {
@@ -279,7 +284,9 @@ impl Resolver {
             describe_question(query, verification, DnsAnswer::Failure, self.health(peers));
         let mut from_peers = self.ask_peers(peers, query, verification, question).await;
         let ResolverChoice::Borrowed(node) = question.judge(&from_peers.answers) else {
-            // Waiting for servers that answer nothing would end with the same error.
+            // No answer of a peer can be used, for example because it is a denial that would make
+            // mail fail, for which a peer's word is not enough. If our servers also answered
+            // nothing in their last check, waiting for them would only delay the temporary error.
             let has_answer =
                 from_peers.answers.iter().any(|(_, answer)| *answer != DnsAnswer::Failure);
             let is_hopeless = has_answer && self.findings.locked().answers_nothing;
@@ -321,6 +328,8 @@ impl Resolver {
                 }
                 own
             }
+            // `Unknown` means that no answer can be trusted. SERVFAIL makes the mail wait, whereas
+            // our own denial might bounce it.
             ResolverChoice::Unknown => servfail(),
             ResolverChoice::Borrowed(node) => {
                 if let Some(second_response) =
@@ -343,7 +352,8 @@ impl Resolver {
         from_peers: &PeerAnswers,
     ) -> Option<Response> {
         if question.own == DnsAnswer::Failure {
-            // Strangers can make a healthy resolver fail.
+            // A stranger can make a healthy resolver fail, by having us look up a domain with
+            // broken name servers. So a failure is reported only if the self-checks fail too.
             if question.health != Health::Sound {
                 self.note_missed("gives no answer for", query, from_peers);
             }
@@ -376,6 +386,8 @@ impl Resolver {
     }
 
     /// Remembers a name that only the peers have found, for [`Self::fault`].
+    ///
+    /// The text reads like "has a resolver that denies example.org; nodes 2 and 3 can find it".
     fn note_missed(&self, verb: &str, query: &Query, from_peers: &PeerAnswers) {
         let finders = from_peers.answers.iter().filter(|(_, answer)| *answer == DnsAnswer::Records);
         let finders: BTreeSet<NodeId> = finders.map(|(node, _)| *node).collect();
@@ -412,6 +424,9 @@ impl Resolver {
         let mut in_flight = FuturesUnordered::new();
         let ask_all = async {
             while !unanswered.is_empty() && !question.is_settled(&from_peers.answers) {
+                // A peer that has recently timed out would delay every denial, so a mere
+                // confirmation does without it. But once the other peer contradicts us, the late
+                // one has the deciding vote, and we wait for it after all.
                 let is_disputed =
                     from_peers.answers.iter().any(|(_, answer)| question.contradicts(*answer));
                 let may_skip_late_peers = is_confirmation && !is_disputed;
@@ -502,8 +517,10 @@ fn describe_question(
     own: DnsAnswer,
     health: Health,
 ) -> Question {
-    // Lookups in DNS blocklists use address records too, but with `OwnServersOnly`. A missing
-    // record there makes no mail fail.
+    // These flags say which denials can make mail fail. For A and PTR, both kinds can. For MX, only
+    // a missing name can, because a domain without MX records takes mail at its own address
+    // (RFC 5321 §5.1). Lookups in DNS blocklists ask for A records too, but with `OwnServersOnly`,
+    // and a missing record there only means that the client is not listed.
     let absence_matters = verification != Verification::OwnServersOnly;
     let needs_records =
         absence_matters && matches!(query.query_type(), RecordType::A | RecordType::PTR);
@@ -512,6 +529,9 @@ fn describe_question(
 }
 
 /// Whether our own answer should be compared with those of the peers.
+///
+/// Records never are. A denial or a failure normally is, except in the three cases that make up
+/// `is_final`. These exceptions hold only while our own answer is believed.
 fn needs_second_opinion(query: &Query, verification: Verification, question: Question) -> bool {
     if question.own == DnsAnswer::Records {
         return false;

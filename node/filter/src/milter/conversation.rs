@@ -4,6 +4,10 @@
 //! `DATA`. Before a milter is asked about one, it is told all earlier ones that it has missed. So
 //! it can join late, and another server can take over when a connection breaks.
 //!
+//! With two recipients, for example, the connection is 0, `HELO` is 1, `MAIL` is 2, the recipients
+//! are 3 and 4, and `DATA` is 5. The commands are not recorded, but rebuilt from the [`Facts`]. A
+//! milter joins late if the policy might accept the message without calling it.
+//!
 //! Once the milter has decided about the session or the message, that decision is stored, and
 //! answers the later events. The refusal of a recipient concerns only that recipient.
 
@@ -86,6 +90,10 @@ pub(super) struct Conversation {
     pub(super) message_decision: Option<FilterResult>,
     /// The index and the refusal of each recipient that the milter refused after we had accepted
     /// it.
+    ///
+    /// This happens when the session is replayed to a milter that has joined late or taken over.
+    /// The client has had its reply to `RCPT` by then, so these refusals are passed to the caller
+    /// together with the decision about the message.
     pub(super) late_refusals: Vec<(usize, FilterResult)>,
 }
 
@@ -152,6 +160,7 @@ impl Conversation {
         facts: &Facts,
     ) -> Result<Option<FilterResult>, FilterError> {
         let mut untried = self.servers.clone();
+        // This error remains only if every server is skipped because of its circuit breaker.
         let mut last_failure = FilterError::CircuitOpen;
         loop {
             let open_link = self.open_link.take();
@@ -168,8 +177,11 @@ impl Conversation {
 
             last_failure = match self.ask_server(&server, open_link, event, facts).await {
                 // Milters close connections when they restart, or when the client is idle for long.
+                // That does not count against the server, which stays in `untried` and so can be
+                // asked again on a new connection.
                 Err(failure @ FilterError::Broken(_)) if was_open => failure,
                 Err(failure) if failure.is_server_fault() => {
+                    // `Busy` only means that our own limit for this server has been reached.
                     if !matches!(failure, FilterError::Busy) {
                         server.failed();
                     }
@@ -200,6 +212,8 @@ impl Conversation {
         let mut open_link = match open_link {
             Some(open_link) => open_link,
             None => {
+                // All recipients are sent again on the new connection, so refusals from the old one
+                // would be counted twice.
                 self.late_refusals.clear();
                 let connection =
                     Connection::open(&*server.dialer, &server.address, self.filter.timeout).await?;
@@ -224,7 +238,10 @@ impl Conversation {
     ) -> Result<Option<FilterResult>, FilterError> {
         let last_position = event.position(facts);
         if !matches!(event, Event::Message(_)) {
-            // A refused recipient or an earlier greeting may have had this position.
+            // A position can be used more than once. A refused recipient leaves the list, so the
+            // next `RCPT` or `DATA` takes its position, and a client may repeat `HELO`. Stepping
+            // back ensures that the new command is sent. The message is exempt because it shares
+            // its position with `DATA`, which must not be sent twice.
             open_link.next_position = open_link.next_position.min(last_position);
         }
 

@@ -28,8 +28,13 @@ struct Entry<'a> {
     line: Option<&'a str>,
 }
 
-/// Returns the separator of cells if a text without a heading is a spreadsheet. The most common
-/// character after the alias decides.
+/// Returns the separator of cells if a text without a heading is a spreadsheet, or `None` if it is
+/// a table.
+///
+/// Both forms can be full of commas, so only the character after the alias counts. The line
+/// `office,anna@example.org` is a vote for the comma, while `office: anna@example.org, ben` is one
+/// for a table. A tie goes to the table. If any line has an address, those without one do not vote,
+/// because they may be titles.
 pub(super) fn separator(text: &str) -> Option<char> {
     let has_addresses = text.contains('@');
     let first_address_line = text.lines().find(|line| content_of(line).contains('@'));
@@ -54,6 +59,9 @@ fn count(separators: &[char], wanted: char) -> usize {
 }
 
 /// Whether a line is indented and begins with an address that may belong to the entry above.
+///
+/// Such a line is left out when the separator is chosen. An indented `anna@example.org, ben` would
+/// otherwise look like a row of CSV.
 fn may_continue_entry(line: &str, is_table: bool) -> bool {
     let Some(word) = line.split_whitespace().next() else { return false };
     indentation(line) > 0 && word.contains('@') && (is_table || word.ends_with(','))
@@ -155,7 +163,10 @@ fn classify_next_line(start: &EntryStart<'_>, joined: &str, next: &str) -> NextL
         return NextLine::Continuation;
     }
 
-    // Postfix needs no comma. In other tables, indentation without one may be an accident.
+    // No comma links the two lines. Postfix's virtual table needs none, but in other tables the
+    // indentation may be an accident, and joining the lines would send one alias's mail to the
+    // targets of the next. So the entry must look like Postfix's: it has no colon, one of the two
+    // lines begins with a full address, and this line is indented further than the first.
     let (first_word, other_words) = split_key(content);
     let is_postfix_continuation = start.is_virtual
         && indentation(next) > start.indentation
@@ -209,7 +220,8 @@ fn add_entry(
         return Ok(());
     }
 
-    // Such a key needs no conversion, so the original line can be kept.
+    // A plain name such as `office` is already a key of our tables, so the original line can be
+    // kept. `parse_name` reduces `office@example.org` to that name, or explains why it cannot.
     let is_table_key = !key.is_empty() && !key.contains(['@', ',', ';']);
     let name = if is_table_key {
         key.to_owned()
@@ -223,6 +235,8 @@ fn add_entry(
         aliases.report.add(row, RowStatus::Used, text);
     }
 
+    // If `alias.line` is set, that text goes into the table as it is. `None` makes the collector
+    // write a new line from the name, the targets and the comment.
     let line = if is_table_key { line.map(str::to_owned) } else { None };
     let mut alias = Alias { row, name, targets: Vec::new(), note: note.to_owned(), until, line };
     if value.is_empty() || has_special_target(value) {
@@ -232,7 +246,9 @@ fn add_entry(
             alias.line = Some(format!("{}{rest}{comment}", alias.name));
         }
     } else if let Some(items) = table_items(value) {
-        // Without a colon, the line may as well be a title, or a row whose first cell has a blank.
+        // Only operators may name local users without a domain. So in their files, a title such as
+        // `Staff aliases` is a valid entry that forwards `Staff` to the user `aliases`. Unless a
+        // colon shows that an entry is meant, they get a warning.
         if author == Author::Operator && !rest.contains(':') {
             report_doubtful_user(row, key, &items, aliases);
         }
@@ -320,7 +336,8 @@ fn split_comment(line: &str) -> (&str, &str) {
     (line.trim(), "")
 }
 
-/// Splits a comment into the last day and the note.
+/// Splits a comment such as `until=2027-01-31 summer intern` into the last day on which the alias
+/// is valid, and the note. Without a valid date, the whole comment is the note.
 fn last_day(comment: &str) -> (Option<jiff::civil::Date>, &str) {
     let (first, note) = comment.split_once(char::is_whitespace).unwrap_or((comment, ""));
     if let Some(text) = first.strip_prefix(UNTIL)

@@ -79,6 +79,16 @@ pub(super) struct Columns {
 
 impl Columns {
     /// Returns `None` unless the names include an alias and its targets.
+    ///
+    /// A title such as "Address" or "Email" can mean either, so the other titles decide:
+    ///
+    /// ```text
+    /// heading           alias     targets
+    /// Alias, Email      Alias     Email
+    /// Address, Goto     Address   Goto
+    /// Name, Email       Name      Email
+    /// Address, Email    Address   Email
+    /// ```
     pub(super) fn recognize(names: &Names, _below: &[Row]) -> Option<Self> {
         let mut addresses = names.matching(|name| ADDRESS.contains(&name) || MAIL.contains(&name));
         let mut targets = names.columns_named(&TARGETS);
@@ -118,6 +128,7 @@ struct Cells<'a> {
     alias: &'a str,
     targets: Vec<&'a str>,
     notes: Vec<&'a str>,
+    /// The last day on which the alias is valid, as it was typed. It is empty if there is none.
     until: &'a str,
 }
 
@@ -133,6 +144,8 @@ pub(super) fn read(rows: &[Row], aliases: &mut Collector<'_>) {
 }
 
 fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Collector<'_>) {
+    // A date such as 05/11/2027 is ambiguous. The whole column is read first, because another date,
+    // such as 31/03/2027, may show whether the day or the month comes first.
     let date_order = DateOrder::infer(rows.iter().map(|row| columns.last_day(row)));
     let mut unused_columns = BTreeSet::new();
     // Exports of several pages repeat their heading.
@@ -172,7 +185,8 @@ fn cells_by_heading<'a>(
     let mut cells =
         Cells { alias: row.cell(columns.alias), until: columns.last_day(row), ..Cells::default() };
     for (column, cell) in row.filled_cells() {
-        // Further targets spill into columns without a name.
+        // Under the heading `alias,targets`, the CSV row `office,anna@example.org,ben@example.org`
+        // has its second target in a column without a title.
         let spills =
             !columns.is_known(column) && heading.cell(column).is_empty() && cell.contains('@');
         if spills || columns.targets.binary_search(&column).is_ok() {
@@ -198,6 +212,8 @@ fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
         }
         // A row with nothing like an address is a title at the top, and a mistake further down.
         if !row.has_at_sign() && !has_mistyped_target(row, alias_column) {
+            // The row may be an alias whose targets are missing. Recording its name keeps the
+            // import from deleting the existing entry of that alias.
             aliases.record_refused_alias(row.cell(alias_column));
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
@@ -260,6 +276,9 @@ fn guess_cells<'a>(row: &'a Row, alias_column: usize, aliases: &mut Collector<'_
 
 /// Whether a cell is meant as a target, given the `earlier` cells of its row. A faulty address also
 /// counts, so that it is reported as a mistake.
+///
+/// The exceptions are cells that may well be notes: `ask anna@example.org first` after a target,
+/// and a word such as `example.org` after another note.
 fn looks_like_target(cell: &str, earlier: &Cells<'_>) -> bool {
     if targets(cell).is_ok() {
         return true;
@@ -304,6 +323,8 @@ fn add(row: usize, cells: &Cells<'_>, order: DateOrder, aliases: &mut Collector<
             Err(error) => faults.push(error.to_string()),
         }
     }
+    // The table stores the last day and the note in one comment, `# until=2027-01-31 note`. A note
+    // that begins in this way could later be read as the last day.
     if alias.until.is_none() && alias.note.starts_with(UNTIL) {
         faults
             .push(format!("a note cannot begin with {UNTIL}; put the date into the column until"));

@@ -47,6 +47,9 @@ pub(crate) fn read(
     let mut book = Workbook {
         strings: shared_strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
         date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default())?,
+        // Excel has two date systems. In the usual one, day 1 is 1 January 1900, but it also counts
+        // a 29 February 1900, which did not exist. Starting a day early, on 30 December, gives the
+        // right result for all later dates.
         epoch: if is_1904 { date(1904, 1, 1) } else { date(1899, 12, 30) },
         cell_count: 0,
         rows_max,
@@ -117,6 +120,8 @@ fn part_paths(relationships: &str) -> Result<HashMap<String, String>, ImportErro
     let mut reader = Reader::new(relationships);
     while let Some(relationship) = reader.find("Relationship")? {
         let Some(target) = relationship.get("Target") else { continue };
+        // A target is either absolute within the archive, or relative to the folder of
+        // `workbook.xml`, like `worksheets/sheet1.xml`.
         let path = target.strip_prefix('/').map_or_else(|| format!("xl/{target}"), str::to_owned);
         paths.extend(relationship.get("Id").map(|id| (id, path)));
     }
@@ -124,6 +129,9 @@ fn part_paths(relationships: &str) -> Result<HashMap<String, String>, ImportErro
 }
 
 /// Collects the value of a cell or a shared string, which may consist of several runs.
+///
+/// A *run* is a stretch of text with its own formatting. An address that is partly bold, for
+/// example, arrives in several `t` elements, which have to be joined.
 #[derive(Default)]
 struct Value {
     text: String,
@@ -179,6 +187,8 @@ fn date_formats(document: &str) -> Result<HashMap<usize, bool>, ImportError> {
             && let Some(id) = format.number("numFmtId")
         {
             let code = code.to_lowercase();
+            // The code is a pattern such as `dd/mm/yyyy`. `mm` alone does not show a date, because
+            // it also stands for the minutes in `hh:mm`.
             is_date_format.insert(id, ["yy", "mmm", "dd"].iter().any(|part| code.contains(part)));
         }
     }
@@ -280,6 +290,8 @@ impl Workbook<'_> {
                 _ => {}
             }
         }
+        // The XML reader does not complain about elements that are still open at the end. Without
+        // this check, a truncated sheet would be imported with its last rows missing.
         if in_sheet_data {
             Err(ImportError::Damaged("a sheet is incomplete"))
         } else {
@@ -295,6 +307,8 @@ impl Workbook<'_> {
         let Some(gap) = column.checked_sub(row.cells.len()) else {
             return Err(ImportError::Damaged("the cells of a row are out of order"));
         };
+        // The empty cells count too, because they take memory: a single cell in the column `XFD`
+        // needs more than 16,000 of them.
         self.cell_count += gap + 1;
         if self.cell_count > CELLS_MAX {
             return Err(ImportError::Cells(CELLS_MAX));
@@ -313,7 +327,8 @@ impl Workbook<'_> {
             Some("s") if !value.is_empty() => {
                 let text = value.parse().ok().and_then(|number: usize| self.strings.get(number));
                 let text = text.ok_or(ImportError::Damaged("the text of a cell is missing"))?;
-                // Many cells can refer to one long text.
+                // Many cells can refer to one long text, so a small file could fill the memory.
+                // Each copy therefore counts towards the limit on the archive's unpacked size.
                 self.archive.charge_budget(text.len())?;
                 Ok(text.clone())
             }

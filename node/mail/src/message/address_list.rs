@@ -1,10 +1,12 @@
 //! Reads lists of addresses as local programs write them: users may lack a domain, and commas may be
 //! missing. The rules are those of Postfix, which such programs were written for.
 //!
+//! To *qualify* an address is to add the domain that it lacks: `root` becomes `root@example.org`.
+//!
 //! [`Splitter`] reads `root anna, Bob <bob@example.org>` as three addresses, and notes where the
 //! comma is missing. A bare word may be a local user, but also a piece of an unquoted display name.
 //! So before a domain is added, [`addresses_to_qualify`] leaves out the doubtful words, unless the
-//! caller says that all words are [`Recipients`].
+//! caller passes [`Recipients::AreAllWords`].
 
 use std::ops::Range;
 
@@ -169,6 +171,8 @@ fn is_one_of(name: &[u8], fields: &[&str]) -> bool {
 fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Vec<ListedAddress> {
     let candidates = split_list(value);
     let is_author = is_one_of(name, &AUTHOR_FIELDS);
+    // A single candidate, as in `From: root`, has to be the address. `AreAllWords` does not apply
+    // to the author, or `From: Backup Server` would turn into two addresses.
     if candidates.len() == 1 || !is_author && recipients == Recipients::AreAllWords {
         return candidates;
     }
@@ -179,14 +183,17 @@ fn addresses_to_qualify(name: &[u8], value: &[u8], recipients: Recipients) -> Ve
     let mut lacks_comma_after = false;
     for listed in candidates.into_iter().rev() {
         let lacks_comma_before = listed.missing_comma_at.is_some();
-        // An unquoted name extends to the left, up to the nearest address with a domain. Words
-        // without a comma between them look like a name too.
+        // An unquoted name extends to the left, up to the nearest address with a domain. In
+        // `root, a@x, Berg, Anna <anna@x>`, it may include `Berg`, but not `root`. Words without a
+        // comma between them, as in `Help Desk`, look like a name too.
         may_be_name = if listed.is_in_brackets {
             listed.has_unquoted_name
         } else {
             !listed.has_domain() && (may_be_name || lacks_comma_after || lacks_comma_before)
         };
         lacks_comma_after = lacks_comma_before;
+        // Only brackets make an address certain in an author's field, so `From: Berg, Anna` stays
+        // as it is. No commas are added here, because they could split a name into addresses.
         if listed.is_in_brackets || (!is_author && !may_be_name) {
             certain_addresses.push(ListedAddress { missing_comma_at: None, ..listed });
         }
@@ -243,6 +250,7 @@ impl Splitter {
         match token {
             Token::Comment => {}
             Token::Special(b'<') => {
+                // The words before the bracket turn out to be a display name, not addresses.
                 self.has_unquoted_name =
                     self.words.first().is_some_and(|(first, _)| *first != Token::Quoted);
                 self.drop_words();
@@ -259,7 +267,8 @@ impl Splitter {
                 self.finish_words();
                 self.previous_end = None;
             }
-            // The end of a source route, or of the name of a group.
+            // The colon ends a source route or the name of a group, neither of which is an address.
+            // In `a@x:b` it does neither, so it stays for the caller to report.
             Token::Special(b':') if in_source_route || !self.has_at_sign => self.drop_words(),
             token => {
                 self.has_at_sign |= token == Token::Special(b'@');

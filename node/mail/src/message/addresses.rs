@@ -80,6 +80,7 @@ pub fn replace_addresses(
         });
         copied_up_to = range.end;
     }
+    // Only a changed field advances `copied_up_to`, so 0 means that nothing was replaced.
     if copied_up_to == 0 {
         return None;
     }
@@ -100,10 +101,14 @@ fn kind_and_value_start(field: &[u8]) -> Option<(AddressField, usize)> {
 }
 
 /// A part of a field's value that contains an `@`, or has misplaced brackets.
+///
+/// Rewriting uses only the valid addresses. The other variants serve the check of `From`, which
+/// must also know about text that a reader could mistake for the author's address.
 #[derive(Debug)]
 pub(super) enum Entry {
     Address(LocatedAddress),
-    /// A display name or a group's name with an `@` outside quotes.
+    /// A display name or a group's name with an `@` outside quotes, like the first half of
+    /// `anna@bank.example <x@other.example>`.
     NameWithAt(Range<usize>),
     Malformed,
 }
@@ -144,6 +149,8 @@ fn collect_edits(
 }
 
 /// Applies replacements to a value. Comments inside a replaced address are moved behind it.
+///
+/// For example, `anna(home)@old.example` becomes `anna@new.example (home)`.
 fn apply_replacements(value: &[u8], edits: &[Edit<'_>]) -> Vec<u8> {
     let mut out = Vec::with_capacity(value.len() + 16 * edits.len());
     let mut copied_up_to = 0;
@@ -226,6 +233,8 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
     let mut tokens = Tokens { text: value, at: 0 };
     while let Some(token) = tokens.next() {
         let (token, range) = token.ok()?;
+        // A `<` or `:` shows that the words so far were a name. They are discarded below, so this
+        // is the last chance to note that they looked like an address.
         if matches!(token, Token::Special(b'<' | b':')) && !mailbox.in_brackets {
             found.extend(mailbox.name_with_at().map(Entry::NameWithAt));
         }
@@ -234,7 +243,8 @@ pub(super) fn entries(value: &[u8], entries_max: usize) -> Option<Vec<Entry>> {
                 found.extend(std::mem::take(&mut mailbox).into_entry(value));
             }
             Token::Special(b':') if !mailbox.in_brackets => {
-                // The words before the colon were the name of a group.
+                // The words before the colon were the name of a group, as in `Team: a@x, b@x;`.
+                // Such a name cannot contain an address in brackets, so `<a@x>: b@x` is malformed.
                 if mailbox.is_closed {
                     found.push(Entry::Malformed);
                 }
@@ -283,7 +293,8 @@ impl MailboxTokens {
                 self.in_brackets = false;
                 self.is_closed = true;
             }
-            // The end of a source route (RFC 5322 §4.4).
+            // A colon gets here only within brackets, where it ends an obsolete source route, as in
+            // `<@relay.example:anna@example.org>`. The route is ignored (RFC 5322 §4.4).
             Token::Special(b':') => self.words.clear(),
             token => {
                 self.is_malformed |= self.is_closed;

@@ -177,6 +177,8 @@ impl Report<'_> {
 
         // The report quotes the message, so it inherits its demand for TLS (RFC 8689 §5).
         let mut envelope = Envelope { tls: self.envelope.tls, ..message.envelope(&bytes) };
+        // If the sender's address has passed to another person by the time that the report is
+        // delivered, that person must not get it. This ties the report to the original owner.
         self.envelope.address_to_sender(&mut envelope);
         (envelope, Bytes::from(bytes))
     }
@@ -280,6 +282,9 @@ impl Report<'_> {
     }
 
     /// Writes the part for people.
+    ///
+    /// A site's own wording replaces both the opening and the closing. Its lines are kept as they
+    /// were written, unless one comes close to the length that SMTP allows.
     fn write_explanation(&self, out: &mut String) {
         let Some(wording) = self.wording else {
             self.write_opening(out);
@@ -335,6 +340,13 @@ impl Report<'_> {
         });
     }
 
+    /// Writes a paragraph for people about each recipient, such as:
+    ///
+    /// ```text
+    ///   anna@example.org
+    ///     The server mx.example.org said:
+    ///     550 5.1.1 No such user
+    /// ```
     fn write_recipients(&self, out: &mut String) {
         for reported in self.recipients {
             let _ = write!(out, "\r\n  {}\r\n", plain(&reported.recipient));
@@ -392,6 +404,16 @@ impl Report<'_> {
     }
 
     /// Writes the fields about one recipient (RFC 3464 §2.3).
+    ///
+    /// An empty line separates them from the previous fields. For example:
+    ///
+    /// ```text
+    /// Final-Recipient: rfc822; anna@example.org
+    /// Action: failed
+    /// Status: 5.1.1
+    /// Remote-MTA: dns; mx.example.org
+    /// Diagnostic-Code: smtp; 550 5.1.1 No such user
+    /// ```
     fn write_recipient_status(
         &self,
         reported: &Reported,
@@ -408,8 +430,9 @@ impl Report<'_> {
         let kind = if final_recipient.is_ascii() { "rfc822" } else { "utf-8" };
         let _ = write!(out, "Final-Recipient: {kind}; {}\r\n", sanitise(final_recipient));
 
-        // A failure may have a code of class 4, if a temporary problem lasted too long (RFC 3463
-        // §2).
+        // The class is the first digit of a status, and is made to fit the action: 4 for a delay,
+        // and 2 for a success. A failure keeps its class, which may be 4 if a temporary problem
+        // lasted too long (RFC 3463 §2).
         let (action, status) = match self.kind {
             Kind::Failed => ("failed", reported.status),
             Kind::Delayed { .. } => ("delayed", reported.status.in_class(4)),
@@ -433,8 +456,8 @@ impl Report<'_> {
 impl Reported {
     /// Estimates how many bytes this recipient adds to a report.
     fn estimated_size(&self) -> usize {
-        // Each recipient appears in the text and in the status part, where a text that is not ASCII
-        // may be three times as long.
+        // Each recipient appears in the text and in the status part. There, `escaped_ascii` may
+        // make a text about three times as long: the two bytes of `ü` become the six of `\x{FC}`.
         let diagnostic = self.reply.as_ref().unwrap_or(&self.text);
         let expansion = if diagnostic.is_ascii() { 1 } else { 3 };
         self.text.len()

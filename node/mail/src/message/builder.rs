@@ -1,5 +1,5 @@
-//! Writes header fields and our own messages. It encodes (RFC 2047), quotes and folds, so no value can
-//! start a new field or end the header.
+//! Writes header fields and our own messages. It encodes (RFC 2047), quotes and folds, so no value
+//! can start a new field or end the header.
 //!
 //! [`HeaderBuilder`] appends a field word by word, and begins a continuation line before a word
 //! that does not fit. Free text that is not plain ASCII is written as encoded words. [`OwnMessage`]
@@ -20,6 +20,9 @@ const LINE_BYTES: usize = 78;
 pub(super) const WORD_BYTES_MAX: usize = 900;
 
 /// Bytes of text in one encoded word. RFC 2047 §2 limits its line to 76 characters.
+///
+/// These 39 bytes become 52 characters of Base64, and `=?utf-8?B?` and `?=` add 12. That leaves 12
+/// for the name of the field with its colon and space.
 const ENCODED_BYTES_MAX: usize = 39;
 
 /// Writes a header, field by field. Names are trusted; in values, control characters become spaces.
@@ -58,6 +61,15 @@ impl HeaderBuilder {
     }
 
     /// Adds a field with a display name, which may be empty, and an address in angle brackets.
+    ///
+    /// The name is quoted or encoded only if it has to be:
+    ///
+    /// ```text
+    /// From: Anna Berg <anna@example.org>
+    /// From: "Berg, Anna" <anna@example.org>
+    /// From: =?utf-8?B?Wm/Dqw==?=
+    ///  <zoe@example.org>
+    /// ```
     pub fn mailbox(&mut self, name: &str, display_name: &str, address: &str) -> &mut Self {
         self.begin(name);
         let display_name = plain(display_name);
@@ -144,6 +156,8 @@ impl HeaderBuilder {
             return self.push_encoded(text);
         }
         for (number, word) in text.split(' ').enumerate() {
+            // Unfolding removes only the line break, so the indent must be the space that it
+            // replaces. A tab, as in structured fields, would change the text.
             let fold_indent = if number == 0 { None } else { Some(' ') };
             self.push_word(&[word], fold_indent);
         }
@@ -169,6 +183,9 @@ fn is_atom(word: &str) -> bool {
 }
 
 /// Checks whether a reader would get a different text, or too long a line, if it were not encoded.
+///
+/// A literal `=?` could be taken for the start of an encoded word. Lines are folded neither within
+/// a word nor within a run of spaces, so a long one of either could make a line too long.
 fn needs_encoding(text: &str) -> bool {
     !text.is_ascii()
         || text.contains("=?")
@@ -202,7 +219,8 @@ pub fn copied_field(name: &str, value: &[u8]) -> Vec<u8> {
 #[must_use]
 pub fn tagged_subject(tag: &str, value: &[u8]) -> Vec<u8> {
     let mut tag = plain(tag);
-    // Readers drop the white space between two encoded words (RFC 2047 §6.2).
+    // Readers drop the white space between two encoded words (RFC 2047 §6.2). So the space that
+    // separates the tag from an encoded subject has to be encoded as a part of the tag.
     if needs_encoding(&tag) && value.trim_ascii().starts_with(b"=?") {
         tag.push(' ');
     }

@@ -12,6 +12,14 @@
 //!
 //! The scan never fails. If the structure is ambiguous or exceeds a limit, it records a *fault*,
 //! which is a short description for the policy and the log.
+//!
+//! Mail programs read malformed MIME in different ways, and a sender can use that to show the
+//! recipient a file that the policy has not seen. So where there are several readings, as with two
+//! `Content-Type` fields, the scan looks for parts under more than one.
+//!
+//! To follow the code, start at [`MimeScan::add`], which cuts the input into lines. `handle_line`
+//! tells boundaries, header lines and body lines apart. `begin_part` interprets a complete header,
+//! and `begin_container` descends into a part that contains others.
 
 use super::{
     boundaries::{Boundaries, Delimiter},
@@ -96,7 +104,8 @@ pub struct Parts {
     /// Why there may be more parts than the list has. Mail programs may find files where a filter sees
     /// none.
     pub fault: Option<&'static str>,
-    /// Set by [`MimeScan::with_fields`] and [`MimeScan::with_bodies`].
+    /// The headers of parts and the lines of bodies that the policy's header checks and body checks
+    /// read. Only [`MimeScan::with_fields`] and [`MimeScan::with_bodies`] collect them.
     pub excerpts: Option<Excerpts>,
 }
 
@@ -155,7 +164,7 @@ pub struct MimeScan {
     open_multiparts: Vec<OpenMultipart>,
     /// Level of the current part.
     level: Level,
-    /// The header of the current part, until its end.
+    /// The lines so far of the current part's header. It is `None` while a body is being read.
     header: Option<Vec<u8>>,
     /// The last line had only white space. The next one shows whether that has ended the header.
     is_after_blank: bool,
@@ -266,6 +275,10 @@ impl MimeScan {
     }
 
     /// Whether further lines can add to the parts.
+    ///
+    /// They can complete a header, continue an encoded message, name a uuencoded file, be a
+    /// boundary, or be wanted as excerpts. If none of this applies, as in a message that is a
+    /// single HTML text, the rest of the body is skipped.
     fn expects_more(&self) -> bool {
         let is_open =
             self.header.is_some() || self.encoded_message.is_some() || self.is_unencoded_text;
@@ -321,7 +334,8 @@ impl MimeScan {
         }
 
         // A line of white space is an obsolete fold (RFC 5322 §4.2), but careless programs end a
-        // header with it.
+        // header with it. So the decision is put off until the next line, which the top of this
+        // function tests with `continues_header`. A truly empty line ends the header at once.
         self.is_after_blank = !header.is_empty() && matches!(line.first(), Some(b' ' | b'\t'));
         if !self.is_after_blank {
             self.end_header(self.offset);
@@ -381,7 +395,8 @@ impl MimeScan {
             self.parts.note_container_fault(level.parent, "a multipart with two boundaries");
         }
         self.level = *level;
-        // This multipart stays open only while one of its boundaries has not been closed.
+        // A multipart has several boundaries if programs read its `boundary` parameter in different
+        // ways. It stays open until all are closed, because a file could follow behind any of them.
         let still_open = at + usize::from(!boundaries.is_empty());
         self.open_multiparts.truncate(still_open);
         self.header = if delimiter.closes { None } else { Some(Vec::new()) };
@@ -425,7 +440,9 @@ impl MimeScan {
         } else if let Some(first) = &first_media_type
             && has_parts(first)
         {
-            // Many programs go by the first of two types, and so find parts in this one.
+            // The part has two `Content-Type` fields, such as `multipart/mixed` and then
+            // `text/plain`. Many programs go by the first, and so find parts within it. It is
+            // therefore recorded twice, as a leaf and as a container.
             let content_type = format!("{}/{}", first.main, first.sub);
             self.parts.list.push(part.clone());
             self.begin_container(Part { content_type, ..part }, first, Some(first));
@@ -450,7 +467,8 @@ impl MimeScan {
     fn stop_at_part_limit(&mut self) {
         let fault = "more than 1,000 parts";
         self.parts.note_limit_reached(fault);
-        // Programs may show one of the alternatives that are not read.
+        // Programs may show one of the alternatives that are not read. The fault on the container
+        // tells the code that adds banners and footers that it has not seen the whole body.
         for OpenMultipart { level, .. } in &self.open_multiparts {
             let container = level.parent.and_then(|index| self.parts.containers.get(index));
             if container.is_some_and(|part| part.content_type == "multipart/alternative") {
@@ -476,8 +494,10 @@ impl MimeScan {
         let needs_nested_scan = is_message
             && matches!(encoding, Encoding::Base64 | Encoding::QuotedPrintable)
             && self.level.encoded_depth < ENCODED_DEPTH_MAX;
-        // RFC 2045 §6.4 forbids an encoding here, so programs disagree about the content. RFC 6532
-        // §3.7 makes one exception.
+        // RFC 2045 §6.4 forbids an encoding here, so programs disagree about the content.
+        // RFC 6532 §3.7 allows one for `message/global`, which is thus no fault as long as we
+        // decode it. Other encoded messages are decoded too, despite the fault, to find the files
+        // in them.
         if encoding != Encoding::Identity && !(needs_nested_scan && media_type.sub == "global") {
             self.parts.note_container_fault(Some(index), "an encoded multipart or message");
         }
@@ -589,6 +609,8 @@ impl MimeScan {
     }
 }
 
+/// Whether a disposition is a well-formed word that we do not know, such as `file`. That makes the
+/// part an attachment (RFC 2183 §2.8), whereas a missing or garbled value does not.
 fn is_unknown_disposition(disposition: &str) -> bool {
     let is_word = disposition.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     is_word && !matches!(disposition, "" | "inline" | "attachment")

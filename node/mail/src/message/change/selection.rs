@@ -5,8 +5,11 @@
 //! banner, footer or disclaimer). Three things can get in the way:
 //!
 //! * An error ends the walk if the types show that the body must not change, as with encryption.
-//! * A [`Claim`] prevents the change only if its content later proves to match its type.
+//! * A [`Claim`] is a part that is labelled as a signature or an invitation. It prevents the change
+//!   only if its content later proves to match, so that a false label does not avoid the banner.
 //! * An *obstacle* concerns one part of the body. Other alternatives may still get the addition.
+//!
+//! In this file, *programs* are the mail programs in which the recipients read the message.
 
 use super::{addition::AdditionError, claim::Claim};
 use crate::message::mime::{Part, Parts};
@@ -23,8 +26,11 @@ pub(super) struct Selection<'a> {
     pub(super) claims: Vec<Claim>,
     /// Why a part of the body cannot be changed.
     pub(super) obstacle: Option<AdditionError>,
-    /// The obstacle that applies if no text is found. It is set for a skipped part that programs
-    /// show in the absence of a body, because a new part before it would hide it.
+    /// The obstacle that applies only if no text is found.
+    ///
+    /// A message with neither a text nor an obstacle gets the addition as a new part. But in the
+    /// absence of a body, programs show some of the parts that we skip, such as a text with a file
+    /// name. They would show a new first part instead, so skipping such a part sets this field.
     fallback_obstacle: Option<AdditionError>,
 }
 
@@ -65,10 +71,14 @@ impl<'a> Selection<'a> {
     /// Adds a part, unless programs show it as an attached file.
     fn add_unless_file(&mut self, parts: &'a Parts, node: Node<'a>) -> Result<(), AdditionError> {
         let part = node.part;
+        // The outermost multipart is the message itself, so it is searched for the body even if its
+        // header has a file name or calls it an attachment.
         let is_whole_multipart = part.body.parent.is_none() && node.index.is_some();
         if is_whole_multipart || !is_file(part) {
             return self.add_body_part(parts, node);
         }
+        // This text counts as a file only because of its name or an unknown disposition. It is not
+        // marked as `attachment`, so programs may show it if there is no other body.
         if is_text(part) && (!part.body.is_attachment || part.body.has_odd_disposition) {
             self.fallback_obstacle
                 .get_or_insert(AdditionError::Text("a file name or an unknown disposition"));
@@ -117,6 +127,7 @@ impl<'a> Selection<'a> {
         match (&*multipart.content_type, subparts.as_slice()) {
             ("multipart/alternative", _) => return self.add_alternatives(parts, subparts),
             ("multipart/signed", [_, signature, ..]) if is_signature(signature.part) => {
+                // The claim may prove false, so the text is still selected after this `match`.
                 self.claims.push(Claim::of_signature(signature.part));
             }
             ("multipart/encrypted", [first, second])
@@ -127,7 +138,8 @@ impl<'a> Selection<'a> {
             ("multipart/report", [_, status, ..]) if is_report_status(status.part) => {
                 return Err(AdditionError::Report);
             }
-            // The root may have a name, like the pictures that it refers to.
+            // The root is the first part, usually HTML. It may have a file name, like the pictures
+            // that it refers to, so it bypasses `add_unless_file`.
             ("multipart/related", [root, ..])
                 if is_text(root.part) && !root.part.body.is_attachment =>
             {
@@ -153,13 +165,15 @@ impl<'a> Selection<'a> {
         Ok(())
     }
 
-    /// Adds only the first text among `subparts`. Apple Mail splits a text around its attachments, and
-    /// other programs show only the first piece.
+    /// Adds only the first text among `subparts`. Apple Mail splits a text around its attachments,
+    /// and other programs show only the first piece.
     fn add_leading_text(
         &mut self,
         parts: &'a Parts,
         subparts: &[Node<'a>],
     ) -> Result<(), AdditionError> {
+        // `self` may already have the text of an earlier alternative, which would end the search at
+        // once. So this multipart gets a selection of its own.
         let mut found = Self::default();
         let mut remaining_parts = subparts.iter();
         while !found.has_body()
@@ -178,7 +192,8 @@ impl<'a> Selection<'a> {
             found.add_html_alternatives(parts, *next);
         }
         if !found.texts.is_empty() {
-            // A calendar before the text is an attachment.
+            // A calendar that precedes the text in this same multipart is only an attachment, and
+            // must not prevent the addition. One in a nested part keeps its claim.
             found.claims.retain(|claim| !claim.is_calendar_in(subparts[0].part.body.parent));
         }
 

@@ -2,7 +2,8 @@
 //! top, or a footer or disclaimer at its bottom.
 //!
 //! [`TextPart::add`] decodes the text as it streams past, and keeps only its beginning and some
-//! counts. [`TextPart::finish`] turns these into a [`TextEdit`] for the second pass over the body.
+//! counts. This pass, which changes nothing yet, is the *survey*. [`TextPart::finish`] turns its
+//! results into a [`TextEdit`] for the next pass, which writes the changed copy.
 //!
 //! The text keeps its character set and transfer encoding if they can carry the addition. Otherwise
 //! it is *recoded*, to UTF-8 or to another transfer encoding, and its header is changed to say so.
@@ -60,7 +61,8 @@ pub(super) struct TextPart {
     boundaries: Vec<Vec<u8>>,
     /// The character set that the header declares.
     declared_charset: DeclaredCharset,
-    /// Set if the text has to be converted to UTF-8.
+    /// The character set from which the text is converted to UTF-8. It is `None` if the declared
+    /// one can carry the addition, so that nothing is converted.
     old_charset: Option<&'static Charset>,
     decoder: Decoder,
     /// The first [`BEGINNING_BYTES_MAX`] bytes of the decoded text.
@@ -90,7 +92,8 @@ impl TextPart {
         let end = body.end.map_or(usize::MAX, |end| end.saturating_sub(2).max(body.start));
         let is_html = part.content_type == "text/html";
         let declared_charset = DeclaredCharset::of(body.charset.as_deref());
-        // HTML has references for the characters that its character set lacks.
+        // HTML can write any character as a numeric reference. `false` asks for that ASCII form, so
+        // that a character which the declared set lacks does not force a conversion.
         let addition_text = if is_html { html::markup(addition, false) } else { addition.lines() };
         let old_charset = charset_to_convert_from(declared_charset, &addition_text)?;
 
@@ -201,7 +204,8 @@ impl TextPart {
             return Err(AdditionError::Protected);
         }
 
-        // A NUL among the first bytes reveals UTF-16 or UTF-32, whatever the label says.
+        // A text that is labelled as ASCII, or has no label that we know, may really be UTF-16 or
+        // UTF-32. A NUL among its first bytes reveals that.
         let is_utf16_or_utf32 = self.declared_charset == DeclaredCharset::Ascii
             && self.beginning.iter().take(4).any(|byte| *byte == 0);
         if self.decoder.has_failed || is_utf16_or_utf32 {
@@ -234,7 +238,9 @@ impl TextPart {
         };
         if self.encoding == Encoding::Identity {
             text = with_short_lines(&text);
-            // The rest of a line that is split must not become a boundary.
+            // In HTML, the addition can go into the middle of a line, whose rest then begins a new
+            // one. After `<body>--x`, that line would be `--x`, which could be a MIME boundary. A
+            // leading space prevents this.
             if self.splits_line_before_hyphen(insert_at) {
                 text.push(' ');
             }
@@ -272,6 +278,9 @@ impl TextPart {
 
     /// Chooses the transfer encoding of the changed text. The old one stays if it can.
     fn choose_encoding(&self, inserted: &[u8]) -> Encoding {
+        // `Identity` means that the text has no transfer encoding. It can stay so if its character
+        // set is not converted, if the addition does not bring the first 8-bit bytes into a 7-bit
+        // text, and if no added line looks like the boundary of an enclosing multipart.
         let needs_no_encoding = self.old_charset.is_none()
             && (inserted.is_ascii() || self.non_ascii_bytes > 0)
             && !inserted.split(|byte| *byte == b'\n').any(|line| self.is_boundary(line));
@@ -307,6 +316,7 @@ impl TextPart {
     /// Returns the fields that describe the changed text.
     fn updated_header(&self, old: &[u8], new_encoding: Encoding) -> Vec<u8> {
         let mut header = Header::new(old.to_vec());
+        // The checksum and the length describe the old content, and would now be wrong.
         header.remove("Content-MD5", |_| true);
         header.remove("Content-Length", |_| true);
         let mut new = HeaderBuilder::default();
