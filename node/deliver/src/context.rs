@@ -1,4 +1,9 @@
 //! State that all attempts of a node share, and the log lines that they write.
+//!
+//! The node supplies [`DeliveryDeps`] when it creates the deliverer. [`DeliveryContext`] adds the
+//! state that delivery builds up itself, such as idle connections and the queues of destinations.
+//! To judge its answers, an attempt takes an [`AttemptContext`] from it, which is about one message
+//! at one moment.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -67,6 +72,7 @@ pub struct DeliveryDeps {
     pub forward: Arc<dyn traits::Forward>,
     pub clock: Arc<dyn Clock>,
     pub log: MailLog,
+    /// Records the successes and failures of each step that mail takes, such as a next hop.
     pub flow: FlowRecords,
     pub programs: Programs,
     /// The local addresses from which transports can connect.
@@ -117,15 +123,18 @@ pub(crate) struct DeliveryContext {
     pub(crate) deps: DeliveryDeps,
     pub(crate) transmitter: Transmitter,
     pub(crate) destinations: Arc<DestinationQueues>,
-    /// Numbers of the standing rules that keep mail waiting here.
+    /// Numbers of the standing rules that may keep mail waiting here. They are compared with the
+    /// active rules to notice that one has ended, so that its mail can be woken.
     pub(crate) suspending_rules: Mutex<BTreeSet<u64>>,
     /// The canonical names of the users whose locks keep mail waiting here.
     pub(crate) locked_users: Mutex<BTreeSet<String>>,
-    /// This node is stopping: it sends no final dot any more.
+    /// This node is stopping. It no longer sends the final dot that ends a message's data in SMTP,
+    /// after which a delivery could not be taken back.
     pub(crate) is_stopping: AtomicBool,
     pub(crate) logged_deliveries: LoggedDeliveries,
     pub(crate) outages: Outages,
-    /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
+    /// Counts the changes of routes and suspensions. An attempt notes the value when it starts. If
+    /// the value changes, the mail may be waiting for the wrong destination, and is routed again.
     pub(crate) route_generation: AtomicU64,
 }
 
@@ -314,6 +323,9 @@ impl DeliveryContext {
             let bytes_read = original.first_bytes.len();
             let has_header = header.end(&original.first_bytes).is_some()
                 || bytes_read > RETURNED_HEADER_BYTES_MAX;
+            // A report returns the whole message if it fits into `limit`, and otherwise at most the
+            // header. So reading can stop once the message is known to be too large, but not before
+            // the end of the header, which has a higher limit of its own.
             if has_header && bytes_read > limit {
                 return original;
             }
@@ -329,6 +341,9 @@ impl DeliveryContext {
     }
 
     /// Returns why mail of this user waits, and until when, if the user is locked.
+    ///
+    /// `user` is empty for mail that was sent without logging in. The time is `None` if the lock
+    /// lasts until somebody lifts it.
     pub(crate) fn user_lock(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
         if user.is_empty() {
             return None;
@@ -365,13 +380,18 @@ impl DeliveryContext {
 pub(crate) enum AttemptEnd {
     /// Recorded, or nothing to record.
     Done,
-    /// The message waits for its turn.
+    /// The message waits for a slot at one of its destinations.
     Waiting,
-    /// Something went wrong that an immediate repetition would not cure.
+    /// Something went wrong that an immediate repetition would not cure, so the scheduler leaves
+    /// the message alone for a minute.
     Postponed,
 }
 
 /// Addresses (by message and key) whose delivery was logged before their attempt ended.
+///
+/// A delivery is recorded and logged early if it went to a mailing list, or if another SMTP
+/// transaction with the same destination follows. The attempt's later results contain that address
+/// again, and this set keeps it from getting a second line in the mail log.
 #[derive(Default)]
 pub(crate) struct LoggedDeliveries(Mutex<HashSet<(MessageId, String)>>);
 

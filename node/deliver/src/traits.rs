@@ -2,6 +2,9 @@
 //!
 //! The traits come first, followed by their real implementations. [`ConfiguredRouter`] follows the
 //! active configuration, and hands out snapshots of it that implement [`Routing`].
+//!
+//! The default methods let a test implement only what it needs. For the behaviour of a real node,
+//! read the implementations.
 
 use std::{
     sync::{Arc, Mutex},
@@ -64,6 +67,9 @@ pub trait Routing: Send + Sync + 'static {
     /// See [`route_recipients`]; the result has the targets of each given recipient.
     async fn route(&self, message: &QueuedMessage, recipient_indexes: &[u32]) -> Vec<Vec<Target>>;
     /// Like [`Self::route`], but defers the addresses whose lookups take longer than `limit`.
+    ///
+    /// An attempt runs this beside a slow [`Self::route`], so that one domain's DNS does not delay
+    /// the other recipients. If the result is empty, the attempt waits for the full routing.
     async fn route_within(
         &self,
         _message: &QueuedMessage,
@@ -83,6 +89,9 @@ pub trait Routing: Send + Sync + 'static {
     }
     /// Finds the final addresses of these recipients that must not fail during the grace period
     /// after a push of the configuration, because the push has changed their routes.
+    ///
+    /// This allows a mistake to be rolled back without losing mail. Returns `None` if there is no
+    /// grace period, or if none of the routes has changed.
     async fn protected_addresses(
         &self,
         _message: &QueuedMessage,
@@ -100,8 +109,11 @@ pub trait Routing: Send + Sync + 'static {
     }
     /// Returns the retry rule for an address and a delivery error.
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
-    /// Returns the sender that the next hop gets, if it is another one. See
-    /// [`Configuration::tagged_sender`].
+    /// Returns the SRS or BATV form of a sender, or `None` if the next hop gets it unchanged.
+    ///
+    /// SRS moves the sender of forwarded mail into our domain, so that it passes SPF. BATV signs
+    /// the address of our own user, so that forged bounces can be recognised. See
+    /// [`Configuration::tagged_sender`] for the arguments.
     fn tagged_sender(
         &self,
         _sender: &str,
@@ -111,7 +123,8 @@ pub trait Routing: Send + Sync + 'static {
     ) -> Option<String> {
         None
     }
-    /// Whether a sender is foreign, and has an SPF record that excludes this node.
+    /// Whether a sender is outside our own domains, and has an SPF record that excludes this node.
+    /// Our client has then probably forwarded the mail, so it needs SRS like mail that we forward.
     async fn fails_spf(&self, _sender: &str) -> bool {
         false
     }
@@ -128,7 +141,8 @@ pub trait Routing: Send + Sync + 'static {
     fn dkim_signs_for(&self, _domain: &str) -> bool {
         true
     }
-    /// Infers the provenance of a message that an older version has accepted.
+    /// Infers the provenance of a message, such as the kind of client that sent it, if an older
+    /// version of ppswitch has accepted the message without recording that.
     async fn infer_provenance(&self, _envelope: &Envelope, _authors: Authors) -> Provenance {
         Provenance::default()
     }
@@ -375,6 +389,8 @@ impl ConfiguredRouting {
     /// Returns where domains publish their demands for TLS, unless these do not apply to the
     /// message.
     fn tls_policy_sources(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
+        // With the field `TLS-Required: No`, the sender asks for delivery even if TLS fails, so
+        // DANE and MTA-STS are ignored (RFC 8689).
         if envelope.tls == TlsDemand::Optional {
             return None;
         }
@@ -497,6 +513,8 @@ impl Routing for ConfiguredRouting {
         forwarded: bool,
     ) -> Option<String> {
         let tagged = self.configuration.tagged_sender(sender, user, recipient, forwarded);
+        // Untagged mail is noted too. Bounces to a user's plain address may be refused as forged
+        // only when the user has sent nothing without a tag for long enough.
         let user = self.configuration.tagging_user(sender, user);
         self.batv_senders.note(sender, user, tagged.is_some(), SystemClock.now());
         tagged
@@ -504,6 +522,7 @@ impl Routing for ConfiguredRouting {
 
     async fn fails_spf(&self, sender: &str) -> bool {
         let Some(host) = &self.sending_host else { return false };
+        // `can_tag` tests whether the sender's domain is one of the policy's `own_domains`.
         let is_ours = self.configuration.can_tag(sender);
         !is_ours && host.is_excluded(&self.dns, sender).await
     }
@@ -542,6 +561,9 @@ pub fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
 }
 
 /// Returns the recipients with these indexes, as routers see them.
+///
+/// An index that the message lacks yields an empty address, so the result always lines up with
+/// `recipient_indexes`.
 pub fn recipients_of<'a>(
     message: &'a QueuedMessage,
     recipient_indexes: &[u32],

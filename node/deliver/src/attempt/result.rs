@@ -189,6 +189,11 @@ impl AttemptContext<'_> {
 
     /// Returns the wait before the next attempt for an address, or `None` if its retries have
     /// ended.
+    ///
+    /// The retry rule gives the wait, with two exceptions. If the rule has run out, but this node
+    /// was recently unable to deliver, the address gets a few more attempts, so that the outage
+    /// does not cost it its last chance. And after a throttling reply, the short wait of
+    /// [`throttled_wait`] applies if it ends sooner, or if the rule has run out.
     fn retry_wait(&self, address: &Address, error: &DeliveryError) -> Option<Duration> {
         let rule = self.routing.retry(&address.rcpt.address, error);
         let mut by_rule = rule.next(self.known_age());
@@ -224,8 +229,11 @@ impl AttemptContext<'_> {
     }
 
     /// Judges an answer by the retry rules. Returns `None` if the transaction was stopped without a
-    /// result, so that nothing may be recorded. `mx` tells whether the host came from an MX record,
-    /// and `status` overrides the status code of a failure or deferral.
+    /// result, so that nothing may be recorded.
+    ///
+    /// `mx` tells whether the host came from an MX record, which a retry rule may depend on. It is
+    /// `None` if the answer concerns no host. `status` overrides the status code of a failure or
+    /// deferral.
     pub(crate) fn apply_retry_rules(
         &self,
         address: &Address,
@@ -261,6 +269,8 @@ impl AttemptContext<'_> {
     ) -> Option<Judgement> {
         let remote_status = answer.diagnostic().and_then(|why| why.status);
         let judgement = match answer {
+            // This node had to stop before it handed the message over, for example because it has
+            // lost the partition. The address stays as it is in the queue.
             RecipientResult::Fenced => return None,
             RecipientResult::Delivered(diagnostic) => Judgement {
                 verdict: AddressStatus::Delivered,
@@ -273,6 +283,8 @@ impl AttemptContext<'_> {
                 status: local_status.or(remote_status).unwrap_or(Status::UNDEFINED),
             },
             RecipientResult::Unread(text) => {
+                // We could not read our own copy of the message. That says nothing about the
+                // recipient, so the address is deferred even if its retry rule has run out.
                 let wait = self.retry_wait(address, error).unwrap_or(UNREADABLE_RETRY);
                 Judgement {
                     verdict: self.retry_after(wait),
@@ -312,7 +324,8 @@ impl AttemptContext<'_> {
             let verdict = self.retry_after(SOFT_BOUNCE_RETRY);
             return Judgement { verdict, text, status: status.in_class(4) };
         }
-        // The host's own status code, or a permanent reason, says more than that the time is over.
+        // The address has expired. If the host gave a status code, such as 4.2.2 for a full
+        // mailbox, or the code is a permanent one, it tells the sender more than `EXPIRED` would.
         let is_specific = remote_status.is_some() || status.is_permanent();
         let status = if is_specific { status } else { Status::EXPIRED };
         let text = format!("retry timeout exceeded; last: {text}");
@@ -330,6 +343,8 @@ impl AttemptContext<'_> {
             let wait = self.retry_wait(address, error).unwrap_or_default();
             return self.defer_instead_of_failing(failure, wait.max(SOFT_BOUNCE_RETRY));
         }
+        // The host may refuse only this node, and accept the mail from the node that we stand in
+        // for once that has recovered. The retry rule limits how long the mail waits for that.
         if let Some(wait) = self.retry_wait(address, error)
             && self.is_standing_in()
         {
@@ -338,8 +353,9 @@ impl AttemptContext<'_> {
 
         let bounce_lifetime = self.routing.options().ignore_bounce_errors_after;
         if self.is_bounce() && self.known_age() < bounce_lifetime {
-            // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
-            // such a bounce until `auto_thaw`, and drops it when it is too old.
+            // Nobody is told when a bounce fails, so it is kept for a while in case somebody
+            // repairs the table or the server that is at fault. As in Exim, it is tried again at
+            // intervals of `auto_thaw`, and dropped when it is too old.
             let time_left = bounce_lifetime.saturating_sub(self.known_age());
             let wait = self.routing.options().auto_thaw.min(time_left).max(Duration::from_secs(1));
             return RetryDecision { verdict: self.retry_after(wait), ..failure };
@@ -348,7 +364,11 @@ impl AttemptContext<'_> {
     }
 
     /// Turns a failure into a suspension if a recent change of the configuration may have caused
-    /// it. The plan lists the addresses that are protected during that grace period.
+    /// it.
+    ///
+    /// For a *grace period* after the change, the addresses whose routes it has altered are
+    /// *protected*, and the plan lists them. If somebody has deleted an alias by mistake, for
+    /// example, its mail waits, and a rollback still saves it.
     pub(crate) fn defer_if_protected(
         &self,
         plan: &Plan,
@@ -435,6 +455,9 @@ fn reason_of(answer: &RecipientResult, cause: Cause, local_status: Option<Status
 
 /// Returns the short wait after a throttling reply, which is no fault of the message. It doubles
 /// with each attempt, in case the host does object to this message.
+///
+/// The waits are 1 s, 2 s and so on up to 512 s. After those, and for any other cause, the result
+/// is `None`, which leaves the wait to the retry rule.
 fn throttled_wait(cause: Cause, attempts: u32) -> Option<Duration> {
     let is_brief = matches!(cause, Cause::Throttled { .. }) && attempts < THROTTLED_ATTEMPTS_MAX;
     if is_brief { Some(Duration::from_secs(1 << attempts)) } else { None }

@@ -2,8 +2,11 @@
 //!
 //! [`run`] waits for a permit from the queue of the destination, makes the copy of the message for
 //! this delivery, and hands it to a program, a mailing list or the SMTP client. It then reports the
-//! answers to that queue, which may slow down. The *fence* breaks when this node may no longer
-//! deliver the message, and addresses that are stopped by it get the answer `Fenced`.
+//! answers to that queue, which may slow down.
+//!
+//! The *fence* is the check that this node may still deliver the message. It *breaks* when, for
+//! example, the node loses the partition or an operator stops the attempt. The addresses then get
+//! the answer `Fenced`, for which nothing is recorded, so they stay in the queue as they were.
 
 use std::{pin::pin, sync::Mutex};
 
@@ -41,7 +44,8 @@ pub(crate) enum TransactionResult {
     /// The transaction has not begun, because its destination has no free slot. A later round or
     /// attempt will send it.
     Waiting,
-    /// The transaction has an answer for each address, in the order of the delivery.
+    /// The transaction has an answer for each address, in the order of the delivery. This includes
+    /// answers for which nothing was sent, as when the mail is discarded or the fence has broken.
     Sent { answers: Vec<DeliveryAnswer>, began: UnixMs },
 }
 
@@ -64,13 +68,16 @@ pub(crate) async fn run(
             clock.now(),
         );
     }
-    // The rest of a long list must not use up turns at its destination.
+    // Check this before asking for a permit. A message to a long list has many transactions, and
+    // each would otherwise take a turn at its destination only to find that it must not send.
     if fence.cancellation.is_cancelled() || is_suspended(context, delivery) {
         return unsent_result(delivery, &RecipientResult::Fenced, clock.now());
     }
 
     let destination = &delivery.destination;
-    // A destination is our own unless it gets mail for foreign domains over SMTP.
+    // Mail counts as our own if it goes to an LMTP server, a program or a list, or if all its
+    // recipients are in this site's domains. It has separate slots and slowdowns, so that trouble
+    // with outgoing mail does not delay it.
     let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
     let limits = &routing.options().destinations;
     let sender = &*delivery.sender_without_verp();
@@ -90,11 +97,14 @@ pub(crate) async fn run(
     };
     let Some(permit) = permit else { return TransactionResult::Waiting };
 
+    // While this guard lives, the other transactions of the attempt keep waiting for their permits.
     let _running_guard = wait_budget.count_running();
     let began = clock.now();
     let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
     let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
-    // A message must not bounce because a banner or a disclaimer has made it too large.
+    // A message must not bounce because a banner or a disclaimer has made it too large, so a second
+    // copy is made without it. It goes to all addresses, so this is done only if all of them
+    // have refused the first.
     if result.as_ref().is_ok_and(|sent| sent.has_addition && sent.answers.iter().all(is_too_large))
     {
         delivery.final_dot.note_answer();
@@ -141,8 +151,9 @@ async fn send_copy(
 
     let mut copy = copy.map_err(|error| RecipientResult::Unread(error.to_string()))?;
     copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
-    // A content filter can return the message only while its ticket exists. The ticket is declared
-    // out here so that it lives until the transport has finished.
+    // A content filter sends the message back to us. It is recognised then by its *ticket*, a
+    // random value in the header, which is valid only until `ticket` is dropped. The variable is
+    // declared out here so that it lives until the transport has finished.
     let ticket;
     if destination.client.is_content_filter {
         let recipients =
@@ -162,6 +173,9 @@ async fn send_copy(
             Box::pin(deliver_to_list(context, replica, message, routing, delivery, &fence)).await
         }
         None => {
+            // The client may need several SMTP transactions for these addresses. This wrapper
+            // records the deliveries of each before the next begins, so that a crash does not
+            // repeat them.
             let fence = PartialOutcomes {
                 lease: fence,
                 context,
@@ -192,7 +206,9 @@ fn is_too_large(sent: &DeliveryAnswer) -> bool {
 /// Returns an address as it should come back from a content filter.
 fn recipient_after_filter(message: &QueuedMessage, address: &Address) -> Recipient {
     let number = address.recipients.first().copied().unwrap_or_default();
-    // The owner of an alias is told of its members by their own addresses.
+    // `given` is the name by which later reports call the recipient, normally the address that the
+    // sender wrote. If it is empty, they use the final address. That suits the owner of an alias,
+    // who has to know which member has failed, and a blind copy, which the sender never named.
     let is_named = !address.is_blind && address.return_path == sender_for(message, number);
     let given = if is_named { reported_name(message, number).address } else { "" };
     Recipient { address: address.rcpt.address.clone(), given: given.to_owned(), ..<_>::default() }
@@ -231,6 +247,8 @@ fn mail_for(message: &QueuedMessage, delivery: &Delivery, copy: &MessageCopy) ->
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
         require_tls: match (envelope.tls, delivery.destination.obeys_requiretls()) {
+            // Nobody would hear of the loss of a bounce, so it is sent even to a host that does not
+            // offer `REQUIRETLS` (RFC 8689 §5).
             (TlsDemand::Required, true) if envelope.sender.is_empty() => RequireTls::IfOffered,
             (TlsDemand::Required, true) => RequireTls::Always,
             _ => RequireTls::No,
@@ -271,8 +289,10 @@ async fn send_to_hosts(
         fence,
     };
     let mut transmit = pin!(context.transmitter.transmit(&transmission));
-    // The attempt mark tells a later leader that the message may have been delivered. It is written
-    // during the SMTP dialogue, which checks the result itself before it ends the data.
+    // The attempt mark is a log entry that tells a later leader that the message may have been
+    // delivered. It is written in parallel with the SMTP dialogue. Its result can be ignored here,
+    // because the dialogue waits for the same write before it ends the data, and stops if that has
+    // failed.
     tokio::select! {
         sent = &mut transmit => sent,
         _ = fence.write_attempt_mark() => transmit.await,

@@ -5,6 +5,10 @@
 //! results who has asked for which report. Only if there are any does the caller read the message.
 //! [`AttemptContext::attach_reports`] then writes those that may be sent into the outcome, so that
 //! they are queued together with the results.
+//!
+//! A *recipient* is an entry in the queued message, such as the alias `staff@a.example`, while a
+//! result is about one final *address*, such as a member of that alias. The *addressee* is whoever
+//! gets the report: the sender, or the owner that the alias names with `errors-to`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,6 +52,7 @@ pub(crate) struct ReturnedMessage {
     /// Its beginning, with the whole header unless that is too long.
     pub(crate) first_bytes: Vec<u8>,
     pub(crate) is_whole: bool,
+    /// Whether SPF suggests that the sender is forged, which restricts the reports that it gets.
     pub(crate) path: ReturnPath,
 }
 
@@ -101,7 +106,8 @@ impl ReportCollector {
             let (name, notify) = if *to == sender_for(message, number) {
                 (reported_name(message, number), notify_of(message, number))
             } else {
-                // The owner of an alias has to know which of its members has failed.
+                // The owner of an alias has to know which of its members has failed. The sender's
+                // `ORCPT` and `NOTIFY` do not apply to the owner, so both are empty, as if absent.
                 (ReportedName { address: &address.rcpt.address, orcpt: "" }, "")
             };
             if asks(notify, kind.event()) {
@@ -134,6 +140,7 @@ impl ReportCollector {
 /// Returns the report for a recipient who has asked to hear of success, if it is ours to send.
 fn success_kind(result: &AddressResult, is_expanded: bool) -> Option<Kind> {
     match result.verdict {
+        // The next hop supports DSN and has taken over the request, so it will send the report.
         AddressStatus::Delivered if result.success_report.is_none() => None,
         // The expansion itself has succeeded, even if this member has failed.
         AddressStatus::Delivered | AddressStatus::Failed if is_expanded => Some(Kind::Expanded),
@@ -173,7 +180,9 @@ fn describe_recipient(kind: Kind, name: ReportedName<'_>, result: &AddressResult
     if !address.has_sibling_addresses || result.status == Status::LOOP {
         return reported;
     }
-    // A program that reads "user unknown" here would stop writing to an address that works.
+    // Only one of several members of the alias has this problem, but the report names the alias. A
+    // program that read "5.1.1 user unknown" here would stop writing to an alias that works, so the
+    // reply is left out, and the status becomes 5.2.4, a problem with the expansion of a list.
     Reported { status: Status::LIST, reply: None, forwarding: Forwarding::ToSeveral, ..reported }
 }
 
@@ -237,6 +246,7 @@ impl AttemptContext<'_> {
             if report.kind.event() == Event::Delay {
                 // This is set even if no warning is sent, so that the decision is made only once.
                 outcome.warned = true;
+                // Mail whose header shows that a program or a mailing list sent it gets no warning.
                 if !wants_warning(&original.first_bytes) {
                     continue;
                 }
@@ -259,10 +269,12 @@ impl AttemptContext<'_> {
         let envelope = &self.message.envelope;
         // Only the sender can be forged. Any other addressee comes from our own policy.
         let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
+        // A sender that appears to be forged hears only of failures, and gets only the header back.
         let Some(extent) = entitlement(kind.event(), envelope, path) else { return Ok(()) };
         let mut returned =
             Returned::of(&original.first_bytes, original.is_whole, extent, return_limit(options));
-        // Mail that we have sent may have come back, and nobody else would remove our tag.
+        // If mail that we sent has come back to us, its sender may be one of our own SRS or BATV
+        // addresses. Nobody else would decode that, so the report goes to the address behind it.
         let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
         let to = untagged.unwrap_or(to);
 
@@ -286,10 +298,13 @@ impl AttemptContext<'_> {
             };
             let (envelope, content) = report.to_message();
             let mut created = Created::new(id, envelope, content);
+            // A large outcome is split over several log entries. This keeps each report in the same
+            // entry as its results, so that no failure is recorded without its bounce.
             created.about = keys.by_ref().take(recipients.len()).collect();
             outcome.creates.push(created);
             if returned.bytes().len() > RETURNED_MESSAGE_BYTES_MAX {
-                // A long list may need hundreds of reports, which are all in memory at once.
+                // Only a very long header can exceed this limit, and only the first report returns
+                // it. A long list may need hundreds of reports, which are all in memory at once.
                 returned = Returned::Nothing;
             }
         }

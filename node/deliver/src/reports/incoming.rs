@@ -74,6 +74,8 @@ pub(crate) async fn import_dmarc_and_tls_reports(
     let envelope = &message.envelope;
     let dmarc = dmarc_result(envelope);
     let kind = provenance::kind_of(envelope);
+    // A message that fails DMARC may not come from the reporter that it names. A `Notice` is mail
+    // that this cluster has written itself, such as a bounce or one of our own reports.
     if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
         return;
     }
@@ -86,7 +88,8 @@ pub(crate) async fn import_dmarc_and_tls_reports(
         tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
     }
     for report in reports {
-        // Strangers cannot relay, so the domain of a stranger's recipient is ours as well.
+        // A stranger is a client that has not logged in and may not relay. We accept its mail only
+        // for domains that we serve, so the domain of any of its recipients counts as ours too.
         let is_ours = is_own_domain_or_child(routing, &report.domain)
             || (kind == SenderKind::Stranger && has_recipient_in(envelope, &report.domain));
         if is_ours {
@@ -165,6 +168,8 @@ fn parse_attachments(message: &[u8]) -> Vec<pb::ReceivedReport> {
             reports.extend(parse_dmarc_report(&text));
         }
     }
+    // The note is needed if part of the message was skipped, if no report could be parsed, or if
+    // there are more reports than we keep.
     if !is_complete || !(1..=REPORTS_MAX).contains(&reports.len()) {
         reports.truncate(REPORTS_MAX);
         reports.extend(unreadable_report_note(header));
@@ -174,6 +179,9 @@ fn parse_attachments(message: &[u8]) -> Vec<pb::ReceivedReport> {
 
 /// Returns a note in place of the report that the subject announces (RFC 7489 §7.2.1.1, RFC 8460
 /// §5.3), so that nobody takes the sums for complete.
+///
+/// Such a subject reads `Report Domain: a.example Submitter: b.example`. Without it, the result is
+/// `None`, because the message may be ordinary mail, and we know no domain for the note.
 fn unreadable_report_note(header: &[u8]) -> Option<pb::ReceivedReport> {
     let header = String::from_utf8_lossy(header).to_ascii_lowercase();
     let domain = header.split_once("subject: report domain:")?.1.split_whitespace().next()?;
@@ -188,6 +196,10 @@ fn parse_dmarc_report(xml: &str) -> Option<pb::ReceivedReport> {
     Some(received_report("dmarc", &report.domain, &id, report.records.iter().map(dmarc_source)))
 }
 
+/// Converts one record of a DMARC report into a row of counts.
+///
+/// DMARC needs only one of SPF and DKIM to pass, so a row can name a problem although none of its
+/// messages has failed. An empty problem means that there is none, and [`add_up`] drops it.
 fn dmarc_source(record: &feedback::Record) -> pb::ReportedSource {
     let failed = if record.passes_dkim || record.passes_spf { 0 } else { record.count };
     let problem = match (record.passes_dkim, record.passes_spf) {
@@ -279,6 +291,10 @@ fn elements_of(value: &Value) -> &[Value] {
 }
 
 /// Builds a report in which the rows of each source are added up.
+///
+/// Sources beyond [`SOURCES_MAX`] share one row, so that the totals stay right. The report's id, by
+/// which a second copy is recognised, is `kind` followed by `id`. For a report that Example Inc has
+/// numbered 4711, it is `dmarc 4711 Example Inc`, or `tls 0 4711` for the first policy's domain.
 fn received_report(
     kind: &str,
     domain: &str,

@@ -5,8 +5,12 @@
 //! them all to the crash journal, and then spawns their attempts. A [`Turn`] says whether a message
 //! is tried for the first time or again, and the scheduler says how much *room* each kind has.
 //!
-//! A message that was in the journal during a crash is a *suspect*, and waits for a *trial* that
-//! shows whether it was the cause. If so, it is a *poison message*, and is held.
+//! The spool does not offer a *borrowed* message again until it is given back or the leader
+//! changes. The message stays in the replicated queue all the while.
+//!
+//! The *crash journal* is a local file that lists the messages being worked on. A message that was
+//! in it during a crash is a *suspect*, and waits for a *trial*, an attempt that shows whether it
+//! was the cause. If so, it is a *poison message*, and is held.
 
 use std::{
     collections::BTreeMap,
@@ -100,6 +104,8 @@ impl Dispatcher {
         let clock = &*self.context.deps.clock;
         let mut led_replicas = replicas.to_vec();
         led_replicas.retain(|replica| self.context.may_deliver(replica));
+        // After an unplanned change of leader, any message that was due may have crashed the former
+        // leader. Containment must hear of these messages before one of them starts here.
         for replica in &led_replicas {
             self.containment.suspects.inherit(replica.take_inherited(), clock);
         }
@@ -109,6 +115,8 @@ impl Dispatcher {
         let mut round =
             Round { dispatcher: self, replicas, led_replicas: &led_replicas, pending: Vec::new() };
         let mut scheduler = self.claims.scheduler();
+        // A borrowed message may have been rescheduled or removed in the spool. If it is waiting
+        // for a slot, it is looked at again soon, rather than when its turn comes.
         for replica in &led_replicas {
             for id in replica.take_changed_loans() {
                 scheduler.review((replica.id(), id), clock.instant());
@@ -194,6 +202,9 @@ impl Dispatcher {
     }
 
     /// Claims a message for which a slot is reserved. Frees the slot if the message is gone.
+    ///
+    /// Also returns `None` if the load is too high, an attempt or an operator has the message, or
+    /// it must wait for a trial. The message is then left to a later round.
     fn claim_with_slot(
         &self,
         led_replicas: &[Arc<Replica>],
@@ -339,8 +350,9 @@ impl Round<'_> {
             if has_started_any {
                 break;
             }
-            // After a change of leader, fresh mail comes behind all the messages that are waiting
-            // here.
+            // A full batch has started nothing. This happens after a change of leader, when the
+            // spool lends again all the messages that already wait in the scheduler. Fresh mail
+            // comes behind those, so get past them in batches of the largest size.
             limit = BORROW_MAX;
         }
         // More messages may be due, so ask for another round.
@@ -391,6 +403,7 @@ fn replica_of_partition(
 }
 
 async fn any_change(watchers: &mut Watchers) {
+    // `select_all` panics if it is given no futures.
     if watchers.is_empty() {
         std::future::pending::<()>().await;
     }

@@ -4,9 +4,11 @@
 //! diagram. Its [`Turn`] says whether this is its first attempt or a retry, and each turn has its
 //! own queue of ready messages.
 //!
-//! A message that waits for a slot gets a *review* from time to time: it becomes ready, so that it
-//! is routed again. Only short waits have timers. The ends of the others are found by a *sweep*,
-//! which cycles through all messages, one batch at a time.
+//! A *slot* is the permission to start a transaction with a destination. A message that waits for
+//! one gets a *review* from time to time: it becomes ready, so that it is routed again, because the
+//! DNS or the policy may have changed. Only short waits have timers. The ends of the others are
+//! found by a *sweep*, which cycles through all messages, one batch at a time. Once a second, a
+//! *search* ([`Scheduler::run_timers`]) checks the timers and sweeps the next batch.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -21,8 +23,8 @@ use ppsw_sys::limits::MESSAGES_TAKEN_MAX;
 
 use crate::attempt::waiting::REVIEW;
 
-/// Running messages that were tried before. New mail always has the other half, even if no
-/// destination answers.
+/// The most retries that may run at once. The other half of the node's attempts is kept for new
+/// mail, so that it can start even while all retries hang on destinations that do not answer.
 const RETRIES_RUNNING_MAX: usize = MESSAGES_TAKEN_MAX / 2;
 
 /// With this many messages, no more are borrowed. They stay due in the spool, which needs less
@@ -32,7 +34,8 @@ const MESSAGES_MAX: usize = 1_000_000;
 /// Time between two searches for waits that are over.
 pub(crate) const TIMER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits that one search ends, so that fresh mail is not delayed when all must be routed again.
+/// The most waits that the timers, and likewise the sweep, may end in one search. When all waiting
+/// mail must be routed again, this spreads the work out, so that fresh mail is not delayed.
 const ENDED_WAITS_MAX: usize = 1_000;
 
 /// Messages that one search looks at for their routine review, which is not urgent. A million take
@@ -199,7 +202,10 @@ impl Scheduler {
         found
     }
 
-    /// Makes a message run, whether it is known or not. Returns false if it is already running.
+    /// Makes a message run. Returns false if it is already running.
+    ///
+    /// The scheduler need not know the message yet, because an operator's command can claim one
+    /// that is not due, which the spool has therefore not lent.
     pub(crate) fn start(&mut self, key: MessageKey, turn: Turn) -> bool {
         if self.state(key) == Some(State::Running) {
             return false;
@@ -236,6 +242,9 @@ impl Scheduler {
 
     /// Has all waiting messages routed again soon, because the routes or the partitions have
     /// changed.
+    ///
+    /// There may be a million of them, so none is touched here. The sweep ends each wait for a slot
+    /// or a backoff when it finds that the wait began in an earlier generation.
     pub(crate) fn review_all(&mut self) {
         self.review_generation = self.review_generation.wrapping_add(1);
     }
@@ -263,6 +272,8 @@ impl Scheduler {
     /// Looks at the next messages in turn, and returns those that must be routed again.
     fn sweep(&mut self, now: Instant) -> Vec<MessageKey> {
         let after = self.last_swept.map_or(Bound::Unbounded, Bound::Excluded);
+        // Go on after the last visited key, and then from the beginning. Taking no more items than
+        // the map has ensures that no message is visited twice.
         let wrapping_around = self.messages.range((after, Bound::Unbounded)).chain(&self.messages);
         let mut found = Vec::new();
         for (key, entry) in wrapping_around.take(SWEPT_MAX.min(self.messages.len())) {
@@ -284,6 +295,9 @@ impl Scheduler {
     }
 
     /// Keeps attempts from starting until [`Self::end_command`].
+    ///
+    /// The message keeps its state for now, and only waits for [`Event::Operator`] if its turn
+    /// comes during the command. Commands may overlap, so they are counted.
     pub(crate) fn begin_command(&mut self, key: MessageKey) {
         *self.operator_command_counts.entry(key).or_default() += 1;
     }

@@ -2,11 +2,12 @@
 //!
 //! The program gets the whole message as a file on its standard input, so it never sees a part of
 //! one, even if this process dies. It starts only when the attempt mark is in the log and the lease
-//! holds: the start corresponds to the final dot. From then on only the program knows what it has
-//! done, so we wait for its end.
+//! holds. Like the final dot that ends the data in SMTP, the start cannot be taken back. From then
+//! on only the program knows what it has done, so we wait for its end.
 //!
 //! The *attempt mark* is a log entry that tells a later leader that the message may have been
-//! delivered. The *fence* stops a delivery when this node may no longer make it.
+//! delivered. The *lease* is this node's right to deliver the mail of a partition. The *fence*
+//! stops a delivery when the lease is lost, or an operator stops or suspends the mail.
 
 use std::{
     collections::HashMap,
@@ -78,6 +79,7 @@ pub(crate) async fn deliver_to_program(
     let clock = &context.deps.clock;
     let started_at = clock.instant();
     let run_result = run(context, body, message, delivery, program, fence).await;
+    // As with a host that cannot be reached, the transport is to blame for this, not the message.
     let is_unreached = matches!(run_result, Err(PipeError::NoRunner(_)));
     let (answer, output) = match run_result {
         Ok(run) => run.to_answer(&delivery.destination.transport, program),
@@ -137,12 +139,15 @@ async fn run(
     }
 }
 
-/// Waits until the attempt mark is in the log.
+/// Waits until the attempt mark is in the log, and checks for the last time that the program may
+/// start.
 async fn wait_for_attempt_mark(fence: &Lease<'_>) -> Result<(), PipeError> {
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
     };
+    // During the wait, a late result from a former leader may have finished the address
+    // (`is_open`), or this node may have lost the right to deliver it (`holds`).
     if begun && fence.is_open() && fence.holds() { Ok(()) } else { Err(PipeError::Fenced) }
 }
 
@@ -197,6 +202,8 @@ async fn run_elsewhere(
 
     let (feed_result, run_result) =
         tokio::join!(feed, context.deps.forward.run_program(node, pieces));
+    // If feeding has failed, the other node never got `start`, and has not run the program. Our
+    // error is the cause, so it takes precedence over the other node's answer.
     feed_result?;
     run_result.map(ProgramResult::from_proto).map_err(PipeError::Temporary)
 }
@@ -264,6 +271,15 @@ impl LineEndConverter {
 
 impl ProgramResult {
     /// Translates the exit status into an answer, and returns the output that goes into a bounce.
+    ///
+    /// That output is empty unless the failure is permanent and `return_fail_output` is set. But
+    /// the text of any failure quotes the first line that is not blank, and a status code in that
+    /// line becomes the status of the answer. For example, wrapped here:
+    ///
+    /// ```text
+    /// child process of local transport returned 67 (could mean user unknown)
+    /// (command: /usr/bin/deliver): 5.1.1 no such user
+    /// ```
     fn to_answer(&self, transport: &str, program: &Program) -> (RecipientResult, String) {
         let name = program.words.first().map_or("", String::as_str);
         let output = String::from_utf8_lossy(&self.output).into_owned();

@@ -8,6 +8,14 @@
 //!
 //! Removing an entry leaves its item in the fair queue. Such an item is *void*, because no entry
 //! has its number, and is dropped when it reaches the front.
+//!
+//! In a *fair queue*, senders take turns. A destination has four of them, for fresh and retried
+//! mail that is small or large, and four more for each throttle. A [`Lane`] names one of them.
+//!
+//! Attempts call [`SlotAllocator::request_slot`], [`SlotAllocator::release_slot`] and
+//! [`SlotAllocator::end_attempt`], and [`SlotAllocator::serve_all_queues`] runs a round. The choice
+//! of the next waiting transaction is made by [`SlotAllocator::grant_next_slot`], with the
+//! functions at the end of the file.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -28,8 +36,8 @@ use super::{
     queue::DestinationQueue,
 };
 
-/// Destinations with a queue. Beyond this number, those without a transaction are forgotten, and
-/// those with limits last.
+/// The number of queues at which idle ones are forgotten. Those that remember something about a
+/// limit are spared, unless there are still too many without the others.
 const DESTINATIONS_MAX: usize = 4_000;
 
 /// How long a slot stays reserved.
@@ -69,7 +77,8 @@ pub(super) struct SlotRequest<'a> {
 pub(super) enum SlotAnswer {
     /// The transaction has this slot in the queue with this name.
     Start(Arc<str>, Slot),
-    /// `notify` fires when a slot is reserved for the transaction.
+    /// `notify` fires when a slot is reserved for the transaction. `is_short` says that this is
+    /// likely to happen soon, so that it is worth keeping the attempt alive until then.
     Wait { notify: Arc<Notify>, is_short: bool },
     /// It cannot start, and has no entry.
     NotQueued,
@@ -241,6 +250,10 @@ impl SlotAllocator {
         if entry.notify.is_none() {
             self.waiting_attempts += 1;
         }
+        // An attempt that stays for its slot saves routing the message again, but counts against
+        // the node's limit on attempts meanwhile. So it should stay only if few others wait, here
+        // and on the whole node, and if the end of a running transaction is all that it needs. With
+        // a full pool or a limit on the rate, the wait can be much longer.
         let is_short = queue.waiting <= SHORT_QUEUE
             && self.waiting_attempts <= SHORT_WAITS_MAX
             && !self.pools.is_exhausted
@@ -280,8 +293,8 @@ impl SlotAllocator {
     fn enqueue(&mut self, name: &Arc<str>, request: &SlotRequest<'_>, enqueued_at: Instant) {
         let Some(queue) = self.queues.get_mut(name) else { return };
         self.last_entry_number += 1;
-        // Among the unthrottled mail, throttled mail would seem to be ahead of mail that may start
-        // at once.
+        // Mail that matches a throttle waits in that throttle's queues. In the unthrottled ones,
+        // `has_mail_queued_ahead` would count it, and unrelated mail could no longer start at once.
         let throttle =
             queue.throttles.throttles.iter().position(|it| it.pattern.matches(&request.mail));
         queue.fair_queues(throttle)[fair_queue_index(request.is_retry, request.is_large)]
@@ -320,7 +333,8 @@ impl SlotAllocator {
         let Some(queue) = self.queues.get_mut(name) else { return };
         queue.finish(slot);
         if self.pools.is_exhausted {
-            // The slot belongs to the queue that has waited longest.
+            // Other destinations may be waiting for the pool. Serving this queue now would let it
+            // keep the slot, so a round offers it to the queue that has waited longest.
             self.schedule_round(ROUND_INTERVAL_MIN, now);
         } else if queue.waiting > 0 {
             self.serve_queue(name, now);
@@ -329,6 +343,9 @@ impl SlotAllocator {
 
     /// Ends an attempt. With `keeps_requested`, the entries that it has asked for stay in their
     /// queues. Returns whether there are any.
+    ///
+    /// Other entries are always removed. They were left by an earlier attempt, and this one has had
+    /// no use for them, for example because the route has changed.
     pub(super) fn end_attempt(
         &mut self,
         message: MessageId,
@@ -348,6 +365,8 @@ impl SlotAllocator {
             }
             has_kept_entries = true;
             if !matches!(entry.state, State::Waiting) {
+                // The entry's turn has come, but the attempt ends without having taken the slot. It
+                // has left its fair queue and will not be served again, so ask for a new attempt.
                 self.granted_messages.push((entry.partition, message));
             }
         }
@@ -432,6 +451,7 @@ impl SlotAllocator {
         self.next_round = now + ROUND_INTERVAL_MAX;
         self.free_lapsed_reservations(now);
 
+        // `Pools::take` sets this again if a pool is still too full for one of the queues.
         self.pools.is_exhausted = false;
         let mut served = Vec::new();
         for name in std::mem::take(&mut self.backlogged_queues) {
@@ -468,6 +488,8 @@ impl SlotAllocator {
         }
         queue.throttles.remove_ended(now);
         let load = queue.load(self.is_only_node, now);
+        // Small and large messages have separate windows, and here neither has room. No round needs
+        // to be scheduled, because `release_slot` is called when a transaction ends.
         if !queue.has_room(false) && !queue.has_room(true) {
             return false;
         }
@@ -584,6 +606,10 @@ fn is_turn_of_retries(queue: &DestinationQueue) -> bool {
 
 /// Returns the first transaction in a fair queue that no throttle holds back, and leaves it there.
 /// The items before it are dropped if they are void, or moved to the throttle that holds them back.
+///
+/// Mail can be in the wrong lane because a throttle began after it was queued, or because it
+/// matches several. Moving it lets the mail behind it pass. Returns `None` if the lane is empty, or
+/// if its own throttle holds the mail back, since that applies to the rest of the lane as well.
 fn first_unblocked(
     queue: &mut DestinationQueue,
     entries: &BTreeMap<TransactionKey, Box<QueueEntry>>,

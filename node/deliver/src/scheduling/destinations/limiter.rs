@@ -6,6 +6,10 @@
 //! heard the claim, so two nodes never count on the same connection. It spaces its messages by its
 //! share of the rate. Nodes also announce how much of the rate they have spent, which keeps the
 //! average right when messages are so rare that the nodes seldom want to send at the same time.
+//!
+//! The rate is accounted for as time. At 10 messages a second, each message of any node costs 100
+//! ms, by which it moves `rate_used_until` forward. No message starts while that instant is more
+//! than [`LEAD_MAX`] in the future.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +40,7 @@ const CLAIM_POLL: Duration = Duration::from_millis(50);
 /// If there are fewer connections than nodes, the nodes take turns of this many seconds.
 const TURN_SECONDS: u64 = 10;
 
-/// Limits for the whole cluster.
+/// Limits for the whole cluster. `None` means that there is no such limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Limits {
     pub(super) connections: Option<u32>,
@@ -150,8 +154,11 @@ impl RateLimiter {
         Self { recent_deliveries: self.recent_deliveries, ..Self::new(now) }
     }
 
-    /// Takes the limits of the policy. After a change, the pause that a lower rate has begun lasts
-    /// no longer than the new rate demands.
+    /// Takes the limits of the policy.
+    ///
+    /// If they have changed, a pause that the old rate has caused is cut to what the new one
+    /// demands. Otherwise, after an operator has raised a rate of one message an hour, mail could
+    /// still wait for the rest of that hour.
     pub(super) fn configure(&mut self, limits: Limits, now: Instant) {
         if self.configured == limits {
             return;
@@ -168,7 +175,9 @@ impl RateLimiter {
     pub(super) fn time_until_allowed(&self, load: QueueLoad) -> Duration {
         let Some(limits) = self.limits(load.now) else { return Duration::ZERO };
         let delay = self.rate_delay(limits, load.demand, load.now);
-        // A node that has not announced its demand yet would take the whole rate for itself.
+        // A configured rate needs a claim too, even if connections are unlimited. Waiting for the
+        // claim makes the node announce its demand first, or it would take the whole rate for
+        // itself.
         let needs_claim = limits.connections.is_some() || self.configured.rate.is_some();
         if needs_claim && load.running >= self.connections(limits, load.is_only_node, load.now) {
             return delay.max(CLAIM_POLL);
@@ -242,6 +251,9 @@ impl RateLimiter {
     /// Charges one message to the rate of the cluster and to this node's share of it.
     pub(super) fn start(&mut self, limits: Limits, demand: Demand, now: Instant) {
         let Some(rate) = limits.rate else { return };
+        // Count the next interval from when this message was due, not from now, so that a timer
+        // that fires a little late does not lower the rate. At most `SLACK` is made up in this way,
+        // so an idle node cannot save up for a burst.
         let earliest_start = now.checked_sub(SLACK).unwrap_or(now);
         self.last_start = match self.next_start(rate, demand, now) {
             Some(next) => Some(next.max(earliest_start)),
@@ -318,11 +330,15 @@ impl RateLimiter {
         let mut claim = 0;
         if let Some(limits) = limits {
             let share = self.own_share(limits, node, demand, unix_seconds / TURN_SECONDS);
+            // Another node may still claim part of this share. That part is taken only after the
+            // other node has announced a lower claim.
             claim = share.min(self.unclaimed_connections(limits, now));
         }
         self.claims = Claims { previous: self.claims.latest, latest: claim };
 
-        // One more announcement follows the last demand, and gives the share back.
+        // While this node has demand under a limit, the flag stays set for the next call. So one
+        // more announcement follows when the demand ends, and its zeros give the share back without
+        // the others having to wait for `SILENCE_MAX`.
         let was_announcement_due =
             std::mem::replace(&mut self.needs_announcement, limits.is_some());
         let rate_time_used = std::mem::take(&mut self.rate_time_used);
@@ -334,6 +350,8 @@ impl RateLimiter {
         }
         Some(Announcement {
             wanted_connections,
+            // When a share shrinks, the connections beyond it do not close at once. They stay
+            // claimed until they do, or the cluster could exceed the limit.
             claimed_connections: claim.max(open_connections),
             open_connections,
             rate_time_used,
@@ -426,6 +444,8 @@ impl RateLimiter {
     fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
         let mut peer_weight = 0_u32;
         for (_, peer) in self.active_peers(now) {
+            // A peer without a connection cannot send, so a share of the rate would be wasted on
+            // it.
             if peer.claimed_connections > 0 {
                 peer_weight += peer.wanted_connections.min(WEIGHT_MAX);
             }

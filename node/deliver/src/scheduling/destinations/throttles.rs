@@ -8,6 +8,10 @@
 //! slowly, and the first that succeeds ends the slowdown. But if a message succeeds that was
 //! refused a moment ago, the reply was about the rate, and is treated as such from then on. To find
 //! that out, the first success begins a short *trial*, in which refused mail is retried.
+//!
+//! A throttle *explains* a deferral if it matches the mail, and its slowdown was caused by the same
+//! reply codes. Its *extent* is the set of parts that its pattern names, out of host, domain,
+//! recipient and sender. The fewer parts it names, the *wider* it is.
 
 use std::{
     collections::BTreeSet,
@@ -107,8 +111,8 @@ impl Throttle {
             return delay;
         }
 
-        // Fresh mail may leave sooner, as a probe. With four senders waiting, one goes every 250
-        // ms.
+        // Fresh mail may leave sooner than the rate allows, as a probe of whether the destination
+        // takes such mail at all. With four senders waiting, one probe goes every 250 ms.
         let small = self.waiting[fair_queue_index(false, false)].sender_count();
         let large = self.waiting[fair_queue_index(false, true)].sender_count();
         let senders = (small + large).clamp(1, PROBING_SENDERS_MAX) as u32;
@@ -143,6 +147,10 @@ impl Throttle {
         )
     }
 
+    /// Decides what the success of `message`, in a transaction that began at `started_at`, shows.
+    ///
+    /// Greylisting and a rate limit both refuse a message and accept it later. They differ in how
+    /// soon: acceptance within [`QUICK_SUCCESS_TIME`] is too early for greylisting.
     fn interpret_success(
         &self,
         message: MessageKey,
@@ -177,6 +185,10 @@ impl Throttle {
         }
     }
 
+    /// Whether the throttle must be kept.
+    ///
+    /// Even after its slowdown has ended, a message that was just deferred may yet prove a rate
+    /// limit, the other nodes may not have been told of the end, or its queues may still hold mail.
     fn is_still_needed(&self, now: Instant) -> bool {
         self.limiter.slowdown(now).is_some()
             || self.deferred_messages.last().is_some_and(|last| now < last.at + QUICK_SUCCESS_TIME)
@@ -216,6 +228,7 @@ impl Throttle {
 
     /// Replaces the deferred messages by all recent ones that got the same reply as `deferral`.
     fn take_over_deferrals(&mut self, recent_deferrals: &RecentDeferrals, deferral: &Deferral) {
+        // A pattern without any parts matches every host, domain, recipient and sender.
         let all_mail = deferral.mail_pattern.keeping_only_parts(0);
         let mut deferred_messages = Vec::new();
         for recent in recent_deferrals.deferrals_within(&all_mail, deferral.codes) {
@@ -283,8 +296,9 @@ impl Throttles {
         let justified_index =
             self.count_towards_throttle(&deferral, explaining_index, queue_limiter);
         let Some(index) = justified_index.or(explaining_index) else {
-            // If the reply turns out to be about the rate, this message must not be the only one
-            // that waits.
+            // No throttle covers this mail, but another one may have met the same reply. That one
+            // remembers the message, so that it is retried early with the others if the reply turns
+            // out to be about the rate. Otherwise it alone would wait for its retry schedule.
             let with_same_codes =
                 self.throttles.iter_mut().find(|it| it.reply_codes(now) == Some(deferral.codes));
             if let Some(throttle) = with_same_codes {
@@ -353,6 +367,8 @@ impl Throttles {
             match throttle.interpret_success(message, started_at, now) {
                 SuccessEvidence::Outdated => continue,
                 SuccessEvidence::RateLimit(codes) => {
+                    // The codes are remembered for the whole destination, so that later slowdowns
+                    // are not tentative. A limit on one mailbox is not taken as evidence for that.
                     if throttle.pattern.part(RECIPIENT).is_none() {
                         self.rate_limit_replies.retain(|(known, _)| *known != codes);
                         self.rate_limit_replies.push((codes, now + LEARNED_TIME));
@@ -368,8 +384,8 @@ impl Throttles {
         }
     }
 
-    /// Finds the throttle for a pattern, if this node has met it too, and it is not about this
-    /// node's address alone.
+    /// Finds the throttle for a pattern, to share it with a node at another address. `None` also if
+    /// the reply has named this node's IP address, since that says nothing about other addresses.
     pub(super) fn index_of_shared(&self, pattern: &MailPattern, now: Instant) -> Option<usize> {
         self.throttles.iter().position(|it| it.pattern == *pattern && !it.is_about_source_ip(now))
     }
@@ -433,9 +449,12 @@ fn deserves_throttle(
 ) -> bool {
     let Some(existing_extent) = existing_extent else { return true };
     if extent & existing_extent == extent {
-        // A slowdown may widen.
+        // The new extent names no part that the existing one lacks, so it is the same or wider.
+        // Only a wider one adds anything, such as all mail to a host instead of one sender's.
         return extent != existing_extent;
     }
-    // A flooded mailbox gets its own slowdown, so that it does not keep a wider one low.
+    // Any other extent is accepted only if it adds the recipient. A flooded mailbox then gets its
+    // own slowdown, and its refusals stop lowering the rate for everybody else. A reply that is
+    // known to be a limit applies to all the mail, so it must tighten the existing throttle.
     extent & !existing_extent & mask_of_part(RECIPIENT) != 0 && !deferral.is_limit
 }

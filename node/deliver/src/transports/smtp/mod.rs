@@ -78,7 +78,7 @@ struct ChosenHost {
 struct HostReplies {
     /// One for each recipient.
     answers: Vec<RecipientResult>,
-    /// See [`transaction::TransactionOutcome`].
+    /// Set if the host wants some recipients in a further transaction, as after too many `RCPT`s.
     next_transaction: Option<NextTransaction>,
     /// Whether the host sends notifications (DSN).
     sends_dsn: bool,
@@ -109,7 +109,7 @@ impl HostReplies {
         let text =
             format!("remote host address is the local host: {} greets as this cluster", host.name);
         let why = Diagnostic::local(Status::LOOP, &text);
-        // It ranks below the failure of any better host.
+        // With `NoRoute`, the error of a preferred host is reported instead, if there is one.
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
         Self { is_us: true, ..Self::same_for_all(answer, recipients) }
     }
@@ -166,7 +166,7 @@ pub(crate) struct Transmission<'a> {
     pub(crate) connection_counter: &'a (dyn Fn() -> Option<ConnectionCounter> + Send + Sync),
     /// Personality through which the message arrived.
     pub(crate) personality: &'a str,
-    /// Returns the retry rule. A host that could not be reached is asked at least so often.
+    /// Returns the retry rule, whose first wait caps the pause between probes of a down host.
     pub(crate) retry_rule: &'a (dyn Fn(DeliveryError) -> RetryRule + Send + Sync),
     pub(crate) mail: &'a Mail,
     pub(crate) recipients: &'a [Rcpt],
@@ -297,7 +297,6 @@ impl Transmitter {
                 let replies =
                     self.transact(transmission, &candidate, connector, path, &batch).await;
 
-                // Let the replies influence which hosts are tried next.
                 let is_unreached =
                     replies.failure.as_deref().is_some_and(|(_, error)| error.is_unreached());
                 if path == Path::Direct
@@ -310,10 +309,10 @@ impl Transmitter {
                     own_preference = Some(candidate.preference);
                 }
                 if replies.answers.iter().any(is_without_route) {
+                    // The host was not offered the mail, so it does not use up one of our tries.
                     picker.give_back(&candidate);
                 }
 
-                // Merge the answers of this host with those of earlier hosts.
                 let duration = self.clock.instant().saturating_duration_since(started_at);
                 for (index, answer) in batch.iter().zip(replies.answers) {
                     let notify = &transmission.recipients[*index].notify;
@@ -349,8 +348,7 @@ impl Transmitter {
         results
     }
 
-    /// Chooses the next address, and waits for its permit. If there is a rival in the other IP
-    /// family, an idle session decides between the two, or else a race of connections does.
+    /// Chooses the next address, and waits until its limit on transactions allows one more.
     async fn next_host(
         &self,
         transmission: &Transmission<'_>,
@@ -362,6 +360,9 @@ impl Transmitter {
         let client = &transmission.destination.client;
         let rival =
             picker.other_family_address(&first, |host| self.may_try(transmission, path, host));
+        // The rival is an equally preferred address in the other IP family. Racing the two avoids a
+        // timeout if one family is broken, but needs this node to connect itself, with a usable
+        // source for both. An address that has an idle session wins without a race.
         if let Some(rival) = rival
             && client.via.is_none()
             && !self.pool.has_idle_session(first.address)
@@ -386,7 +387,6 @@ impl Transmitter {
         Some(ChosenHost { candidate: first, raced: None, permit })
     }
 
-    /// Whether a host may be tried by a path.
     fn may_try(&self, transmission: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {
         match path {
             Path::Direct => self.down_hosts.is_down(host.address).is_none(),
@@ -474,7 +474,6 @@ impl Transmitter {
         self.down_hosts.note_probe_end(address);
     }
 
-    /// Opens a session, and ends it.
     async fn open_and_quit(
         &self,
         connection: &ConnectionKey,
@@ -579,13 +578,13 @@ impl Transmitter {
             Err(error) => return HostReplies::without_session(&error, recipients.len()),
         };
 
-        // Number of transactions that a connection had carried when the host accepted no more over
-        // it.
+        // Set to a reused session's transaction count if the host defers its next `MAIL`.
         let mut suspected_limit = None;
         if let Some(mut session) = self.pool.take(&connection).await {
             let transaction_count = session.transaction_count;
             let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
             if outcome.answers.iter().any(RecipientResult::is_rate_limited) {
+                // A new connection would not help against a limit on our rate.
                 return self.pool_or_quit_session(transmission, session, outcome).await;
             }
             match outcome.session_state {
@@ -626,6 +625,7 @@ impl Transmitter {
                 if let Some(suspected_limit) = suspected_limit
                     && matches!(outcome.session_state, SessionState::Reusable | SessionState::Over)
                 {
+                    // `MAIL` was not deferred this time, so the old session had reached a limit.
                     self.pool.learn_limit(candidate.address, suspected_limit);
                 }
                 self.pool_or_quit_session(transmission, session, outcome).await
@@ -700,7 +700,7 @@ impl Transmitter {
         .await
     }
 
-    /// Counts a session for the reports to the recipients' domain.
+    /// Counts a session for a domain's TLS report, if the host is its MX or the domain itself.
     fn count_tls_session(
         &self,
         transmission: &Transmission<'_>,
@@ -793,7 +793,7 @@ fn is_without_route(answer: &RecipientResult) -> bool {
     matches!(answer, RecipientResult::Deferred { cause: Cause::NoRoute, .. })
 }
 
-/// A host that answers is not down, even if it is busy or has no TLS, which others may not need.
+/// Whether the host is up despite this error. Other mail may not need the TLS or login that failed.
 const fn has_answered(error: &SessionError) -> bool {
     matches!(error, SessionError::Refused { .. } | SessionError::Tls(_) | SessionError::Auth { .. })
 }

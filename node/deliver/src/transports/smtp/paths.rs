@@ -149,7 +149,11 @@ impl Transmitter {
         false
     }
 
-    /// Tries all paths. `direct` has the answers of the direct one, if that has come first.
+    /// Tries the paths in turn, until no recipient needs another one.
+    ///
+    /// `direct` has the answers of the direct path if the caller has tried it. The search then
+    /// names that path first, and these answers are used instead of sending again. `None` means
+    /// that the hosts are known to be unreachable from here, so the direct path comes last.
     async fn try_all_paths(
         &self,
         transmission: &Transmission<'_>,
@@ -207,7 +211,9 @@ impl Transmitter {
             tried.push(PathAnswers { path, results });
         }
 
-        // A peer that is drained or silent now may have an address that is accepted later.
+        // A peer that is drained or silent now may have the only address that the host accepts.
+        // This does not wait for it, but makes a permanent block of our address count as a
+        // deferral.
         if is_one_away {
             search.await_peer();
         }
@@ -316,12 +322,14 @@ impl Transmitter {
         };
 
         let endpoints = (direct.from, host.address);
+        // The search knows no obstacle if the direct path was skipped because it is unreachable.
         let obstacle = search.obstacle(index).unwrap_or(Obstacle::Unreachable);
         let carried = Carried {
             host: printable(&host.name),
             domain: transmission.domain(index).to_owned(),
             obstacle,
             through: peer,
+            // The peers before this one have not delivered the mail, so only those after it remain.
             untried: peers.iter().copied().skip_while(|node| *node != peer).skip(1).collect(),
             way: DetourConnections { name: host.name.clone(), direct, borrowed }.into(),
         };
@@ -372,6 +380,8 @@ fn obstacle(result: &DeliveryAnswer) -> Option<Obstacle> {
         RecipientResult::Failed(why) => why,
         // The server has refused only because TLS has failed.
         RecipientResult::Deferred { cause: Cause::Tls, .. } => return None,
+        // `elsewhere` means that the host has not taken the message. Without it, as when the reply
+        // to the final dot is lost, trying another path could deliver a duplicate.
         RecipientResult::Deferred { why, elsewhere: true, .. } => why,
         _ => return None,
     };
@@ -395,12 +405,16 @@ fn outcome(result: &DeliveryAnswer, path: Path) -> PathOutcome {
     let is_through_peer = path != Path::Direct;
     match &result.answer {
         RecipientResult::Delivered(_) => PathOutcome::Accepted,
+        // The peer cannot make this connection, for example because it lacks the source address.
+        // That says nothing about the host.
         answer if is_through_peer && is_without_route(answer) => PathOutcome::Unavailable,
         RecipientResult::Failed(_) => {
             PathOutcome::Declined { is_permanent: true, obstacle: obstacle(result) }
         }
         RecipientResult::Deferred { why, elsewhere: true, .. } => {
-            // A refusal of the whole session defers mail, but gives no hope for this peer.
+            // A 5xx reply to the whole session, such as a 554 greeting, only defers the mail. But
+            // through a peer it counts as permanent, so that mail which the direct path has failed
+            // does not keep waiting in the hope that this peer will be accepted.
             let is_refused = why.reply.as_ref().is_some_and(|reply| reply.code >= 500);
             PathOutcome::Declined {
                 is_permanent: is_through_peer && is_refused,
@@ -442,13 +456,15 @@ fn add_reply_of_other_path(result: &mut DeliveryAnswer, path: Path, other: &Deli
         Path::Through(node) => format!("through node {node}: {diagnostic}"),
     };
     match &mut result.answer {
-        // If this node cannot connect, only that reply tells people why the mail still waits.
+        // Our own error only says that we cannot connect. The reply that a peer got tells people
+        // why the mail still waits, so the text becomes "<our error>; through node 2: <reply>".
         RecipientResult::Deferred { why, .. }
             if diagnostic.reply.is_some() && result.is_unreached =>
         {
             why.text = format!("{why}; {text}");
         }
-        // The mail fails anyway, and the sender needs to know if the recipient does not exist.
+        // The mail fails anyway, because our address is blocked. If a peer got further, and was
+        // told that the recipient does not exist, that is the more useful reason for the bounce.
         RecipientResult::Failed(why)
             if let Some(reply) = &diagnostic.reply
                 && is_about_recipient(reply) =>
