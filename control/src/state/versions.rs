@@ -8,8 +8,10 @@
 //! It also has a random id. If the history has this id, the command is a repetition, and gets its
 //! first result again.
 //!
-//! *User tables* are the files that can be changed without a push. The *listing* is a stored file
-//! that names the changed ones. Until a cluster has a listing, the state names them itself.
+//! *User tables* are the files that can be changed without a push, such as `lists/staff/members`.
+//! The *listing* is a stored file that names the changed ones, so that the state needs only its
+//! hash. Listings can be used only once all members support them (`JOURNAL_LEVEL`). Until a cluster
+//! has one, the state names each changed table itself.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -28,7 +30,8 @@ use crate::limits;
 /// is sent as a whole.
 const CHANGED_PATHS_MAX: usize = 10_000;
 
-/// Replaces [`CHANGED_PATHS_MAX`] from [`PAGES_LEVEL`] on. With a listing, there is no limit.
+/// Replaces [`CHANGED_PATHS_MAX`] from [`PAGES_LEVEL`] on, the feature level that adds the tables
+/// which the web pages for managers write. With a listing, there is no limit.
 const CHANGED_PATHS_OF_PAGES_MAX: usize = 20_000;
 
 /// How many paths of a change the history names.
@@ -184,6 +187,8 @@ impl Versions {
         let credit = checked_credit(&change.id, change.credit)?;
         let paths = change.paths;
         check_paths(&paths)?;
+        // A command with `relist` brings a new listing that already includes these tables, so they
+        // take up no room in the state.
         if change.relist.is_none() {
             self.check_room_for(&paths, changed_max)?;
         }
@@ -234,6 +239,7 @@ impl Versions {
                 entries: change.entries,
                 source: source.into(),
                 credit: Some(credit.clone()),
+                // The caller begins the generation of this change only afterwards.
                 generation: self.generation + 1,
             };
             self.changes.insert(change.path, changed);
@@ -247,6 +253,11 @@ impl Versions {
     }
 
     /// Whether there was no push or rollback after a generation, but only changes of single tables.
+    ///
+    /// Each entry of the history is one generation. If generation 10 is active and the history ends
+    /// with two changes, the version was activated in generation 8, so the answer is true for 8 to
+    /// 10. If that activation has dropped out of the history, the answer is false for the
+    /// generations that the history no longer covers.
     pub(crate) fn is_same_version(&self, generation: u64) -> bool {
         let changes = self.history.iter().rev().take_while(|done| done.kind() == Kind::Change);
         let activated_at = self.generation.saturating_sub(changes.count() as u64);
@@ -310,9 +321,16 @@ impl State {
     }
 
     /// Replaces whole tables, and drops their edits from the journal.
+    ///
+    /// The journal holds edits of single lines, which apply on top of a table's file. They were
+    /// made for the old content, so they must not be applied to the new one.
     pub(super) fn change_paths(&mut self, change: pb::ChangePaths) -> Reply {
         let paths: Vec<String> = change.paths.iter().map(|table| table.path.clone()).collect();
+        // A command is repeated if its answer was lost. The repetition must skip `check_relist`,
+        // which would fail because the first attempt has replaced the listing. It must also leave
+        // the journal alone, which may have edits of the new content by now.
         let is_first_attempt = self.versions.find_done(&change.id).is_none();
+        // If a domain's aliases are fetched from its own web server, only a fetch may replace them.
         for path in &paths {
             if let Err(refusal) = self.check_fetched(path, change.source()) {
                 return refusal.into();
@@ -336,7 +354,8 @@ impl State {
         &mut self,
         change: impl FnOnce(&mut Versions) -> Result<pb::Activated, Refusal>,
     ) -> Reply {
-        // A refused command has changed nothing.
+        // There is nothing to undo after a refusal, because `change` makes all its checks before it
+        // modifies anything.
         match change(Arc::make_mut(&mut self.versions)) {
             Ok(done) => value_reply(&done),
             Err(refusal) => refusal.into(),
@@ -360,7 +379,13 @@ fn check_paths(paths: &[pb::PathChange]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Describes an activation.
+/// Describes an activation for operators.
+///
+/// If the person behind it is known, the name of the credential follows in parentheses:
+///
+/// ```text
+/// version 3 pushed by alice (admin) at 2025-03-01T09:30:00Z: add a relay host
+/// ```
 pub(crate) fn describe(activation: &pb::Activation) -> String {
     let credit = activation.credit.clone().unwrap_or_default();
     let who = if credit.author.is_empty() {

@@ -6,6 +6,10 @@
 //!
 //! A restore encrypts the secrets again, and prepares the files like a push. Its command then
 //! replaces the secrets, the locks and all files at once.
+//!
+//! The *locks* are those of users who may not log in or send mail. The operators' *credentials* are
+//! saved only so that `ppswctl restore` can list the ones to create again. They are not restored,
+//! because they do not work with another cluster's CA.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -93,6 +97,8 @@ async fn pending_files(
     }
     let active = Arc::new(ActiveFiles::of(context, state).await?);
     let mut changed = active.listing.0.clone();
+    // The listing names the tables whose files were replaced. Tables with edits in the journal are
+    // saved in the same way, with the edits applied, so a backup needs no journal.
     for (path, credit) in active.edited() {
         // The content is read later. A restore computes the hash, size and entries anew.
         changed.insert(path.to_owned(), active.describe(path, b"", 0, credit));
@@ -135,7 +141,10 @@ fn encode(file: pb::BackupFile) -> Bytes {
     pb::BackupContent { files: vec![file], ..pb::BackupContent::default() }.encode_to_vec().into()
 }
 
-/// Decrypts or encrypts each secret.
+/// Decrypts or encrypts each secret in place.
+///
+/// A backup uses the same messages as the cluster's state. Its `sealed` fields therefore hold
+/// plaintext, despite their names.
 fn convert_secrets(
     mut secrets: pb::StoredSecrets,
     convert: impl Fn(Purpose<'_>, &[u8]) -> Result<Vec<u8>, VaultError>,
@@ -189,6 +198,8 @@ pub(crate) async fn restore(
         if !request.replace {
             check_unused(context, &state).await?;
         }
+        // A backup has no files if nothing had been pushed to its cluster. The secrets and locks
+        // are still restored, so "unchanged" refers only to the active version.
         if backup.files.is_empty() {
             let done = context.command_and_wait(Change::Restore(command)).await;
             done.map_err(|error| VersionError::Unable(error.to_string()))?;
@@ -202,6 +213,8 @@ pub(crate) async fn restore(
     Err(activate::gave_up())
 }
 
+/// Refuses secrets and locks that are too large for one entry of the control group's log. Unlike
+/// the files, which are transferred separately, they travel inside the command.
 fn check_fits_log_entry(command: &pb::Restore) -> Result<(), VersionError> {
     if command.encoded_len() > ENTRY_BYTES_MAX - COMMAND_OVERHEAD_BYTES {
         let why = format!("expected at most {ENTRY_BYTES_MAX} bytes of keys and fetched domains");
@@ -308,7 +321,8 @@ async fn try_restore(
     let file_set = FileSet { manifest: BlobHash::of(&encoded), changes: listing.hashes() };
     files::store(context, vec![encoded]).await?;
 
-    // These files have been active, so they get the checks of a rollback.
+    // These files have been active before, perhaps under an older release. As in a rollback, they
+    // must compile, but lesser problems are only logged.
     let compiled = prepare_here(context, &file_set, Review::Stored).await?;
     for table in listing.0.values_mut() {
         table.entries = compiled.entries_of(&table.path);
@@ -320,7 +334,9 @@ async fn try_restore(
     let entries = compiled.entries();
     let version = VersionChoice::Push(manifest.version(file_set.manifest, entries));
     let relist = Some(state.relist(listing_hash));
-    // Pushed files that a changed table hides are not compiled, but undoing the change needs them.
+    // The members fetch the files that they compile, and `blobs` names what they must store
+    // besides. That is the listing, and the pushed content of each table that was changed later.
+    // The pushed content is not in use now, but returns if an operator resets the table.
     let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
     let blobs: Vec<BlobHash> = hidden.chain([listing_hash]).collect();
     // Unlike a push, a restore does not record which users come and go, so that step is empty.

@@ -70,6 +70,9 @@ impl Blobs {
     }
 
     /// Returns the hashes of missing blobs, and protects the others from removal for another hour.
+    ///
+    /// The two belong together, because a caller transfers only the blobs that are missing. If an
+    /// old, unused blob were reported as present and then cleaned up, the push would lack a file.
     pub(crate) fn missing(
         &self,
         hashes: impl IntoIterator<Item = BlobHash>,
@@ -103,6 +106,9 @@ impl Blobs {
 
     /// Stores a blob. It is durable after [`Blobs::sync`].
     ///
+    /// A blob that exists already is left untouched, so it may be due for removal. Call
+    /// [`Blobs::missing`] afterwards to protect it.
+    ///
     /// # Errors
     /// If it cannot be written.
     pub(crate) fn put(&self, content: &[u8]) -> io::Result<BlobHash> {
@@ -124,6 +130,8 @@ impl Blobs {
             let max = limits::BLOB_BYTES_MAX;
             return Err(io::Error::other(format!("{bytes} bytes; a file has at most {max}")));
         }
+        // The temporary name is a number and not the hash, so two transfers of the same blob never
+        // write to the same file.
         let number = self.inner.next.fetch_add(1, Ordering::Relaxed);
         let file = Incoming::create(self.inner.dir.join(format!("{number}{PARTIAL}")))?;
         Ok(IncomingBlob {
@@ -161,6 +169,8 @@ impl Blobs {
         let mut kept = BlobUsage::default();
         for name in files::names(&self.inner.dir, "")? {
             let path = self.inner.dir.join(&name);
+            // The directory also holds incomplete transfers and the saved journal, `edits`. Their
+            // names are not hashes, and they must stay.
             let Ok(hash) = name.parse::<BlobHash>() else { continue };
             if is_idle(&path, now) && !keep.contains(&hash) {
                 tracing::info!(blob = %hash, "unused blob removed");
@@ -235,6 +245,10 @@ impl IncomingBlob {
 }
 
 /// Reads blobs in chunks for the wire.
+///
+/// The blobs follow each other in one stream. A chunk with a hash begins a blob and announces its
+/// length, and chunks with an empty hash continue it. There is no end marker, so the receiver
+/// counts the bytes. An empty blob is one chunk without data.
 pub(crate) struct Chunks {
     blobs: Blobs,
     /// The blobs that have not been begun.

@@ -6,8 +6,10 @@
 //! checks the edited tables, appends the edit to the journal, and briefly waits until the members
 //! use it. If another command gets in between, all of this is tried again.
 //!
-//! The *journal* is the replicated list of edits that are not in the tables' files yet. A *history*
-//! is a table that logs the changes of a domain or list, and has no effect on mail.
+//! The *journal* is the replicated list of edits that are not in the tables' files yet. From time
+//! to time, the leader *folds* it: it writes new files that include the edits, and drops those from
+//! the journal. A *history* is a table that logs the changes of a domain or list, and has no effect
+//! on mail.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -43,12 +45,14 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), VersionError> {
     let NewLines { tables, seen, by, reason } = new;
     let credit = pb::Credit { by, author: String::new(), reason, at_ms: context.now().0 };
+    // The control group assigns the number when it appends the edit to the journal.
     let mut edit = pb::Edit { number: 0, id: super::command_id(), credit: Some(credit), tables };
     let mut seen = seen.0;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, context.state()).await?;
         files.state.check_edit(&edit).map_err(VersionError::refused)?;
         check_conflicts(context, &seen, &files, &edit).await?;
+        // There is no conflict up to this state, so a further try checks only the later changes.
         seen = Arc::clone(&files.state);
         // Pin the file that each edit applies to, so that a later push does not replace it.
         for table in &mut edit.tables {
@@ -61,8 +65,11 @@ pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), Ve
     Err(activate::gave_up())
 }
 
-/// Makes one try at an edit, and returns false if another change was faster. An edit that does not
-/// fit into the journal replaces whole files, and holds `replacement_lock` meanwhile.
+/// Makes one try at an edit, and returns false if another change was faster.
+///
+/// An edit that cannot go into the journal replaces whole files, and holds `replacement_lock`
+/// meanwhile. The `people` module passes `None`, because it also makes edits in the middle of a
+/// push or change, which holds that lock already.
 pub(super) async fn try_edit(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -92,6 +99,8 @@ async fn check_conflicts(
     // any change of the table counts as a conflict.
     let journal_has_all_changes = seen.versions.generation == current.state.versions.generation
         && journal.folded <= last_seen_edit;
+    // The keys name the entries that an edit touches. An edit without keys, such as a line that is
+    // appended to a history, conflicts with nothing.
     for table in edit.tables.iter().filter(|table| !table.keys.is_empty()) {
         let path = &table.path;
         let conflicts = if journal_has_all_changes {
@@ -107,8 +116,11 @@ async fn check_conflicts(
     Ok(())
 }
 
-/// Checks the edited tables, records the users who come or go, and adds the edit to the journal.
-/// Returns false if another change was faster.
+/// Checks the edited tables, and adds the edit to the journal. Returns false if another change was
+/// faster.
+///
+/// If the edit adds or removes users, that is recorded first. The records keep the mail and rights
+/// of a former user from passing to a new user of the same name.
 async fn append(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -141,7 +153,9 @@ async fn compile_edit(
     let mut paths_naming_people = Vec::new();
     for table in edit.tables.iter().filter(|table| !is_history(&table.path)) {
         let names_people = people::names_people(&table.path);
-        // Only new lines need a review. An error elsewhere must not keep a member from leaving.
+        // `Review::New` refuses a table that has any unusable entry, even an old one. It is applied
+        // only if the edit writes a line, so that a mistake elsewhere in a mailing list cannot keep
+        // a member from leaving. `Review::Done` skips that check.
         let adds_lines = table.lines.iter().any(|line| line.after.is_some());
         if !adds_lines && !names_people {
             continue;
@@ -172,7 +186,8 @@ async fn commit_to_journal(
         error @ CommandError::NoMajority(_) => VersionError::Unable(error.to_string()),
     })?;
 
-    // The number is 0 if the edit was not stored.
+    // The number is 0 if the control group did not store the edit, because the tables have changed
+    // since it was checked or the journal has filled up. The caller then tries again.
     let number = pb::Edited::decode(value).map_err(activate::unreadable)?.number;
     if number == 0 {
         return Ok(false);
@@ -288,8 +303,9 @@ pub(super) async fn with_tables(
         let content = files.read(context, path).await?.unwrap_or_default();
         match with_table(Arc::clone(&compiled), path, content, Review::Done).await {
             Ok(edited) => compiled = edited,
-            // Each edit was checked, but not together with simultaneous ones. Other tables must not
-            // wait for this one.
+            // Each edit was checked alone, but simultaneous edits can add up to a table that does
+            // not compile. That table keeps the content that it has in `compiled`. Returning the
+            // error would hold up the edits of all other tables too.
             Err(error @ VersionError::Refused { .. }) => {
                 tracing::error!(path, %error, "cannot apply the edits of a table");
             }

@@ -9,6 +9,10 @@
 //! * A new *listing* in the same generation means that edits were folded into files. Those files
 //!   are fetched, and their tables are replaced as well.
 //!
+//! The *journal* is the replicated list of edited lines that are not in the tables' files yet. To
+//! keep it short, the leader *folds* it, which means writing new files that include the edits. The
+//! *listing* names the current file of each table that was changed without a push.
+//!
 //! If a switch fails, the node keeps its configuration and tries again.
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Instant};
@@ -54,15 +58,20 @@ async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
     let mut retention = Retention::default();
     loop {
         let state = states.borrow_and_update().clone();
+        // Until the node has learnt the cluster's state, it has an empty one that is not `known`.
+        // That state has no versions either, but proves nothing.
         if state.known() && !state.versions.any() {
             // Nothing was ever pushed, so it is now certain that the node has to run the files in
-            // its own configuration directory.
+            // its own configuration directory. `settle` wakes the tasks that wait for this
+            // decision.
             context.store.settle();
         }
         // A risky version has a grace period, in which mail that it would fail is only deferred.
         // The period begins before the switch, so that the version never runs without it.
         grace.begin(&context, &state).await;
         let up_to_date = catch_up(&context, &state).await;
+        // Ending a grace period retries the deferred mail. After a rollback, that must wait until
+        // this node has switched, or the mail would fail under the faulty version after all.
         if up_to_date && state.known() {
             grace.settle(&context, &state);
         }
@@ -154,7 +163,10 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
         );
     }
 
-    // The file with the edits is written first, because it also names the version.
+    // Save what is running for the next start. The file with the edits is written first, because it
+    // also names the version. If the node crashes between the two writes, `resume` starts with the
+    // old version, and `apply_saved_edits` then brings it up to date. An edit number of 0 means
+    // that there has never been an edit.
     if running.edit > 0 || previous.edit > 0 {
         let state = Arc::clone(state);
         access_version_record(context, "store", move |data| active::store_edits(data, &state))
@@ -201,6 +213,8 @@ async fn switch(
     let versions = &state.versions;
     let journal = &state.journal;
     let files = ActiveFiles::of(context, Arc::clone(state)).await?;
+    // The running configuration can be patched only if it is of the same generation, and has no
+    // edits that `state` lacks.
     let is_incremental =
         previous.generation == versions.generation && previous.edit <= journal.last;
     let update = match &previous.file_set {
@@ -213,6 +227,7 @@ async fn switch(
     let (file_set, last_applied_edit) = match update {
         Update::NewEdits { old_files } => (Arc::clone(old_files), previous.edit),
         Update::FoldedEdits { .. } => (Arc::new(files.file_set()), previous.edit),
+        // A newly compiled configuration has only the files, so it needs the whole journal.
         Update::Everything => (Arc::new(files.file_set()), 0),
     };
 

@@ -103,6 +103,7 @@ async fn try_push(
     let review = Review::New(pushed_paths.map(str::to_owned).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
 
+    // The objections are lines of text, one for each way in which the policy is an open relay.
     let mut open_relays = compiled.objections().await;
     open_relays.truncate(limits::REFUSAL_LINES_MAX);
     if !push.force {
@@ -111,9 +112,13 @@ async fn try_push(
     }
 
     let entries = compiled.entries();
+    // The version records whether a check was overruled. An open relay gets this far only with
+    // `force` or `allow_open_relay`.
     let forced = push.force || !open_relays.is_empty();
     let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
-    // This future records the users that the push adds and removes. `Assessed::new` awaits it.
+    // This future records the users that the push adds and removes, so that a new user inherits no
+    // mail or rights from a former one of the same name. `Assessed::new` awaits it after the
+    // members have prepared the files, and before it asks them how the push would affect mail.
     let record_people = async {
         let Some(files) = previous_files else { return Ok(()) };
         people::before_files(context, files, &compiled, &[], &push.credit, Cause::Push).await
@@ -140,6 +145,8 @@ fn check_shrinkage_and_open_relays(
     // Edits go on during the push, so the newest state says which tables have them.
     let journal = Arc::clone(&context.state().journal);
     let edited: BTreeSet<&str> = journal.tables_since(0).map(|table| table.path.as_str()).collect();
+    // The push does not replace separate or edited tables, so it cannot be what shrinks them.
+    // "Bookkeeping" tables, such as histories and bounce records, are written only by the cluster.
     let mut lines = activate::shrunk(context, compiled, |path| {
         !separate.contains(path) && !edited.contains(path) && !is_bookkeeping(path)
     });
@@ -204,6 +211,10 @@ async fn try_roll_back(
         return Ok(Some(ActivationOutcome::Unconfirmed(revived)));
     }
 
+    // A user name may have passed to another person since the version was pushed. The time of that
+    // push identifies the earlier owner, who gets the name back in two steps. `record_people` marks
+    // the name as changing hands, so that it belongs to neither person during the switch, and
+    // `restore_former_owners` completes the handover once the version is active.
     let push_credit = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
     let cause = Cause::Rollback { pushed_ms: push_credit.map_or(0, |it| it.at_ms) };
     let record_people = people::before_files(context, files, &compiled, &[], credit, cause);
@@ -256,10 +267,14 @@ async fn revived_access(
 }
 
 /// Refuses to go on if there was a push or a rollback after a generation.
+///
+/// Changes of single tables also raise the generation, but are no conflict, because they stay in
+/// force under any version.
 fn check_same_version(state: &State, generation: u64) -> Result<(), VersionError> {
     if state.versions.is_same_version(generation) {
         return Ok(());
     }
+    // The generations differ here, so this always fails. Its error describes the latest activation.
     state.versions.check_generation(generation).map_err(VersionError::refused)
 }
 
@@ -305,7 +320,10 @@ async fn remove_orphaned_tables(
 
 /// Returns the change that removes the tables of `owners`, which are deleted domains and lists.
 fn cleanup_change(owners: &[&str], credit: &pb::Credit) -> NewContents {
-    // A reset of one table removes the others, if the domain or list does not exist afterwards.
+    // A content of `None` resets a table to that of the pushed version. If its domain or list does
+    // not exist afterwards, `change` removes all its other tables too, so naming one is enough. The
+    // `managers` table is gone already, or the owner would not count as deleted. If somebody has
+    // created it again meanwhile, `Expected::Nothing` makes the clean-up fail.
     let resets = owners.iter().map(|owner| NewContent {
         path: format!("{owner}/managers"),
         content: None,

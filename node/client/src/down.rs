@@ -4,6 +4,11 @@
 //! Their deferred addresses are registered with the host. While any wait, the host gets *probes*,
 //! which are sessions without mail, and hosts of our own domains get them more often. As soon as
 //! the host answers, its mail is handed over for a retry, ahead of its schedule.
+//!
+//! This module only keeps the records, and opens no connections. Deliveries consult
+//! [`DownHosts::is_down`], and report with [`DownHosts::mark_down`] and [`DownHosts::mark_up`]. The
+//! work that follows is collected with [`DownHosts::begin_probes`] and
+//! [`DownHosts::take_mail_to_retry`].
 
 use std::{
     collections::HashMap,
@@ -69,7 +74,8 @@ struct DownHost {
     /// The end of the pause during which the host is skipped. If `is_back` is set, this is instead
     /// the time at which the host answered again.
     until: Instant,
-    /// When to probe the host, if that may be before `until`.
+    /// When to probe a host of our own domains, which need not wait for `until`. This is `None` for
+    /// other hosts, which are probed when their pause ends.
     early_probe_at: Option<Instant>,
     cause: Cause,
     /// It has answered again. The entry stays, so that a relapse is recognised.
@@ -115,6 +121,9 @@ impl DownHost {
     }
 
     /// Describes the outage for operators.
+    ///
+    /// For example, the subject is `mx.example.org [192.0.2.1]:25`, and the reason says "connection
+    /// refused" and how long ago the outage began. After a restart, the host name is missing.
     fn to_hint(&self, ip: &str, port: u16, now: Instant) -> pb::Remembered {
         let host = self.probe_target.as_ref().map_or("", |target| &target.name);
         let outage = Duration::from_secs(now.saturating_duration_since(self.since).as_secs());
@@ -241,6 +250,8 @@ impl DownHosts {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         let down = find_or_add(&mut hosts, address, cause, now);
+        // The entry is left over from an earlier outage, so a new one begins. If the host had come
+        // back, `until` is the time of its return, which shows whether this failure is a relapse.
         if !down.is_outage_ongoing(now) {
             let relapse_count =
                 if now < down.until + RELAPSE_TIME { down.relapse_count + 1 } else { 0 };
@@ -296,6 +307,8 @@ impl DownHosts {
         if down.waiting.is_empty() && to_retry.is_empty() {
             return;
         }
+        // If the host has just come back, its addresses have moved to `mail_to_retry` already. They
+        // are removed there too, so that they do not get a second early retry.
         for address in tried {
             down.waiting.remove(message, address.clone());
             to_retry.remove(message, address);
@@ -304,6 +317,9 @@ impl DownHosts {
 
     /// Schedules probes of a host that the previous leader of the message's partition could not
     /// reach, so that the waiting mail is retried when it answers.
+    ///
+    /// This node has not seen the host fail itself. A new entry therefore has no pause: deliveries
+    /// may try the host, and the first probe is due at once.
     pub fn inherit(&self, target: ProbeTarget, message: MessageKey, deferred: FinalAddress) {
         let now = self.clock.instant();
         let address = target.connection.to;
@@ -346,8 +362,9 @@ impl DownHosts {
         let mut probes = Vec::new();
         for down in due {
             let Some(target) = &down.probe_target else {
-                // There is no target to probe, so one message is retried instead. If that fails, it
-                // records a target.
+                // An entry that was loaded after a restart does not say how to connect to the host.
+                // One waiting message is retried in place of a probe. If that delivery fails, it
+                // supplies the target for later probes.
                 self.mail_to_retry.locked().extend(down.waiting.pop_message());
                 continue;
             };

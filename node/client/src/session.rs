@@ -4,6 +4,11 @@
 //! the [`ConnectionKey`] asks for these. Transactions then send mail over the session.
 //! Each read and write names its *stage*, usually the command, which appears in errors.
 //!
+//! The file begins with [`SessionError`] and [`ConnectionKey`]. The methods of [`Session`] follow,
+//! first the steps of opening it, and then the reads and writes that transactions use. The calls of
+//! `tap` throughout only copy the dialogue to operators who trace it. They take up to two names of
+//! the peer, of which a client has just one, hence `[Some(host), None]`.
+//!
 //! This is our own code because the client crates support neither pipelining nor LMTP, and hold a
 //! whole message in memory.
 
@@ -84,7 +89,8 @@ pub enum SessionError {
     /// This node cannot read the content of the message.
     #[error("message cannot be read from the spool: {0}")]
     Spool(String),
-    /// This node may no longer deliver from the partition. The server did not get the final dot.
+    /// This node may no longer deliver the message, for example because another node has taken over
+    /// its partition of the queue. The server did not get the final dot.
     #[error("the partition moved during the transaction")]
     Fenced,
 }
@@ -106,8 +112,10 @@ impl SessionError {
         }
     }
 
-    /// Whether no server has spoken. A firewall's proxy may accept the connection before it closes
-    /// it.
+    /// Whether the session failed without a greeting, because the connection failed or broke.
+    ///
+    /// A break before the greeting counts too, because a firewall's proxy may accept a connection
+    /// and then close it, without any mail server having been reached.
     pub fn is_unreached(&self) -> bool {
         matches!(self, Self::Connect { .. } | Self::Broken { stage: GREETING, .. })
     }
@@ -194,12 +202,15 @@ impl ConnectionKey {
     ) -> Result<Self, FileError> {
         let Destination { protocol, tls, ref client, .. } = *destination;
         if connector.sink(protocol).is_some() {
-            // The site's keys and passwords may be absent, and the sink must not get them anyway.
+            // In a demo, one server (the sink) takes the place of all others. The site's keys and
+            // passwords may be absent there, and the sink must not get them anyway.
             return Ok(Self { protocol, ..Self::anonymous(host.address, Tls::Never) });
         }
         let trust = Trust::of(destination, host);
         let identity = Identity::new(client, host, sender)?;
         let has_password = matches!(identity.login, Some(Login::Password { .. }));
+        // A password must never travel in plaintext, so it makes TLS mandatory. The host's DANE
+        // records or MTA-STS policy may raise the level further.
         let tls = host.demands.raise(if has_password { tls.max(Tls::Must) } else { tls });
         let implicit_tls = client.implicit_tls;
         let via = client.via.clone();
@@ -456,6 +467,8 @@ impl Session {
 
         let (text, reply) = match reply.code {
             235 => return Ok(()),
+            // An XOAUTH2 server explains a refusal in a further challenge, and sends its final
+            // reply only after an empty response. The error quotes both.
             334 if exchange.has_error_challenge => {
                 let final_reply = self.command("AUTH", "\r\n").await?;
                 (format!("{} ({})", final_reply.text(), sasl::challenge(&reply)), final_reply)
@@ -483,6 +496,8 @@ impl Session {
             self.continue_in_plaintext(TlsFault::Refused(reply.text()))?;
             return Ok(self);
         }
+        // Anything that follows the 220 has arrived in plaintext, where an attacker could have
+        // added it. If it stayed in the buffer, it would be taken for a reply under TLS.
         if !self.buffer.is_empty() {
             return Err(SessionError::Tls(TlsFault::Injected));
         }
@@ -503,8 +518,11 @@ impl Session {
         }
     }
 
-    /// Blames TLS for a session that ends between `STARTTLS` and the first reply under TLS. With
-    /// TLS 1.3, a server's objections arrive only after our part of the handshake.
+    /// Turns a failure between `STARTTLS` and the first reply under TLS into a TLS error.
+    ///
+    /// The kind of error matters, because [`Self::open`] retries in plaintext only after
+    /// [`SessionError::Tls`]. With TLS 1.3, a server's objections arrive after our part of the
+    /// handshake has succeeded, so they look like a connection that broke during `EHLO`.
     fn blame_starttls(&self, error: SessionError) -> SessionError {
         let may_fall_back = self.connection.may_fall_back();
         let error = if may_fall_back { error } else { self.blame_client_certificate(error) };
@@ -515,6 +533,8 @@ impl Session {
             {
                 SessionError::Tls(TlsFault::Handshake(error.to_string()))
             }
+            // This is a 421, with which the server closes the connection. After any other refusal
+            // of `STARTTLS`, `starttls` can go on in plaintext without connecting again.
             SessionError::Refused { stage: "STARTTLS", reply } if may_fall_back => {
                 SessionError::Tls(TlsFault::Refused(reply.text()))
             }
@@ -701,7 +721,8 @@ impl Session {
         if !self.buffer.is_empty() {
             return false;
         }
-        // If the server has closed the connection or sent something, the read is ready at once.
+        // If the server has closed the connection or sent something, the read is ready at once. So
+        // the timeout (`Err`) is the good case, unless part of a reply has reached the buffer.
         let reply = timeout(Duration::ZERO, self.buffer.read(&mut self.stream)).await;
         reply.is_err() && self.buffer.is_empty()
     }

@@ -5,6 +5,15 @@
 //! the end of the content. Up to there, the server does not have the message, so a failure lets
 //! another host be tried. The final dot, or the last `BDAT` chunk, is sent only if the [`Fence`]
 //! confirms that this node may still deliver the message.
+//!
+//! The *fence* guards against duplicates. During a slow transaction, another node may take over the
+//! message's partition and deliver it too, or an operator may stop the message. The fence then
+//! *breaks*, and the transaction is abandoned. Its open recipients are *fenced*: no result is
+//! recorded for them, so they stay in the queue.
+//!
+//! A *reply* is what the server sends, and an *answer* is our result for one recipient. The free
+//! functions fit the mail to the server's limits and extensions, and `Transaction` then conducts
+//! the dialogue.
 
 use std::time::Duration;
 
@@ -126,6 +135,7 @@ async fn check_and_send(
     let support = Utf8Support::new(session.extensions.smtputf8, session.protocol, client);
     let FittedEnvelope { mail, recipients: fitted_recipients, sendable_recipients } =
         FittedEnvelope::new(mail, recipients, has_utf8_header, support);
+    // `None` is the usual case, in which no recipient had to be left out for lack of `SMTPUTF8`.
     let Some(sendable) = sendable_recipients else {
         return send_supported_recipients(
             session,
@@ -183,6 +193,9 @@ fn with_original_indexes(
 }
 
 /// Returns the answer for all recipients if the server's `REQUIRETLS` or `SIZE` rules the mail out.
+///
+/// Waiting would not help with this server, but another host of the destination may take the mail.
+/// So the answer is a deferral with `elsewhere`, which lets the caller try the next host at once.
 fn unmet_requirement(session: &Session, mail: &Mail) -> Option<RecipientResult> {
     if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
         let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
@@ -248,8 +261,10 @@ async fn send_supported_recipients(
         Err(error) => return transaction.abort(&error, fence),
     }
 
-    // The final dot cannot be taken back. So the attempt must be in the log first, the addresses
-    // must still be undelivered, and this node must still have the right to deliver them.
+    // The final dot cannot be taken back, so three things must be true first. The replicated log
+    // has a mark that tells a later leader that the message may have been delivered (`begun`). No
+    // late result from a former leader has finished the addresses (`is_open`). And this node still
+    // has the right to deliver them (`holds`).
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
@@ -503,7 +518,8 @@ impl Transaction<'_> {
         }
         if let Err(error) = self.read_final_replies(stage).await {
             // Without a reply, no other host may be asked, because this one may have the message
-            // (RFC 5321 §4.5.3.2.6, RFC 1047).
+            // (RFC 5321 §4.5.3.2.6, RFC 1047). `Refused` is the exception, because the server has
+            // said, for example with 421, that it has not taken the message.
             self.answer_remaining(&RecipientResult::Deferred {
                 why: error.diagnostic(),
                 elsewhere: matches!(error, SessionError::Refused { .. }),
@@ -574,10 +590,13 @@ impl Transaction<'_> {
         self.answer_remaining(&result_of_error(error, fence));
         let session_state = match error {
             SessionError::Fenced | SessionError::Spool(_) => SessionState::Over,
+            // This is a 421, which may only mean that the connection has carried too many messages.
             SessionError::Refused { stage: "MAIL", .. } => SessionState::Spent,
             _ if self.has_sent_content => SessionState::Over,
-            // A server that was silent for five minutes is not asked again at once, unless only the
-            // connection may be at fault.
+            // `Stale` lets the caller repeat the transaction on a new connection. That is
+            // worthwhile if there was no reply at all, as the connection may have died while it was
+            // idle. A server that has replied and then fallen silent for minutes is not asked again
+            // at once.
             SessionError::Timeout { .. } if self.has_replied => SessionState::Over,
             _ => SessionState::Stale,
         };
@@ -616,10 +635,14 @@ impl Transaction<'_> {
     fn note_data_refusal(&mut self, reply: &Reply) {
         self.answer_remaining(&result_of_refusal(self.session, Step::Data, "DATA", reply));
         if reply.is_permanent() {
+            // Some servers refuse `DATA` because there were too many recipients. If the replies to
+            // `RCPT` suggest that, the recipients get another chance in smaller transactions.
             self.rcpt_replies.refused_at_data();
         }
     }
 
+    /// Whether every recipient has its result. Before the content is sent, this means that the
+    /// server has accepted none, because an accepted recipient gets its answer only at the end.
     fn are_all_answered(&self) -> bool {
         self.answers.iter().all(Option::is_some)
     }

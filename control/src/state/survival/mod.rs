@@ -8,7 +8,10 @@
 //! each node can do, `quorums` which voters each Raft group can do without, and `ways` which
 //! destinations accept mail from only one node. This module turns them into verdicts and texts.
 //!
-//! A *site* is a set of nodes that may fail together. A *witness* votes, but cannot lead.
+//! A *site* is a set of nodes that may fail together. A *witness* votes, but cannot lead. A node
+//! *answers* if the status contains its report about itself, and counts as down otherwise. A
+//! *drained* node was taken out of service by an operator. It still votes, but may be stopped at
+//! any moment.
 
 mod members;
 mod quorums;
@@ -29,7 +32,14 @@ use super::{CONTROL_GROUP, layout::Layout, unknown::are_down};
 /// A line names at most this many partitions in one list.
 const PARTITIONS_NAMED_MAX: usize = 8;
 
-/// The losses after which all groups go on working. It is displayed as one line.
+/// The losses after which all groups go on working.
+///
+/// It is displayed as one line. This example, wrapped here, is for four nodes in two sites:
+///
+/// ```text
+/// survives the loss of any one node, but not site a: it has two of three voters of the control
+/// group and partitions 1 and 2; not site b: it has two of three voters of partitions 3 and 4
+/// ```
 #[derive(Clone, Debug)]
 pub struct Survival {
     /// The number of node losses that all groups tolerate, whichever nodes are lost.
@@ -61,6 +71,10 @@ pub struct SiteLoss {
 }
 
 /// Why a node must not be stopped, and what to do.
+///
+/// Each variant holds the complete text for the operator. The variants exist because callers react
+/// differently. For example, a drain waits for a while after `Unsettled`, and a rolling restart
+/// forces the drain after `TooFew`, because such a cluster could otherwise never be upgraded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeStop {
     /// Other nodes are down, drained or leaving, or none could lead in its place.
@@ -125,6 +139,8 @@ impl Survival {
         for node in &mut status.nodes {
             let Some(report) = &mut node.report else { continue };
             let damaged = std::mem::take(&mut report.damaged);
+            // The probe may also list a group with a damaged entry as one in which the node lags
+            // behind. That alone would disqualify the voter, so it has to be removed too.
             if let Some(probe) = &mut node.probe {
                 probe.behind.retain(|group| damaged.iter().all(|entry| entry.group != *group));
             }
@@ -159,9 +175,12 @@ impl Survival {
         let mut notes = self.defects(id);
         let damaged = node.report.iter().flat_map(|report| &report.damaged);
         notes.extend(damaged.filter(|entry| entry.is_lost).map(|entry| entry.text.clone()));
+        // `obstacle` is the reason that a running process gives for not being able to start yet.
         if !node.obstacle.is_empty() {
             notes.push(node.obstacle.clone());
         }
+        // A node is marked as `away` once it has been silent for so long that other nodes should
+        // replace it as a voter. It stays a voter wherever no replacement is available.
         if node.report.is_none() && node.away.is_some() {
             notes.push(match ids(self.groups_of(id)).as_slice() {
                 [] => "unreachable; other nodes have taken over its votes".to_owned(),
@@ -238,6 +257,14 @@ impl Survival {
     }
 
     /// Checks that groups work without `node`, and without the nodes that are drained or leaving.
+    ///
+    /// Those nodes may still be voting, but they can stop at any time. If they were counted, two of
+    /// three voters could each be told that it is safe to stop. A refusal reads like this:
+    ///
+    /// ```text
+    /// partition 1 would have no majority without node 2, because node 3 is already drained. Run
+    /// `ppswctl undrain 3` first
+    /// ```
     fn check_groups_work_without<'a>(
         &self,
         node: NodeId,
@@ -433,6 +460,8 @@ enum StopCause {
 
 impl StopCause {
     fn of(group: &Quorums, site_nodes: &[NodeId]) -> Self {
+        // While its voters are being changed, a group has an old and a new set, and needs a
+        // majority of each. Losing exactly half of a set is fatal, as the rest is no majority.
         for voters in &group.sets {
             let in_site = voters.iter().filter(|voter| site_nodes.contains(voter)).count();
             if 2 * in_site >= voters.len() {

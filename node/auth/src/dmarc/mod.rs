@@ -1,6 +1,10 @@
 //! DMARC (RFC 9989): checks that SPF or DKIM has confirmed a domain that is *aligned* with the
 //! author's. Strict alignment needs the same domain, and relaxed alignment the same organization.
 //!
+//! The *author* is a domain in the message's `From` field. For example, a signature of
+//! `mail.example.org` normally has relaxed alignment with the author `example.org`, but never
+//! strict alignment.
+//!
 //! For each author domain, [`Tree`] walks up the DNS to the record that applies. The domains of the
 //! SPF and DKIM results are then tried as [`Identifier`]s. If one has passed and is aligned, the
 //! message passes, and otherwise the record's policy applies. If the DNS fails on the way, the
@@ -114,6 +118,10 @@ pub async fn check(
 }
 
 /// Returns the result that decides about a message with several authors. Of equals, the first wins.
+///
+/// The lowest rank is the strictest. A temporary error ranks just after the failure that it may be
+/// hiding, so a possible `reject` outweighs a certain `quarantine`. A pass comes last, so that a
+/// forger gains nothing by adding an author domain of their own.
 #[must_use]
 pub fn strictest(results: &[Dmarc]) -> Option<&Dmarc> {
     results.iter().min_by_key(|author| match author.result {
@@ -191,6 +199,8 @@ async fn fetch_published(dns: &dyn Lookup, author: &str) -> Result<Option<Publis
     let Some((record, policy)) = Tree::new(dns, author).policy().await? else {
         return Ok(None);
     };
+    // The record knows only how many labels its domain has. With two, the record for the author
+    // `news.example.org` was found at `example.org`.
     let labels: Vec<&str> = author.split('.').collect();
     let domain = labels[labels.len().saturating_sub(record.owner_labels)..].join(".");
     // A parsed `Record` does not keep the report addresses, so its text is queried again.
@@ -253,12 +263,16 @@ async fn check_author(
     spf: &Spf,
     signatures: &[Signature],
 ) -> Dmarc {
+    // Assume the strictest policy until the DNS says otherwise. This is kept outside the future,
+    // because a timeout drops the future together with all that it has found out.
     let mut known_policy =
         KnownPolicy { published: None, strictest_possible: Some(Policy::Reject) };
     let evaluation = evaluate_author(dns, author, spf, signatures, &mut known_policy);
     let (result, why) = match with_timeout(CHECK_TIME_MAX, evaluation).await {
         Ok((result, why)) => (result, why.to_owned()),
         Err(error) => {
+            // With a pass for the author's own domain, the result would have been `pass` or `none`.
+            // It is unknown which, but no record could have made the message fail.
             if has_exact_pass(author, spf, signatures) {
                 known_policy.strictest_possible = None;
             }
@@ -289,6 +303,8 @@ async fn evaluate_author(
     let record = applicable.record;
     known_policy.strictest_possible =
         applicable.strictest().map(|policy| record.effective_policy(policy));
+    // A parent's record can have one policy for subdomains that exist (`sp`) and another for those
+    // that do not (`np`). Choosing between them takes a further query, which can fail.
     let policy_lookup = match tree.choose_policy(applicable).await {
         Ok(None) => return Ok((DmarcResult::None, "")),
         Ok(Some(policy)) => {
@@ -319,8 +335,8 @@ fn has_exact_pass(author: &str, spf: &Spf, signatures: &[Signature]) -> bool {
         .any(|signature| signature.result == DkimResult::Pass && signature.domain == author)
 }
 
-/// Returns the identifiers with the most promising first: those that passed, and of them the author's
-/// own domain, which needs no query.
+/// Returns the identifiers with the most promising first: those that passed, and of them the
+/// author's own domain, which needs no query.
 fn candidate_identifiers<'a>(
     author: &str,
     record: &Record,
@@ -343,6 +359,9 @@ fn candidate_identifiers<'a>(
 }
 
 /// Tells whether an aligned identifier has passed. Fails if that cannot be known at present.
+///
+/// The identifiers that have passed must come first. The search ends at the first aligned one, so
+/// it would otherwise report a temporary error although a pass follows.
 async fn has_aligned_pass<'a>(
     tree: &mut Tree<'a>,
     author: &str,

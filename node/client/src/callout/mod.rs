@@ -5,6 +5,11 @@
 //! see README.md). `cache` keeps the answers. `permits` limits how many sessions ask a host at
 //! once, and how often a stranger's host is asked: otherwise anybody could aim our questions at a
 //! third party by sending us forged senders.
+//!
+//! A callout that the cache cannot answer goes through `ask_hosts`, which tries the destination's
+//! IP addresses in turn. For each, `ask_host` finds or opens a session, and `dialogue` sends `MAIL`
+//! and `RCPT`. The first acceptance or refusal is the answer, and a deferral leads to the next
+//! address.
 
 mod cache;
 mod dialogue;
@@ -123,6 +128,7 @@ impl Callouts for CalloutClient {
     }
 
     async fn ask(&self, request: CalloutRequest<'_>) -> Answer {
+        // A destination without hosts, such as a program, has no server that could be asked.
         if request.destination.hosts.is_empty() {
             return Answer::Yes;
         }
@@ -272,13 +278,16 @@ impl CalloutClient {
                 HostOutcome::Reply(reply) => return Ok(reply),
                 HostOutcome::WithoutUtf8 => host_without_utf8 = Some(host.name),
                 HostOutcome::NoRoute(why) => {
+                    // Only a limited number of addresses are tried. One to which this machine has
+                    // no route, for example for lack of IPv6, does not count against that limit.
                     picker.give_back(&host);
                     last_deferral = Some(why);
                 }
             }
         }
 
-        // The lack of SMTPUTF8 is final only if no host has deferred and none is down.
+        // The lack of SMTPUTF8 is final only if no host has deferred and none is down, because such
+        // a host might take the address later.
         if let Some(name) = host_without_utf8
             && last_deferral.is_none()
             && hosts.iter().all(|host| self.is_up(host))
@@ -293,8 +302,11 @@ impl CalloutClient {
         self.down_hosts.is_down(host.address).is_none()
     }
 
-    /// Chooses between `first` and its rival, an address of the other IP family. One with an idle
-    /// session is preferred. Otherwise they race to connect.
+    /// Chooses between `first` and its rival, an address of the other IP family.
+    ///
+    /// An address with an idle session is preferred. Otherwise, both race to connect ("Happy
+    /// Eyeballs"), so that a broken IPv6 or IPv4 path does not use up the callout's time. There is
+    /// no race if `first` gets no permit, or if the transport has another node connect (`via`).
     async fn choose_address(
         &self,
         request: &CalloutRequest<'_>,
@@ -376,6 +388,8 @@ impl CalloutClient {
             tracer: &self.tracer,
         };
         let total_timeout = connect + request.options.command_timeout;
+        // Opportunistic TLS gets only half of the time. If the handshake hangs, the rest is left
+        // for a second connection in plaintext.
         let limits = OpenLimits { connect, optional_tls: total_timeout / 2 };
         let opening = open(connector, self.tokens.as_ref(), remote, &self.own_hostname, limits);
         let session = match timeout(total_timeout, opening).await {
@@ -428,6 +442,8 @@ impl CalloutClient {
         envelope: &Envelope<'_>,
     ) -> Result<CalloutReply, CalloutError> {
         let reply = dialogue::verify_address(&mut session, envelope).await;
+        // `put` returns a session that the pool does not keep, which may be an older one. A broken
+        // session is dropped without `QUIT`.
         let session_to_quit = match &reply {
             Ok(_) => {
                 let is_reusable = dialogue::reset(&mut session, envelope.command_timeout).await;
@@ -436,7 +452,8 @@ impl CalloutClient {
             Err(CalloutError::Utf8Unsupported) => {
                 self.pool.put(session, MESSAGES_PER_CONNECTION_MAX)
             }
-            // The host may accept only one connection at a time.
+            // The caller may open a new session next. End this one properly first, because the host
+            // may accept only one connection at a time.
             Err(CalloutError::MailDeferred(_) | CalloutError::TlsDemanded(_)) => Some(session),
             Err(CalloutError::Session(_)) => None,
         };
@@ -469,6 +486,8 @@ fn count_callout(answer: &Answer, cached: bool) {
 impl CalloutReply {
     fn into_answer(self, address: &str) -> Answer {
         match self {
+            // `Anything` means that the host accepts every local part, and `NotFrom` that it
+            // refuses all mail from the sender that the callout used.
             Self::Yes | Self::Anything => Answer::Yes,
             Self::No(text) | Self::NotFrom(text) => {
                 Answer::No(format!("Callout verification failed:\n{text}"))

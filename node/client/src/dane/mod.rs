@@ -4,6 +4,11 @@
 //! (DANE-TA). Its *selector* chooses the whole certificate or only the key, and its *matching type*
 //! whether it has those bytes or their digest. A match with DANE-EE is enough. With DANE-TA, the
 //! chain must lead to that authority, and the certificate must name the server.
+//!
+//! For example, `3 1 1 <digest>` is a DANE-EE record with the SHA-256 of the server's public key.
+//!
+//! Outgoing connections use `TlsaVerifier`. [`accepts`] and [`record_for`] serve the opposite
+//! direction: they check and suggest the records that we publish for our own certificates.
 
 mod chain;
 
@@ -84,6 +89,9 @@ fn has_sha512(records: &[Tlsa], usage: u8, selector: u8) -> bool {
 }
 
 /// Whether all senders that use DANE would accept a server with this chain.
+///
+/// This is stricter than our own deliveries, which accept a match with any usable record. Here,
+/// only the [`decisive_records`] count.
 pub fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
     let Some((end_entity, issuers)) = chain.split_first() else { return false };
     let Ok(name) = ServerName::try_from(&*dane.base) else { return false };
@@ -109,7 +117,11 @@ pub fn record_with_published_digest(certificate: &[u8], published: &[Tlsa]) -> O
     Some(Tlsa { usage: DANE_EE, selector: SELECT_KEY, matching, data })
 }
 
-/// Accepts certificates that match one of the records. The server must have the key.
+/// Accepts certificates that match one of the records.
+///
+/// The server must still prove that it has the private key, by signing the handshake. Our own
+/// `signature` module checks that, because DANE allows certificates of X.509 version 1 and short
+/// RSA keys, which the usual verification of rustls refuses.
 #[derive(Debug)]
 pub(super) struct TlsaVerifier(pub(super) Dane);
 
@@ -180,12 +192,17 @@ impl TlsaVerifier {
         mut issuers: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), CertificateError> {
         let mut presented = alternative_names(end_entity)?;
-        // Fall back to the common name, unless an issuer constrains names: the verification of the
-        // chain applies such constraints only to alternative names.
+        // A certificate without alternative DNS names is matched by its common name, unless an
+        // issuer has name constraints. The verification of the chain applies those only to
+        // alternative names, so a CA that is restricted to one domain could otherwise vouch for any
+        // host by putting it into the common name.
         if presented.is_empty() && !issuers.any(may_constrain_names) {
             presented
                 .extend(end_entity.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
         }
+        // `base` is the host name under which the TLSA records were found, such as
+        // `mx.example.org`. `domains` are the mail domains that securely lead to it, such as
+        // `example.org`.
         for name in std::iter::once(&self.0.base).chain(&self.0.domains) {
             if presented.iter().any(|pattern| name_matches_host(pattern, name)) {
                 return Ok(());
@@ -213,6 +230,7 @@ pub(super) fn alternative_names<'a>(
     Ok(dns_names)
 }
 
+/// Whether an issuer has name constraints. One that cannot be parsed is assumed to have them.
 fn may_constrain_names(issuer: &[u8]) -> bool {
     let Ok(issuer) = signature::parse(issuer) else { return true };
     issuer.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)

@@ -72,13 +72,17 @@ pub struct FetchLimits {
 /// Location of a file, and the credentials for it.
 pub struct Source {
     pub url: Url,
+    /// The user name for basic authentication. If it is empty, no credentials are sent.
     pub user: String,
     pub password: Password,
     /// Certificates of CAs to trust instead of the public ones, in PEM. Empty for the public ones.
     pub ca_pem: String,
 }
 
-/// Identifies the version of the file that the server sent last. Empty if it sent none.
+/// Identifies the version of the file that the server sent last.
+///
+/// The next request quotes these values, so that the server can answer 304 (Not Modified) instead
+/// of sending the file again. A field is empty if the server gave no usable value for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Validators {
     pub etag: String,
@@ -125,6 +129,7 @@ pub enum FetchError {
     BrokenOff { bytes: usize, why: String },
     #[error("invalid HTTP response: {0}")]
     Protocol(String),
+    /// Our own settings, such as the URL or the CA file, do not allow a request.
     #[error("{0}")]
     Unusable(String),
 }
@@ -148,8 +153,11 @@ impl FetchError {
         }
     }
 
-    /// Returns the part of an error that stays the same when it occurs again: no server addresses
-    /// or byte counts.
+    /// Returns the part of an error that stays the same when it occurs again.
+    ///
+    /// Together with [`Self::kind`], it tells a repeated failure from a new one. The full text
+    /// cannot do that, because it has changing server addresses and byte counts. The result is
+    /// empty if the kind alone identifies the failure.
     pub fn stable_description(&self) -> String {
         match self {
             Self::Certificate { fault, .. } => fault.clone(),
@@ -215,6 +223,9 @@ impl HttpsFetcher {
     }
 
     /// Refuses servers without a public address, whichever name or redirection has led there.
+    ///
+    /// This is for URLs that strangers choose, such as those for TLS reports. They must not be able
+    /// to direct our requests at servers inside the network.
     pub fn public_only(self) -> Self {
         Self { is_public_only: true, ..self }
     }
@@ -284,7 +295,8 @@ impl HttpsFetcher {
             .send_request(&mut connection, build_request(url, source, cached_version)?, deadline)
             .await?;
         if is_redirection(response.status()) {
-            // Every redirection is an error. The target only decides which error is reported.
+            // MTA-STS forbids following redirections (RFC 8461 §3.3), so the limit is 0. The target
+            // only decides which error is reported.
             redirect_target(url, response.headers())?;
             return Err(FetchError::RedirectedTooOften(0));
         }
@@ -353,6 +365,8 @@ impl HttpsFetcher {
         }
         let max = self.fetch_limits.bytes_max;
         let mut body = response.into_body();
+        // An announced length lets us refuse a large file at once. The server need not announce
+        // one, so the loop below checks the limit as well.
         if body.size_hint().lower() > max {
             return Err(FetchError::TooLarge { max });
         }
@@ -370,7 +384,9 @@ impl HttpsFetcher {
             };
             let frame = match frame {
                 Ok(frame) => frame,
-                // A missing `close_notify` is tolerated here: see `for_policies`.
+                // A body of unknown length can end with the connection. Small servers close that
+                // without TLS's `close_notify`, which looks like a truncation, but is tolerated for
+                // policies. If a length was announced, the body is certainly incomplete.
                 Err(error)
                     if self.is_for_policies && is_connection_closed(&error) && !has_length =>
                 {
@@ -480,6 +496,9 @@ fn is_redirection(status: StatusCode) -> bool {
 }
 
 /// Returns the target of a redirection, if it may be followed.
+///
+/// Every request carries the source's password. The scheme, host and port must therefore stay the
+/// same, or a redirection would hand the password to somebody else.
 fn redirect_target(from: &url::Url, headers: &HeaderMap) -> Result<url::Url, FetchError> {
     let location = headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
     let Some(location) = location else {

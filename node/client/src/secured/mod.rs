@@ -47,6 +47,9 @@ struct DomainTlsPolicy {
 
 impl DomainTlsPolicy {
     /// Checks that DNSSEC vouches for the MX hosts of a domain that has no usable MTA-STS policy.
+    ///
+    /// `REQUIRETLS` needs one of the two. A valid certificate proves only the host's name, and
+    /// whoever forges an MX record can name a host for which they have one.
     fn require_signed_mx(&self) -> Result<(), HostRejection> {
         match &self.signed_mx {
             Ok(Some(_)) => Ok(()),
@@ -103,6 +106,9 @@ impl TlsPolicySources<'_> {
 
     /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer
     /// within `limit`.
+    ///
+    /// This lets the other addresses of a message go ahead while one lookup is slow. It returns no
+    /// failures for TLS reports, because the complete routing runs beside it and finds them too.
     pub async fn apply_tls_policies_within(
         self,
         routed: &mut [Vec<Target>],
@@ -248,6 +254,8 @@ impl TlsPolicyCheck {
         destination: &mut Destination,
         recipient_domain: &str,
     ) -> Result<(), RouteResult> {
+        // The domains must be determined before `destination` is modified below. `policy_domain`
+        // looks at the whole list of hosts, and would find no domain once `tls` is `Verify`.
         let mut domains = Vec::with_capacity(destination.hosts.len());
         for host in &destination.hosts {
             let domain = policy_domain(destination, host, recipient_domain);
@@ -301,7 +309,9 @@ impl TlsPolicyCheck {
             return Ok(());
         };
 
-        // The rejection is not reported if a host with a better MX preference remains.
+        // The rejection is not reported if a host with a better MX preference remains. For example,
+        // a backup MX that the policy does not list has caused no failure, because the mail goes to
+        // the primary one anyway.
         let is_reported =
             destination.hosts.first().is_none_or(|best| best.preference >= host.preference);
         if is_reported && let Some(failure) = rejection.failure() {
@@ -358,6 +368,10 @@ impl TlsPolicyCheck {
         // Add the domains that the certificate may name, but only if names are checked. Otherwise
         // the demands stay equal for all domains, so they can share transactions and connections.
         if needs_name_check(&dane) {
+            // Besides the host, the certificate may name the mail domain, if the step from the
+            // domain to the host cannot be forged (RFC 7672 §3.2.2). That is so if the domain is
+            // its own host, or if its MX records are signed. `owner` differs from `domain` if that
+            // is a CNAME.
             dane.domains = match &published.signed_mx {
                 _ if !host.mx => vec![domain.to_owned()],
                 Ok(Some(owner)) => vec![domain.to_owned(), owner.clone()],
@@ -421,8 +435,11 @@ fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&s
     })
 }
 
-/// Returns the domain whose policies apply to a host, if it comes from the DNS. A domain without
-/// MX records is its own host: otherwise, hiding the records would hide the policy.
+/// Returns the domain whose published policies apply to a host, or `None` if none do.
+///
+/// This is normally the recipient's domain. A route such as `relay.example/mx` sends mail to the MX
+/// hosts of a *gateway* instead, and then the gateway's policies apply (RFC 8461 §3.4). Published
+/// policies do not override a transport that forbids TLS or has its own verification.
 fn policy_domain<'a>(
     destination: &Destination,
     host: &'a Host,
@@ -431,6 +448,9 @@ fn policy_domain<'a>(
     if destination.protocol != Protocol::Smtp || !matches!(destination.tls, Tls::May | Tls::Must) {
         return None;
     }
+    // A host is "public" if the domain has chosen it, unlike a smarthost that our own route names.
+    // That includes a domain without MX records, which is its own host. Otherwise, an attacker
+    // could switch off the policy by suppressing those records.
     let is_public = host.mx
         || destination
             .hosts

@@ -4,8 +4,10 @@
 //! A domain announces the *id* of its current policy in a TXT record. If the cache lacks a valid
 //! policy with that id, its file is fetched over HTTPS, one fetch at a time for each domain.
 //!
-//! Policies stay valid for weeks, whatever happens to the DNS. So they survive restarts, and nodes
-//! tell each other about them.
+//! A cached policy stays valid until it expires, often for weeks, even if its TXT record vanishes.
+//! That is the protection against an attacker who blocks the DNS or the fetch, and it works only
+//! for a sender that remembers the policy. So the cache is saved across restarts ([`Persistent`]),
+//! and nodes tell each other about their policies ([`Topic`]).
 
 pub mod policy;
 mod refresh;
@@ -192,6 +194,9 @@ impl StsPolicies {
     }
 
     /// Like [`Self::published`], but fails if the domain may have a policy and none is available.
+    ///
+    /// Ordinary mail is sent in both cases. The difference matters for mail with `REQUIRETLS` to a
+    /// domain without DNSSEC, which fails after `Ok(None)`, but is only deferred after an error.
     pub async fn look_up(&self, domain: &str) -> Result<Option<PublishedPolicy>, Unavailable> {
         let records = self.0.dns.texts(&["_mta-sts.", domain].concat()).await;
         let id = records.as_deref().ok().and_then(policy::id);
@@ -211,15 +216,19 @@ impl StsPolicies {
         let Some(policy) = entry.unexpired_policy(now) else {
             return without_policy(records.err(), id, entry.failed.as_ref());
         };
+        // A domain withdraws its policy by publishing one with the mode `none`.
         if policy.mode == Mode::None {
             return Ok(None);
         }
         Ok(Some(PublishedPolicy { policy: Arc::clone(policy), ca_file: self.0.ca_file.clone() }))
     }
 
-    /// Fetches a policy, bypassing the cache. The flag is true if the domain has changed its policy
-    /// without changing the `id`. An unexpired cached policy with this id is kept, as it is at
-    /// other senders. Otherwise the fetched one is cached.
+    /// Fetches a policy, bypassing the cache, for the check of a domain's DNS records.
+    ///
+    /// The flag is true if the domain has changed its policy without changing the `id`. That is a
+    /// mistake, because senders take an unchanged id to mean that their copy is current. This node
+    /// behaves like them, and keeps an unexpired policy with this id. Otherwise, it caches the
+    /// fetched one.
     pub async fn inspect(&self, domain: &str, id: &str) -> Result<(Policy, bool), String> {
         let (policy, text) = self.fetch_file(domain).await.map_err(|error| error.to_string())?;
         let now = self.now();
@@ -329,9 +338,11 @@ impl StsPolicies {
         });
     }
 
-    /// Changes what is known about a domain. If the cache is full, the policy that has not been
-    /// needed for the longest time makes room. Otherwise strangers could fill the cache, through
-    /// sender callouts, and switch MTA-STS off for all other domains.
+    /// Changes what is known about a domain, and makes room for it if the cache is full.
+    ///
+    /// A full cache must not turn new domains away. Strangers can add entries by sending us mail
+    /// from their own domains, since verifying a sender looks up its policy. They could then fill
+    /// the cache, and so switch MTA-STS off for all other domains.
     fn update_entry<T>(&self, domain: &str, change: impl FnOnce(&mut CacheEntry) -> T) -> T {
         let now = self.0.clock.now();
         let mut cache = self.lock();
@@ -343,6 +354,9 @@ impl StsPolicies {
 
     /// Caches a policy from another node or from before a restart, unless the cached one was
     /// fetched at least as recently.
+    ///
+    /// Only the time of the fetch shows which is newer. Ids have no order, and a newer policy may
+    /// expire sooner if the domain has lowered its `max_age`.
     fn adopt(&self, file: pb::StsPolicy) {
         let Some(policy) = Policy::parse(&file.text) else { return };
         if !self.was_fetched_since(&file.domain, fetch_time(&policy, &file)) {
@@ -393,6 +407,8 @@ fn without_policy(
         return Err(Unavailable::Record(error));
     }
     let Some(id) = id else { return Ok(None) };
+    // The domain announces a policy that we do not have. A TLS report blames the domain only if the
+    // fetch for this very id has failed.
     match failed {
         Some(failed) if failed.id == id => Err(Unavailable::File(failed.failure)),
         _ => Err(Unavailable::File(None)),

@@ -5,6 +5,10 @@
 //! their answers, and `recording` writes the results to the log as the transactions end. If further
 //! addresses become due meanwhile, `watch` begins another round beside the first.
 //!
+//! For example, one destination may take ten minutes to answer, while another has deferred its
+//! address for one minute. A message has only one attempt at a time, so without a further round,
+//! that retry would have to wait for the slow destination.
+//!
 //! The *final dot* is the end of the data in SMTP. A transaction can be cancelled safely until
 //! then. Afterwards the destination may have the message, so its answer must be awaited.
 
@@ -67,6 +71,7 @@ use super::{
 pub(crate) struct Attempt<'a> {
     context: &'a DeliveryContext,
     replica: &'a Arc<Replica>,
+    /// The handle through which this attempt is cancelled, or asked for a further round.
     running: &'a Running,
     /// The message as it was at the start.
     first: &'a QueuedMessage,
@@ -74,8 +79,11 @@ pub(crate) struct Attempt<'a> {
     /// The facts that the rounds share. The lock lets only one round at a time claim its addresses
     /// or record an outcome.
     ledger: tokio::sync::Mutex<Ledger>,
-    /// Whether a transaction has reached its final dot. Until then, a short gap in the lease does
-    /// not end the attempt: on a long link, slow deliveries would otherwise never finish.
+    /// Whether a transaction has reached its final dot.
+    ///
+    /// Until then, the attempt survives a short gap in the *lease*, which is this node's
+    /// time-limited right to deliver from the partition. If the nodes are far apart, such gaps
+    /// would otherwise keep slow deliveries from ever finishing.
     has_sent_final_dot: AtomicBool,
     activity: Activity,
     open_rounds: AtomicUsize,
@@ -109,7 +117,11 @@ pub(crate) async fn attempt(
     message: &Arc<QueuedMessage>,
     running: &Running,
 ) -> AttemptEnd {
+    // The message no longer counts as backlog, which is the mail that awaits its first attempt.
     replica.note_tried(message.id);
+    // Two things take the place of a delivery. An operator's standing rule may, for example, hold
+    // or bounce the message, and the mail of a locked user is deferred. Despite its name,
+    // `wait_for_unlock` only records that deferral and returns.
     if let Some(ended) = apply_standing_rule(context, replica, message).await {
         return ended;
     }
@@ -144,6 +156,7 @@ pub(crate) async fn attempt(
         // `watch`.
         biased;
         ended = attempt.run_rounds(first_round) => ended,
+        // `watch` never returns. It is here to run beside the rounds, and is dropped with them.
         () = attempt.watch() => AttemptEnd::Done,
     }
 }
@@ -178,8 +191,8 @@ impl Attempt<'_> {
         // Most attempts have no further round, and so allocate nothing.
         let mut further_rounds: Option<FuturesUnordered<_>> = None;
         let mut ended = AttemptEnd::Done;
-        // The greatest `AttemptEnd` of all rounds wins. A branch whose future yields `None` has no
-        // round to wait for, so `select!` disables it.
+        // If the rounds end differently, `Postponed` outranks `Waiting`, which outranks `Done`. A
+        // branch whose future yields `None` has no round to wait for, so `select!` disables it.
         while first_round.is_some()
             || further_rounds.as_ref().is_some_and(|rounds| !rounds.is_empty())
         {
@@ -200,6 +213,9 @@ impl Attempt<'_> {
                     }
                 }
             }
+            // `Postponed` means a fault that an immediate repetition would not cure, such as an
+            // expansion that could not be recorded. The running rounds finish, but no new one
+            // begins.
             if ended == AttemptEnd::Postponed {
                 self.is_closing.store(true, Ordering::Relaxed);
             }
@@ -232,7 +248,9 @@ impl Attempt<'_> {
         };
 
         // Some lookups are slow. Their addresses get a second round, so that the others need not
-        // wait. The `Meeting` lets the two rounds share their reports to the sender.
+        // wait. At the `Meeting`, the round that finishes first offers the other its results that
+        // need a report, so that the sender gets one bounce instead of two. Each round signals its
+        // end by a drop guard, so the other stops waiting for it even after an early return.
         let meeting = &Meeting::default();
         let cancellation = &cancellation;
         let slow_open_round = self.open_round();

@@ -8,6 +8,12 @@
 //! * Addresses that routing has failed or deferred become [`UnsentAddress`]es.
 //! * *Expansions* add their members to the message as new recipients. They are recorded in the
 //!   queue before anything is sent.
+//!
+//! A key is normally the address itself. For a *copy*, which a router with `unseen` makes besides
+//! the normal delivery, it is `bob@example.org via ROUTER`, so that the two are tracked separately.
+//!
+//! The types of a plan come first, then [`plan`], and then its two helpers: `DeliveryGrouper` forms
+//! the transactions, and `Expansions` decides which members become recipients.
 
 use std::{
     borrow::Cow,
@@ -140,6 +146,8 @@ impl Address {
     }
 
     /// Returns the identifiers of this address in the queue, one for each of its recipients.
+    ///
+    /// If it is their only address, the number of a recipient identifies it, and the text is empty.
     pub(crate) fn in_queue(&self) -> impl Iterator<Item = FinalAddress> {
         let address = if self.is_one_of_several() { self.key.as_str() } else { "" };
         let recipients = self.recipients.iter().copied();
@@ -278,6 +286,8 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
         consume_budget().await;
         let entry = message.recipients.get(recipient_index as usize);
         let Some(entry) = entry.filter(|entry| entry.is_open()) else { continue };
+        // These keys later decide whether the recipient is finished. An incomplete set could finish
+        // it before the addresses behind a slow lookup have got the message.
         if is_whole {
             let keys = targets.iter().map(Target::key).collect();
             plan.keys_by_recipient.insert(recipient_index, keys);
@@ -291,6 +301,8 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             recipient_index,
             has_sibling_addresses: has_sibling_addresses(message, recipient_index, &targets),
         };
+        // A sender who has asked for a report of success gets one for each recipient, however many
+        // members an alias has. So one of the targets is chosen to stand for the recipient.
         let success_target = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
             let success_recipient = match success_target {
@@ -320,7 +332,8 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             let Some((destination, mut address)) = plan.keep_if_unsent(address, result) else {
                 continue;
             };
-            // A content filter sends the message back, and the sender is only tagged then.
+            // A content filter returns the message to this node, which then routes it again. The
+            // sender is rewritten (VERP, SRS or BATV) only for that second delivery.
             if !destination.client.is_content_filter {
                 address.tagged_sender =
                     next_sender.tagged(recipient_index, &address, &destination).await;
@@ -330,7 +343,8 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
     }
 
     if !is_whole {
-        // Only the whole plan can tell what is really deferred.
+        // An address may look deferred only because its lookup was given up. The complete routing
+        // is still running, and its plan will decide about all addresses that are not sent now.
         plan.unsent.clear();
     }
     plan.deliveries = deliveries.into_deliveries(passed_ret(&message.envelope, path));
@@ -383,8 +397,11 @@ fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
     delivered
 }
 
-/// Whether the message was delivered to the recipient's own address. This has to be inferred,
-/// because the queue drops that key from a finished recipient and keeps only those of copies.
+/// Whether the message was delivered to the recipient's own address.
+///
+/// This has to be inferred, because the queue drops that key from a finished recipient. If `done`
+/// has any key besides those of copies, routing has led the recipient to other addresses, and its
+/// own is not assumed to have the message.
 fn has_delivered_own_address(entry: &RecipientEntry) -> bool {
     !entry.is_open()
         && !entry.has_failed_itself()
@@ -583,8 +600,10 @@ impl<'a> Expansions<'a> {
                 .collect();
         }
 
-        // An expansion may contain the address that it came from, or an ancestor. Keep these
-        // although they are known: they still need a route.
+        // A member that is a recipient already is left out, so that it gets only one copy. The
+        // exception is an address that has led to this expansion, as when `bob` expands to `bob`
+        // and `carol`. The existing `bob` has only been expanded, so without the new one his
+        // mailbox would get nothing.
         let number = from.recipient;
         let parent = self.message.recipients.get(number as usize).map(|entry| &entry.recipient);
         let ancestors = self.ancestor_keys(from, parent);
@@ -595,7 +614,9 @@ impl<'a> Expansions<'a> {
             if seen.insert(key.clone())
                 && (ancestors.contains(&key) || self.existing_addresses.insert(key))
             {
-                // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
+                // An expansion with its own address for bounces (`errors_to`) is a mailing list.
+                // Its members do not inherit the sender's requests for notifications, whereas those
+                // of an alias do (RFC 3461 §5.2.7).
                 let inherited = if from.errors_to.is_none() { parent } else { None };
                 let notify = inherited.map_or("", |parent| &parent.notify);
                 let success = reports_success && new_members.is_empty();

@@ -125,7 +125,9 @@ impl Progress {
         let taken =
             self.unrecorded.extract_if(.., |it| includes_reports || !needs_report(attempted, it));
         let taken = taken.collect();
-        // A delay warning may have become due for a result that needed none at first.
+        // Whatever is left needs a report, and must have a deadline. A result that was plain when
+        // it was added may need a delay warning by now. If no other result has started the time for
+        // reports, that time counts from the oldest plain result.
         let since = self.first_needing_report_at.or(first_plain_at);
         self.first_needing_report_at = since.filter(|_| !self.unrecorded.is_empty());
         taken
@@ -224,7 +226,8 @@ pub(super) async fn transmit(
         is_marked: OnceCell::new(),
     };
     if unfinished_count == 1 && plan.unsent.is_empty() {
-        // Nothing runs beside it, and `FuturesUnordered` would wake the task twice for each reply.
+        // With a single transaction, there is nothing to record early, so the event loop is
+        // skipped. Its `FuturesUnordered` would also wake the task twice for each reply.
         let position = Position { following: 0, follows_waiting: false };
         let result = Box::pin(transactions.run(0, position)).await;
         let results = transactions.conclude(0, result, &mut progress);
@@ -238,6 +241,8 @@ pub(super) async fn transmit(
     let mut pacing = OutcomePacing::new();
     loop {
         let plain_deadline = progress.first_plain_at.map(|since| pacing.deadline(since));
+        // After the last transaction, a partial outcome would be a wasted write, because the caller
+        // is about to record all remaining results. The loop only awaits one that is under way.
         let may_record = pacing.recording == Recording::Idle && unfinished_count > 0;
         let event = tokio::select! {
             biased;
@@ -355,6 +360,10 @@ impl Transactions<'_> {
 }
 
 /// Leaves the addresses that a transaction has not tried to another round.
+///
+/// `Fenced` means that the transaction was stopped before its final dot, so the address has no
+/// result and is still due. `free` gives up this round's claim to it, and `review_by` asks for a
+/// further round, which begins only if this node may still deliver the message.
 fn free_untried_addresses(
     attempt: &Attempt<'_>,
     round: &Round,
@@ -419,11 +428,19 @@ fn sent_results(
         let is_local = matches!(delivery.destination.protocol, Protocol::Pipe | Protocol::List);
         let status = if is_local { local_error_status(&sent.answer) } else { None };
 
+        // `blame` says how far a failure reaches, for example to the whole next hop or only to this
+        // message. It is `None` if the answer says nothing against the next hop.
         let blame = attempted.blame(&delivery.destination, address, &sent);
         let decision = attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status);
+        // A transaction that was stopped before its final dot leaves nothing to record.
         let Some(decision) = decision else { continue };
+        // In the grace period after a push, a failure that the push may have caused is deferred.
         let mut decision =
             attempted.defer_if_protected(plan, address, decision, AnswerSource::Delivery);
+        // `Reason::Local` is an error without a server's reply, and is unrelated to `is_local`. If
+        // no host was reached at all, the queue records that, so that a later leader can probe the
+        // host and retry as soon as it is back. After other errors, such as a connection that
+        // broke, the host may have the message already, so the address keeps its retry time.
         if let Reason::Local { status } = decision.reason
             && sent.is_unreached
             && !is_local
