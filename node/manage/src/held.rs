@@ -87,6 +87,9 @@ pub(crate) async fn page(
 }
 
 /// Renders the held posts that match the query, the newest first.
+///
+/// When a decision has failed, `query` is the posted form and `problem` is the error to display.
+/// The moderator thereby keeps their search, their page and the reason that they have typed.
 async fn show(
     site: &Site,
     user: &User,
@@ -120,7 +123,10 @@ async fn show(
     pages::held::held(&Visitor::new(site, user), &page)
 }
 
-/// Describes the decision after which the page is opened.
+/// Reports the numbers that [`decide`] has put into the URL, or returns `None` if there are none.
+///
+/// For example, `?done=ban&count=3&gone=1&banned=2` gives "You have discarded 3 messages and banned
+/// 2 senders. 1 message had already been moderated, or had expired."
 fn describe_decision(query: &Form) -> Option<String> {
     let choice = Choice::named(query.get("done"))?;
     let count: usize = query.get("count").parse().unwrap_or_default();
@@ -159,7 +165,9 @@ fn parse_post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Po
     scan.add(body);
     let parts = scan.finish();
     let received = Received::read(bytes);
-    // The list may have put its own address into `From`, because of DMARC.
+    // A list may replace `From` by its own address, so that its copies do not fail the DMARC policy
+    // of the author's domain. The moderator needs to see, and perhaps to ban, the person who wrote
+    // the post, so we use the original authors in that case.
     let is_from_rewritten =
         received.authors == [list.address()] && !received.original_authors.is_empty();
     let authors = if is_from_rewritten { &received.original_authors } else { &received.authors };
@@ -170,6 +178,8 @@ fn parse_post<'a>(list: &List<'_>, held: &'a Held, content: Option<&[u8]>) -> Po
         subject: received.subject,
         text: received.text,
         header: String::from_utf8_lossy(&header[..header.len().min(HEADER_BYTES_MAX)]).into_owned(),
+        // The list of attachments may be incomplete if the MIME scan met a fault, or if we have
+        // fetched only the beginning of the message.
         may_have_more: parts.fault.is_some() || bytes.len() >= READ_BYTES_MAX,
         parts: parts.list,
     }
@@ -196,6 +206,8 @@ pub(crate) async fn decide(
     }
 
     let list = List { name: &object.name, domain: &list_domain(&site) };
+    // The ban comes first, because it reads the authors from the messages that are about to be
+    // discarded, and because it adds further messages to `ids`.
     let banned =
         if choice == BAN { ban_authors(&site, user, &object, &list, &mut ids).await? } else { 0 };
 
@@ -256,12 +268,14 @@ async fn decide_all(
 
 /// Returns the address to ban for a post, if it has one that may be banned.
 fn address_to_ban(post: &Post<'_>, list: &List<'_>) -> Option<String> {
-    // Of several authors, all but one may be forged to get them banned.
+    // A spammer could name innocent people as co-authors in `From` to get them banned. Unless there
+    // is exactly one author, we therefore ban the envelope sender instead.
     let sender = match post.authors.as_slice() {
         [author] => author,
         _ => &post.held.sender,
     };
-    // Neither a whole domain nor the list itself may be banned in this way.
+    // `ban` only normalises the text as an entry of the table of bans, where an entry without `@`
+    // stands for a whole domain. A post must not get a domain or the list itself banned.
     ppsw_lists::ban(sender)
         .filter(|address| address.contains('@') && !AddrSpec::new(address).is_same(&list.address()))
 }
@@ -294,6 +308,8 @@ async fn ban_authors(
         save(site, user, draft).await?;
     }
 
+    // We have not fetched the content of the other posts, so only their envelope senders are
+    // compared. A post that has the banned address only in `From` stays held.
     let from_banned_senders =
         others.into_iter().filter(|held| senders.contains(&AddrSpec::new(&held.sender).key()));
     let room = DECIDED_MAX.saturating_sub(ids.len());

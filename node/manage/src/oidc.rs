@@ -66,6 +66,7 @@ pub struct Provider {
     pub issuer: String,
     pub client_id: String,
     pub client_secret: Zeroizing<String>,
+    /// Says which claim holds the user's name, such as `preferred_username`.
     pub claim: UserClaim,
     pub web: Arc<dyn Web>,
     metadata: RwLock<Option<CachedMetadata>>,
@@ -96,7 +97,9 @@ struct Tokens {
 /// The ways to send the client secret (OpenID Connect Core 1.0 §9).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ClientAuth {
+    /// In the fields of the posted form (`client_secret_post`).
     Post,
+    /// In the `Authorization` header field (`client_secret_basic`).
     Basic,
 }
 
@@ -121,11 +124,14 @@ impl ProviderMetadata {
 /// One authorization request. Its secrets are kept in a cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AuthRequest {
-    /// Returned in the redirect URL; prevents login CSRF.
+    /// The provider returns this in the redirect URL. Comparing it with the cookie shows that this
+    /// browser began the sign-in, so a link cannot sign a victim in to somebody else's account.
     pub(crate) state: String,
-    /// Returned in the ID token; prevents replay.
+    /// The provider copies this into the ID token, so that the token of another sign-in cannot be
+    /// replayed.
     nonce: String,
-    /// The PKCE code verifier (RFC 7636).
+    /// The PKCE code verifier (RFC 7636). The sign-in URL carries only its hash, and the provider
+    /// demands the verifier itself when we redeem the code, so a stolen code is useless.
     verifier: String,
 }
 
@@ -218,6 +224,9 @@ impl Provider {
         let user_info = self.parse_user_info(metadata, &success_body(url, answer)?);
         let user_info = user_info.map_err(|why| format!("{url}: {why}"))?;
 
+        // `sub` is the provider's id for the user. The response may be used only if it is about the
+        // same user as the ID token (§5.3.2). A missing claim reads as null, so without the test
+        // for a string, two missing subjects would count as equal.
         let expected = &claims["sub"];
         let found = &user_info["sub"];
         if !expected.is_string() || found != expected {
@@ -241,6 +250,8 @@ impl Provider {
              turn off the encryption of UserInfo responses for this client",
         )?;
 
+        // `aud` (audience) names the clients for which the response is meant, and `iss` names its
+        // issuer. We tolerate their absence, as in a plain JSON response, but not a wrong value.
         let is_for_us = match &claims["aud"] {
             Value::Null => true,
             Value::Array(audiences) => {
@@ -314,9 +325,11 @@ impl Provider {
         Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(Zeroizing::new(pair).as_bytes())))
     }
 
-    /// Returns the claims of a token that is meant for us. It came directly from the provider,
-    /// whose certificate was verified. So its signature would prove nothing more (OpenID Connect
-    /// Core 1.0 §3.1.3.7, number 6).
+    /// Checks the issuer, audience, nonce and expiry of an ID token, and returns its claims.
+    ///
+    /// The signature is deliberately not verified. The token did not pass through the browser: we
+    /// fetched it from the provider over TLS with a verified certificate, which already proves its
+    /// origin. §3.1.3.7, number 6, allows this.
     fn validate_id_token(
         &self,
         metadata: &ProviderMetadata,
@@ -327,7 +340,9 @@ impl Provider {
         let claims = jwt_claims(token).ok_or(IdTokenError::Unreadable)?;
         let is_for_us = match claims.get("aud") {
             Some(Value::Array(audiences)) => {
-                // Another member of the audience must not use the token here.
+                // A token may name several clients as its audience. `azp` (authorized party) then
+                // says to which of them it was issued. That must be us, so that another client
+                // cannot use its own token here.
                 let is_authorized =
                     audiences.len() <= 1 || text_claim(&claims, "azp") == self.client_id;
                 is_authorized
@@ -342,7 +357,8 @@ impl Provider {
             return Err(IdTokenError::Mismatch);
         }
 
-        // The precision of a double is enough for dates.
+        // `exp` is in seconds since 1970, and may have a fraction. If it is missing, we use 0, so
+        // the token counts as expired.
         let expires = claims.get("exp").and_then(Value::as_f64).unwrap_or_default();
         if expires * 1_000.0 <= now_ms as f64 {
             return Err(IdTokenError::Expired);

@@ -1,8 +1,12 @@
 //! Searches the mail log and the message history of this node (`ppswctl log`, and the web pages).
 //!
-//! A search has two passes, each with its own request. The first finds the ids of matching
-//! messages, and the second reads their events. A *quick* search is one for a web page: it uses the
-//! index and has a deadline.
+//! The *message history* consists of lines that each replica keeps about the messages of its
+//! partitions. It stands in for the mail log of a node that does not answer.
+//!
+//! A search has two passes, each with its own request, because the events of one message can be
+//! spread over several nodes. The first pass finds the ids of matching messages. The caller merges
+//! the ids from all nodes and chooses the newest, and the second pass reads their events. A *quick*
+//! search is one for a web page: it uses the index and has a deadline.
 //!
 //! Each pass waits for a permit, and then runs on a thread of low priority. It streams its results
 //! in *pages*, of which the last has the ids and the problems. An empty page only shows the caller
@@ -220,7 +224,8 @@ impl Pass {
         permits: Arc<Semaphore>,
         sender: mpsc::Sender<pb::MailLogPage>,
     ) {
-        // Empty pages are sent during the wait. If that fails, the caller has gone.
+        // While other searches hold all permits, we send an empty page every second, so that the
+        // caller can tell a busy node from a dead one. If sending fails, the caller has gone.
         let permit = loop {
             let acquire = Arc::clone(&permits).acquire_owned();
             if let Ok(permit) = timeout(KEEP_ALIVE_INTERVAL, acquire).await {
@@ -242,7 +247,8 @@ impl Pass {
             self.run(&sources, &pages);
             drop(permit);
         });
-        // The stream then ends without a result, and the caller treats this node as silent.
+        // If the thread cannot start, its closure is dropped together with the sender. The stream
+        // ends without a result, and the caller treats this node as one that has not answered.
         if let Err(error) = spawned {
             tracing::warn!(%error, "cannot start a thread to search the mail log");
         }
@@ -260,8 +266,9 @@ impl Pass {
         }
 
         if self.request.quick {
-            // A quick search tests the arrival and the addresses in one query, so its ids belong in
-            // both lists.
+            // If a request has conditions on both the arrival and the recipient, the caller keeps
+            // only the ids that are in both lists. A quick search tests all conditions in one
+            // query, which fills only `addressed`, so without this copy it would find nothing.
             last_page.arrived.clone_from(&last_page.addressed);
             // The problems name files, which only operators may see.
             if !last_page.problems.is_empty() {
@@ -281,8 +288,9 @@ impl Pass {
     /// Runs the second pass, which sends the events of the requested messages.
     fn read_events(&self, source: &Source, pages: &PageSender, last_page: &mut pb::MailLogPage) {
         let ids: Vec<Id> = self.request.ids.iter().filter_map(|id| Id::new(id)).collect();
-        // A quick search reads only an excerpt of a message with very many recipients. The tokens
-        // identify the delivery attempts that must not be left out.
+        // A post to a list can have thousands of delivery attempts, so a quick search reads only an
+        // excerpt of such a message. The query's tokens, which are its keys in the index, identify
+        // the attempts that must not be left out. `None` asks for every event.
         let excerpt_tokens = match self.queries.first() {
             Some(query) if self.request.quick => Some(query.tokens.as_slice()),
             _ => None,

@@ -29,6 +29,9 @@ const AUTH_SENDER_BYTES_MAX: usize = 500;
 const SIZE_DIGITS_MAX: usize = 20;
 
 /// A parsed command line.
+///
+/// The parser never returns `Xforward`. `Dialogue::parse` in `ppsw_policy` recognises that command
+/// itself, because only a content filter that hands mail back to us may send it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Command<'a> {
     Auth { mechanism: &'a str, initial: Option<&'a str> },
@@ -48,6 +51,8 @@ pub enum Command<'a> {
 }
 
 /// Parameters of MAIL. The session decides whether each is allowed.
+///
+/// An optional field is `None` if the client has not sent that parameter.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MailParameters {
     /// The announced size of the message in bytes (RFC 1870).
@@ -233,6 +238,10 @@ fn without_arguments<'a>(
 }
 
 /// Parses MAIL or RCPT after repairing its path. An address without a domain gets `domain`.
+///
+/// The repair accepts paths that Postfix accepts too. For example, `<Dora <d@h.example>>` and
+/// `<d@h.example (Dora)>` both become `<d@h.example>`. Returns `None` for any other command, and
+/// for a line that is still invalid after the repair.
 pub fn parse_sloppy(line: &[u8], domain: Option<&str>) -> Option<Command<'static>> {
     if has_control_characters(line) {
         return None;
@@ -269,7 +278,8 @@ fn check_hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, Co
     } else {
         text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c) || !c.is_ascii())
     };
-    // A name in UTF-8 must be a valid domain (RFC 6531 §3.7.1 requires A-labels).
+    // RFC 6531 §3.7.1 requires an international name to be sent in its ASCII form (`xn--…`). We
+    // tolerate UTF-8 as well, but only if the name is a valid domain.
     if is_safe && (text.is_ascii() || is_domain(text)) {
         Ok(text)
     } else {
@@ -277,7 +287,11 @@ fn check_hello_name<'a>(text: &'a str, verb: &'static str) -> Result<&'a str, Co
     }
 }
 
-/// Parses a greeting with any name or none. The name must go through [`defused_name`].
+/// Parses EHLO or HELO without checking the name, which becomes `unknown` if it is missing.
+///
+/// The name may contain characters that are unsafe in a `Received` field, so the caller must pass
+/// it through [`defused_name`]. Returns `None` for any other command, and for a line with control
+/// characters.
 pub fn parse_odd_hello(line: &[u8]) -> Option<Command<'_>> {
     if has_control_characters(line) {
         return None;
@@ -407,6 +421,10 @@ struct ParsedPath<'a> {
 impl PathParser<'_> {
     fn parse(self, text: &str) -> Result<ParsedPath<'_>, PathError> {
         let path = if self.is_lenient { parse_bare_path(text) } else { parse_path(text) };
+        // "Bare" has two meanings here: `parse_bare_path` accepts a path without angle brackets,
+        // whereas `was_bare` says that the domain was missing. `<Postmaster>` is the only address
+        // that parses without a domain, so it needs its own pattern. The flag lets restrictions
+        // such as `reject_non_fqdn_sender` see the omission even after we have added a domain.
         let was_bare = matches!(path, Err(PathError::NoDomain) | Ok((Path::Postmaster, _)));
         let (path, rest) = match self.domain {
             Some(domain) if was_bare => qualified_path(text, domain)?,
@@ -421,6 +439,7 @@ fn parse_mail(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static
     let path = after_keyword(rest, "FROM").ok_or(SYNTAX)?;
     let ParsedPath { path: sender, rest, was_bare } =
         path_parser.parse(path).map_err(CommandError::Sender)?;
+    // `<Postmaster>` may lack its domain only as a recipient (RFC 5321 §4.1.1.3).
     if sender == Path::Postmaster {
         return Err(CommandError::Sender(PathError::NoDomain));
     }
@@ -476,7 +495,10 @@ fn parse_ret(value: &str) -> Option<bool> {
     }
 }
 
-/// Validates xtext: printable ASCII without `=`, and `+` only before two hex digits (RFC 3461 §4).
+/// Validates xtext (RFC 3461 §4), and returns it still encoded.
+///
+/// Xtext is printable ASCII in which `+`, `=` and all other bytes are written as `+` and two hex
+/// digits. For example, `a+b@example.org` is sent as `a+2Bb@example.org`.
 fn parse_xtext(value: &str, bytes_max: usize) -> Option<String> {
     if value.is_empty() || value.len() > bytes_max {
         return None;
@@ -505,6 +527,8 @@ fn parse_rcpt(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static
     let path = after_keyword(rest, "TO").ok_or(SYNTAX)?;
     let ParsedPath { path: recipient, rest, was_bare } =
         path_parser.parse(path).map_err(CommandError::Recipient)?;
+    // The empty path `<>` is valid only as a sender. Parameters must be separated from the path by
+    // a space, so `<a@b.example>NOTIFY=NEVER` is an error too.
     if recipient == Path::Null || !(rest.is_empty() || rest.starts_with(' ')) {
         return Err(SYNTAX);
     }

@@ -5,8 +5,9 @@
 //! refused, after the message has been read to its proper end, or converted to a CRLF that cannot
 //! be part of that sequence. The only exception is [`LineEnds::Lf`].
 //!
-//! A chunk of BDAT has a length, so no server can mistake its end. There a bare LF is converted for
-//! every client: Exchange Online passes on those of scanners in this way.
+//! A CR or LF is *bare* if it is not part of a CRLF. A chunk of BDAT announces its length, so no
+//! server can mistake its end. A bare LF in a chunk is therefore converted for every client. This
+//! matters because Exchange Online relays the mail of scanners by BDAT with its bare LFs unchanged.
 //!
 //! [`ContentReader::step`] defines all this as a state machine over single bytes. For speed, blocks
 //! that need no change, and the text up to the next CR or LF, are copied without it.
@@ -63,6 +64,10 @@ pub struct ContentReader {
     /// A bare CR or LF was found that not every client may send.
     has_bare_line_end: bool,
     /// Whether a dot after a bare LF can end the content, or `None` until the first line decides.
+    ///
+    /// It starts as `None` only for [`LineEnds::Lf`]. If the first line ends with a bare LF, we
+    /// take that to be the client's usual line end, and expect `LF . LF`. If it ends with CRLF, a
+    /// later `LF . LF` is part of the message.
     lf_begins_line: Option<bool>,
     /// Watches the line ends around the empty line after the header (BDAT only).
     separator: Separator,
@@ -100,6 +105,11 @@ impl ContentReader {
 
     /// Whether the server before us may have seen more header fields than the converted chunks
     /// have.
+    ///
+    /// A server that knows only CRLF reads `LF LF` as part of a field, and may add its own fields
+    /// after it. Our conversion turns those bytes into the empty line that ends the header, so the
+    /// later fields move into the body. The condition `single-header` must then not trust a field
+    /// just because it appears only once.
     pub fn may_have_cut_header(&self) -> bool {
         self.separator.is_doubtful()
     }
@@ -181,6 +191,10 @@ impl ContentReader {
     }
 
     /// Advances the state machine by one byte.
+    ///
+    /// A CR, or a dot at the start of a line, is held back until the next byte shows what it means.
+    /// The arms that call `step` again first move to [`State::Inside`], and then handle the same
+    /// byte in that state, so the recursion is only one level deep.
     fn step(&mut self, byte: u8, out: &mut Vec<u8>) {
         self.state = match (self.state, byte) {
             (State::DotCr, b'\n') => State::End,
@@ -190,14 +204,17 @@ impl ContentReader {
                 self.emit(b"\r\n", out);
                 State::LineStart
             }
-            // The line is a dot without a proper CRLF. It is content, and the output must not let
-            // another server take it for the end.
+            // The input was a dot and a CR without an LF, so this is not the end. We keep the dot
+            // as a line of content. It is doubled again when the message is delivered with DATA, so
+            // the next server cannot take it for the end either.
             (State::DotCr, _) => {
                 self.emit(b".", out);
                 self.convert_bare_line_end(out);
                 return self.step(byte, out);
             }
-            // A program has converted CRLF a second time. Two line ends would end the header there.
+            // `CR CR LF` arises when a program converts LF to CRLF in text that had CRLF already.
+            // The first CR has produced a line end, so we write nothing here. A second line end
+            // would make an empty line, which would end the header after its first field.
             (State::SecondCr, b'\n') => {
                 self.lf_begins_line.get_or_insert(false);
                 State::LineStart
@@ -268,6 +285,9 @@ impl ContentReader {
 /// Returns the length of the whole blocks at the start of `content` that look the same on the wire
 /// and in the queue: every CR and LF belongs to a CRLF, and no line begins with a dot or a NUL. The
 /// caller must check the first byte, whose meaning depends on what came before.
+///
+/// NUL matters only to the SMTP client, whose `DotStuffer` shares this function. It has to inspect
+/// such lines, because a server that removes NULs would read `NUL . CR LF` as the final dot.
 #[must_use]
 pub fn plain_length(content: &[u8]) -> usize {
     let (blocks, _) = content.as_chunks();
@@ -282,6 +302,8 @@ pub fn plain_length(content: &[u8]) -> usize {
 /// block. The loop has no branches, so that the compiler can vectorise it.
 fn is_plain(block: &[u8; BLOCK_BYTES], next: &[u8; BLOCK_BYTES]) -> bool {
     let needs_change = block.iter().zip(next).fold(0, |needs_change, (byte, next)| {
+        // The two sides differ for a CR without an LF after it, and for an LF without a CR before
+        // it.
         let has_bare_line_end = (*byte == b'\r') != (*next == b'\n');
         let begins_with_dot_or_nul = (*byte == b'\n') & ((*next == b'.') | (*next == 0));
         needs_change | u8::from(has_bare_line_end | begins_with_dot_or_nul)
@@ -442,7 +464,7 @@ mod tests {
         ) {
             let mode = if normalise { LineEnds::Normalise } else { LineEnds::Refuse };
             let whole = read(&input, &[100_000], mode);
-            // With single bytes, `plain` never copies a block.
+            // With single bytes, `copy_plain_blocks` never copies a block.
             prop_assert_eq!(&read(&input, &[1], mode), &whole);
             prop_assert_eq!(&read(&input, &pieces, mode), &whole);
             let (out, ended, has_bare_line_end, rest) = whole;

@@ -70,6 +70,9 @@ pub(crate) async fn search(
         return Ok(pages::help_desk::search(&member.visitor(), &form, &problems, None));
     }
 
+    // The audit trail gets the fields that were filled in, as in
+    // `searched all mail sender="anna" since="2027-01-31T14:00"`. The link to older results repeats
+    // the same fields.
     let mut fields = FIELDS.map(|field| (field, form.get(field).trim())).to_vec();
     fields.retain(|(_, text)| !text.is_empty());
     let terms: String = fields.iter().map(|(field, text)| format!(" {field}={text:?}")).collect();
@@ -86,6 +89,10 @@ pub(crate) async fn search(
 }
 
 /// Reads the sender or the recipient. An empty field gives no patterns.
+///
+/// One text can give several patterns. For example, `anna.smith` might be a domain or a local part,
+/// so both are searched for; [`term`] lists all the forms. An invalid field gives no patterns
+/// either, so the caller must check `problems` before it takes that to mean "anybody".
 async fn read_patterns(
     site: &Site,
     form: &Form,
@@ -108,6 +115,9 @@ async fn read_patterns(
 }
 
 /// Reads the message id and the period of the search.
+///
+/// The field `message_id` takes either the `Message-ID` from a header or a *queue id*, which is the
+/// id that ppswitch gave the message on arrival.
 fn read_id_and_period(form: &Form, now_ms: u64, problems: &mut Vec<Problem>) -> MailLogQuery {
     let message_id = text_field(form, "message_id", problems);
     let mut message_id = message_id.map(|text| without_field_name(text).to_owned());
@@ -214,6 +224,8 @@ fn alternatives(patterns: &[Pattern]) -> Vec<Option<String>> {
 /// Makes a query quick if the index covers its period. If the recipient of a quick query is a user,
 /// it is replaced by a [`Party`] with all of that user's addresses.
 async fn use_index_if_recent(site: &Site, query: MailLogQuery) -> MailLogQuery {
+    // A queue id contains the time of arrival. That tells us whether the message is recent enough
+    // for the index, even if the query has no period.
     let received = query.ids.first().and_then(|id| Id::new(id)?.received_ms());
     // The extra minute allows for the time that has passed since the query was built.
     let quick = received.unwrap_or(query.since_ms) + WEEK_MS + MINUTE_MS >= site.cluster.now_ms();
@@ -230,9 +242,12 @@ async fn use_index_if_recent(site: &Site, query: MailLogQuery) -> MailLogQuery {
     query
 }
 
-/// Returns all addresses of the user at `address`, because their mail may have come to another one,
-/// or to one with a suffix. An alias such as postmaster@ does not stand for all the mail of its
-/// owner, and neither does an address with a `+` or a wildcard.
+/// Widens a search for a user's address to all of that user's addresses.
+///
+/// The mail that they are missing may have been sent to another of their addresses, or to one with
+/// a suffix, such as `anna+shop@example.org`. Returns `None` if the address should be searched for
+/// as it was typed. That is the case if it has a `+` or a wildcard, or if it is not a user's own: a
+/// search for `postmaster@` is not meant to find all the mail of the person who reads it.
 async fn user_as_party(configuration: &Configuration, address: &str) -> Option<Party> {
     if address.contains(['+', '*']) {
         return None;
@@ -269,6 +284,11 @@ fn result_row(configuration: &Configuration, mail: Mail, searched_for: &[Pattern
 }
 
 /// Describes a recipient, or the searched address behind it if the recipient is an alias or a list.
+///
+/// Suppose that the help desk searches for `anna@example.org`, and finds a message to the alias
+/// `staff@example.org`. The alias counts as failed or waiting if any of its members is, which says
+/// nothing about Anna's copy. So we look for her in `led_to`, which has the outcome for each
+/// address that the alias expanded to.
 fn recipient_outcome(
     configuration: &Configuration,
     history: &MessageHistory,
@@ -338,6 +358,7 @@ pub(crate) async fn operate(
     let member = Member::admit(&site, &user)?;
     let verb = match form.get("action") {
         "retry" if is_queue_id(&id) => Verb::Retry,
+        // Unlike `Verb::Release`, this leaves a message alone if an operator has held it.
         "release" if is_queue_id(&id) => Verb::ReleaseQuarantined,
         _ => return Err(PageError::NoPage),
     };

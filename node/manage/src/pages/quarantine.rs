@@ -100,6 +100,9 @@ impl<'a> Place<'a> {
         Self { is_my_mail: true, ..Self::default() }
     }
 
+    /// Encodes the place for a URL, as in `q=invoice&page=2&row=7`.
+    ///
+    /// Default values are turned into empty strings, because the helper leaves empty fields out.
     pub(crate) fn query(self) -> String {
         let row = if self.row > 0 { self.row.to_string() } else { String::new() };
         let from = if self.is_my_mail { "mail" } else { "" };
@@ -116,7 +119,9 @@ impl<'a> Place<'a> {
     fn list_url(self, extra: &[(&str, &str)]) -> String {
         let path = if self.is_my_mail { "/manage/me/mail" } else { PATH };
         let query = query(&[extra, &[("q", self.search), ("page", self.page)]].concat());
-        // The row itself may be gone, but the one before it is not.
+        // The fragment scrolls the browser back to where the user was. Their message may just have
+        // been released or deleted, so we aim at the row above it: after an action on row 7, the
+        // URL ends with `#row-6`. The first row needs no scrolling.
         match self.row.checked_sub(1) {
             Some(row) => format!("{path}?{query}#row-{row}"),
             None => format!("{path}?{query}"),
@@ -221,6 +226,10 @@ pub(super) fn table(
                     tr id={ "row-" (row) } {
                         td {
                             div {
+                                // Each row has forms for its own buttons, and HTML forms cannot be
+                                // nested. The checkbox therefore joins `selection_form` through its
+                                // `form` attribute. That form exists only on the quarantine page,
+                                // and only if the page has several messages.
                                 @if messages.len() > 1 && !place.is_my_mail {
                                     label {
                                         input type="checkbox" form="selection" name="id" value=(message.id);
@@ -287,6 +296,9 @@ fn is_hidden(c: char) -> bool {
 }
 
 /// Replaces the characters with which a sender could disguise the type of a file.
+///
+/// For example, U+202E reverses the text after it, so a program named `bill<U+202E>fdp.exe` would
+/// be displayed as `billexe.pdf`.
 fn safe_file_name(name: &str) -> String {
     // A long name loses its beginning, because the extension matters most.
     let skipped = name.chars().count().saturating_sub(NAME_CHARS_MAX);
@@ -306,6 +318,9 @@ fn selection_form(frame: &Frame<'_>, place: Place<'_>) -> Markup {
 }
 
 /// Returns why a message is held, without the prefix that marks it as unwanted.
+///
+/// [`Quarantine::UNWANTED`] marks a message that would have been refused if this user had been its
+/// only recipient.
 pub(super) fn reason(message: &HeldSpam) -> &str {
     message.reason.strip_prefix(Quarantine::UNWANTED).unwrap_or(&message.reason)
 }
@@ -313,6 +328,8 @@ pub(super) fn reason(message: &HeldSpam) -> &str {
 /// Renders the buttons for one message.
 fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
     let this_message = std::slice::from_ref(message);
+    // "Always accept" and "Always refuse" add the author to the lists on the user's spam page. They
+    // are shown only if the site offers that page, and the author is a single valid address.
     let can_list_sender =
         frame.configuration.offers(UserPage::Spam) && one_address(author(message)).is_ok();
     html! {

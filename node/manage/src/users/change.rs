@@ -4,6 +4,10 @@
 //! each table of a domain or list that names them. These are separate writes, so their order is
 //! such that an interrupted command can be repeated.
 //!
+//! A person's *choices* are their own settings, such as forwarding and spam handling. They are
+//! stored in a *record* under the person's id, which survives a rename. A name has *changed hands*
+//! if it now leads to another id.
+//!
 //! The reply lists what has changed, and what the administrator still has to do by hand. A dry run
 //! takes the same steps, but skips the writes.
 
@@ -79,6 +83,8 @@ pub async fn change_user(
             changed: abridged(job.changed),
             remaining: abridged(job.remaining),
         }),
+        // Earlier writes are not rolled back after an error. If `changed` shows that there were
+        // any, the last arm tells the administrator to finish the work by repeating the command.
         Err(error) if dry_run || job.changed.is_empty() => Err(error.into()),
         Err(error) => {
             Err(HookError::Refused(format!("only a part was done, so repeat the command: {error}")))
@@ -100,14 +106,19 @@ fn find_by_own_name(site: &Site, typed: &str) -> Result<NamedUser, PageError> {
     }
 }
 
-/// Whether the account is only a record that an older version stored under a bare name. Other
-/// people may have the same name.
+/// Whether the account is only a record that an older version stored under a name without a domain.
+///
+/// A name such as `anna` may mean different people in different domains. The callers therefore
+/// change only the record, and leave alone the table entries that have this name.
 fn is_legacy_record(person: &NamedUser) -> bool {
     person.account.as_ref().is_some_and(|account| !account.address().contains('@'))
 }
 
 /// Refuses to go on if a new configuration has given the name to somebody else since the command
 /// began.
+///
+/// The check has to be inside each [`Operation`], because an operation is run again on the newer
+/// configuration if its write conflicts with another one.
 fn check_owner(configuration: &Configuration, account: &Account) -> Result<(), String> {
     match configuration.account_on_file(account.address()) {
         Some(current) if current.id() == account.id() => Ok(()),
@@ -169,8 +180,13 @@ impl Job<'_> {
             ))
         })?;
 
-        // Other objections come first, because `--force` does not overrule them.
+        // Try the rename before looking for earlier use of the new name. Otherwise, we might advise
+        // the administrator to add `--force`, only to refuse for a reason that it cannot overrule.
         self.try_operation(&rename_operation(&from, &to, PriorUse::default()))?;
+        // `prior_use.tables` lists the tables that contained the new name before the rename. Those
+        // entries may be a colleague's, so the tables are left alone. An undo reuses the list that
+        // the original rename stored, so that it does not carry the colleague's entries away. It
+        // also skips the search for signs of use, since the person is returning to their own name.
         let rename_to_undo = person.configuration.rename_to_undo(&from, &to);
         let is_undo = rename_to_undo.is_some();
         let prior_use = match rename_to_undo {
@@ -179,7 +195,8 @@ impl Job<'_> {
         };
         self.report_forwarding(&person.configuration, &from, &to);
 
-        // The person moves last, because the old name no longer finds their entries after that.
+        // Edit the tables before renaming the account. Afterwards, the old name would no longer
+        // find the person's entries, so an interrupted command could not be repeated.
         if !is_legacy_record(&person) {
             self.copy_lock(&person, &to).await?;
             self.edit_tables(&person, Some(&to), &prior_use.tables).await?;
@@ -269,6 +286,8 @@ impl Job<'_> {
             self.edit_tables(&person, None, &[]).await?;
             self.list_remaining_work(&person);
         }
+        // A name without an account may still appear in tables that need cleaning up. So we can
+        // tell that it is unknown only now, when the steps above have found nothing.
         if person.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
             return Err(PageError::Refused(format!("there is no user {name}: check the spelling")));
         }
@@ -370,6 +389,8 @@ impl Job<'_> {
             self.remaining
                 .push(format!("Appoint a manager for {}, which has no other.", place.object));
         }
+        // Even a rename may only delete the old entry. That happens if the table has the new name
+        // already, or if the entry was meant for an earlier owner of the old name.
         let is_moved = draft.changes().iter().any(|changed| changed.after.is_some());
         if !self.is_dry_run {
             draft.save(self.site, author, None).await?;

@@ -79,6 +79,16 @@ pub(super) fn push_main_line(line: &mut String, event: &Event) {
 }
 
 /// Appends `ID <= SENDER`, the fields about the client and the message, and `for RECIPIENTS`.
+///
+/// For example, wrapped here to fit:
+///
+/// ```text
+/// 1abcDE-000001-02 <= a@example.org H=mail.example.org [192.0.2.7]:4321 I=[192.0.2.1]:25
+///     P=esmtp S=99 id=m@example.org for b@example.edu
+/// ```
+///
+/// In a bounce or another report, `R=` names the message that it is about. `O=` gives the former id
+/// of a message that was imported from another cluster.
 fn push_arrival(line: &mut String, arrival: &Arrival) {
     push(line, &[&arrival.id, " <= ", &sender_text(&arrival.sender)]);
     if let Some(about) = &arrival.about {
@@ -117,7 +127,10 @@ fn push_session_fields(line: &mut String, arrival: &Arrival) {
     }
 }
 
-/// Appends the size, the time taken to receive, the Message-ID and the field `replaced`.
+/// Appends the size, the time taken to receive and the Message-ID.
+///
+/// The field `replaced` follows if a rule or a filter has taken away recipients that had already
+/// been accepted.
 fn push_message_fields(line: &mut String, arrival: &Arrival) {
     let _ = write!(line, " S={}", arrival.size);
     if arrival.receive_seconds > 0.0 {
@@ -136,6 +149,7 @@ fn push_message_fields(line: &mut String, arrival: &Arrival) {
 
 /// Appends `ID => ADDRESS`, the route, the host's reply, and the times in the queue and in transit.
 fn push_delivery(line: &mut String, delivery: &Delivery) {
+    // When one transaction delivers to several addresses, the first gets `=>` and the others `->`.
     let flag = if delivery.further { "->" } else { "=>" };
     let attempt = &delivery.attempt;
     push_attempt(line, flag, attempt);
@@ -156,6 +170,11 @@ fn push_delivery(line: &mut String, delivery: &Delivery) {
     push_duration(line, delivery.delivery_seconds);
 }
 
+/// Formats a permanent failure. `H=` is left out if no host was involved.
+///
+/// ```text
+/// ID ** b@example.edu F=<…> P=<…> R=dns T=smtp H=mx [192.0.2.1]:25: 550 no such user
+/// ```
 fn failure_line(attempt: &AddressAttempt) -> String {
     let host = next_hop_text(attempt);
     let space = if host.is_empty() { "" } else { " " };
@@ -163,6 +182,11 @@ fn failure_line(attempt: &AddressAttempt) -> String {
     format!("{start}{space}{host}: {}", clean(&attempt.text))
 }
 
+/// Formats a temporary failure. Where Exim writes an error number, we always write 0.
+///
+/// ```text
+/// ID == b@example.edu F=<…> P=<…> R=dns T=smtp defer (0): H=mx [192.0.2.1]:25: 450 later
+/// ```
 fn deferral_line(attempt: &AddressAttempt) -> String {
     let host = next_hop_text(attempt);
     let colon = if host.is_empty() { "" } else { ": " };
@@ -184,6 +208,11 @@ fn operator_line(operator: &Operator) -> String {
     line
 }
 
+/// Formats a refusal. It has no message id, and begins with the client instead.
+///
+/// ```text
+/// H=(friend) [192.0.2.7]:4321 F=<a@example.org> rejected RCPT <b@example.edu>: 550 no
+/// ```
 fn rejection_line(rejection: &Rejection) -> String {
     let mut line = client_text(&rejection.peer);
     // A rejected MAIL command shows its sender later in the line.
@@ -222,6 +251,10 @@ fn attempt_text(flag: &str, attempt: &AddressAttempt) -> String {
 }
 
 /// Appends ID, flag, address with its parents, sender and return path, router and transport.
+///
+/// The *parents* are the addresses that were redirected to this one. They are stored beginning with
+/// the original recipient, but printed in the opposite order, as in Exim. If `fellows@x` is an
+/// alias for `all@x`, which includes `anna@x`, the line has `anna@x (all@x) <fellows@x>`.
 fn push_attempt(line: &mut String, flag: &str, attempt: &AddressAttempt) {
     push(line, &[&attempt.id, " ", flag, " ", &clean(&attempt.address)]);
     if let Some((original, intermediates)) = attempt.parents.split_first() {
@@ -320,7 +353,10 @@ fn push(line: &mut String, chunks: &[&str]) {
     chunks.iter().for_each(|chunk| line.push_str(chunk));
 }
 
-/// Formats a text that programs read up to the next space or bracket. Quotes it if it contains one.
+/// Formats a user name as one field, in quotes if it has white space, quotes or parentheses.
+///
+/// Programs that read the log take a space or a parenthesis for the end of the name. Without the
+/// quotes, a name such as `x S=1 for victim@y` would forge further fields.
 fn quoted_if_needed(text: &str) -> Cow<'_, str> {
     let clean = clean(text);
     if !text.contains(|c: char| c.is_whitespace() || matches!(c, '"' | '(' | ')')) {

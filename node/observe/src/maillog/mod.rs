@@ -5,8 +5,14 @@
 //! blocks: events go through a bounded queue to one writer thread. Events that do not fit are
 //! counted, and the count is logged.
 //!
-//! It does not use the appenders of `tracing`, because they rotate files only by time and cannot
-//! write an event in two formats.
+//! Callers describe an event with borrowed data, such as an [`ArrivalEvent`]. A method of
+//! [`MailLog`] copies it into an owned type from the module `event`, and queues it. On the other
+//! side, `writer` appends to the files, `line` formats the text for `mainlog`, and `rotation` keeps
+//! the files within their size. The traffic counters are updated before an event is queued, so they
+//! stay correct even if its line is lost.
+//!
+//! The log does not use the appenders of `tracing`, because they rotate files only by time and
+//! cannot write an event in two formats.
 
 mod event;
 mod line;
@@ -68,6 +74,8 @@ pub struct LogThread {
 }
 
 /// Result of an attempt for one address: the common part of `=>`, `**` and `==`.
+///
+/// These are the flags with which `mainlog` marks a delivery, a permanent failure and a deferral.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressEvent<'a> {
     pub id: MessageId,
@@ -75,9 +83,9 @@ pub struct AddressEvent<'a> {
     pub address: &'a str,
     /// Addresses that led to it, beginning with the recipient. Empty if it is the recipient itself.
     pub parents: &'a [String],
-    /// Sender of the message.
+    /// The original envelope sender, which is empty for a bounce.
     pub sender: &'a str,
-    /// Sender of the transaction.
+    /// The sender that the next hop was given. It differs from `sender` after SRS, BATV or VERP.
     pub return_path: &'a str,
     /// Empty if routing failed.
     pub router: &'a str,
@@ -221,7 +229,8 @@ impl MailLog {
             commit: arrival.commit,
             about: arrival.about,
         });
-        // Bounces and the copies of a list are made here, and were never accepted.
+        // Bounces and the copies that a list sends out refer to another message in `about`. This
+        // node has created them itself, so they must not count as mail accepted from clients.
         if arrival.about.is_none() {
             self.traffic.accepted(envelope);
         }
@@ -295,6 +304,10 @@ impl MailLog {
     }
 
     /// Logs the answer of a host that was tried, when another host has decided the result.
+    ///
+    /// For example, the first MX host may answer 451 before the second accepts the message. The
+    /// line for the delivery names only the second host, so this event preserves the first one's
+    /// reply.
     pub fn host_answer(&self, event: &AddressEvent<'_>) {
         self.enqueue(Event::HostAnswer(owned_attempt(event, None)));
     }
@@ -329,7 +342,10 @@ impl MailLog {
         self.enqueue(Event::Change { id: id.to_string(), text });
     }
 
-    /// Logs that the outcome of an attempt could not be recorded anywhere.
+    /// Logs that the outcome of an attempt could not be recorded in the queue.
+    ///
+    /// The queue may then still list recipients who already have the message. This line explains
+    /// the duplicates that another attempt would send them.
     pub fn outcome_lost(&self, id: MessageId, why: &str) {
         self.enqueue(Event::OutcomeLost { id: id.to_string(), text: why.to_owned() });
     }
@@ -410,6 +426,7 @@ impl MailLog {
 
     /// Queues an event for the writer, or counts it as lost. Only audit events may use the reserve.
     fn enqueue(&self, event: Event) {
+        // `capacity` is the number of slots that are free now, not the size of the channel.
         let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE || event.is_audited();
         let record = Record { time: self.clock.now(), event };
         if !has_room || self.events.try_send(Entry::Event(record)).is_err() {

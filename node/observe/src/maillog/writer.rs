@@ -107,7 +107,9 @@ impl Writer {
                 main: String::with_capacity(LOG_BATCH_BYTES),
                 json: Vec::with_capacity(LOG_BATCH_BYTES),
             };
-            // There is no reason to wait if the last batch was full, or if the log ends.
+            // Wait for more events, so that one write covers them all. After a full batch, more are
+            // probably queued already, and sleeping would only put the writer further behind. If
+            // the first entry is `End`, there is nothing to wait for.
             if last_end != BatchEnd::Full && matches!(first, Entry::Event(_)) {
                 std::thread::sleep(LOG_GATHER_TIME);
             }
@@ -163,6 +165,8 @@ impl Writer {
         }
 
         if event.is_audited() {
+            // The audit file starts unopened, and `reopen_if_due` does not cover it. This call both
+            // creates it for the first audit event and notices later rotations.
             self.audit.reopen_if_moved();
             self.audit.append(&json[start..]);
         }
@@ -187,7 +191,8 @@ pub(super) struct LogFile {
     path: PathBuf,
     /// `None` if another program rotates the file.
     share: Option<Share>,
-    /// `None` if its disk failed when it was opened. The writer tries again regularly.
+    /// `None` if the file has not been needed yet, or could not be opened. In both cases, the next
+    /// call of `reopen_if_moved` tries to open it.
     open: Option<OpenFile>,
     /// Whether the last write failed. The error is reported only once.
     is_failing: bool,
@@ -238,7 +243,7 @@ impl LogFile {
         }
     }
 
-    /// Applies the limit to the files that are there already.
+    /// Rotates and deletes files at the start, in case `log_max_bytes` is new or has been lowered.
     fn enforce_limit(&mut self) {
         if let Some(share) = self.share
             && let Err(why) = share.enforce(&self.path)
@@ -263,16 +268,23 @@ impl LogFile {
     }
 
     /// Appends lines, and rotates the file whenever the next one does not fit into it.
+    ///
+    /// `share` is the number of bytes that this log may occupy together with its rotated files. The
+    /// current file normally gets an eighth of that. Each round of the loop writes the whole lines
+    /// that still fit, or skips a line that exceeds the entire share, or starts a new file.
     fn append_within(&mut self, share: Share, mut lines: &[u8]) -> io::Result<()> {
         while !lines.is_empty() {
             let size = match &self.open {
                 Some(open) => open.file.metadata()?.len(),
                 None => 0,
             };
-            // A torn line needs one more byte to end it.
+            // If a failed write has left half a line in the file, `write` will first end it with a
+            // line feed, so that byte counts as used.
             let used = size + u64::from(self.ends_mid_line && size > 0);
             let length = share.fitting_bytes(used, lines);
             if length > 0 {
+                // Rotation only renames files. The oldest ones are deleted here, before the first
+                // write to the new file, when we know whether an overlong line needs extra room.
                 if size == 0 {
                     share.make_room(&self.path, length as u64)?;
                 }
@@ -345,6 +357,9 @@ struct WriteFailure {
 }
 
 /// Writes all bytes, on a new line if the file ends within one.
+///
+/// Unlike `write_all`, this reports whether anything was written before an error. The caller needs
+/// to know, or the next event would be joined to half a line and become unreadable too.
 fn write(file: &mut File, ends_mid_line: bool, bytes: &[u8]) -> Result<(), WriteFailure> {
     let mut is_partial = false;
     let chunks = if ends_mid_line { [b"\n".as_slice(), bytes] } else { [b"".as_slice(), bytes] };

@@ -49,6 +49,9 @@ pub(super) fn for_request(
         return Ok(vec![(IdField::Addressed, web_page_query(request, conditions))]);
     }
 
+    // Take a search for the mail from the user `anna` to `bob@example.org`. Only the arrival names
+    // the user, and if Bob was reached through an alias, only a delivery attempt names him. Each
+    // condition gets its own query, and the caller intersects the ids from all nodes.
     let has_arrival_condition =
         request.user.is_some() || request.client.is_some() || request.message_id.is_some();
     let wants_messages = !request.not_accepted;
@@ -56,9 +59,13 @@ pub(super) fn for_request(
     if wants_messages && has_arrival_condition {
         queries.push((IdField::Arrived, arrival_query(request, Arc::clone(&conditions))));
     }
+    // The arrival query tests the sender too, so after it only a recipient needs a second query.
+    // Without an arrival query, this one finds the messages, even if there are no conditions.
     if wants_messages && (request.recipient.is_some() || !has_arrival_condition) {
         queries.push((IdField::Addressed, address_query(request, Arc::clone(&conditions))));
     }
+    // `rejected` asks for refusals as well, unless the request is for particular messages. Refusals
+    // are returned as lines rather than ids, so their `IdField` has no effect.
     if request.rejected && request.ids.is_empty() && request.message_id.is_none() {
         queries.push((IdField::Addressed, refusal_query(request, conditions)));
     }
@@ -66,6 +73,8 @@ pub(super) fn for_request(
 }
 
 /// Returns a query for the messages that have a matching event.
+///
+/// Without a `needle`, the query gets the empty one, which excludes no line.
 fn message_query(
     request: &pb::MailLogQuery,
     needle: Option<Needle>,
@@ -146,6 +155,8 @@ fn web_page_query(request: &pb::MailLogQuery, conditions: Arc<Conditions>) -> Qu
     let Prefilter { tokens, needle } = web_page_prefilter(request, party.as_ref(), &conditions);
 
     let query = message_query(request, needle, move |event| {
+        // Web pages show only messages and rejections. Other events without a message id, such as
+        // protocol errors, are left out.
         (!event.id.is_empty() || event.kind == Kind::Rejection)
             && conditions.match_origin(event)
             && conditions.match_addresses(event)
@@ -169,6 +180,9 @@ fn web_page_prefilter(
     if let Some(party) = party {
         return Prefilter { tokens: party.tokens(), needle: None };
     }
+    // In the second pass (`read`), the tokens have another job: they select the delivery attempts
+    // to keep in the excerpt of a message with many recipients. The token of the message id does
+    // not cover those attempts, so that pass takes its token from the patterns.
     if let [id] = request.ids.as_slice()
         && !request.read
     {
@@ -218,6 +232,10 @@ impl Conditions {
     }
 
     /// Returns a token that every matching line has, if the patterns are specific enough.
+    ///
+    /// Nothing is counted: we assume that a Message-ID is rarer than an address, and an address
+    /// rarer than a domain. A token is a hash, so it cannot stand for text with a wildcard. Thus
+    /// `*@example.org` gives the token of its domain, and `anna@*` gives `None`.
     fn rarest_token(&self) -> Option<Token> {
         if let Some(message_id) = &self.message_id
             && is_exact(message_id.text())
@@ -317,7 +335,8 @@ fn is_exact(pattern: &str) -> bool {
 /// Returns a text that every line has whose field matches the pattern.
 fn pattern_needle(pattern: &Pattern) -> Needle {
     match pattern.text() {
-        // The empty address has no text of its own.
+        // The pattern `<>` means the null sender of bounces, which the JSON log records as an empty
+        // string. We therefore look for the empty value together with the name of its field.
         "<>" => Needle::new("\"sender\":\"\""),
         text => Needle::of_pattern(text),
     }

@@ -14,6 +14,10 @@
 //! - `alias=ID,TIME` is a [`Handover`].
 //! - `lost=DIGEST,CREDENTIAL…` is a [`LostPassword`].
 //!
+//! For example, in `owner=kim,0,5,ab,login owner=kim@a.example%2f9,9,0,,mailbox`, the person `kim`
+//! held the address until the time 5. It was then vacant until the time 9, when it went to a new
+//! person with the id `kim@a.example/9`, who still has it.
+//!
 //! Unknown words are ignored, so that a node can read what a newer version has written.
 
 use ppsw_base::people::Entry;
@@ -64,11 +68,15 @@ pub struct Period {
     /// 0 until the person leaves.
     pub until_ms: u64,
     /// The grants that name the address, but were meant for somebody else.
+    ///
+    /// For example, if `users/helpdesk` still names a person who has left, the next owner of their
+    /// address must not become a member of the help desk.
     pub void_grants: Vec<String>,
-    /// The grants that the person had at the end.
+    /// The grants that the person had at the end. These become valid again if the person returns.
     pub(crate) held_grants: Vec<String>,
     pub(crate) presence: AccountPresence,
-    /// A digest of their last entry in `users/passwd`, or empty.
+    /// A digest of their last entry in `users/passwd`, or empty. If the same salted hash comes back
+    /// later, it shows that this person has returned, and is not a new owner of the name.
     pub(crate) password_digest: String,
     /// The period was not begun by a new version of the tables, so no rollback undoes it.
     pub(crate) survives_rollback: bool,
@@ -128,6 +136,10 @@ impl Period {
 
     /// Whether release 0.5.0 may have ended this period only because the person's password was
     /// removed.
+    ///
+    /// That release recorded a departure in this case, although the mailbox stayed. The history
+    /// does not say why a period ended, so we can only recognise candidates: the person had a login
+    /// and a mailbox, their period is over, and they were neither renamed nor erased.
     pub(crate) fn may_have_lost_password(&self) -> bool {
         let had_both = self.presence.has_login && self.presence.has_mailbox;
         had_both && self.until_ms > 0 && self.moved_to.is_none() && self.id != NOBODY
@@ -266,7 +278,9 @@ impl History {
     /// Returns the person who got the mail of the address at a time, if that is recorded.
     pub(crate) fn id_at(&self, at_ms: u64) -> Option<&str> {
         let period = self.periods.iter().rfind(|it| it.contains(at_ms));
-        // A handover names the person to whom the alias led until then, so the next one applies.
+        // A handover names the person to whom the alias led until then, so the first one after
+        // `at_ms` applies. If a period covers `at_ms` too, the handover wins only if it took place
+        // within that period.
         let handover = self.handovers.iter().find(|it| at_ms < it.at_ms);
         match (period, handover) {
             (Some(period), Some(handover)) if period.contains(handover.at_ms) => Some(&handover.id),
@@ -297,6 +311,9 @@ impl History {
             return Some(last);
         }
         let renamed = earlier.last().filter(|period| period.moved_to.is_some())?;
+        // No flag marks a placeholder, so we recognise it by how a rename creates it: no push began
+        // it, it starts at the instant of the rename, and it has a newly made id. Once somebody has
+        // stored settings under that id, it counts as a real owner.
         let is_placeholder = last.survives_rollback
             && last.since_ms == renamed.until_ms
             && last.is_of_new_person()
@@ -308,6 +325,8 @@ impl History {
     /// person, `ADDRESS/SINCE`.
     pub(crate) fn begin_period(&mut self, address: &str, mut period: Period) {
         if let Some(last) = self.periods.last_mut() {
+            // Start times must increase even if the clock does not, because the time is all that
+            // distinguishes the ids of two new people at the same address.
             period.since_ms = period.since_ms.max(last.since_ms.saturating_add(1));
             if last.until_ms == 0 {
                 last.until_ms = period.since_ms;
@@ -342,6 +361,9 @@ impl History {
 
     /// Returns the digest of the password that was lost last, unless it identifies an earlier
     /// owner.
+    ///
+    /// It is stored for a person who leaves after their password was removed, so that the return of
+    /// that password can still identify them. The result is empty if there is no such digest.
     pub(crate) fn last_lost_digest(&self) -> String {
         let Some(lost) = self.lost_passwords.last() else { return String::new() };
         if self.periods.iter().any(|period| period.password_digest == lost.digest) {

@@ -49,13 +49,13 @@ pub(crate) enum Condition {
     Service(Vec<Service>),
     /// There is one `From` field, and the authenticated user may use every address in it.
     AuthorIsUser {
-        /// A foreign author is allowed too, if `Sender` names the user.
+        /// `From` may also be outside the site's own domains, if `Sender` names the user.
         on_behalf: bool,
     },
     /// The authenticated user may use the envelope sender. That is always true of the null sender.
     SenderIsUser,
     Encrypted,
-    /// The auxiliary ACL with this index accepts.
+    /// The auxiliary ACL (one without stages, which other rules call) with this index accepts.
     Acl(usize),
     /// The verification succeeds. With callout options, hosts are asked too, if the address can be
     /// routed.
@@ -99,7 +99,7 @@ pub(crate) enum Condition {
     DeferralPending,
     /// The client gave the recipient without a domain.
     BareRecipient,
-    /// The check of the message has one of these results.
+    /// The SPF, DKIM or DMARC check of the message has one of these results.
     Checked(Check, Vec<&'static str>),
     Content(Content),
     /// All of these filters accept the message. Their changes apply.
@@ -176,10 +176,12 @@ pub(crate) struct Declaration<'a> {
 /// The way in which a condition gets its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResultSource {
-    /// It follows from the facts and the tables at once. Nobody is asked, and nothing is counted.
+    /// The facts and the tables are enough to compute it, without any query or side effect.
     Plain,
-    /// It queries a service or a counter. An analysis has to assume that an unknown client can get
-    /// either result if it controls one of the facts, and that the result is false otherwise.
+    /// It queries a service or a counter, which an analysis of the policy cannot do. If the client
+    /// controls one of the facts, such as the sender in `verify="sender"`, the analysis assumes
+    /// that an unknown client can get either result. Otherwise, it assumes that the result is
+    /// false.
     Asks,
     /// Like `Asks`, but it is false without a login, whatever the other facts are.
     NeedsLogin,
@@ -273,7 +275,7 @@ impl Condition {
 }
 
 impl Test {
-    /// The enhanced status code for a limit that is exceeded.
+    /// Returns the default enhanced status code for a refusal, or `None` if this tests no limit.
     pub(crate) fn limit_status(&self) -> Option<Enhanced> {
         match &self.condition {
             // The message is too large (X.3.4).
@@ -415,9 +417,12 @@ fn compile_keyword(
     None
 }
 
-/// Returns a fact of the envelope or the message that a condition reads and a stage lacks. Other
-/// missing facts only cause [warnings](super::stage_check), because released versions accepted them.
+/// Returns a fact that a condition reads and a stage lacks, such as the sender in `connect`.
+///
+/// Only facts that first become known at `MAIL` or later make this an error. Other missing facts
+/// cause [warnings](super::stage_check), because released versions accepted such policies.
 fn missing_fact(condition: &Condition, stage: Stage) -> Option<Fact> {
+    // Named lists contribute only templates, so the direct facts can be found without them.
     let reads = condition.declaration(&[]).direct_facts;
     reads.iter().find(|fact| *fact.stages().start() >= Stage::Mail && !fact.is_known_in(stage))
 }
@@ -456,7 +461,8 @@ fn compile_in_list(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<Test> {
-    // Logins and local parts share one kind of list, so this flag tells them apart.
+    // Logins and local parts share one kind of list, but only a login may have a domain, as in
+    // `anna@example.org`. The flag makes `list_of` accept such items.
     compiler.is_list_of_logins = subject == ListSubject::User;
     let list = compiler.list_of(subject.kind(), setting);
     compiler.is_list_of_logins = false;
@@ -471,6 +477,8 @@ fn compile_in_list(
 /// because a named list of local parts may also serve as one of logins, which can have domains.
 fn warn_about_whole_addresses(list: &List, setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
     for item in &list.items {
+        // This catches `*@example.org` and `anna@*`, but not `*@*`, which can match a local part
+        // that itself contains an `@`.
         let is_address = item.text.contains("*@") || item.text.contains("@*");
         if is_address
             && matches!(item.matcher, Matcher::Glob(_))
@@ -679,8 +687,8 @@ fn compile_authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> 
         return Some(Test::new(negated, any_user()));
     }
     match setting.text("users, \"*\" for any", &mut compiler.errors)? {
-        // Compile this as a negated condition. A list with the item `!*` would be empty and never
-        // match.
+        // `!*` means "has not logged in". In a list, it would only exclude every user and never
+        // match, so we negate the whole condition instead.
         "!*" => Some(Test::new(true, any_user())),
         _ => compile_in_list(ListSubject::User, setting, compiler),
     }

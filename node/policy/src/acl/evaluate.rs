@@ -7,6 +7,17 @@
 //! it holds. A *modifier* takes effect as soon as it is reached, even if a later condition fails.
 //! The verb then turns the [`Truth`] of the conditions into a verdict, or leads to the next rule.
 //! An [`Evaluation`] collects the verdict and all effects in a [`Decision`].
+//!
+//! To follow a command through this file, start at [`decide`], which runs a stage. It calls
+//! `evaluate_rules`, which reaches `evaluate_rule` for the verb and `run_steps` for the steps. The
+//! [`Facts`] at the end supply placeholders such as `{sender}`. Conditions are evaluated in
+//! [`conditions`], and [`calls`] runs *auxiliary* ACLs, which have no stages and are called by
+//! rules.
+//!
+//! Many branches concern a client whose host name is unknown because of a temporary DNS failure.
+//! Rules that might not have run if the name were known are *speculative*, and must do nothing
+//! irreversible. [`client_name`] explains this, and [`waiver`] has the exception for the site's own
+//! clients.
 
 mod access;
 mod accounts;
@@ -199,12 +210,18 @@ async fn decide(
         // Loading the policy refuses such personalities. If one gets here, nothing is accepted.
         Some(Body::Rules(_)) | None => return (default_refusal(), notes),
     };
+    // A user's choices are the settings on the recipient's spam page, and the limits of the
+    // application password with which the sender has logged in.
     let has_user_choices = accounts::may_apply(acls, personality, stage, connection, transaction);
-    // Earlier rules did without the client's host name because it might log in, but it has not.
+    // During a DNS failure, a submission client may pass the early stages without a host name,
+    // because it could otherwise never reach `AUTH`. If it then sends `MAIL` without having logged
+    // in, it gets the deferral that it was spared.
     let must_still_authenticate = connection.must_still_authenticate
         && stage == Stage::Mail
         && connection.authenticated.is_none();
     let has_work = rules.is_some() || has_user_choices || must_still_authenticate;
+    // The decision is already known if there is nothing to evaluate, or if an earlier stage has
+    // chosen to discard the message.
     if let Some(decision) = calls::begin_stage(stage, has_work, &mut connection.pending_actions) {
         return (decision, notes);
     }
@@ -234,6 +251,10 @@ async fn decide(
 
 /// Whether a rule cannot match, because one of its conditions already fails for this client, or for
 /// `envelope` if that is given.
+///
+/// The check for open relays in `probed.rs` uses this to pass over rules that cannot redirect or
+/// copy this client's mail. A wrong `true` would hide an open relay, so only conditions whose
+/// result is certain count, and `false` merely means that the rule might match.
 pub(crate) fn excludes(
     acls: Acls<'_>,
     rule: &Rule,
@@ -250,7 +271,8 @@ pub(crate) fn excludes(
         Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
     for step in &rule.steps {
         let test = match step {
-            // A modifier applies even if a condition after it fails.
+            // The redirection takes effect as soon as it is reached, so the conditions after it
+            // cannot prevent it.
             Step::Redirect(_) => break,
             Step::Test(test) if test.is_plain => test,
             _ => continue,
@@ -314,6 +336,8 @@ impl Evaluation<'_> {
         let mut decision = self.decision;
         decision.score = self.score;
         decision.suspects_virus = self.suspects_virus;
+        // The `data` rules may run once for each group of recipients with the same settings. The
+        // delays of these runs must not add up, or the client could time out on every attempt.
         if let Some(earlier) = &self.transaction.earlier_acl_runs {
             decision.delay = earlier.remaining_delay(decision.delay);
         }
@@ -357,6 +381,8 @@ impl Evaluation<'_> {
         self.check_state.closes_connection = false;
 
         let StepsOutcome { truth, endpass } = self.run_steps(rule).await;
+        // An ACL that one of the conditions called has discarded the message. No truth value can
+        // express that, so it arrives as a flag and overrides this rule's verb.
         if self.check_state.discards {
             return Some(Verdict::Discard);
         }
@@ -406,6 +432,8 @@ impl Evaluation<'_> {
                 Step::Endpass => endpass = true,
                 step => self.apply_modifier(rule, step),
             }
+            // A condition that needs the missing name does not end the loop. If a later condition
+            // is false, the rule fails whatever the name is, and we avoid a needless deferral.
             needs_name |= truth == Truth::NeedsName;
             if matches!(truth, Truth::No | Truth::Later) || self.check_state.discards {
                 break;
@@ -611,6 +639,10 @@ impl Facts for Evaluation<'_> {
         &self.acls.definitions.tables
     }
 
+    /// Notes whether a table lookup has found the recipient itself.
+    ///
+    /// A local part such as `user%b` may be a route to another domain, or just the name of a
+    /// mailbox. The caller tells them apart by whether the policy lists it.
     fn found_entry(&self, key: &str) {
         if let Some(listing) = self.context.listing
             && let Some((local, domain)) = self.recipient()

@@ -29,11 +29,16 @@ const BACKLOG_THRESHOLD: u64 = 100;
 const OLD_QUEUE_BACKLOG_THRESHOLD: u64 = 1_000;
 const OLD_MS: u64 = 24 * 3600 * 1000;
 
-/// In a long queue, such as after a newsletter, one message in so many may be deferred.
+/// A long queue, such as after a newsletter, raises the threshold to one in this many messages.
 const MESSAGES_PER_TOLERATED_DEFERRAL: u64 = 100;
 
-/// Warns if many messages are deferred.
+/// Returns a warning such as "150 of 400 messages are deferred", or `None` if the number is normal.
+///
+/// Usually, up to 100 deferred messages are tolerated, or up to 1,000 if more than half of the
+/// queue is at least a day old. One per cent of the queue is always tolerated, so a fresh queue of
+/// 50,000 messages may have 500.
 fn backlog_warning(queue: &QueueSummary) -> Option<String> {
+    // Older versions do not report this number, in which case there is no warning.
     let deferred = queue.deferred.unwrap_or_default();
     let old = queue.ages.iter().filter(|age| age.from_ms >= OLD_MS);
     let old_messages: u64 = old.map(|age| age.messages).sum();
@@ -92,6 +97,9 @@ pub(super) fn tiles(view: &ClusterView) -> Markup {
 }
 
 /// Whether there may be messages that no node reports.
+///
+/// A partition of the queue is *unknown* while it has no majority. A single replica may lag behind
+/// the others, so even an empty list does not prove that the queue is empty.
 fn is_incomplete(view: &ClusterView) -> bool {
     !unknown_partitions(&view.status).is_empty()
 }
@@ -128,8 +136,10 @@ pub(super) fn ages(view: &ClusterView) -> Markup {
     }
 }
 
-/// A bar whose length shows `part` relative to `most`. It is an SVG attribute, because the page's
-/// policy forbids inline styles.
+/// Renders a bar whose length shows `part` relative to `most`.
+///
+/// It is drawn in SVG, where the width is an ordinary attribute, because the page's Content
+/// Security Policy forbids inline styles. The length is in thousandths, to match the `viewBox`.
 fn bar(part: u64, most: u64) -> Markup {
     let length = u128::from(part) * 1000 / u128::from(most.max(1));
     html! {
@@ -213,6 +223,9 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
 }
 
 /// Sums up the domains that have no row: those beyond the limit, and those counted as `*`.
+///
+/// The note reads "and 340 recipients in 12 other domains". The entry `*` does not say how many
+/// domains it stands for, so if it is present, the note says "more than 12 other domains".
 fn other_domains_note(domains: &[&DomainSummary], unnamed_domains: &[&DomainSummary]) -> Markup {
     let hidden = domains.iter().skip(PAGE_DESTINATIONS_MAX).chain(unnamed_domains);
     let hidden_recipients: u64 = hidden.map(|domain| domain.recipients).sum();
@@ -253,6 +266,9 @@ fn domain_label(domain: &str) -> String {
 }
 
 /// Lists the rules that are in force. Those that act on selected messages are only counted.
+///
+/// The latter are the rules with an `order`, which is a queue command such as "hold", together with
+/// the filter that selects its messages.
 pub(super) fn rules(view: &ClusterView) -> Markup {
     let (shown, message_rules): (Vec<&StandingRule>, Vec<&StandingRule>) =
         view.standing.iter().partition(|rule| rule.order.is_none());
@@ -278,6 +294,8 @@ pub(super) fn rules(view: &ClusterView) -> Markup {
 fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
     let time_left = words::duration(rule.until_ms.saturating_sub(view.taken.0));
     html! {
+        // A rule has no field for its kind, which follows from the field that is set. If none of
+        // these three is, the rule suspends deliveries to its destination.
         @match &rule.shed {
             Some(shed) => {
                 span.chip.warn { "shed" } " " (shed.percent) " % of the sessions of "

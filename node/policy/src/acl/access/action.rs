@@ -4,8 +4,12 @@
 //! `450 text`. Anything else is read as a list of restrictions.
 //!
 //! In a pattern table, an action may contain *captures*: parts of the key, which the client
-//! chooses. Actions are therefore parsed from a [`Span`], which keeps these *values* apart from the
-//! text that the administrator has *written*. Its method `shown` returns both as plain text.
+//! chooses. An example is `$1` in `/^(.*)@old\.example$/ REJECT $1 has moved`. If we parsed the
+//! expanded string, a blank or comma from the client could change the structure of the action.
+//!
+//! Actions are therefore parsed from a [`Span`], which keeps these *values* apart from the text
+//! that the administrator has *written*, and splits only at written characters. Its method `shown`
+//! returns both as plain text.
 
 use ppsw_mail::{
     AddrSpec,
@@ -152,7 +156,9 @@ impl<'a> Action<'a> {
             "PREPEND" => Self::Prepend(Field::parse(rest.shown().trim())?),
             "FILTER" => return Err(BadAction::Filter),
             "HANGUP" => return Err(BadAction::Hangup),
-            // A bare number accepts, because POP-before-SMTP programs store the time of the login.
+            // As in Postfix, a number alone accepts. POP-before-SMTP programs let a client relay by
+            // adding it to a table, with the time of its login as the value. As a result, even
+            // `550` accepts unless a text follows it.
             _ if is_number(word) && rest.is_empty() => Self::Permit,
             _ => match refusal_code(word) {
                 Some(code) => Self::Reply(code, RefusalText::parse(rest)),
@@ -162,7 +168,9 @@ impl<'a> Action<'a> {
     }
 
     fn parse_restrictions(text: Span<'a>) -> Result<Self, BadAction> {
-        // A capture must not expand to several items.
+        // The list is returned as plain text and split later, when captures can no longer be
+        // recognised. If the action is `class_$1` and the client supplied `a,permit`, it would gain
+        // the item `permit`. So captures with separators must be refused here.
         if let Some(value) = text.values().find(|it| it.text.contains(LIST_SEPARATORS)) {
             return Err(BadAction::Misfit(Misfit::new(value.text, "the name of an acl")));
         }
@@ -208,8 +216,10 @@ impl<'a> Effect<'a> {
 impl<'a> RefusalText<'a> {
     /// Splits off the enhanced status code, if the text begins with one.
     pub(super) fn parse(text: Span<'a>) -> Self {
-        // A text that consists only of captures is parsed as if it had been written. Otherwise, a
-        // capture at the start is never taken for the status code.
+        // In `REJECT $1`, the capture is the whole text, and may bring its own status code, as it
+        // could in release 0.5.0. Converting it to a string and back marks it as written. In
+        // `REJECT $1 is unknown`, the capture is only a word of the administrator's sentence. There
+        // `written_start` is empty, so even `5.1.1` is not taken for a status code.
         let text = if text.has_only_values() { text.shown().trim().into() } else { text };
         let (word, rest) = first_word(text);
         if let Some(status) = Enhanced::parse(word)
@@ -268,8 +278,12 @@ fn qualified_address(text: Span<'_>) -> Result<Span<'_>, BadAction> {
     }
 }
 
-/// Trims an action. If it consists only of captures, it is treated as written text, so that it can
-/// be split into a keyword and an argument. `LABEL` is excepted: clients must not choose labels.
+/// Trims an action, and treats it as written text if it consists only of captures.
+///
+/// An administrator who writes just `$1` means the captured text to be the action, such as
+/// `REJECT spam`. A span does not split within a capture, so the keyword could not otherwise be
+/// separated from its argument. A captured `LABEL name` is left as it is, and so fails to parse:
+/// routers select mail by its label, which a client must not choose.
 pub(super) fn whole_action(text: Span<'_>) -> Span<'_> {
     let text = text.trim();
     let whole = Span::from(text.shown().trim());
@@ -288,6 +302,9 @@ pub(crate) const LIST_SEPARATORS: [char; 3] = [',', ' ', '\t'];
 
 /// Splits a list whose items are separated by commas or blanks. Each name comes with its argument,
 /// which is empty unless it is a restriction that takes one.
+///
+/// For example, `reject_rbl_client bl.example, permit` yields `("reject_rbl_client", "bl.example")`
+/// and `("permit", "")`.
 pub(crate) fn list_items(list: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut words = list.split(LIST_SEPARATORS).filter(|name| !name.is_empty());
     std::iter::from_fn(move || {

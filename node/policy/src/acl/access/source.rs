@@ -40,7 +40,10 @@ pub(crate) struct Check {
     pub(crate) warns_only: bool,
     /// The indexes of the ACLs that its actions name, as far as they are known beforehand.
     pub(crate) called_acls: Vec<usize>,
-    /// Its tables accept some clients by their names.
+    /// Whether its tables may accept a client by its host name, as `partner.example OK` does.
+    ///
+    /// If the lookup of a client's name fails temporarily, such an entry might have matched. A
+    /// refusal by a later rule must then become a deferral.
     pub(crate) accepts_names: bool,
 }
 
@@ -87,7 +90,10 @@ pub(crate) enum Key {
 }
 
 impl Key {
-    /// Whether an entry may accept. It must not if anybody can publish its key in the DNS.
+    /// Whether an entry that is found by this key may accept.
+    ///
+    /// Anybody can give their own IP address the PTR name `mail.partner.example`, or point their
+    /// own domain's MX record at that host. Such keys prove nothing, so they must not grant access.
     pub(crate) const fn may_permit(self) -> bool {
         !matches!(self, Self::ReverseClient | Self::Mx(_))
     }
@@ -138,8 +144,14 @@ pub(crate) const WORDS: [&str; 17] = [
 
 const WARN_ONLY: &str = "warn-only";
 
-/// Compiles those settings of a rule that [`WORDS`] names. `span` locates the rule's verb, and
-/// `is_check` says whether that is `check`. With any other verb, these settings are errors.
+/// Compiles those settings of a rule that [`WORDS`] names.
+///
+/// `span` locates the rule's verb, and `is_check` says whether that is `check`. With any other
+/// verb, these settings are errors. `stage` is `None` in an auxiliary ACL, which rules of any stage
+/// may call, so the source cannot be checked against a stage here.
+///
+/// Returns `None` for another verb, or if no source could be compiled. `Some` does not prove that
+/// the rule is valid, because errors are collected in `compiler` while compilation goes on.
 pub(crate) fn compile(
     settings: &[Setting<'_>],
     is_check: bool,
@@ -212,7 +224,8 @@ fn accepts_names(source: &Source, compiler: &Compiler<'_>) -> bool {
 }
 
 fn is_client_name(key: &str) -> bool {
-    // IPv6 networks have letters too. In a pattern table, they may be negated or in brackets.
+    // A key with a letter is taken for a host name, unless it is an IPv6 network. A pattern table
+    // may write that as `![2001:db8::]/32`, so the negation and the brackets are removed first.
     key.contains(char::is_alphabetic) && !looks_like_net(&key.replace(['!', '[', ']'], ""))
 }
 
@@ -252,6 +265,9 @@ fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
 fn compile_table(key: Key, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
     setting.only(&["dotted"], &mut compiler.errors);
     let is_dotted = setting.option("dotted").is_some_and(|entry| flag(entry, &mut compiler.errors));
+    // By default, the key `example.com` also matches its subdomains. With `dotted=#true`, they
+    // match the key `.example.com` instead. The order then says which keys are tried, such as the
+    // whole address, its domain and the parents of that domain.
     let parents = if is_dotted { Parents::Dotted } else { Parents::Bare };
     let order = match key {
         Key::Client | Key::ReverseClient | Key::Mx(_) => Order::Host(parents),
@@ -288,7 +304,8 @@ fn compile_mismatch(
 fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyService> {
     setting.only(&["timeout", "default-action", "context"], &mut compiler.errors);
     let server = setting.text("HOST:PORT or the path of a socket", &mut compiler.errors)?;
-    // Postfix's form `inet:HOST:PORT` would pass for the name of a host.
+    // Postfix writes a service as `inet:HOST:PORT` or `unix:PATH`. We remove the prefix, because
+    // `inet:HOST` would otherwise pass for the name of a host.
     let without_scheme = server.strip_prefix("inet:").or_else(|| server.strip_prefix("unix:"));
     let server = match check_server(without_scheme.unwrap_or(server)) {
         Ok(server) => server,
@@ -359,7 +376,10 @@ pub(crate) fn bare_code_warning(action: &str) -> Option<String> {
     Some(format!("a number alone means OK; to refuse, add a text, as in \"{code} Not accepted\""))
 }
 
-/// Names the fact that a source needs, if a stage lacks it.
+/// Names the fact that a source needs and a stage lacks, or returns `None` if the source can run.
+///
+/// The result is part of an error message. For example, `sender-access` gives "a sender" in the
+/// stage `connect`. Stages compare in the order in which a session passes through them.
 fn missing_fact(source: &Source, stage: Stage) -> Option<&'static str> {
     match source {
         Source::Table(Key::Address(role) | Key::Mx(role), _) => missing_address(*role, stage),
