@@ -43,12 +43,12 @@ documented! {
 pub struct NodeConfig {
     /// Host name of this node, used in SMTP greetings, `Received` headers and logs.
     pub name: String,
-    /// Data centre or other place whose machines may fail together, in letters, digits, `.`, `-` and `_`.
-    /// The voters of each group are spread over as many sites as possible.
+    /// Name of this node's data centre, or other place whose machines may fail together. Use letters,
+    /// digits, `.`, `-` and `_`. The voters of each group are spread over as many sites as possible.
     site: Option<site::Site>,
     /// A witness stores mail and votes in elections, but has no SMTP listener and delivers nothing. If you
-    /// have two sites, put one in a third place, so that a majority remains when either site fails. Its
-    /// `site` defaults to `witness`.
+    /// have two sites, put a witness in a third place, so that a majority remains when either site fails.
+    /// Its `site` defaults to `witness`.
     #[serde(default)]
     pub witness: bool,
     /// Directory for the spool (`log/`), keys and certificates (`identity/`), pushed files (`blobs/`,
@@ -58,8 +58,8 @@ pub struct NodeConfig {
     /// Directory for the mail log: `mainlog` and `events.jsonl`.
     pub log: PathBuf,
     /// Maximum total size of the mail log, at least `1M`. A tenth of it is reserved for the help desk's
-    /// audit trail. If this is set, the node rotates the files and deletes the oldest. Otherwise another
-    /// program must rotate them, as logrotate does in the Debian package.
+    /// audit trail. If you set a maximum, the node rotates the files and deletes the oldest. Otherwise
+    /// another program must rotate them, as logrotate does in the Debian package.
     #[serde(default, deserialize_with = "values::optional_bytes", skip_serializing)]
     pub log_max_bytes: Option<u64>,
     /// Directory with the initial policy and tables: `policy.kdl`, `tables/`, `domains/`, `lists/`,
@@ -88,7 +88,8 @@ pub struct NodeConfig {
     /// Address and port of an HTTPS server for the MTA-STS policies in the table `mta_sts`. It may be
     /// the same as `address` in the section `manage`.
     pub mta_sts_https: Option<SocketAddr>,
-    /// DNS resolvers. If empty, those in `/etc/resolv.conf` are used, also after it changes.
+    /// DNS resolvers. If you list none, the node uses those in `/etc/resolv.conf` and follows changes to
+    /// that file.
     #[serde(default)]
     pub dns: Vec<SocketAddr>,
     /// An SMTP listener.
@@ -117,7 +118,8 @@ pub struct NodeConfig {
     /// Defaults to the public web CAs.
     pub sts_ca_file: Option<PathBuf>,
     /// Program with its full path, and its arguments, for `ppswctl certificates order --challenge dns-01`.
-    /// It also gets `present` or `cleanup`, the name of a TXT record, and its value. Set it on all nodes.
+    /// The node appends three arguments: `present` or `cleanup`, a TXT record's name, and the record's
+    /// value. Set this on all nodes.
     pub acme_dns_command: Option<Vec<String>>,
     /// HTTP proxy for all outgoing HTTPS: ACME, OpenID, OAuth, MTA-STS, TLS reports and managed domains.
     /// Environment variables are ignored.
@@ -196,7 +198,7 @@ pub struct NodeConfig {
     #[serde(default)]
     pub on_damage: OnDamage,
     /// Interval between background checks of the whole log (scrubs), from `1h` to a year. `0s` disables
-    /// them: damage may then be found too late, when no other node has an intact copy.
+    /// scrubs, but damage may then be found too late, when no other node has an intact copy.
     #[serde(
         default = "default_scrub_period",
         deserialize_with = "values::period",
@@ -215,8 +217,8 @@ pub struct NodeConfig {
     #[serde(default = "default_check_spool_inodes")]
     pub check_spool_inodes: u64,
     /// OpenTelemetry collector (OTLP over gRPC) that receives the metrics every 15 s, and a trace of each
-    /// message. There is no TLS, so use one on this machine or in a trusted network. Mail never waits for
-    /// it.
+    /// message. There is no TLS, so use a collector on this machine or in a trusted network. Mail never
+    /// waits for it.
     pub otlp: Option<String>,
     /// Only for `ppswd dev --policy`: all mail goes to this sink instead of its destination, without TLS
     /// or login. The node asks no filters, runs no `pipe` transports and makes no HTTPS requests.
@@ -252,9 +254,9 @@ pub struct ListenerConfig {
     pub service: Service,
     /// Address and port.
     pub address: SocketAddr,
-    /// Networks of load balancers that send a PROXY protocol header (v1 or v2). If set, every
-    /// connection must come from them and begin with a header. If not set, no header is accepted: use
-    /// this with anycast, IPVS, or without a balancer.
+    /// Networks of load balancers that send a PROXY protocol header (v1 or v2). If set, every connection
+    /// must come from them and begin with a header. Otherwise no header is accepted. Leave it unset with
+    /// anycast, IPVS, or without a balancer.
     #[serde(default)]
     pub proxy_from: Vec<IpNet>,
 }

@@ -21,8 +21,8 @@ pub struct ManageConfig {
     /// a certificate for its host name.
     pub url: Option<String>,
     /// Managers are listed by mail address, but may sign in with a user name. The user `anna` counts as
-    /// `anna@DOMAIN` in each of these domains. If empty, the policy supplies the domains: its
-    /// `user_domains`, its `qualify_domain`, and the `domain` of each personality for submission.
+    /// `anna@DOMAIN` for each domain that you list here. If the list is empty, the node uses the policy's
+    /// `user_domains` and `qualify_domain`, and the `domain` of each personality for submission.
     pub user_domains: Vec<String>,
     /// Issuer URL of an OpenID Connect provider for signing in. The redirect URI to register there
     /// is `url` followed by `/manage/oidc/return`.

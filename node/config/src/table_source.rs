@@ -25,12 +25,13 @@ pub struct TableSourceConfig {
     pub ldif_key: Option<String>,
     /// LDIF attribute that holds the values. Not needed for lists.
     pub ldif_value: Option<String>,
-    /// Instead of `ldif_key`: templates of a key and a value, which are filled in for each record. `{mail}` is an attribute
-    /// of LDIF, and `{1}` is a column of tab-separated rows.
+    /// Templates that turn each record of the output into a key and a value. Use them instead of
+    /// `ldif_key`. `{mail}` is an attribute of LDIF, and `{1}` is a column of tab-separated rows.
     pub entries: Option<Vec<String>>,
-    /// With `entries`: keep only the keys that are addresses in these domains.
+    /// Domains by which to filter `entries`. An entry is kept only if its key is an address in a listed
+    /// domain.
     pub key_domains: Option<Vec<String>>,
-    /// Empty the table if the command succeeds and prints no entries. Otherwise that is an error.
+    /// Empty the table if the command succeeds and prints no entries. By default, empty output is an error.
     #[serde(default)]
     pub allow_empty: bool,
 }

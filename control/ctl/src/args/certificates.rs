@@ -8,9 +8,10 @@ use crate::age::duration;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CertificatesCommand {
-    /// Give all nodes a certificate. They use it without a restart, instead of their files for these names.
+    /// Install a certificate on all nodes, without a restart. It overrides their local certificates for the given host names.
     ///
-    /// If the names have TLSA records, the certificate waits until these accept it. This command ends the renewal by ACME.
+    /// If the host names have TLSA records, the nodes use the new certificate only once it matches those records. If it replaces an
+    /// ACME certificate, the cluster stops renewing that certificate.
     Set {
         /// The host names for which the nodes show it. The first one identifies the certificate.
         #[arg(required = true, value_name = "NAME")]
@@ -31,16 +32,16 @@ pub(crate) enum CertificatesCommand {
     Order(Box<CertificateOrder>),
     /// List the certificates of the cluster, with their renewals and errors.
     ///
-    /// A certificate is `active`, `ordering`, `waiting` for its TLSA records, `failed` if the last order did, or `expired`.
+    /// A certificate is `active`, `ordering`, `waiting` (for matching TLSA records), `failed` (its last order failed), or `expired`.
     List,
-    /// Remove a certificate and end its renewal. The nodes return to their own files.
+    /// Remove a certificate and stop renewing it. The nodes return to their local certificates.
     ///
     /// The command refuses if one of the certificate's names has TLSA records, or if the DNS gives no answer.
     Remove {
         /// The first name of the certificate.
         #[arg(value_parser = NonEmpty::new())]
         name: String,
-        /// Remove it even if servers that use DANE might refuse the files.
+        /// Remove it even if servers that use DANE might refuse the nodes' local certificates.
         #[arg(long)]
         force: bool,
     },

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand, ValueEnum, builder::NonEmptyStringValueParser as No
 pub(crate) enum ClientsCommand {
     /// Show what clients have sent, the worst first [default].
     List(ClientFilter),
-    /// Forget the reputation of a client's network, because it was misjudged or is repaired.
+    /// Forget the reputation of a client's network that was misjudged or has been repaired.
     Forget {
         #[arg(value_name = "ADDRESS|NETWORK", value_parser = NonEmpty::new())]
         client: String,

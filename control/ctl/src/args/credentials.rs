@@ -39,7 +39,7 @@ pub(crate) enum CredentialsCommand {
 pub(crate) enum CaCommand {
     /// Create a new CA. Every node gets a certificate from it within seconds; the old CA stays valid until `ca retire`.
     Rotate,
-    /// Stop trusting the old CA. Refused while a node or credential needs it.
+    /// Stop trusting the old CA. The command refuses while a node or credential needs that CA.
     Retire {
         /// End the credentials that the old CA has signed, even if no admin credential is left.
         #[arg(long)]

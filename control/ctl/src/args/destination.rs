@@ -10,7 +10,7 @@ pub(crate) enum DestinationCommand {
         #[arg(value_parser = NonEmpty::new())]
         name: Option<String>,
     },
-    /// Forget all that on every node, so that the destination is asked again.
+    /// Make every node forget what it has learned about a destination, and ask it again.
     Forget {
         /// A domain, an address, a host, an IP address, or the name of a `destination`.
         #[arg(value_parser = NonEmpty::new())]

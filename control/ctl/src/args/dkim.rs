@@ -8,7 +8,7 @@ use clap::{Args, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
 pub(crate) enum DkimCommand {
     /// Create a key for a domain, and print the DNS record to publish.
     ///
-    /// The key signs as soon as the nodes see the record.
+    /// The nodes start signing with the key once they see the record.
     Add {
         #[command(flatten)]
         key: NewKey,
@@ -18,8 +18,8 @@ pub(crate) enum DkimCommand {
     },
     /// List the keys of all domains, with their DNS records.
     ///
-    /// A key is `waiting` for its record, `signing`, or `retired`: then it signs nothing, but its record must stay in the
-    /// DNS until the key disappears from this list.
+    /// A key's state is `waiting` (for its DNS record), `signing` or `retired`. A retired key signs nothing, but its record must
+    /// stay in the DNS until the key disappears from this list.
     List,
     /// Create a key that replaces the present one as soon as its record is in the DNS.
     Rotate {

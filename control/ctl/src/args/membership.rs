@@ -39,7 +39,7 @@ pub(crate) enum PlacementCommand {
         /// Voters per partition: 3 or 5.
         #[arg(long)]
         voters: Option<u32>,
-        /// Move the votes of a node to spare nodes after it has not answered for this time. It gets them back when it returns.
+        /// Move the votes of a node to spare nodes after it has been unreachable this long. The node regains its votes when it returns.
         #[arg(long, value_name = "TIME", value_parser = age::duration)]
         replace_after: Option<Duration>,
     },

@@ -63,7 +63,7 @@ pub(crate) struct NewPolicy {
     /// Send all mail through this server. The default port is 587 with a login, and 25 without.
     #[arg(long, value_name = "HOST[:PORT]", requires = "relay_only")]
     pub(crate) provider: Option<crate::starter::Provider>,
-    /// Log in there with this name, and with the password in /etc/ppswd/relay-password.
+    /// Log in to the relay host with this name, and with the password in /etc/ppswd/relay-password.
     #[arg(long, value_name = "NAME", requires = "provider", value_parser = crate::starter::login)]
     pub(crate) provider_user: Option<String>,
 }
@@ -182,7 +182,7 @@ pub(crate) struct Replay {
 #[derive(Debug, ClapArgs)]
 #[command(group(ArgGroup::new("period").required(true).args(["duration", "end"])))]
 pub(crate) struct SoftBounce {
-    /// Start it, and end it after this time, at most 31d. Replaces an earlier period.
+    /// Start soft bounce, and end it after this time, at most 31d. Replaces an earlier period.
     #[arg(long = "for", value_name = "TIME", value_parser = age::duration)]
     pub(crate) duration: Option<Duration>,
     /// End it now.
