@@ -2,6 +2,10 @@
 //!
 //! All rules and routers are those of the example. Only values that depend on the site differ: the port
 //! of remote hosts, DNS lists, limits, and the servers of content filters.
+//!
+//! A *personality* is the host name and ACL with which a node answers at one of its addresses. The
+//! example has three: `mx` for mail from the Internet, `smart` for the site's own hosts, and
+//! `submit` for users who log in.
 
 mod world;
 
@@ -85,6 +89,8 @@ pub fn content(
     files.push(("policy.kdl", policy(sink.port(), filters)?));
     files.push(("tables/addrparams", addrparams(nodes)));
     files.push(("tables/bad_nets", without_loopback(BAD_NETS)));
+    // This table lists the campus networks, whose hosts may relay. It gets only the lower half of
+    // the loopback range, so that a test can be a stranger by connecting from 127.200.0.1.
     files.push(("tables/cudn_nets", "# Who may relay.\n127.0.0.0/9\n".to_owned()));
     files.push(("tables/special_routes", routes_to_sink(SPECIAL_ROUTES, sink)));
     files.push(("users/cyrus", user_table(accounts, |_, _| lmtp.to_string())));
@@ -126,6 +132,8 @@ fn addrparams(nodes: u16) -> String {
     text
 }
 
+/// Removes the loopback range from the networks to which the example refuses to deliver, because
+/// the servers that receive a dev cluster's mail listen there.
 fn without_loopback(nets: &str) -> String {
     nets.lines().filter(|line| !line.starts_with("127.")).map(|line| format!("{line}\n")).collect()
 }
@@ -184,6 +192,8 @@ fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
             ("smtp", Some("port")) => set_value(entry, KdlValue::Integer(smtp_port.into())),
             (_, Some("passes")) => {
                 let names = running_filters(entry.value().as_string().unwrap_or_default(), filters);
+                // If none of these filters runs, the value has to stay as it is, because
+                // `without_missing_filters` searches for that text to comment the statement out.
                 if !names.is_empty() {
                     set_value(entry, KdlValue::String(names));
                 }
@@ -218,6 +228,9 @@ fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String
 }
 
 /// Returns the running filters that stand for the example's filters `virus` and `spam`.
+///
+/// For example, if `clamd` and `spamd` run, `virus spam` becomes `clamd spamd`. Every kind that is
+/// not a spam filter, even a milter, takes the place of `virus`. The result is empty if none fits.
 fn running_filters(names: &str, filters: &[(&str, &str)]) -> String {
     let mut kinds = Vec::new();
     for (kind, _) in filters {
@@ -246,6 +259,8 @@ fn visit_nodes(document: &mut KdlDocument, change: &mut dyn FnMut(&mut KdlNode))
     }
 }
 
+/// Changes the value of an entry. A parsed entry remembers its source text and is printed from
+/// that, so the text has to be replaced too.
 fn set_value(entry: &mut KdlEntry, value: KdlValue) {
     if let Some(format) = entry.format_mut() {
         // Write texts in quotes, as the rest of the file does.

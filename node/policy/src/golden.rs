@@ -1,5 +1,18 @@
 //! Golden tests of the Cambridge policy. `golden/decisions.txt` and `golden/cambridge.txt` contain
 //! cases with the expected replies and routes.
+//!
+//! A case is one line, which [`Case::parse`] reads. The indented lines below it give the last
+//! reply, the rule that decided, and the route if the recipient was accepted:
+//!
+//! ```text
+//! 127.200.0.1 127.10.1.1 client.host.example - <> <SPQR1@CAM.ac.uk>
+//!     250
+//!     rcpt: accept
+//!     spqr1@hermes.cam.ac.uk hermes_lmtp 127.10.0.1:2424
+//! ```
+//!
+//! The first file tests the policy as [`crate::example`] adapts it for dev clusters, and the second
+//! tests `deploy/cambridge` unchanged. Run the tests with `PPSW_GOLDEN_WRITE=1` to rewrite both.
 
 use std::{fmt::Write as _, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -46,6 +59,8 @@ fn world() -> FixedDns {
         let name = name.trim_end_matches('.');
         let data = data.trim_start();
         dns = match kind {
+            // A zone file has no record for a failing name server, so the comment `; SERVFAIL NAME`
+            // stands for one. Other comments are skipped.
             _ if name == ";" && kind == "SERVFAIL" => dns.broken(without_final_dot(data)),
             _ if name == ";" => dns,
             "MX" => {
@@ -64,6 +79,8 @@ fn world() -> FixedDns {
     dns
 }
 
+/// Builds a connection from the words of a case. A `server` that ends with `/587` selects the
+/// submission service, and the `user` `-` means that the client has not logged in.
 fn connection(client: &str, server: &str, helo: &str, user: &str) -> Connection {
     let (host, service) = match server.split_once('/') {
         Some((host, "587")) => (host, Service::Submission),
@@ -79,7 +96,9 @@ fn connection(client: &str, server: &str, helo: &str, user: &str) -> Connection 
 }
 
 /// The result that a case gives for a check, such as `dmarc:reject`, or for a filter, such as
-/// `virus:deny` or the score `spam:12`. Others have none.
+/// `virus:deny` or the score `spam:12`.
+///
+/// Every other check yields `none`, and every other filter accepts the message.
 #[derive(Clone, Debug)]
 enum Checked {
     Check(Check, &'static [&'static str]),
@@ -90,6 +109,7 @@ impl Checked {
     fn parse(text: &str) -> Arc<dyn Checks> {
         let (check, word) = text.split_once(':').unwrap();
         let Some((_, check)) = CHECKS.into_iter().find(|(name, _)| *name == check) else {
+            // Any other name is that of a filter. Scores are kept in hundredths of a point.
             let score = word.parse().ok().map(|points: i32| points * 100);
             let verdict = match word {
                 "deny" => Verdict::Deny(format!("Refused by {check}")),
@@ -195,7 +215,7 @@ async fn explained_reply(
     Outcome { reply: shown_reply(&decision.verdict, delay), decision, explanations }
 }
 
-/// Formats a reply and the total delay of its session as one line.
+/// Formats a reply and the total delay of its session as one line, such as `250 [10s]`.
 fn shown_reply(verdict: &Verdict, delay: Duration) -> String {
     let mut text = match verdict {
         Verdict::Accept => "250".to_owned(),
@@ -211,6 +231,9 @@ fn shown_reply(verdict: &Verdict, delay: Duration) -> String {
 }
 
 /// Names the rule that decided, and the rule of an auxiliary ACL that caused it.
+///
+/// The stage and the rules are joined by colons, as in
+/// `rcpt: deny acl="!check-spam": deny dnslists="bl.example"`.
 fn spoken(explanation: &Explanation) -> String {
     let mut text = explanation.stage.name().to_owned();
     let mut rules = &explanation.rules;
@@ -222,6 +245,8 @@ fn spoken(explanation: &Explanation) -> String {
     text
 }
 
+/// Formats one final address as `ADDRESS ROUTER HOST:PORT`. As in Exim's log, `**` marks a failure,
+/// `==` a deferral, and `F=` the envelope sender, which is shown only if a router has replaced it.
 fn shown_target(target: &Target) -> String {
     let result = match &target.result {
         RouteResult::Deliver(to) => {
@@ -264,6 +289,7 @@ struct Case<'a> {
     connection: Connection,
     sender: &'a str,
     recipients: Vec<&'a str>,
+    /// The number of messages that the node pretends to have in its queue.
     queue: u64,
     checks: Option<Arc<dyn Checks>>,
 }

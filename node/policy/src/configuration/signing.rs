@@ -6,6 +6,10 @@
 //!
 //! The module also summarizes this for `policy check`. Because only the rules say who is a relay
 //! host, it finds examples by simulating sessions from the addresses that the policy names.
+//!
+//! A *user* is a client that has logged in. A *relay host* is one that the rules trust without a
+//! login, usually by letting it send to any domain. Every other client is a *stranger*.
+//! [`Configuration::sender_kind`] tells them apart.
 
 use std::{
     fmt,
@@ -101,6 +105,10 @@ impl fmt::Display for Signing {
 impl Configuration {
     /// Decides whether the author's domain signs a message. `given_sender` is the envelope sender
     /// that the rules have accepted, before it was rewritten.
+    ///
+    /// The order of the tests sets their precedence. A rule with `control="dkim on"` overrides
+    /// `dkim_personalities`, `dkim_relay_domains` and the test that a user owns the address. It
+    /// cannot override the tests before it: the kind of sender, a valid `From`, and `dkim_domains`.
     pub async fn signing(
         &self,
         kind: SenderKind,
@@ -128,6 +136,7 @@ impl Configuration {
             return refusal;
         }
 
+        // Strangers were turned away above, so a client that is no user is a relay host.
         let Some(user) = User::of(&self.definitions, connection, transaction) else {
             let is_signed = authors.iter().all(|author| self.signs_relayed_mail_of(author));
             return if is_signed { Signing::RelayHost } else { Signing::OtherRelayDomain };
@@ -238,6 +247,15 @@ impl Configuration {
     }
 
     /// Returns the end of the summary's sentence about an ACL, with examples of its relay hosts.
+    ///
+    /// The caller has already written `ACL "mx": mail of authenticated users`, which continues in
+    /// one of these ways:
+    ///
+    /// ```text
+    /// and of relay hosts such as 192.0.2.1 is signed
+    /// and of relay hosts such as 192.0.2.1 with a certificate for a.example is signed
+    /// is signed; no rule relays for a host by its address
+    /// ```
     async fn clause_about_relay_hosts(&self, acl: &str) -> String {
         let by_address = self.example_relay_host(acl, None).await;
         let by_certificate = self.example_certified_host(acl).await;
@@ -257,7 +275,9 @@ impl Configuration {
         match &self.options().dkim_personalities {
             Some(names) if names.iter().any(|name| name == acl) => None,
             Some(_) => Some(Signing::OtherPersonality),
-            // A list program hands back the posts of strangers this way.
+            // A mailing list program on this machine submits the posts of strangers through this
+            // ACL. Signing them would vouch for authors whom nobody has authenticated, so the
+            // administrator has to ask for it in `dkim_personalities`.
             None if self.definitions.is_for_programs(acl) => Some(Signing::LocalProgram),
             None => None,
         }
@@ -293,6 +313,8 @@ impl Configuration {
         certificate_name: Option<&str>,
     ) -> Option<IpAddr> {
         let mut clients = self.candidate_clients(acl);
+        // A rule may trust a certificate from any address, and then the policy names no address to
+        // try. The addresses that stand for unknown clients cover that case.
         if certificate_name.is_some() {
             clients.extend(STRANGERS);
         }

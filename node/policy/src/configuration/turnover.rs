@@ -38,8 +38,10 @@ use crate::{
 };
 
 impl Configuration {
-    /// Returns the entries that have to be stored before `after` replaces this configuration. If
-    /// `edited` names tables, no others differ.
+    /// Returns the entries that have to be stored before `after` replaces this configuration.
+    ///
+    /// If `edited` names tables, no others differ. If it is empty, anything may have changed, so
+    /// all tables are compared and every stored history is reviewed.
     #[must_use]
     pub fn turnover(&self, after: &Self, edited: &[String], moment: Moment) -> Vec<Entry> {
         let turnover = Turnover {
@@ -99,9 +101,16 @@ struct MovingHolder {
 
 impl Turnover<'_> {
     /// Updates the history of one address. `is_touched` says whether its table entries change.
+    ///
+    /// Only an address that is *touched* in this sense can have a departure. A mailbox may also
+    /// vanish because of a mistake in a router, and that must not make its holder count as gone.
     fn update(&self, address: &str, history: &mut History, is_touched: bool) {
         let Moment { now_ms, cause } = self.moment;
-        // A change that lost a race is tried again, and must not be recorded twice.
+        // The same change can come here more than once: it is tried again if it loses a race, and a
+        // rollback calls once before its activation and once, as `RolledBack`, after it. We
+        // recognize a period that this change has begun by its start time, which `begin_period` may
+        // have moved past `now_ms` to keep the times increasing. Such a period must not be recorded
+        // twice. All that `RolledBack` has to do is to let its holder count.
         if let Some(last) = history.periods.last_mut()
             && (last.since_ms == now_ms || last.is_pending && last.since_ms > now_ms)
         {
@@ -168,6 +177,11 @@ impl Turnover<'_> {
         let has_arrived = match history.periods.last() {
             None => is_touched,
             Some(last) => {
+                // The last holder is absent from the tables. If no departure was recorded and no
+                // entry changes now, the mailbox was only hidden, for example by a faulty router,
+                // and their period simply goes on. Otherwise, somebody arrives when a table begins
+                // to list the mailbox, or when it again has everything that the last holder had,
+                // such as a login.
                 let may_begin = is_touched || last.until_ms > 0 || last.is_pending;
                 let is_new_store = new.is_listed() && !was_listed;
                 may_begin
@@ -177,7 +191,9 @@ impl Turnover<'_> {
         if !has_arrived {
             return;
         }
-        // Version 0.5.0 recorded a departure for a lost password, although the mailbox stayed.
+        // Version 0.5.0 recorded a departure for a lost password, although the mailbox stayed. When
+        // such a person gets a new password, they look like a newcomer and get a new id. The mail
+        // that was queued for them must still reach them.
         let inherits_mail =
             was_listed && history.periods.last().is_some_and(Period::may_have_lost_password);
         self.record_arrival(history, new);
@@ -247,7 +263,8 @@ impl Turnover<'_> {
             }
             return;
         };
-        // A change that has failed may have recorded an end.
+        // Histories are stored before a change becomes active, so a change that then failed may
+        // have recorded the departure of this person, who is still here. Reopen their period.
         if self.moment.cause == Cause::Push {
             last.until_ms = 0;
         }
@@ -375,6 +392,9 @@ impl Turnover<'_> {
     fn holder_at_rollback_target(&self, history: &History) -> Option<String> {
         let Cause::Rollback { pushed_ms } = self.moment.cause else { return None };
         // A rollback that takes away the new name of a rename gives the person their old one back.
+        // Suppose that `kim` was renamed to `lee`, and this is the history of `kim`. The person
+        // returns if nobody has been given `kim` since, they held it when the target was pushed,
+        // they are still called `lee`, and the target has no mailbox `lee`.
         if let Some(renamed) = history.period_ended_by_rename(self.before.tables())
             && let Some(new_address) = &renamed.moved_to
             && renamed.contains(pushed_ms)
@@ -424,6 +444,8 @@ impl Turnover<'_> {
     fn record_handover(&self, address: &str, history: &mut History) {
         let before = self.before.routes();
         let after = self.after.routes();
+        // A handover is worth storing for an address that has been in use, if users can see past
+        // mail on their pages, or the address could be a user's name, or it has led to a mailbox.
         let shows_mail = self.before.offers(UserPage::Mail) || self.before.offers(UserPage::Spam);
         let may_be_login = before.is_user_domain(AddrSpec::new(address).domain());
         let has_been_in_use = before.is_routed(address) || !history.handovers.is_empty();
@@ -437,11 +459,16 @@ impl Turnover<'_> {
         let new = after.mailbox(address);
         let has_same_mailbox =
             old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
+        // Comparing the mailboxes is not enough for the alias of somebody who has left, because it
+        // may lead to no mailbox both before and after it is deleted. We also note whether it goes
+        // to an account that this change creates. A colleague who takes over a leaver's alias gets
+        // its queued mail, but a newcomer who happens to have the same name must not.
         let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);
         let goes_to_new_account = may_be_login
             && new.is_some_and(|new| new.address != address && self.is_newly_listed(&new));
         let is_redirected = !has_same_mailbox && (before.is_routed(address) || goes_to_new_account);
         if is_redirected || is_deleted {
+            // The id is empty (`NOBODY`) if the alias has not led to one present person.
             let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
             history.hand_over(Handover { id, at_ms: self.moment.now_ms, goes_to_new_account });
         }

@@ -3,6 +3,11 @@
 //!
 //! Faults are collected in [`Errors`], so a method that returns `None` has already reported why. A
 //! *doubt* lets the policy load but fails `policy check`, and a *warning* is only shown.
+//!
+//! There are three entry points for most callers. [`Compiler::named_lists`] compiles definitions
+//! such as `domains "local" { … }`, [`Compiler::list_of`] compiles a list inside a condition or an
+//! option, and [`Compiler::template`] compiles a text with placeholders. All of them note in
+//! [`TableUses`] how each table is read, so that keys which can never match are reported later.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -108,6 +113,7 @@ impl<'t> Compiler<'t> {
             self.errors.unknown(entry.span(), "option", name, []);
         }
         let mut items = Vec::new();
+        // The first value is the name of the list.
         for entry in setting.values.iter().skip(1) {
             self.words(kind, entry, &mut items);
         }
@@ -133,6 +139,8 @@ impl<'t> Compiler<'t> {
                     self.words(kind, entry, items);
                 }
             }
+            // `helpdesk "*.example.edu"` does not match every such domain, but only those that the
+            // help desk has created.
             "helpdesk" if kind == Kind::Domains => {
                 child.only(&[], &mut self.errors);
                 let patterns = child.text("patterns like \"*.example.edu\"", &mut self.errors);
@@ -172,6 +180,9 @@ impl<'t> Compiler<'t> {
         let span = child.values.first().map_or(child.span, |entry| entry.span());
         let item_text = format!("{}table {name}", if negated { "!" } else { "" });
 
+        // There are two kinds of table items. A search tries the forms of the subject in one of
+        // Postfix's orders, and is also used for a table of patterns. A plain item looks the
+        // subject up in a map, where `partial` lets keys such as `*.example.org` act as wildcards.
         if child.option("search").is_some() || self.tables.is_patterns(name) {
             if partial {
                 self.errors.at(child.span, "partial is only for a map without search=; remove it");
@@ -186,6 +197,7 @@ impl<'t> Compiler<'t> {
 
         self.use_table(Use::List { kind, partial }, name, span)?;
         self.table_uses.add_list(name, kind, Use::List { kind, partial });
+        // A table with `lines` is a list table. It has no keys, so this item would find nothing.
         if self.tables.lines(name).is_some() {
             self.errors.warn(span, text_syntax::list_table(name));
         }
@@ -355,6 +367,8 @@ impl<'t> Compiler<'t> {
 
     /// Compiles an item that is written out: an expression, a template, a network or a pattern.
     fn literal_matcher(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
+        // Expressions come first, because their braces, as in `^a{2}`, are no placeholders. An
+        // invalid expression has been reported as a doubt, and falls through to the other forms.
         if word.starts_with('^')
             && let Some(expression) = self.item_expression(kind, word, entry.span())
         {
@@ -429,6 +443,9 @@ impl<'t> Compiler<'t> {
                 Some((local, domain)) => {
                     Matcher::Address(NamePattern::new(local), NamePattern::new(domain))
                 }
+                // An item without `@` is a domain, so `example.org` means `*@example.org`. A lone
+                // star is compared with the whole address instead, and thus matches the null sender
+                // too.
                 None if word == "*" => Matcher::Glob(NamePattern::new("*")),
                 None => Matcher::Address(NamePattern::new("*"), NamePattern::new(word)),
             },

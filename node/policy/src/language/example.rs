@@ -53,7 +53,8 @@ pub(crate) struct Example {
     text: String,
     /// For each byte, whether the client could have chosen another.
     chosen: Vec<bool>,
-    /// The position of the last character that stands for a lone `.` of a regular expression.
+    /// The position of the last `x` that stands for a *loose dot*: an unescaped `.` in a regular
+    /// expression, which matches any character although its author probably meant a dot.
     loose_dot: Option<usize>,
     /// Whether the example represents other matching texts besides itself.
     has_variants: bool,
@@ -106,6 +107,9 @@ impl Example {
     }
 
     /// Counts the character for a lone `.` as the client's choice.
+    ///
+    /// For example, `^smtp.partner.com$` also matches `smtpxpartner.com`, which anybody could
+    /// register. That example becomes foreign only once its `x` counts as chosen.
     pub(crate) fn with_open_dot(mut self) -> Self {
         if let Some(at) = self.loose_dot {
             self.chosen[at] = true;
@@ -133,6 +137,8 @@ impl Example {
             return fixed_bytes < domain.len();
         }
         let domain = domain.trim_end_matches('.').to_ascii_lowercase();
+        // Both lengths are counted from the end. If the registered name is longer than the fixed
+        // end, it reaches into the text that the client chooses.
         registered_name_len(&domain).is_some_and(|bytes| bytes > fixed_bytes) && is_domain(&domain)
     }
 
@@ -217,6 +223,8 @@ impl Example {
             let prefixed = prefix.followed_by(&example);
             let mut longer =
                 vec![example.followed_by(&suffix), prefixed.followed_by(&suffix), prefixed];
+            // For an expression such as `^mail\.`, the suffix above would make two dots in a row,
+            // which is no valid domain.
             if example.text.ends_with('.') {
                 longer.push(example.followed_by(&Self::chosen(FILLERS[1])));
             }
@@ -242,7 +250,9 @@ fn registered_name_len(domain: &str) -> Option<usize> {
     }
     let suffix_bytes = match suffix.typ() {
         Some(psl::Type::Icann) => suffix.as_bytes().len(),
-        // Providers list their own domains here, and the mail of those is theirs.
+        // The private section lists the domains of providers, such as `github.io`. We assume that
+        // mail for names below them goes to the provider, so they count as ordinary domains here.
+        // `Example::private_suffix` serves the callers that do not want to assume this.
         Some(psl::Type::Private) => top_level.len(),
         // `.example` stands for the public top-level domains in documentation (RFC 2606).
         None if top_level == "example" => top_level.len(),
@@ -320,7 +330,9 @@ fn class_examples(characters: &[char]) -> Vec<Example> {
     if characters.len() <= SMALL_CLASS_CHARS_MAX {
         return characters.iter().map(|c| Example::fixed(&c.to_string())).collect();
     }
-    // A lone `.` between the labels of a name is nearly always meant as a dot.
+    // The syntax tree turns `.` into a class, which we recognize by its having both a dot and a
+    // letter. Between the labels of a name it is nearly always meant as a dot, so neither example
+    // counts as chosen. The second one remembers the position for `Example::with_open_dot`.
     if characters.contains(&'.') && characters.contains(&'x') {
         let other = Example { has_variants: true, loose_dot: Some(0), ..Example::fixed("x") };
         return vec![Example::fixed("."), other];

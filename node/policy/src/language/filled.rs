@@ -34,7 +34,8 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     pub(crate) role: Role,
-    /// The value comes from the recipient, which was checked for routes when it was accepted.
+    /// The value comes from the recipient, which was checked for source routes, such as
+    /// `user%other.example`, when it was accepted.
     pub(crate) is_recipient: bool,
 }
 
@@ -131,12 +132,18 @@ impl Filled {
     }
 
     /// Appends the value of a table entry. Each capture keeps the roles that it had in `key`.
+    ///
+    /// A *capture* is a part of the key that a pattern has copied into the entry. If the rule
+    /// `/^(.*)@old$/ $1@new` turns `anna@old` into `anna@new`, then `@new` is written text, whereas
+    /// `anna` stays the value that it was in the key.
     pub(crate) fn push_entry(&mut self, entry: &TableMatch<'_>, key: Span<'_>) {
         let mut copied_until = 0;
         for capture in &entry.captures {
             self.push(&entry.value[copied_until..capture.start], None);
             copied_until = capture.start + capture.in_key.len();
             let text = &entry.value[capture.start..copied_until];
+            // The roles can be copied only if `key` really has this text at that position.
+            // Otherwise, the whole capture becomes a value, so that it cannot act as syntax.
             if !text.is_empty() && key.text.get(capture.in_key.clone()) == Some(text) {
                 self.push_span(key.slice(capture.in_key.clone()));
             } else {
@@ -159,6 +166,9 @@ impl Filled {
     }
 
     /// Returns the text for people and for comparisons. It must not be parsed.
+    ///
+    /// A plain string no longer tells values from written text, so a parser would obey the
+    /// separators that a client has sent. Parse [`Self::span`] instead.
     pub(crate) fn shown(&self) -> &str {
         &self.text
     }
@@ -318,6 +328,8 @@ impl<'a> Span<'a> {
         let end = self.offset + range.end;
 
         // Keep the slots that overlap the range. They are sorted, so two binary searches find them.
+        // Each search has two comparisons in order to keep an empty slot that lies exactly on a
+        // boundary. Without its slot, a part that is an empty value would look like written text.
         let first =
             self.slots.partition_point(|slot| slot.range.start < start && slot.range.end <= start);
         let slots = &self.slots[first..];
@@ -404,6 +416,8 @@ impl<'a> Span<'a> {
         })
     }
 
+    /// Splits at the given characters, whose positions must ascend. Like `str::split`, this yields
+    /// a last part after the last separator even if that part is empty.
     fn split_at_all(
         self,
         mut separators: impl Iterator<Item = (usize, char)>,

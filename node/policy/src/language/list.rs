@@ -116,6 +116,10 @@ impl List {
     }
 
     /// Whether the list contains a host whose name is not known, or `None` if the name matters.
+    ///
+    /// This lets rules decide while the client's name is unavailable. Take the client 192.0.2.1.
+    /// The list `*.example.org 192.0.2.0/24` contains it whichever item matches first. With
+    /// `!*.example.org 192.0.2.0/24`, the first item might exclude it, so the result is `None`.
     pub(crate) fn holds_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
         let mut is_contained = self.items.last().is_some_and(|item| item.negated);
         // The results of the earlier items that may match, depending on the name.
@@ -135,6 +139,9 @@ impl List {
 
     /// Returns the item that decides. If it refers to another list, also returns the deciding item
     /// of that one.
+    ///
+    /// The result is a text for explanations, such as `+local → *.example.org`. It is `None` if no
+    /// item matches.
     pub(crate) fn decider(&self, subject: Subject<'_>, world: &World<'_>) -> Option<String> {
         let item = self.items.iter().find(|item| item.matcher.matches(subject, world))?;
         let inner = match &item.matcher {
@@ -148,6 +155,9 @@ impl List {
     }
 
     /// Returns the items, with those of the named lists in the place of the references to them.
+    ///
+    /// Each named list is expanded only once, and a `!` before its reference is lost. The result
+    /// therefore shows which items are mentioned, but not which subjects the list contains.
     pub(crate) fn all_items<'a>(&'a self, named: &'a [Self]) -> Vec<&'a Item> {
         let mut items = Vec::new();
         let mut seen = vec![false; named.len()];
@@ -199,7 +209,9 @@ impl Matcher {
         {
             world.facts.found_entry(key);
         }
-        // An item for `anna` does not list `anna+user%b.example`, which contains a route.
+        // A subaddress may have matched only after its suffix was removed, so we match it again as
+        // a whole. Otherwise, an item for `anna` would make `anna+user%b.example` a known
+        // recipient, although its suffix hides a source route to `b.example`.
         if let Subject::Subaddress(key, _) = subject
             && self.names_exactly(key, world.tables)
             && self.matches(Subject::LocalPart(key), world)
@@ -245,7 +257,8 @@ impl Matcher {
 
     /// Tries a local part or an address with other quoting, and a subaddress without its suffix.
     fn matches_other_spelling(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
-        // A named list tries all spellings for each of its items, which may exclude some.
+        // A named list has already tried all spellings for each of its items. Asking it again could
+        // undo an exclusion: `!anna+news anna` excludes `anna+news`, but contains `anna`.
         if matches!(self, Self::Named(_)) {
             return false;
         }
@@ -402,7 +415,8 @@ pub(crate) fn domain_literal(domain: &str) -> Option<IpAddr> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NamePattern {
     folded: Glob,
-    /// The pattern for domains, if their canonical form differs.
+    /// The pattern for domains, if their canonical form differs. For example, `bücher.example` is
+    /// compared with domains as `xn--bcher-kva.example`, but a local part is never converted.
     for_domains: Option<Glob>,
 }
 

@@ -2,6 +2,10 @@
 //!
 //! Plain values are compiled into [`Options`], and lists of hosts, domains or addresses into
 //! [`OptionLists`]. docs/reference/policy.md describes each option.
+//!
+//! The file has the two structures and their defaults first, then [`compile`] with the functions to
+//! which it passes an option on, and finally the parsers for single values. A new option needs a
+//! field, a default, an entry in [`NAMES`], and an arm in one of those functions.
 
 use std::time::Duration;
 
@@ -44,6 +48,7 @@ pub struct Options {
     /// The fields that are also removed from the mail of users and relay hosts.
     pub submission_drop_headers: Vec<String>,
     pub smtp_accept_max: usize,
+    /// This many of the `smtp_accept_max` sessions are kept free for `smtp_reserve_hosts`.
     pub smtp_accept_reserve: usize,
     pub smtp_accept_max_per_host: usize,
     pub smtp_accept_max_per_relay_host: usize,
@@ -69,11 +74,14 @@ pub struct Options {
     pub remote_sort_domains: Vec<String>,
     pub destinations: DestinationLimits,
     pub message_size_limit: u64,
+    /// The size in bytes above which a bounce includes only the header of the message.
     pub bounce_return_size_limit: u64,
     pub errors_reply_to: Option<String>,
     pub texts: Texts,
     pub delay_warning: Duration,
+    /// Age at which an undeliverable bounce is dropped.
     pub ignore_bounce_errors_after: Duration,
+    /// The interval at which an undeliverable bounce is tried again until then.
     pub auto_thaw: Duration,
     /// Age at which a post that waits for a moderator or a confirmation is returned, if ever.
     pub lists_hold_expiry: Option<Duration>,
@@ -83,7 +91,8 @@ pub struct Options {
     pub check_spool_space: u64,
     /// The server refuses mail with `452` below this number of free inodes in the spool.
     pub check_spool_inodes: u64,
-    /// The ACLs through which mail of users and relay hosts is signed, or `None` for all.
+    /// The ACLs through which mail of users and relay hosts is signed. `None` means all, except for
+    /// `local` if that serves only programs on the node itself.
     pub dkim_personalities: Option<Vec<String>>,
     /// The fields that DKIM signatures cover besides the usual ones.
     pub dkim_sign_headers: Vec<String>,
@@ -118,29 +127,32 @@ pub struct Options {
 /// The lists that options define.
 #[derive(Debug, Default)]
 pub(crate) struct OptionLists {
-    /// `hosts_treat_as_local`
+    /// `hosts_treat_as_local`: further names of this cluster, so that it sends no mail to itself.
     pub(crate) local_names: List,
-    /// `auth_plaintext_hosts`
+    /// `auth_plaintext_hosts`: the clients that may send a password without TLS.
     pub(crate) plaintext_hosts: List,
-    /// `smtp_reserve_hosts`
+    /// `smtp_reserve_hosts`: the clients that may use the reserved sessions, and are exempt from
+    /// load shedding.
     pub(crate) reserve_hosts: List,
-    /// `tls_try_verify_hosts`
+    /// `tls_try_verify_hosts`: the clients that are asked for a certificate.
     pub(crate) certificate_hosts: List,
-    /// `tls_server_certificate_hosts`
+    /// `tls_server_certificate_hosts`: the clients whose certificate may be one for servers.
     pub(crate) server_certificate_hosts: List,
-    /// `arc_trusted_sealers`
+    /// `arc_trusted_sealers`: the domains whose ARC seals are trusted in DMARC checks.
     pub(crate) arc_sealers: List,
     /// `dkim_domains`, or `None` for all domains that have a key.
     pub(crate) signed_domains: Option<List>,
     /// `dkim_relay_domains`, or `None` for all domains.
     pub(crate) relay_signed_domains: Option<List>,
-    /// `own_domains`
+    /// `own_domains`: the domains that count as ours when SRS and BATV rewrite return paths.
     pub(crate) own_domains: List,
-    /// `local_domains`
+    /// `local_domains`: the domains besides `qualify_domain` in which a search finds a key without
+    /// a domain, such as `root`.
     pub(crate) local_domains: List,
-    /// `retry_own_domains`, or `None` for the domains in the tables that released versions used.
+    /// `retry_own_domains`: the domains whose mail is retried for longer. With `None`, they come
+    /// from the tables that [`crate::Configuration::retries_longer`] names.
     pub(crate) retry_own_domains: Option<List>,
-    /// `batv_exempt`
+    /// `batv_exempt`: the domains that get mail without a BATV tag in the return path.
     pub(crate) batv_exempt: List,
     /// `lists_staff`, or `None` for everybody in `own_domains`.
     pub(crate) lists_staff: Option<List>,
@@ -307,7 +319,11 @@ impl Options {
         }
     }
 
-    /// Whether a personality is meant for the site's own hosts, so that it admits only those by name.
+    /// Whether a personality is meant for the site's own hosts and users.
+    ///
+    /// A client that such a personality admits, while it keeps strangers out, counts as a relay
+    /// host even if it may not send to every domain. If `dkim_personalities` is set, it says which
+    /// personalities these are. Otherwise, their roles do.
     pub(crate) fn is_for_own_hosts(&self, personality: &Personality) -> bool {
         match &self.dkim_personalities {
             Some(names) => names.contains(&personality.acl),

@@ -9,6 +9,10 @@
 //! The [`Prober`] searches breadth first. It varies an initial probe with *examples*, which are
 //! texts that the statement's patterns match. Whenever a probe makes the statement consult a new
 //! table, that probe is varied in turn with keys of the table.
+//!
+//! For example, a router that sends mail to the host `{local_part}` lets the probe
+//! `relay-test.example@our.example` pick any server. With `{local_part}.our.example`, every host is
+//! within the site's own domain, so there is no finding.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -67,6 +71,10 @@ impl Choice {
         if kind != Chosen::Program && !stranger_can_own(name) {
             return None;
         }
+        // A name that consists only of chosen characters is a certain finding. Others are doubtful
+        // in two cases. If the chosen part ends with a digit, as in `store7.com`, the site may own
+        // the whole series. If the name is not *foreign*, which means that the policy spells out
+        // its registered domain, a stranger can get it only from a provider such as `eu.org`.
         let is_numbered = name.start.ends_with(|c: char| c.is_ascii_digit());
         let is_doubtful = !name.is_whole && (is_numbered || !example_of(name).is_foreign());
         Some(Self { kind, name: name.text(), is_doubtful })
@@ -95,6 +103,9 @@ pub(crate) struct Probe {
 
 impl Probe {
     /// Returns the first probes for a domain, in which everything else is chosen.
+    ///
+    /// One has a single label as its local part, and the other a whole domain name, because a
+    /// statement may use the local part either inside a name or as the entire name.
     pub(crate) fn for_domain(domain: &str) -> [Self; 2] {
         [LABEL, DOMAIN].map(|local| {
             let local = Example::chosen(local).followed_by(&Example::fixed("@"));
@@ -225,6 +236,7 @@ pub(crate) fn examples_of(list: &List, named: &[List], tables: &Tables) -> Vec<E
     let mut examples = Vec::new();
     for item in list.all_items(named).into_iter().take(EXAMPLES_MAX) {
         match &item.matcher {
+            // Putting a star in the place of each star gives back the text of the pattern.
             Matcher::Glob(glob) => examples.extend(Example::of_glob(&glob.example("*"))),
             Matcher::Address(local, domain) => {
                 let pattern = format!("{}@{}", local.example("*"), domain.example("*"));
@@ -258,7 +270,8 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
         if suspicious.peek().is_some() {
             keys.extend(suspicious.take(RULE_EXAMPLES_MAX).cloned());
         } else if harmless.len() < EXAMPLES_MAX {
-            // The value may be only a part of a longer name.
+            // The rule's value is no stranger's name by itself, but the statement may make it a
+            // part of one. So we still try one key, preferably one that has a whole chosen domain.
             let mut with_probe_domain = examples.iter().filter(|key| key.text().contains(DOMAIN));
             harmless.extend(with_probe_domain.next().or_else(|| examples.first()).cloned());
         }
@@ -369,7 +382,9 @@ fn address_variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
 
     // First use the example as the local part.
     let mut addresses = vec![join_address(new_local, domain)];
-    // The written parts of the old local part may be what an earlier pattern has asked for.
+    // If the old local part mixes written and chosen text, an earlier pattern may have demanded the
+    // written part, such as `list-` in `list-relay-test`. Also try replacing only the chosen text,
+    // so that the probe still gets past that pattern.
     if local.written().is_none() && !local.has_only_values() {
         let mut inserted = Filled::from(Span::from(local.written_start()));
         inserted.push_span(new_local);
@@ -377,7 +392,8 @@ fn address_variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
         addresses.push(join_address(inserted.span(), domain));
     }
 
-    // Then use it as the domain if it has no `@`, and otherwise as the whole address.
+    // Then use it as the domain if it has the form `domain` or `@domain`, and otherwise as the
+    // whole address.
     if new_local.len() == whole.span().len() {
         addresses.push(join_address(local, new_local));
     } else if new_local.is_empty() {

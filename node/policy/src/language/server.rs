@@ -3,6 +3,14 @@
 //!
 //! Each statement has a [`Selector`] for the connections to which it applies. The first matching
 //! `personality` wins, whereas the hidden extensions of all matching statements add up.
+//!
+//! A *personality* is the way in which the server presents itself to a client: its host name, the
+//! ACL whose rules apply, and settings such as the size limit. In this example, `hosts` is the
+//! selector and `smart` is the ACL:
+//!
+//! ```text
+//! personality "smart" hosts="192.0.2.0/24" name="relay.example.org"
+//! ```
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -42,6 +50,9 @@ pub(crate) struct Choice {
 
 impl Choice {
     /// Whether users are expected to log in here.
+    ///
+    /// They are if the role says so, or if the statement selects only submission services. An empty
+    /// list of services selects all of them, including plain SMTP.
     pub(crate) fn is_for_users(&self) -> bool {
         let services = &self.selector.services;
         self.personality.role == Role::Submission
@@ -104,6 +115,9 @@ impl Server {
     }
 
     /// Whether a statement gives a personality to some clients of a listener.
+    ///
+    /// An address or port that is `None` can be any. Statements with the ACL `local` do not count,
+    /// because that is the ACL which connections without a personality get anyway.
     pub(crate) fn serves(
         &self,
         server: Option<IpAddr>,
@@ -129,6 +143,10 @@ impl Server {
     }
 
     /// Whether a statement says that the cluster receives mail at this address and port.
+    ///
+    /// Routing asks this to avoid sending mail to the cluster itself. A statement without ports
+    /// counts only for port 25, so that a route can still lead to another program on the same
+    /// machine, such as a message store.
     pub(crate) fn receives_at(&self, address: IpAddr, port: u16) -> bool {
         let address = address.to_canonical();
         self.choices.iter().any(|Choice { selector, .. }| {
@@ -165,6 +183,8 @@ impl Server {
         check_acl_and_name(node, &settings, errors);
 
         let personality = parse_personality(acl, &selector, &settings, size_limit, errors);
+        // Reinjection is how a content filter hands mail back. That mail is not filtered again, so
+        // any other client that got this personality could bypass the filter.
         if personality.is_reinjection && (selector.hosts.is_none() || personality.is_local()) {
             let what = "reinjection needs `hosts`, and another ACL than \"local\"";
             let help =

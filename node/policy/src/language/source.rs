@@ -85,6 +85,9 @@ impl<'a> Setting<'a> {
                 errors.help(span, format!("{name:?} is given twice in one line"), help);
                 continue;
             }
+            // KDL has no nested properties, so the position decides. Directly after
+            // `verify="recipient"`, `callout="defer-ok"` becomes an option of that statement, just
+            // as in the line `verify "recipient" callout="defer-ok"` of a block.
             if let Some(previous) = settings.last_mut()
                 && qualifies(name, previous.name)
             {
@@ -112,7 +115,8 @@ impl<'a> Setting<'a> {
         errors.place(self.span, ends.max().unwrap_or_else(|| end_offset(self.span)))
     }
 
-    /// Reports unknown options, and a block if there is one.
+    /// Checks that the statement has only the options in `known`, and no block. Thus
+    /// `only(&[], errors)` allows nothing but values.
     pub(crate) fn only(&self, known: &[&str], errors: &mut Errors) {
         for (name, entry) in &self.options {
             if !known.contains(name) {
@@ -255,6 +259,9 @@ pub(crate) fn hundredths(score: f64) -> Option<i32> {
 }
 
 /// Whether a value is written without KDL's own quotation marks.
+///
+/// A leading `#` begins a raw string such as `#"text"#`, which counts as quoted. Typographic quotes
+/// inside a quoted string are ordinary text, and must not be reported.
 fn is_unquoted(entry: &KdlEntry) -> bool {
     let written = entry.format().map_or("", |format| &*format.value_repr);
     !written.starts_with(['"', '#'])

@@ -6,6 +6,9 @@
 //! text that the administrator has *written* (pushed with the origin `None`). That text is then
 //! parsed as the template's type, such as an address or a route. Only written text counts as
 //! syntax, so a client cannot inject any. See [`super::slots`].
+//!
+//! The types and the table of placeholders come first. The methods that fill a template in follow,
+//! then those with which the policy checks inspect it, and finally the [`Parser`].
 
 use std::{borrow::Cow, marker::PhantomData};
 
@@ -188,6 +191,7 @@ impl Placeholder {
     pub(crate) fn push_value(self, value: &str, out: &mut Filled) {
         let is_recipient = self.facts().has(Fact::Recipient);
         let role = match self {
+            // These two come from the policy and not from a client, so they count as written.
             Self::QualifyDomain | Self::Name => return out.push(value, None),
             Self::Address | Self::Sender | Self::Author | Self::User => {
                 return out.push_address(value, Origin { role: Role::At, is_recipient });
@@ -218,6 +222,8 @@ impl Piece {
         match self {
             Self::Text(text) => out.push(text, None),
             Self::Placeholder(placeholder) => facts.fill_slot(*placeholder, out),
+            // A variable that is not set is an empty value. Pushing it adds no text, but records a
+            // slot, so that a parser can still see that a value stood here.
             Self::Variable(name) => match facts.variable(name) {
                 Some(value) => out.push_span(value.span()),
                 None => out.push("", Some(Origin::OTHER)),
@@ -259,6 +265,8 @@ fn fill_lookup(
 
 impl<M: Meaning> Template<M> {
     /// Fills in the placeholders. Returns `None` if a table entry, parameter or setting is missing.
+    ///
+    /// The inner error means that everything was found, but the text is no valid `M`.
     pub(crate) fn value(&self, facts: &dyn Facts) -> Option<Result<M, Misfit>> {
         Some(M::read(self.filled(facts)?.span()))
     }
@@ -305,8 +313,10 @@ impl Template {
         M::read(self.filled(facts)?.span()).ok()
     }
 
-    /// Fills in the placeholders, unless one is empty because it is not known yet. Tables and variables
-    /// count as unknown.
+    /// Fills in the placeholders, unless one is empty because it is not known yet.
+    ///
+    /// This tells whether the key of a rate limit can be computed before its rule runs. Any piece
+    /// but text and plain placeholders, such as a lookup or a variable, counts as unknown.
     pub(crate) fn fill_known(&self, facts: &dyn Facts) -> Option<String> {
         let are_all_known = self.pieces.iter().all(|piece| match piece {
             Piece::Text(_) => true,
@@ -455,6 +465,9 @@ impl<M> Template<M> {
     }
 
     /// Returns a copy in which these variables are replaced by the templates that they were set to.
+    ///
+    /// The check for open relays uses this to see on which facts a condition really depends. If a
+    /// rule has set `who` to `{sender}`, then `{table:t:{var:who}}` becomes `{table:t:{sender}}`.
     pub(crate) fn with_variables(&self, values: &[(&str, Template)]) -> Self {
         let mut pieces = Vec::new();
         for piece in &self.pieces {
@@ -588,7 +601,8 @@ impl<'t> Parser<'t> {
         let mut pieces = Vec::new();
         let mut text = String::new();
         while let Some(c) = self.next_char_before(end)? {
-            // Outside placeholders, `{{` and `}}` stand for literal braces.
+            // Outside placeholders, `{{` and `}}` stand for literal braces. Inside one they cannot,
+            // because the `}}` in `{table:t:{table:u:k}}` has to close two lookups.
             let is_doubled = end.is_none() && self.rest.starts_with(c);
             match c {
                 '{' | '}' if is_doubled => {

@@ -110,6 +110,9 @@ impl TableUses {
 
 /// Describes the lookup `{table:TABLE:KEY}`. A key that is a single placeholder has a known kind.
 /// Any other has a *shape*: a pattern that all its texts match.
+///
+/// For example, the key `owner-{local_part}` has the shape `owner-*`, so this lookup can reach the
+/// entry `owner-staff`, but not `staff`.
 fn lookup_of(table: &Template, key: &Template) -> Lookup {
     let mut lookup = Lookup {
         table: pattern_of(table),
@@ -153,6 +156,9 @@ fn pattern_of(template: &Template) -> Glob {
 }
 
 /// Folds the case of a text, and hides its stars from [`Glob`].
+///
+/// Each star becomes a NUL character. Both the pattern and the key pass through here, so a literal
+/// star in one still equals a literal star in the other.
 fn glob_literal(key: &str) -> String {
     key.to_lowercase().replace('*', "\0")
 }
@@ -194,6 +200,9 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
         };
         return Some(format!("{key:?} never matches: {remedy}"));
     }
+    // A policy may use one table twice: in a list to select the mail, and in a lookup to get a
+    // value for it. If only the list understands a key such as `*.example.org`, the mail is
+    // selected but its value is missing. That deserves a warning although the key is reachable.
     let needs_values = lookups.iter().any(|lookup| !lookup.is_list);
     if needs_values && reaching.iter().all(|lookup| lookup.is_list) && form != Form::Word {
         return Some(only_found_by_list(table, key));
@@ -263,6 +272,7 @@ fn name_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
         }
         Form::Word => key,
         Form::Dotted | Form::Wildcard => key.trim_start_matches('*').trim_start_matches('.'),
+        // Pass the whole key on, so that `domain_fault` sees the `!` and explains the mistake.
         Form::Address | Form::CatchAll if key.starts_with('!') => key,
         Form::Address | Form::CatchAll if key.contains("*@") => {
             return Some(no_wildcard_warning(key));
@@ -320,7 +330,9 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<LineF
         {
             faults.push(LineFault { line: rule.line, what: format!("{}: {fault}", rule.text) });
         }
-        // The flag is `true` for an expression that must match, and `false` for a negated one.
+        // A rule without any expression may be a network. Otherwise, we judge by its first
+        // expression, whose flag is `true` if it must match. A negated one is skipped, because it
+        // applies to exactly those texts that it does not match.
         let remedy = match rule.expressions.first() {
             None if net(rule.text).is_some() && !sees_hosts => Form::Net.remedy(),
             Some((expression, true)) if !sees_addresses && needs_at_sign(expression) => {
@@ -348,7 +360,8 @@ fn needs_at_sign(expression: &Expression) -> bool {
 /// Whether an expression may match an address. It may if no example for it is known.
 fn matches_address(expression: &Expression, null_sender: &str) -> bool {
     let examples = Example::of_expression(expression);
-    // A wildcard may stand for the @ too.
+    // A repetition such as `.*` may cover the `@` of an address, although none of our examples has
+    // one there. We give such an expression the benefit of the doubt rather than warn wrongly.
     let has_wildcard = expression.sources().any(|source| source.contains(['*', '+', '{']));
     has_wildcard
         || examples.is_empty()

@@ -1,4 +1,8 @@
 //! The settings of a list, in its table `settings`: one `key: value` on each line.
+//!
+//! Settings arrive in two ways. [`Settings::set`] takes what a manager has typed, and can refuse
+//! it. [`Settings::of`] reads what is already stored, and must give a usable result even if the
+//! table has mistakes. docs/reference/list-settings.md describes each setting.
 
 use super::{
     List,
@@ -19,7 +23,7 @@ pub enum Posting {
     Staff,
     /// Managers and moderators.
     Owners,
-    /// Nobody.
+    /// Nobody: every post waits for a moderator.
     Moderated,
 }
 
@@ -112,9 +116,11 @@ pub struct InvalidSetting {
 /// The treatment of posts that a program has generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutomaticPosts {
-    /// Only those that may be automatic replies need approval.
+    /// Reports such as the output of cron pass, but possible automatic replies need approval.
     Reports,
+    /// Both kinds need approval, even if their sender may post.
     Hold,
+    /// Both kinds are treated like any other post.
     Allow,
 }
 
@@ -196,6 +202,8 @@ impl Settings {
                 invalid.push(InvalidSetting { key: key.to_owned(), line, error });
             }
         }
+        // A doubt is a line that the table parser has accepted, but that may not mean what its
+        // author intended. It counts as invalid here, and its line number stands in for the key.
         invalid.extend(tables.doubts(table).iter().map(|(line, what)| InvalidSetting {
             key: format!("line {line}"),
             line: *line,
@@ -215,7 +223,8 @@ impl Settings {
     /// # Errors
     /// The key or the value is invalid. The settings stay as they were.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
-        // Earlier versions have stored longer texts, so these limits do not apply to reading.
+        // These limits apply only to new input. Earlier versions have stored longer texts, and
+        // refusing those on reading would make their lists moderated and closed after an upgrade.
         let characters = value.trim().chars().count();
         match key {
             "description" => check_length(DESCRIPTION_CHARS_MAX, characters, "characters")?,
@@ -239,6 +248,8 @@ impl Settings {
             "subscription" => self.subscription = parse_keyword(Subscription::ALL, value)?,
             "description" => self.description = single_line(value)?,
             "prefix" => self.prefix = single_line(value)?,
+            // A footer is stored untrimmed, to keep its indentation and line breaks. One that is
+            // only white space means no footer.
             "footer" if value.is_empty() => self.footer.clear(),
             "footer" => self.footer.clone_from(&typed),
             "replies" if value.is_empty() => self.replies_to_list = false,

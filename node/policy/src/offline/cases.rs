@@ -3,6 +3,16 @@
 //! The file has three kinds of statements. `dns` adds records to the zone that all cases share.
 //! `test` defines a case by its *facts* (the client and its message) and its expected result.
 //! `defaults` sets facts for the tests that follow, and replaces any earlier defaults.
+//!
+//! ```text
+//! defaults client="192.0.2.1"
+//! test "strangers cannot relay" to="x@elsewhere.example" { reject 550; }
+//! test "alias" to="info@example.org" { deliver "anna@example.org"; }
+//! ```
+//!
+//! A result has two parts. The *verdict* says how the rules treat the message, such as `accept` or
+//! `reject`. The *targets*, `deliver` and `bounce`, are the final addresses that routing gives it.
+//! docs/reference/policy-tests.md lists all statements.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -27,7 +37,7 @@ use crate::{
 /// Maximum size of the file.
 pub const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The client of a case that names none: a stranger.
+/// The client of a case that names none: a host that the policy has no reason to trust.
 const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(9, 9, 9, 9));
 
 /// The sender of a case that names none.
@@ -139,6 +149,8 @@ fn parse_case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Op
             _ => verdict = Some(parse_verdict(&setting, errors)),
         }
     }
+    // A faulty statement may be the very recipient or result that the test needs. Stop here, so
+    // that the same mistake is not reported again as a missing one.
     if errors.len() > errors_before {
         return None;
     }
@@ -264,6 +276,8 @@ fn parse_verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict 
     verdict
 }
 
+/// Parses `reject` or `defer`. The codes are optional, and may be written as `550`, `"5.1.1"` or
+/// `"550 5.1.1"`. Their first digit must be that of `class`: 5 for `reject`, and 4 for `defer`.
 fn parse_refusal(setting: &Setting<'_>, class: Class, errors: &mut Errors) -> ExpectedVerdict {
     setting.only(&["text", "stage"], errors);
     let given = setting.values.iter().copied().map(value_as_text).collect::<Vec<_>>().join(" ");
@@ -348,8 +362,11 @@ fn add_records(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> O
             "address" => {
                 records.with_address(&parse_name(owner, errors)?, parse_address(entry, errors)?)
             }
+            // `name ADDRESS NAME` adds a PTR record, and the address record that confirms it.
             "name" => records.with_host(&parse_name(entry, errors)?, parse_address(owner, errors)?),
             "txt" => records.with_text(&parse_name(owner, errors)?, text(entry, "a text", errors)?),
+            // Queries for a `broken` name fail temporarily. The last arm is `missing`, which is
+            // needed because the simulated DNS otherwise assumes that every name exists.
             "broken" => records.broken(&parse_name(entry, errors)?),
             _ => {
                 zone.missing.insert(parse_name(entry, errors)?);
