@@ -5,6 +5,10 @@
 //!
 //! Operations that change the disk are numbered, so that a test can inject a [`DiskFault`] at any
 //! of them. A *life* is one run of the simulated process, between two restarts.
+//!
+//! To simulate a crash of the process, a test calls [`SimDisk::stop`], and continues with the disk
+//! from [`SimDisk::next_life`]. Data that was not synced is then still readable. Calling
+//! [`SimDisk::power_cut`] in between simulates a crash of the whole machine.
 
 mod file;
 
@@ -61,6 +65,8 @@ enum DirOp {
 
 /// The state of the disk, which outlives the simulated processes.
 struct World {
+    /// Every file that was ever created. Like an inode, a file outlives its name, because it may
+    /// still be open, and a power cut may undo its removal.
     files: Vec<File>,
     /// The directory as reads see it: the position in `files` for each path.
     names: BTreeMap<PathBuf, usize>,
@@ -103,6 +109,8 @@ struct SimFile {
 /// How much of an operation to carry out.
 enum Extent {
     All,
+    /// The operation has met an injected fault. A write or a sync does a random part of its work,
+    /// whereas an operation that cannot be divided, such as a removal, takes full effect.
     Part,
 }
 
@@ -163,6 +171,8 @@ impl SimDisk {
     }
 
     /// Injects a fault at the `after`th changing operation from now.
+    ///
+    /// Counting starts at 1, which is the next operation. This replaces any earlier fault.
     pub fn fault(&self, after: u64, fault: DiskFault) {
         let mut world = self.world();
         world.fault = Some((world.operations + after, fault));
@@ -187,6 +197,9 @@ impl SimDisk {
     }
 
     /// Sets the maximum size of all files together.
+    ///
+    /// Only `allocate` enforces this limit. To make writes and new files fail too, use
+    /// [`Self::fill`].
     pub fn limit(&self, capacity: u64) {
         self.world().capacity = capacity;
     }
@@ -233,7 +246,8 @@ impl SimDisk {
     pub fn power_cut(&self) {
         let mut world = self.world();
         let world = &mut *world;
-        // A journal keeps directory operations in order.
+        // A journalling file system stores directory operations in order, so one can survive only
+        // if all earlier ones do.
         let surviving = world.rng.random_range(0..=world.unsynced_dir_ops.len());
         let operations: Vec<DirOp> = world.unsynced_dir_ops.drain(..).take(surviving).collect();
         for operation in operations {
@@ -276,6 +290,8 @@ impl SimDisk {
         operation: impl FnOnce(&mut World, Extent) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut world = self.world();
+        // The threads of a "killed" process may still be running in the test. They must not change
+        // the files that its successor uses.
         if world.life != self.life || world.stopped {
             return Err(eio());
         }

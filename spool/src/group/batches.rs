@@ -5,6 +5,11 @@
 //!
 //! No task drives the queue. The batch under way owns a [`Hold`], and dropping that sends the next
 //! batch if a waiting proposal is *urgent*. A proposal with a max delay becomes urgent by a timer.
+//!
+//! For example, proposal A finds the queue idle and is sent alone. B and C arrive before A is
+//! answered, so they wait. When A is answered, or after [`BATCH_HOLD_MAX`], they go as one batch.
+//! On a slow disk or link, several batches can thus be in flight, and the one *under way* is the
+//! newest of them.
 
 use std::{
     collections::VecDeque,
@@ -64,7 +69,8 @@ struct State {
     waiting_bytes: usize,
     /// Whether a waiting proposal has no max delay, or has reached it.
     urgent: bool,
-    /// When the first waiting proposal reaches its max delay.
+    /// The earliest time at which a waiting proposal reaches its max delay, or `None` if no timer
+    /// is needed.
     due: Option<Instant>,
     /// The number of the batch that others wait for. Without one, a proposal is sent at once.
     under_way: Option<u64>,
@@ -145,7 +151,8 @@ impl Batches {
         if state.under_way.is_none() && state.urgent {
             ready_batches.extend(self.take_batch(&mut state));
         }
-        // Message bodies fill batches by themselves, so these need not wait for the one under way.
+        // Waiting serves only to fill a batch. One that is already full, as happens with message
+        // bodies, is therefore sent even while another is under way.
         while state.waiting_bytes >= BATCH_BYTES_MAX {
             ready_batches.extend(self.take_batch(&mut state));
         }
@@ -202,6 +209,7 @@ impl Batches {
             state.urgent = !state.waiting.is_empty();
             state.due = None;
 
+            // A closed responder means that the caller has given up, which withdraws its proposal.
             let proposals: Vec<_> =
                 taken.into_iter().filter(|queued| !queued.responder.is_closed()).collect();
             if !proposals.is_empty() {
@@ -258,6 +266,8 @@ impl Drop for Hold {
 async fn send_when_due(batches: Batches, due: Instant) {
     sleep_until(due).await;
     let mut state = batches.state();
+    // Timers are never cancelled. If `state.due` was cleared or is later than ours, the proposals
+    // for which this timer was set have already gone, and any new ones have their own timer.
     if state.due.is_none_or(|first| first > due) {
         return;
     }

@@ -251,8 +251,11 @@ impl Groups {
         self.groups().get(&id).cloned()
     }
 
-    /// Asks the leader of a group that runs here to make the log up to `upto` dispensable (see
-    /// [`Group::trim_wanted`]). The leader does what it can, and promises nothing.
+    /// Asks the leader of a group that runs here to make the entries up to `upto` unnecessary.
+    ///
+    /// A replica cannot purge entries that queued messages still need, and only the leader can
+    /// write those messages again further on in the log. Success means only that the leader has
+    /// noted the wish (see [`Group::trim_wanted`]).
     ///
     /// # Errors
     /// The reason why the leader could not be asked.
@@ -321,7 +324,10 @@ impl Groups {
         self.stop_replica(id).await;
         let copy_dir = self.keep_copy(id, extension).await?;
 
-        // With a vote, the replica can neither vote twice in a term nor be initialised again.
+        // The emptied replica must keep a vote, or it could vote twice in a term, or be initialised
+        // as a new group. It takes the leader's vote unless its own has a later term, so its term
+        // never goes back. Erasing the records and saving the vote are one atomic step, so that a
+        // crash cannot leave the replica without a vote either.
         let newer_vote =
             group.store().ballot().ok().flatten().filter(|vote| vote.term > leader.term);
         let vote = newer_vote.unwrap_or(leader).encode_to_vec().into();
@@ -338,6 +344,8 @@ impl Groups {
         if !log.takes_entries() {
             return false;
         }
+        // The guard moves into the log's callback. So even if the caller gives up and drops this
+        // future, no further probe is queued until the disk has answered this one.
         let probing = Arc::clone(&self.inner.probing).lock_owned().await;
         log.room().await;
         let written = Store::written(|done| {
@@ -494,6 +502,10 @@ impl Groups {
 
     /// Starts a replica. Unless it is the only voter, it does not campaign before its probation is
     /// over, and then at a random moment, so that replicas that started together do not compete.
+    ///
+    /// A follower that answers its leader promises to elect nobody else for a while, and the
+    /// leader's lease relies on that. After a restart, the replica does not know when it last
+    /// answered, so it waits for the whole period. A sole voter has no other leader to protect.
     fn run_with_probation(&self, group: &Group, probation: Probation) {
         let raft = group.raft().clone();
         let left = probation.left(self.inner.clock.instant());
@@ -512,6 +524,7 @@ impl Groups {
             if !is_only_voter.await.unwrap_or(false) {
                 tokio::time::sleep(left + max_jitter.mul_f64(rand::random())).await;
             }
+            // If the replica has diverged in the meantime, its elections must stay disabled.
             raft.runtime_config().elect(!group.has_diverged());
         });
     }
@@ -549,12 +562,14 @@ fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, LogError> {
         quorum_loss_probe_interval: Some(3 * millis(timing.election_max)),
         // Checkpoints are taken when the machine can release entries, not after a number of them.
         snapshot_policy: openraft::SnapshotPolicy::Never,
+        // Everything that a checkpoint covers may be purged at once.
         max_in_snapshot_log_to_keep: 0,
         replication_lag_threshold: u64::MAX,
         install_snapshot_timeout: 5_000,
         max_payload_entries: 300,
         state_machine_channel_size: Some(limits::UNAPPLIED_COMMITS_MAX),
-        // A replica that has diverged is emptied, perhaps after it has matched some entries.
+        // The leader must tolerate a follower that loses entries which it has acknowledged, because
+        // `start_afresh` empties a replica that has diverged.
         allow_log_reversion: Some(true),
         ..openraft::Config::default()
     }

@@ -72,8 +72,9 @@ struct Inner {
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     /// The term in which the machine was told that it leads, or [`NOT_LEADING`].
     led_term: AtomicU64,
-    /// The newest term in which this replica began to hand over. This released the followers from
-    /// their promise to elect nobody else.
+    /// The newest term in which this replica began to hand over, or 0 if it never has. A handover
+    /// releases the followers from their promise to elect nobody else, so there is no lease for the
+    /// rest of that term.
     handover_term: AtomicU64,
     stopping: Stopping,
     /// The vote of a leader that lacks entries which this replica knows to be committed.
@@ -131,7 +132,8 @@ impl Group {
     /// # Errors
     /// See [`ProposeError`]. Only `NotLeader` guarantees that nothing was written.
     pub async fn propose(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError> {
-        // Boxed for the same reason as `Opaque`: the future contains openraft's.
+        // The box keeps builds short. It hides openraft's many types from callers, where rustc
+        // would visit them all to prove that the caller's future is `Send`.
         self.propose_within(payload, Duration::ZERO, deadline).boxed().await
     }
 
@@ -239,10 +241,14 @@ impl Group {
             handover_term: inner.handover_term.load(Ordering::Acquire),
         };
         let length = lease::length(inner.deps.timing) + gap;
+        // The first four conditions are facts that openraft's metrics do not show: the machine has
+        // been told that it leads, the replica is not shutting down, no other leader contradicts
+        // its history, and the log can still record the outcome of a delivery. `lease::holds` then
+        // checks that it still leads in that term, has begun no handover, and has recent answers
+        // from a majority.
         claim.led_term != NOT_LEADING
             && !self.is_stopping()
             && !self.has_diverged()
-            // Nothing can be recorded any longer, and this process is about to end.
             && !inner.deps.store.log().has_ended()
             && lease::holds(&inner.metrics.borrow_watched(), claim, promises, length)
     }
@@ -347,7 +353,7 @@ impl Group {
         headrooms.min().unwrap_or(0)
     }
 
-    /// Whether this node's own disk is low.
+    /// Whether this node's own disk has too little free space for new mail.
     #[must_use]
     pub fn is_low(&self) -> bool {
         self.inner.deps.store.log().space().headroom() == 0
@@ -424,6 +430,8 @@ impl Group {
         let checkpoint = {
             let metrics = self.inner.metrics.borrow_watched();
             let is_leader = metrics.replication.is_some();
+            // A leader may still be sending these entries, so its purges are left to openraft. A
+            // follower keeps them until its machine has reached the checkpoint.
             if is_leader || metrics.snapshot > metrics.last_applied {
                 return Ok(());
             }
@@ -431,6 +439,7 @@ impl Group {
         };
         let Some(upto) = checkpoint.as_ref().map(position) else { return Ok(()) };
         let store = &self.inner.deps.store;
+        // Entries may go only once the checkpoint that replaces them is durable.
         let is_saved = self.inner.deps.adapter.saved_index() >= Some(upto.index);
         // openraft itself replaces a log that does not reach a checkpoint from the leader.
         let is_in_log = store.log().position(self.id(), upto.index) == Some(upto);
@@ -554,7 +563,8 @@ impl Group {
     pub(super) fn set_led_term(&self, term: u64) {
         let before = self.inner.led_term.swap(term, Ordering::AcqRel);
         if term == NOT_LEADING && before != NOT_LEADING {
-            // The first heartbeat of the successor is on its way.
+            // A leader receives no heartbeats, so `leader_heard_at` is out of date when it steps
+            // down. Without this, `is_led` would be false until the successor's first heartbeat.
             self.hear_leader();
         }
     }

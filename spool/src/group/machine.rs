@@ -78,6 +78,10 @@ struct State {
 
 impl State {
     /// Notes a saved checkpoint. No later one needs the terms and memberships before it.
+    ///
+    /// The term and the membership in force at the checkpoint may have begun earlier, so they are
+    /// entered again under its index. With a checkpoint at 70, for example, the terms `{0: 1, 50:
+    /// 2, 90: 3}` become `{70: 2, 90: 3}`.
     fn set_saved(&mut self, new: SavedCheckpoint) {
         if let Some(id) = &new.meta.last_log_id {
             let Position { term, index } = types::position(id);
@@ -173,6 +177,9 @@ impl Adapter {
 
     /// Loads the machine's local checkpoint, if it fits this group's log.
     fn load_local_checkpoint(&self) {
+        // The machine owns the local checkpoint, but cannot tell whether it matches the log. So it
+        // shows us the note that was stored with it (see `Group::note`), and loads the state only
+        // if we accept. The note supplies the terms and memberships that a replay would have found.
         let mut accepted = None;
         let is_loaded = self.machine.recall(&mut |note| {
             accepted = self.check_note(note);
@@ -340,7 +347,8 @@ impl Adapter {
             EntryPayload::Normal(proposal) => self.machine.apply(position, &proposal.payload()),
             EntryPayload::Blank | EntryPayload::Membership(_) => Reply::Done,
         };
-        // Only a refused entry can be of a newer version. Asking for all entries would cost time.
+        // A machine refuses an entry that it is too old to understand, so only refusals need this
+        // check. Going on would make its state differ from that of the newer replicas.
         if matches!(reply, Reply::Refused(_))
             && let Some(why) = self.machine.outdated()
         {
@@ -368,8 +376,10 @@ impl Adapter {
     /// the checkpoint.
     fn next_checkpoint(&self) -> Option<SavedCheckpoint> {
         let applied = self.state().applied?;
+        // `applied` is the last entry that openraft has passed on, whereas `sources` knows how far
+        // the machine really is. The machine is ahead after it has adopted a checkpoint, and until
+        // openraft catches up, its state does not correspond to `applied`.
         if self.store.sources().has_applied(applied.index + 1) {
-            // The machine has adopted a later checkpoint.
             return None;
         }
         let checkpoint = self.machine.checkpoint(types::position(&applied));
@@ -413,7 +423,9 @@ impl Adapter {
         let mut stored = types::checkpoint_to_wire(&new.meta, new.state.clone());
         let log = self.store.log();
         let group = self.store.group();
-        // The terms of this log do not lead up to a checkpoint that the leader has sent.
+        // The checkpoint records where each term began, so that replicas can still compare their
+        // histories after the entries are purged. Our log can supply that only if it contains the
+        // checkpoint's last entry, which may not be so for a checkpoint from the leader.
         if let Some(last) = new.meta.last_log_id.as_ref().map(types::position)
             && log.position(group, last.index) == Some(last)
         {

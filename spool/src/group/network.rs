@@ -81,7 +81,8 @@ pub(crate) struct PeerFactory {
     pub(super) promises: Arc<Promises>,
     /// How long after sending a request the leader may rely on the resulting promise.
     pub(super) lease: Duration,
-    /// Whether commit notifications may wait for entries.
+    /// Whether a request that only announces a commit may be held back briefly, so that the next
+    /// request with entries can carry the news instead.
     pub(super) delays_notifications: bool,
 }
 
@@ -224,7 +225,8 @@ impl Peer {
         let mut client = self.client(PeerChannel::Control)?;
         let reply = self.call(PeerChannel::Control, client.vote(request)).await?;
 
-        // A candidate that has forgotten its own votes must not win.
+        // The voter's reply may reveal that our own log was rolled back. This node may then have
+        // forgotten votes and entries, so it must not count this vote and become the leader.
         self.shared
             .ends
             .receive(reply.ends.as_ref())
@@ -244,7 +246,8 @@ impl Peer {
             payload,
             deadline_ms: u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX),
         };
-        // From here on, the request may have arrived, so an error leaves the result unknown.
+        // A call can fail after the leader has received it, so the entry may still be committed.
+        // Every failure is therefore reported as `Timeout`, which means that the result is unknown.
         let mut client =
             self.client(PeerChannel::Control).map_err(|_| ProposeError::Timeout(deadline))?;
         let response =
@@ -276,8 +279,10 @@ impl Peer {
         // Wait for the first request before connecting, because `input` waits out openraft's
         // back-off. Otherwise a connection that fails would be tried again at once, for ever.
         let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
-        // openraft sends the checkpoint only after a stream has failed. So a stream ends before a
-        // damaged entry that the checkpoint has replaced, and the next one fails.
+        // If the next entry for this follower is damaged here and a checkpoint has replaced it, the
+        // store withholds it, and openraft produces a request without entries. The follower needs
+        // the checkpoint, but openraft sends that only after a stream has failed. So a running
+        // stream ends at such a request, and the next one, which begins with it, fails on purpose.
         if needs_checkpoint(&self.shared.store, &first) {
             return Err(unreachable_peer(format!("node {} needs the checkpoint", self.node)));
         }
@@ -307,7 +312,8 @@ impl Peer {
         });
 
         let mut client = self.client(PeerChannel::Bulk)?;
-        // An open stream does not answer an entry yet, so only a failure counts here.
+        // The peer accepts a stream before it looks at any request, so success does not show that
+        // its replica works. Only a failure is tracked here, and `ReplyReader` tracks the replies.
         let limit = limits::RPC_ANSWER_MAX + self.shared.links.time_to_send(self.node);
         let replies = match self.with_timeout(limit, client.append(requests)).await {
             Err(error) => {
@@ -416,7 +422,8 @@ impl ReplyReader {
             let limit = limits::APPEND_IDLE_MAX + self.shared.links.time_to_send(self.node);
             match timeout(limit, &mut next_message).await {
                 Ok(message) => break message,
-                // A request that was sent during this wait has not waited long enough.
+                // No request was outstanding when this wait began, so the silence is no fault. If
+                // one has been sent since, it gets a full wait of its own.
                 Err(_) if oldest.is_none() => oldest = self.in_flight.try_recv().ok(),
                 Err(_) => {
                     return Some(Err(unreachable_peer(format!(
@@ -442,6 +449,10 @@ impl ReplyReader {
 impl RaftNetworkV2<TypeConfig> for Peer {
     type SnapshotData = Bytes;
 
+    /// Sends a heartbeat. Despite openraft's name for this method, entries use [`Peer::stream`].
+    ///
+    /// The result may be that of an earlier heartbeat, because [`Heartbeats`] keeps several of them
+    /// under way.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -449,11 +460,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> RpcResult<AppendResult<TypeConfig>> {
         let previous = rpc.prev_log_id;
         let is_distant = self.shared.links.round_trip(self.node) > limits::ROUND_TRIP_SHORT;
-        // A distant follower gets a second heartbeat in the middle of each interval.
+        // The lease counts from the sending of a heartbeat, so a long round trip uses up much of it
+        // before the answer arrives. A distant follower therefore gets a second heartbeat in the
+        // middle of each interval, which renews the lease in time.
         let second_request = if is_distant { Some(rpc.clone()) } else { None };
         // Boxed, because moving so large a future into its task costs more than the allocation.
         let heartbeat = Box::pin(self.shared.peer(self.node).heartbeat(rpc));
         let Some(heartbeats) = &mut self.heartbeats else { return heartbeat.await };
+        // openraft passes the heartbeat interval as the time limit of the call.
         let interval = option.hard_ttl();
         if let Some(second_request) = second_request {
             heartbeats.start(
@@ -620,6 +634,9 @@ fn refused(status: &tonic::Status) -> RPCError<TypeConfig> {
 }
 
 /// Adds to a leader's request what a follower needs to compare their histories.
+///
+/// `terms` lists the index at which each recent term began. The checksum is needed as well, because
+/// a leader whose disk was rolled back may reuse a term and index for a different entry.
 async fn add_history(store: &Store, request: &mut wire::AppendRequest) {
     request.terms = history::to_wire(&history::lineage(store.log(), store.group()));
     if let Some(previous) = request.previous {

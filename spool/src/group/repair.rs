@@ -9,6 +9,10 @@
 //!
 //! Term and index identify an entry, so any replica's copy will do, even if the entry is not
 //! committed. The log checks that the bytes are those that it wrote.
+//!
+//! A node has the *effect* of an entry if its state machine has applied it, so that its checkpoint
+//! can take the entry's place. To *skip* an entry is to use a blank one instead, which may lose a
+//! message or deliver one again. That is why it is the last resort.
 
 use std::{future::Future, sync::atomic::Ordering, time::Duration};
 
@@ -107,7 +111,8 @@ impl Store {
     /// Looks for an intact copy of an entry, first here and then on the other nodes, and restores
     /// the entry from it.
     async fn find_and_restore(&self, index: u64) -> Result<Repair, LogError> {
-        // Other copies may exist, so this first attempt does not treat ours as the last one.
+        // In a long entry, larger damage can pass for one flipped bit, and be "corrected" wrongly.
+        // Another node's copy is safer, so this first attempt does not take that risk.
         if self.repair_locally(index, false).await? {
             return Ok(Repair::Done);
         }
@@ -210,9 +215,13 @@ impl Store {
                 Need::Follower => self.try_to_unblock_follower(index).await?,
             };
 
+            // The entry is given up only if the group cannot go on without it (`is_needed`), and no
+            // other node can ever help (`is_lost`). Otherwise the loop tries again.
             let is_needed = match dispensable {
                 Dispensable::Replaced | Dispensable::NoFollowers => return Ok(Recovered::Withheld),
-                // To catch up, the leader may need the very follower that waits for this entry.
+                // A new leader may be able to take a checkpoint once it has applied its log. But to
+                // get there, it may need the very follower that waits for this entry, so the wait
+                // is limited to avoid a deadlock.
                 Dispensable::NotYet => began.elapsed() >= REPAIR_APPLY_MAX,
                 Dispensable::Soon => false,
                 Dispensable::No => true,
@@ -234,6 +243,9 @@ impl Store {
     }
 
     /// Skips an entry of which no other node has a copy or the effect.
+    ///
+    /// If the entry must not be skipped, this marks the node's whole log as damaged, which stops
+    /// all its groups. An entry that has left the log in the meantime counts as repaired.
     fn give_up(&self, index: u64, need: Need) -> Result<Recovered, LogError> {
         let group = self.group();
         let Some(position) = self.log().position(group, index) else {
@@ -292,6 +304,10 @@ impl Store {
     }
 
     /// Whether a damaged entry can concern only messages.
+    ///
+    /// The control group's state must be the same on all nodes, and so must the voters of any
+    /// group. That leaves the proposals of partitions. The kind is read from the damaged bytes, so
+    /// an entry that cannot be read at all is not skipped.
     fn is_skippable(&self, index: u64) -> bool {
         let payload = self.log().damaged_payload(self.group(), index).unwrap_or_default();
         self.group() != CONTROL && types::is_proposal(&payload)
@@ -319,6 +335,9 @@ impl Store {
     }
 
     /// Whether the log from `next` on has a damaged entry that a checkpoint has replaced.
+    ///
+    /// A follower that needs `next` must then be sent the checkpoint. This is false once `next` has
+    /// been purged, because openraft then sends the checkpoint by itself.
     pub(super) fn is_replaced(&self, next: u64) -> bool {
         next < self.sources().replaced_end.load(Ordering::Acquire)
             && self.log().state(self.group()).first.is_some_and(|first| first <= next)

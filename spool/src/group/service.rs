@@ -104,6 +104,8 @@ impl Service {
         request: &wire::AppendRequest,
     ) -> Option<AppendResult<TypeConfig>> {
         let awaited = self.groups.awaited(group.id())?;
+        // `old` lists the nodes of older releases that have answered that they lack the entry. If
+        // the sender of this request is among them, it is taken to have purged the entry.
         let has_purged = awaited.holders?.old.contains(&request.vote?.node);
         let has_sent_checkpoint =
             group.store().sources().leader_checkpoint_covering(awaited.index).is_some();
@@ -114,8 +116,11 @@ impl Service {
         Some(Err(AppendError::Conflict { log_id, hint: None }))
     }
 
-    /// Whether this node's state may have the effect of an entry. Until a replica has started,
-    /// nobody knows how far its local checkpoint reaches.
+    /// Whether this node may have applied an entry, and so could offer a checkpoint in its place.
+    ///
+    /// The asking node gives up an entry when no node can help, so in doubt the answer is yes.
+    /// Until a replica has started, it is unknown how far its local checkpoint reaches. The answer
+    /// is then no only if the replica is itself stuck on this entry or an earlier one.
     fn may_contain(&self, group: GroupId, index: u64) -> bool {
         match self.groups.get(group) {
             Some(replica) => replica.store().sources().contains(group, index),
@@ -159,6 +164,8 @@ impl Service {
             return;
         }
 
+        // openraft takes a stream of plain requests, so a refusal can only end that stream. This
+        // flag carries the reason past openraft, for the last reply to the leader.
         let is_disk_full = Arc::new(AtomicBool::new(false));
         let admitted = self.admit_stream(&group, first, requests, Arc::clone(&is_disk_full));
         let results = group.raft().stream_append(Box::pin(admitted));
@@ -204,6 +211,7 @@ impl Service {
             let service_and_group = Arc::clone(&service_and_group);
             async move {
                 let (service, group) = &*service_and_group;
+                // The first request has chosen the replica, so all others must be for the same one.
                 let request = request.ok().filter(|request| request.target == target)?;
                 service.admit(group, &request).await.ok()
             }
@@ -243,8 +251,9 @@ impl raft_server::Raft for Service {
         let mut answer = call_raft(&group, raft.append_entries(rpc)).await?;
         match &answer {
             Err(AppendError::HigherVote(own_vote)) => {
-                // Two leaders in one term prove that the histories have diverged. Skip that check
-                // if the caller's own log may have been rolled back.
+                // If we follow another leader of the same term, the histories have diverged, and
+                // `check_rival` may give up this replica. That would be wrong if the caller's log
+                // was rolled back: our reply will make it stop, and ours is the better copy.
                 if !self.groups.ends().is_suspect(request.ends.as_ref()) {
                     divergence::check_rival(&group, vote, vote_to_wire(own_vote));
                 }
@@ -272,6 +281,8 @@ impl raft_server::Raft for Service {
         if request.leadership_transfer {
             rpc.leadership_transfer_from = predecessor(&group, &vote).await?;
         }
+        // A replica that has just restarted may have promised its leader to elect nobody else, so
+        // it must not vote yet. A transfer is exempt, because that leader has given up its lease.
         if group.is_on_probation() && rpc.leadership_transfer_from.is_none() {
             return Err(Status::unavailable(
                 "just started: a leader may still count on this replica",
@@ -373,6 +384,8 @@ impl raft_server::Raft for Service {
         };
         divergence::check(&group, self.groups.ends(), &history).await?;
 
+        // openraft ignores a checkpoint whose entries it knows to be committed. If this replica is
+        // stuck on a damaged one among them, the repair needs the checkpoint, and finds it here.
         group.store().sources().keep_leader_checkpoint(stored.clone());
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
@@ -451,6 +464,9 @@ async fn predecessor(group: &Group, candidate: &Vote) -> Result<Option<Vote>, St
 }
 
 /// Refuses a heartbeat while entries of the group are overdue at the disk ([`super::unsynced`]).
+///
+/// openraft would answer even while the disk hangs, and the leader would go on counting on a
+/// follower that can store nothing.
 fn require_working_disk(group: &Group) -> Result<(), Status> {
     let waited = group.store().unsynced_for();
     if waited < limits::APPEND_IDLE_MAX {

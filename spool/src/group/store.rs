@@ -7,6 +7,10 @@
 //! - An entry that is to be applied is awaited until it is repaired, covered by the checkpoint of
 //!   another node, or known to be lost ([`Store::read_committed_entries`]).
 //! - A follower can be sent this node's checkpoint instead ([`Store::read_for_follower`]).
+//!
+//! A *stand-in* is a made-up entry that openraft gets in place of a damaged one. It is blank, or
+//! names the voters. A *placeholder* has nothing to do with damage: it carries only the position of
+//! an entry, whose content the machine's adapter reads when it applies the entry.
 
 use std::{
     collections::BTreeMap,
@@ -115,6 +119,9 @@ impl Store {
     }
 
     /// Reads entries without blocking the other tasks of this thread while the disk works.
+    ///
+    /// `end` is exclusive. The result may stop short of it because of `bytes_max`, but the first
+    /// entry is returned whatever its size, so a limit of 0 or 1 reads a single entry.
     pub(crate) async fn read(
         &self,
         start: u64,
@@ -318,6 +325,9 @@ impl Store {
 }
 
 /// The first requested index after the entries that are present.
+///
+/// For example, if `5..10` is requested and `5..8` is present, this is 8. It is `None` if the log
+/// reaches the end of the request.
 fn first_missing(present: &Range<u64>, requested: &impl RangeBounds<u64>) -> Option<u64> {
     let start = match requested.start_bound() {
         Bound::Included(start) => *start,
@@ -381,12 +391,18 @@ impl RaftLogReader<TypeConfig> for Store {
                 return Err(io::Error::other(LogError::Missing { group: store.group, index }));
             };
             let membership = unapplied_memberships.remove(&index);
+            // The remembered change may have been truncated since, and another leader's entry may
+            // now have its index. Comparing the terms rules that out.
             let membership = membership.filter(|entry| types::position(&entry.log_id) == position);
             Ok(membership.unwrap_or_else(|| types::placeholder(position)))
         });
         stream::iter(placeholders.chain(log_failure.map(Err)))
     }
 
+    /// Reads the entries that a leader sends to a follower.
+    ///
+    /// The result is empty if the first entry is gone, or is damaged and withheld. openraft's
+    /// contract forbids that, but version 0.10.2 only warns. Check this before updating openraft.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -417,8 +433,11 @@ impl RaftLogStorage<TypeConfig> for Store {
         Self::write_durably(|done| self.log.save_vote(self.group, bytes, done)).await
     }
 
-    /// There is no `read_committed`, because openraft would then apply entries while it starts, and
-    /// could not wait for the repair of a damaged one.
+    /// Notes the commit position, by which this replica detects a leader that lacks committed
+    /// entries.
+    ///
+    /// The counterpart `read_committed` is left out on purpose. With it, openraft would apply
+    /// entries while it starts, and could not wait for the repair of a damaged one.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
             self.log.commit(self.group, types::position(&committed));

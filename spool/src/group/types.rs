@@ -130,9 +130,12 @@ pub(crate) fn blank() -> Bytes {
     encode_payload(&EntryPayload::Blank)
 }
 
-/// Returns a payload to stand in for an entry that a checkpoint covers. It names the voters of the
-/// checkpoint. If they were already in force before the entry, the entry cannot have changed them,
-/// and the payload is blank.
+/// Returns a payload to stand in for the damaged entry `index`, which may have changed the voters.
+///
+/// `checkpoint` comes from another node and covers the entry. Suppose that entry 40 is damaged. If
+/// the checkpoint's voters date from entry 30, then entry 40 did not change them, and a blank
+/// payload will do. If they date from entry 40 or later, the payload names them. That is safe,
+/// because a majority has committed them.
 pub(super) fn voters_since(checkpoint: &wire::StoredCheckpoint, index: u64) -> Bytes {
     let stored = stored_membership_from_wire(&checkpoint.membership.clone().unwrap_or_default());
     match stored.log_id() {
@@ -190,6 +193,8 @@ pub(crate) fn log_id_from_wire(id: &wire::LogId) -> LogId {
     log_id(position_from_wire(*id))
 }
 
+/// Converts a vote. In openraft, a vote is *committed* once its candidate has won the election,
+/// which has nothing to do with committed entries.
 pub(crate) fn vote_to_wire(vote: &Vote) -> wire::Ballot {
     let leader = &vote.leader_id;
     wire::Ballot { term: leader.term, node: leader.voted_for, committed: vote.committed }
@@ -229,6 +234,8 @@ pub(crate) fn append_to_wire(
     }
 }
 
+/// Converts a membership. `configurations` has one set of voters, or both the old and the new set
+/// during a joint change. `nodes` also includes the learners.
 pub(crate) fn membership_to_wire(membership: &Membership) -> wire::Membership {
     wire::Membership {
         configurations: membership
@@ -255,6 +262,9 @@ fn membership_from_wire(membership: &wire::Membership) -> Membership {
 pub(crate) const CHECKPOINT_VERSION: u32 = 1;
 
 /// A checkpoint as it is stored and sent.
+///
+/// `terms` is left empty, because openraft's metadata does not say where each term began. Callers
+/// fill it in from the log (see [`super::history`]).
 pub(crate) fn checkpoint_to_wire(meta: &SnapshotMeta, state: Bytes) -> wire::StoredCheckpoint {
     wire::StoredCheckpoint {
         version: CHECKPOINT_VERSION,

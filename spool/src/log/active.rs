@@ -9,6 +9,12 @@
 //! is a record that declares older segments unneeded. A *confirmation* is an empty flush, which
 //! proves that the flush before it was synced. The *spare* is a file that was allocated in advance
 //! for the next segment.
+//!
+//! A finished segment looks like this:
+//!
+//! ```text
+//! header | head, marker | records, marker | ... | records, marker | seal | unused
+//! ```
 
 use std::{
     collections::VecDeque,
@@ -42,8 +48,10 @@ const FLUSH_OVERHEAD: usize = HEADER + MARKER;
 /// Bytes at the end of a segment for the seal and a confirmation before it.
 const ENDING_BYTES: usize = MARKER + HEADER;
 
-/// Bytes that each flush leaves free in a segment: for the ending, and for a flush with only a
-/// release, which frees files when the disk is full.
+/// Bytes that each ordinary flush leaves free: for the ending, and for a flush with only a release.
+///
+/// On a full disk, the next segment can begin only in the file of an old one, and that file becomes
+/// free only after a release has been written. So the release must always fit into this segment.
 const RESERVED_BYTES: usize = FLUSH_OVERHEAD + ENDING_BYTES;
 
 /// The bytes of one flush. The writer reuses its frame, so that the buffer stays allocated.
@@ -145,6 +153,9 @@ pub(super) struct ActiveSegment {
     /// Number of flushes so far, including the head: the number of the next one.
     pub(super) flushes: u64,
     /// The last flush has records, and nothing behind it proves yet that it was synced.
+    ///
+    /// If such a flush were damaged, recovery would take it for a torn write and drop it, although
+    /// it was acknowledged. So the writer adds a confirmation when it is idle.
     pub(super) unconfirmed: bool,
 }
 
@@ -153,7 +164,7 @@ pub(super) struct SegmentPlan<'a> {
     pub(super) generation: u64,
     /// The oldest generation that is needed; this one if no earlier one is.
     pub(super) released: u64,
-    /// Offset at which the previous segment ends.
+    /// Offset at which the previous segment ends, or 0 for the first segment of a log.
     pub(super) previous_end: u64,
     /// Records with the state of all groups.
     pub(super) records: &'a [Record],
@@ -182,6 +193,8 @@ impl ActiveSegment {
         for record in plan.records {
             frame.push(stamp, record);
         }
+        // The file must hold the head and a flush with the record that is waiting for this segment.
+        // Otherwise a record that is larger than a usual segment could never be written.
         let head_bytes = SEGMENT_HEADER + frame.len + MARKER;
         let min_size =
             (head_bytes + FLUSH_OVERHEAD + plan.first_record_bytes + RESERVED_BYTES) as u64;
@@ -206,7 +219,8 @@ impl ActiveSegment {
         Ok(active)
     }
 
-    /// How many bytes of records fit into the next flush, or `None` if not even a release fits.
+    /// How many bytes of records fit into the next flush. `None` if even a flush without any would
+    /// cut into [`RESERVED_BYTES`].
     pub(super) fn space(&self) -> Option<usize> {
         let left = self.size.checked_sub(self.offset)?;
         usize::try_from(left).ok()?.checked_sub(FLUSH_OVERHEAD + RESERVED_BYTES)
@@ -218,6 +232,8 @@ impl ActiveSegment {
     }
 
     /// Whether a release without any other record still fits in front of the seal.
+    ///
+    /// Unlike [`Self::space`], this may use the reserve. The seal takes [`HEADER`] bytes.
     pub(super) const fn releasable(&self) -> bool {
         self.offset + (FLUSH_OVERHEAD + HEADER) as u64 <= self.size
     }

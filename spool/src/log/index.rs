@@ -8,6 +8,11 @@
 //!
 //! Only the durable state decides which segments are still needed: those with a *live* entry,
 //! which is one that has not been truncated, purged or forgotten.
+//!
+//! Entries leave a group in three ways. *Truncating* drops the newest ones, which a leader has
+//! overruled. *Purging* drops the oldest ones, which a checkpoint covers. *Forgetting* drops the
+//! whole group. A segment's *generation* is its number, and a [`Slot`] says where in which segment
+//! an entry is stored.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -68,8 +73,10 @@ struct Durable {
     purged: Option<Position>,
     /// The place of each entry on disk.
     slots: Slots,
-    /// First index of a group from which nothing was purged, according to the flag of its first
-    /// entry.
+    /// The index of the entry whose record is flagged as the group's first, if one was seen.
+    ///
+    /// A group may begin at any index. Until something is purged, only this flag lets recovery tell
+    /// the real beginning from a log whose first entries are lost.
     begin: Option<u64>,
 }
 
@@ -156,6 +163,9 @@ impl Index {
 
     /// Notes that an entry is committed. Older entries, which Raft commits again after a start, are
     /// ignored.
+    ///
+    /// The position has no kind of record of its own. It is written later, as part of a vote record
+    /// (see [`Self::save_commits`]).
     pub(super) fn commit(&mut self, group: GroupId, entry: Position) {
         let Some(Group { view, .. }) = self.groups.get_mut(&group) else { return };
         if view.committed < Some(entry) {
@@ -207,7 +217,8 @@ impl Index {
         }
 
         view.recent.drop_from(first_dropped);
-        // A checkpoint from the leader replaces the entries that it covers.
+        // Even committed entries can be dropped here, when a checkpoint from the leader replaces
+        // them. The commit position must not name an entry that is gone.
         view.committed = view.committed.min(last);
         view.next = first_dropped.max(view.first);
         let Position { term, index } = last.unwrap_or_default();
@@ -254,6 +265,9 @@ impl Index {
     }
 
     /// The first known entry of each of the last `limit` terms, oldest first.
+    ///
+    /// For example, if entries 5 to 7 have term 2, and 8 and 9 have term 4, these are entries 5 and
+    /// 8. The oldest term may really have begun earlier, among the purged entries.
     pub(super) fn terms(&self, group: GroupId, limit: usize) -> Vec<Position> {
         let Some(stored_group) = self.groups.get(&group) else { return Vec::new() };
         let oldest =
@@ -351,6 +365,8 @@ impl Index {
         generation: u64,
         offset: u64,
     ) -> Result<(), InvalidChange> {
+        // These records describe the log itself, and belong to no group. In particular, `Commit` is
+        // the marker at the end of a flush, not a Raft commit.
         if matches!(record.kind, Kind::Commit | Kind::Head | Kind::Release | Kind::Seal) {
             return Ok(());
         }
@@ -515,6 +531,8 @@ impl Index {
     /// `Damaged` if entries are missing.
     pub(super) fn finish_recovery(&mut self) -> Result<(), LogError> {
         for (&id, Group { view, durable }) in &mut self.groups {
+            // Replaying has checked that the entries are consecutive, but not that the oldest ones
+            // are there. They must start right after the last purge, or else at the flagged entry.
             let begin = durable.purged.map_or(durable.begin, |p| Some(p.index.saturating_add(1)));
             if !durable.slots.is_empty() && begin != Some(durable.slots.first()) {
                 return Err(LogError::Damaged {
@@ -528,6 +546,8 @@ impl Index {
                 });
             }
 
+            // The saved commit position may name an entry that was dropped afterwards. If it was
+            // purged, `Self::committed` falls back on the position of the purge.
             view.committed = durable.committed.filter(|entry| durable.contains(*entry));
             view.vote.clone_from(&durable.vote);
             view.checkpoint.clone_from(&durable.checkpoint);
@@ -598,6 +618,7 @@ impl Durable {
     fn set_vote(&mut self, record: &Record) {
         let committed = Position { term: record.term, index: record.index };
         self.vote = Some(record.payload.clone());
+        // Zeros mean that no commit was known, or that an older version wrote the record.
         self.committed = if committed == Position::default() { None } else { Some(committed) };
     }
 

@@ -11,6 +11,13 @@
 //! A write has two steps. The caller updates the index in memory and queues the records, so the
 //! change is visible at once. The writer thread then flushes the queue and calls each [`Done`].
 //! Writes become durable in the order in which they were queued.
+//!
+//! The log *ends* when a write fails or it finds damage that cannot be repaired. Every later write
+//! then fails too, and the process must exit. A full disk does not end it: it waits for space.
+//!
+//! This file has the public types and the calls that queue writes. From there, a record passes
+//! through `index`, `queue`, `writer` and `active`. `recovery` opens the log, `reader` reads
+//! entries back, and `scrub` and `repair` find and mend damage.
 
 mod active;
 mod cache;
@@ -99,7 +106,7 @@ pub struct Entry {
 pub struct GroupState {
     /// The last saved vote, in the encoding of [`crate::group`].
     pub vote: Option<Bytes>,
-    /// Index of the first entry.
+    /// Index of the first entry, or `None` if the log has no entries of the group.
     pub first: Option<u64>,
     /// The last entry that was purged. The remaining entries begin behind it.
     pub purged: Option<Position>,
@@ -413,6 +420,7 @@ impl Log {
             if bytes > FLUSH_RECORDS_BYTES_MAX {
                 return Err(InvalidChange::TooLarge { bytes, max: FLUSH_RECORDS_BYTES_MAX });
             }
+            // A change to the index cannot be undone, so all are checked before any is applied.
             for change in &changes {
                 state.index.check_append(change.group, &change.entries)?;
             }
@@ -445,6 +453,8 @@ impl Log {
     /// memory use if the disk is slower than the callers.
     pub async fn room(&self) {
         loop {
+            // The future is created before the check, so that it cannot miss a notification that
+            // comes between the check and the wait.
             let notified = self.inner.shared.room.notified();
             {
                 let state = self.inner.shared.lock();
@@ -496,6 +506,8 @@ impl Log {
     #[must_use]
     pub fn takes_entries(&self) -> bool {
         let shared = &*self.inner.shared;
+        // Even without a file for the next segment, entries are accepted until the current one is
+        // nearly full. They record deliveries, without which no old segment would become free.
         let lacks_next_file = shared.disk_space.last().short;
         !lacks_next_file || !shared.lock().is_near_end(shared.segment_bytes)
     }
@@ -608,7 +620,8 @@ impl Log {
 /// Queues records for the writer. If `is_atomic`, each is joined to the one before it, which keeps
 /// them in one flush.
 fn queue_records(state: &mut State, mut records: Records, is_atomic: bool, done: Done) {
-    // The last item carries the callback. It is queued even if there is no record.
+    // The last item carries the callback, because items become durable in order. It is queued even
+    // if there is no record, so that `done` still waits for all earlier writes.
     let last = records.pop();
     let last_is_joined = is_atomic && !records.is_empty();
     for (at, (record, ticket)) in records.into_iter().enumerate() {
@@ -639,6 +652,8 @@ fn recover_and_build_writer(
 ) -> Result<(Writer, space::SpareMaker), LogError> {
     let segment_bytes = options.segment_bytes.min(LOG_SEGMENT_BYTES_MAX);
     let options = Options { segment_bytes, ..options };
+    // An earlier process may have left the file `DAMAGED`. Such a log must not be used, because the
+    // node would vote as if it still had all its entries.
     if let Some(damage) = mark::find(&*disk, &options.dir)? {
         return Err(damage);
     }

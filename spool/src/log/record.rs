@@ -289,6 +289,10 @@ fn decode_header(kind: Kind, header: &[u8]) -> RecordHeader {
 pub(super) fn damaged_entry(stamp: Stamp, bytes: &[u8]) -> Option<RecordHeader> {
     let header = bytes.get(..HEADER)?;
     let entry = decode_header(Kind::Entry, header);
+    // Without a valid checksum, the only evidence is that each field has a value which the writer
+    // could have produced. The generation rules out leftovers in a reused file, unused bits must be
+    // zero, and the length must fit into `bytes`. Only entries are of interest, because no other
+    // kind of record can be fetched from another node.
     let is_plausible = u64_at(header, field::GENERATION) == stamp.generation
         && header[field::KIND] == Kind::Entry as u8
         && header[field::FLAGS] <= FLAG
@@ -324,7 +328,12 @@ fn flip_bit(bytes: &mut [u8], bit: usize) {
     }
 }
 
-/// The number of the wrong bit, counted from the beginning of the record.
+/// Returns the number of the wrong bit, counted from the beginning of the record.
+///
+/// CRC32C is linear, so the XOR of the stored and the computed checksum depends only on which bit
+/// was flipped, not on the data. This locates a bit in the checksum, the header or the payload. The
+/// padding and the length field need searches of their own. The result is only a candidate, which
+/// the caller verifies by parsing the record again.
 fn find_flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<usize> {
     let header = bytes.get(..HEADER)?;
     // More than one wrong bit in the generation rules out a correction, without any search.
@@ -339,7 +348,8 @@ fn find_flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<us
     {
         let difference = stored_crc ^ checksum(stamp, &header[field::LEN..], payload);
         if difference == 0 {
-            // The checksum covers everything but the padding.
+            // The checksum is right, so the bit can only be in the padding, which is not covered
+            // and should be all zeros.
             let padding = bytes.get(HEADER + len..padded(len))?;
             let (at, byte) = padding.iter().enumerate().find(|(_, byte)| **byte != 0)?;
             return Some((HEADER + len + at) * 8 + byte.trailing_zeros() as usize);
@@ -352,7 +362,9 @@ fn find_flipped_bit(stamp: Stamp, bytes: &[u8], is_last_copy: bool) -> Option<us
         let has_copies = header[field::KIND] == Kind::Entry as u8 && !is_last_copy;
         let searched_bytes_max =
             if has_copies { LOG_CORRECT_SHORT_BYTES } else { LOG_CORRECT_BYTES_MAX };
-        // Bits are counted from the end, so skipping those of the payload leaves the header.
+        // A long payload is not searched, because each of its bits adds to the risk of a false
+        // correction. The header always is, since a copy can be fetched only for a known group and
+        // index. Bits are counted from the end, so skipping those of the payload leaves the header.
         let skipped_bits = if len <= searched_bytes_max { 0 } else { len * 8 };
         let record_bits = (HEADER + len) * 8;
         let covered_bits = record_bits - field::LEN * 8;
@@ -385,6 +397,9 @@ fn find_flipped_length_bit(stamp: Stamp, bytes: &[u8], stored_crc: u32) -> Optio
 
 /// If the bytes look like a marker of this generation, returns the start of its flush. Checks no
 /// checksum.
+///
+/// Recovery looks for markers behind invalid bytes. A later flush proves that those bytes had been
+/// synced, so that they are damage and not a torn write.
 pub(super) fn looks_like_marker(generation: u64, bytes: &[u8]) -> Option<u64> {
     let header = bytes.get(..HEADER)?;
     let is_marker = u64_at(header, field::GENERATION) == generation

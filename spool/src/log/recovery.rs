@@ -71,6 +71,8 @@ pub(super) fn recover(disk: &dyn Disk, options: &Options) -> Result<Recovered, L
     let mut free = free_files(disk, dir, &names)?;
 
     let Some(tail) = find_tail(disk, dir, &mut segments)? else {
+        // Only a released segment becomes a free file. If there is one, this is not a new log, but
+        // one that has lost its segments, and starting afresh would forget votes and entries.
         return match free.front() {
             None => create(disk, options),
             Some((path, _)) => {
@@ -115,8 +117,9 @@ fn build_index(
             Some(from_sidecar) => from_sidecar,
             None => read_closed(disk, dir, generation, end)?,
         };
-        // The seal may be missing only if the process ended right after it had written the next
-        // head.
+        // The writer syncs the next head, then seals the old segment, and only then writes further
+        // flushes. So a crash can explain a missing seal only in the segment just before the tail,
+        // and only if the tail has nothing but its head. `make_tail_durable` adds that seal.
         let needs_seal = generation + 1 < tail.image.generation || tail.scan.flushes > 1;
         if needs_seal && !scan.sealed {
             return Err(image.damage(scan.end, "the segment's seal is damaged"));
@@ -186,7 +189,7 @@ fn read_closed(
     Ok((image, scan))
 }
 
-/// Removes the index files of segments that no longer exist.
+/// Removes the index files of all but the closed segments that are still needed (`live`).
 fn remove_stale_sidecars(disk: &dyn Disk, dir: &Path, names: &[String], live: Range<u64>) {
     for generation in names.iter().filter_map(|name| sidecar::generation_of(name)) {
         if !live.contains(&generation) {
@@ -292,6 +295,10 @@ fn oldest_needed(image: &Image, scan: &Scan) -> Result<u64, LogError> {
 }
 
 /// Finds the segment before a file without a valid head, unless that file is the log's first.
+///
+/// Such a file is harmless only if a crash has interrupted a *rotation*, the change to a new
+/// segment. It must then directly follow a valid segment that is not sealed yet. In any other case
+/// it may have held acknowledged records, so the log counts as damaged.
 fn find_predecessor(
     disk: &dyn Disk,
     dir: &Path,
@@ -380,9 +387,14 @@ fn make_tail_durable(
         offset: scan.end as u64,
         size: image.len,
         flushes: scan.flushes,
+        // The writer follows the last flush with an empty one, to prove that it was synced. That is
+        // not needed if the last flush is itself empty, or is the head.
         unconfirmed: scan.last_count > 0 && scan.flushes > 1,
     };
 
+    // Only one flush is written at a time, so the remains of a torn one lie within the maximum
+    // length of a flush. Anything further on is from an earlier use of the file, and is invalid
+    // because of its generation.
     let after_end = image.bytes.get(scan.end..).unwrap_or_default();
     let last_nonzero = after_end.iter().take(LOG_FLUSH_BYTES_MAX).rposition(|&b| b != 0);
     let zero_to = last_nonzero.map_or(scan.end, |at| scan.end + at + 1);

@@ -6,6 +6,11 @@
 //! A *personality* is a role in which a node receives mail: `mx` for the Internet, `smart` as the
 //! smarthost of local servers, and `submission` for users. The *sink* stands in for all remote mail
 //! servers.
+//!
+//! Without `--policy`, the cluster runs a built-in policy that is written for these addresses. With
+//! it, the cluster runs the user's policy, which is described by a [`Site`] and expects real
+//! addresses. A small *balancer* then listens in place of each node, and uses the PROXY protocol to
+//! present each connection with addresses that the policy knows.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -59,7 +64,7 @@ const BALANCER_NETWORK: &str = "127.0.0.1/32";
 
 /// Base port for which the numbers above are written.
 pub(super) const BASE_PORT: u16 = 2500;
-/// Base ports with which all ports stay between 1024 and 65535.
+/// Base ports with which all ports that the cluster listens on stay between 1024 and 65535.
 pub(super) const BASE_PORT_RANGE: std::ops::RangeInclusive<u16> = 1_100..=64_000;
 
 /// A cluster as stored in `DIR/dev.json`, for `--resume`.
@@ -98,7 +103,9 @@ pub(super) struct NodeEntry {
     /// For programs on the node itself.
     #[serde(skip)]
     pub(super) local: SocketAddr,
+    /// The listeners that expect a PROXY header from a load balancer.
     pub(super) proxy: PersonalityAddresses,
+    /// The address for a load balancer's agent check.
     pub(super) agent: SocketAddr,
 }
 
@@ -143,6 +150,7 @@ struct SinkEntry {
 #[derive(Debug, Serialize)]
 struct ClusterFile<'a> {
     nodes: &'a [NodeEntry],
+    /// The addresses that are set aside for a load balancer in front of all nodes.
     service: PersonalityAddresses,
     sink: SinkEntry,
     dns: SocketAddr,
@@ -245,7 +253,8 @@ impl Plan {
             local_smtp: entry.local,
             sts_ca_file: &self.path("certs").join(CA_FILE),
             threads: self.threads(),
-            // There is no balancer that must notice a drain, unless a test has one.
+            // Before a drain, a node normally goes on accepting sessions until its load balancers
+            // have noticed. A `dev` cluster need not wait for that.
             drain_notice: "0s",
             manage: Manage {
                 address: entry.http,
@@ -253,6 +262,8 @@ impl Plan {
                 imap_port: self.port(IMAP),
                 pop_port: self.port(POP),
             },
+            // The user's policy names real destinations. This setting sends all their mail to the
+            // sink instead.
             dev_sink: self
                 .site
                 .as_ref()
@@ -284,6 +295,9 @@ impl Plan {
     }
 
     /// Returns the balancer's addresses for a node. There are none without `--policy`.
+    ///
+    /// A service is left out if the policy serves no such clients. As an example, the `mx` frontend
+    /// of node 1 listens on `127.10.1.1:2525` and forwards to `127.10.1.9:3525`.
     pub(super) fn frontends(&self, node: u16) -> Vec<Frontend> {
         let Some(site) = &self.site else { return Vec::new() };
         let entry = self.entry(node, 0);
@@ -326,6 +340,8 @@ impl Plan {
             if !is_plain(&site.domain) {
                 return Vec::new();
             }
+            // The DNS server invents records only for names that no file has. Once this file
+            // exists, it must therefore contain the domain's MX and address records itself.
             let records = internet::apex_records();
             let text = format!("; Add records here, such as DKIM keys.\n{head}{records}");
             return vec![(&site.domain, text)];
@@ -374,6 +390,14 @@ impl Plan {
     }
 
     /// Returns an A record, without its owner name, for one address of each node.
+    ///
+    /// The caller writes the name in front of the first line. In a zone file, a line that begins
+    /// with a space belongs to the previous name, so `mx` with two nodes becomes:
+    ///
+    /// ```text
+    /// mx A 127.10.1.1
+    ///  A 127.10.2.1
+    /// ```
     fn a_records(&self, last_octet: u8) -> String {
         let mut records = String::new();
         for node in 1..=self.nodes {

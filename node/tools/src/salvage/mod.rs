@@ -4,6 +4,11 @@
 //! Each directory has the node's replicated log, and perhaps *kept copies* of earlier logs. Reading
 //! them gives the messages that still wait, which are then listed, written to a Maildir, or added
 //! to a running cluster. A repeated run skips the messages that are there already.
+//!
+//! A log has *diverged* if it may have different entries from the other logs at the same positions.
+//! That is true of a log that was rolled back to a snapshot. It is also true of a kept copy
+//! (`log.kept-GROUP-TIME`), which a node saves before it discards a replica whose committed entries
+//! the rest of the cluster lacks.
 
 mod maildir;
 
@@ -164,6 +169,8 @@ async fn requeue(log_sets: &[LogSet], address: &str, credentials: &Path) -> Resu
     let already_present = tally.known();
     let refused = tally.refused;
     say(&format!("{added} messages added, {already_present} were there already"));
+    // Duplicates are avoided by asking every partition which messages it has already. The silent
+    // partitions could not be asked, which matters only if this run has added something.
     if added > 0 {
         for partition in &tally.silent {
             report_loss(&format!(
@@ -186,9 +193,11 @@ fn find_sources(given_dir: &Path) -> Result<Vec<LogSource>, Failure> {
         format!("{}: expected a node's data directory: {error}", given_dir.display())
     })?;
 
+    // The operator may give `DATA`, `DATA/log` or `DATA/log.kept-1-TIME`. In each case, `log`
+    // becomes the directory with the segments, and `data` becomes `DATA`, which has the node's
+    // identity and its lock. Any other directory without a `log` in it is itself read as a log.
     let is_data_dir = given_dir.join("log").is_dir();
     let log = if is_data_dir { given_dir.join("log") } else { given_dir.to_owned() };
-    // The operator may also name a log directly, including a copy that was moved aside or kept.
     let is_log_dir = given_dir.ends_with("log") || kept::is_copy(given_dir);
     let data = match given_dir.parent() {
         Some(parent) if is_log_dir && !is_data_dir => parent,
@@ -196,7 +205,8 @@ fn find_sources(given_dir: &Path) -> Result<Vec<LogSource>, Failure> {
     };
     let owner = identity::of_data(data).map(|(cluster, node)| Owner { cluster, node });
     let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
-    // A node does not change a kept copy.
+    // Locking fails while a node uses the directory. A kept copy needs no lock, because the node
+    // does not change it, so it can be read while the node runs.
     let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
 
     let mut sources = vec![LogSource { log, owner: owner.clone(), diverged, _lock: lock }];
@@ -256,6 +266,8 @@ fn say(line: &str) {
 /// Describes each waiting message as `ppswctl queue list` does.
 fn queue_items(log_sets: &[LogSet]) -> impl Iterator<Item = pb::QueueItem> {
     messages(log_sets).map(|(logs, salvaged)| {
+        // The listing normally names the leader of the message's partition. There is none now, so
+        // it names the node whose log of that partition is the most advanced.
         let node = logs.nodes.get(salvaged.log).copied().unwrap_or_default();
         listing::item(&salvaged.message, salvaged.partition, node, None)
     })
@@ -291,11 +303,14 @@ fn export(log_sets: &[LogSet], dir: &Path) -> Result<(), Failure> {
     for (logs, salvaged) in messages(log_sets) {
         let History { salvage, cluster, .. } = &logs.history;
         let message = &salvaged.message;
+        // The name depends only on the message and its cluster, so a repeated run recognises it.
         let name = format!("{}.{}.{cluster}", message.id.second, message.id);
         if maildir.contains(&name) {
             already_present += 1;
             continue;
         }
+        // The file consists of the envelope in the form of header fields, then the fields that the
+        // cluster has added (`prepend`), and then the stored message.
         let head = maildir::envelope_fields(message);
         let prepend = std::iter::once_with(|| salvage.prepend(&salvaged));
         // A failure to write ends the export, but a damaged message is only left out.

@@ -5,6 +5,10 @@
 //!
 //! A message is either *waiting*, and retried in the background by the *queue runner*, or *held*
 //! until somebody runs `sendmail -q`.
+//!
+//! A file is named `TIME-PID-COUNT.mail` or `TIME-PID-COUNT.held`. The time is in milliseconds
+//! since 1970, so sorting by name puts the oldest message first. The file has one line of JSON (see
+//! [`Envelope`]), followed by the content.
 #![allow(clippy::disallowed_methods, reason = "owns the files of this program")]
 
 use std::{
@@ -57,7 +61,7 @@ struct Envelope {
     full: bool,
     #[serde(default)]
     envelope_id: String,
-    /// The reason why the message is held.
+    /// The reason why the message is held, or `None` if it is waiting.
     held: Option<String>,
     /// The reason why an attempt has failed.
     #[serde(default)]
@@ -157,7 +161,8 @@ impl LockedMessage {
         let dir = self.path.with_file_name(".");
         let Err(error) = File::open(dir).and_then(|dir| dir.sync_all()) else { return Ok(()) };
         match error.kind() {
-            // Most users may not open the directory, and some file systems cannot sync one.
+            // Most users may not open the directory, and some file systems cannot sync one. Syncing
+            // the whole file system is slower, but needs only our own file.
             io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput => {
                 Ok(rustix::fs::syncfs(&self.file)?)
             }
@@ -171,7 +176,9 @@ impl LockedMessage {
         if file.try_lock().is_err() {
             return Ok(None);
         }
-        // It may have been replaced before it was locked.
+        // Another process may have finished an attempt between our opening and locking the file,
+        // and removed or replaced it. We would then hold an outdated copy, and send it to
+        // recipients who already have the message.
         if !is_still_at(&file, path) {
             return Ok(None);
         }
@@ -181,12 +188,16 @@ impl LockedMessage {
 
     /// Keeps the message for these recipients only, which were deferred for this reason.
     pub(super) fn keep_for(mut self, recipients: Vec<String>, why: &str) -> io::Result<()> {
+        // A shorter list must be stored durably. Otherwise the next attempt would include the
+        // recipients that have been dealt with.
         if recipients != self.message.recipients {
             self.message.recipients = recipients;
             self.file = write_atomically(&self.path, &self.message, self.since, &self.state, why)?;
             return self.sync_dir_entry();
         }
 
+        // Now only the reason can have changed, and storing it means copying the whole message. A
+        // large message is therefore rewritten just once, so that `mailq` has some reason to show.
         let is_first_deferral = self.deferred.is_empty();
         let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
         if why != self.deferred && (is_small || is_first_deferral) {
@@ -309,7 +320,10 @@ fn files_with_extension(dir: &Path, extension: &str) -> io::Result<Vec<PathBuf>>
     Ok(all)
 }
 
-/// Creates the directory. It is world-writable with the sticky bit.
+/// Creates the directory if it is missing.
+///
+/// Mode 1733 lets other users create files in it, but not list them. The sticky bit keeps them from
+/// removing or replacing each other's messages.
 pub(super) fn create_spool(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());

@@ -73,6 +73,9 @@ struct Program {
 }
 
 /// Runs the program with these arguments. Returns its exit code.
+///
+/// `name` is the name under which the program was called. As `mailq` it lists the queue, and as
+/// `newaliases` it checks the aliases.
 #[must_use]
 pub fn run(name: &str, arguments: Vec<String>) -> u8 {
     match load_program(name, arguments).and_then(|program| program.run()) {
@@ -99,6 +102,7 @@ fn load_program(name: &str, arguments: Vec<String>) -> Result<Program, Failure> 
     let options = Options::parse(name, arguments).map_err(|error| Failure::new(EX_USAGE, error))?;
     warn(&options.warnings.join("\n"));
     let mut settings = Settings::load().map_err(|error| Failure::new(EX_CONFIG, error))?;
+    // `-oA` only selects a file to check. Mail is always sent with the configured aliases.
     if options.task == Task::CheckAliases
         && let Some(aliases) = &options.aliases
     {
@@ -122,7 +126,9 @@ impl Program {
                 Outbox::new(&self.settings).flush().map_err(|error| self.spool_failure(&error))
             }
             Task::RunQueue(Some(interval)) => {
-                // In this mode, the arguments are not recipients but spool files to retry.
+                // In this mode, the arguments are not recipients but spool files to retry. A sender
+                // that starts its own runner passes them, because most users cannot list the spool.
+                // Without arguments, this process is the service for all users.
                 let spool_files: Vec<_> =
                     self.options.recipients.iter().map(PathBuf::from).collect();
                 let runner = Runner::new(self.settings.clone(), interval);
@@ -210,6 +216,8 @@ impl Program {
             }
         }
 
+        // A local name such as `root` gets the domain under which the nodes know this machine's
+        // users. An empty sender is the null return path `<>`, and must stay empty.
         let sender = if sender.is_empty() { sender } else { users.qualify(&sender) };
         let author = Author {
             sender: &sender,
@@ -230,9 +238,11 @@ impl Program {
         self.report_refusals(&message, &outcome)
     }
 
-    /// Tells the caller about refused recipients. This fails only if all were refused, or if the
-    /// message could be neither bounced nor held. After a failure, the caller may send the message
-    /// again, so the accepted recipients would get it twice.
+    /// Tells the caller about refused recipients.
+    ///
+    /// A caller that sees a failure may send the message again, and the accepted recipients would
+    /// then get it twice. So this fails only if all recipients were refused, or if the message
+    /// could be neither bounced nor held, in which case nothing else would reveal the loss.
     fn report_refusals(
         &self,
         message: &Message,
@@ -275,6 +285,7 @@ impl Program {
         for path in &paths {
             match StoredMessage::read_unlocked(path) {
                 Ok(Some(stored)) => write_queue_entry(&mut text, path, &stored),
+                // The message has left the queue since the listing, or this is no regular file.
                 Ok(None) => {}
                 Err(error) => {
                     let line = format!("{} cannot be read: {error}", path.display());
@@ -289,6 +300,15 @@ impl Program {
     }
 }
 
+/// Appends the lines that `mailq` shows for one message.
+///
+/// ```text
+/// 2026-11-23T20:00:00.123Z 412 bytes from <root@example.org>
+///     deferred: relay.example.org:25: no answer within 5 s
+///     ann@example.org
+/// ```
+///
+/// Any user can write a file into the spool, so [`plain`] replaces the control characters in it.
 fn write_queue_entry(text: &mut String, path: &Path, stored: &StoredMessage) {
     let Message { sender, recipients, content, .. } = &stored.message;
     let since = rfc3339(UnixMs(stored.since));

@@ -82,6 +82,7 @@ impl RecipientResults {
                 self.why = text;
                 self.waiting.push(address);
             }
+            // Our `Deadline` has stopped the transaction. `try_nodes` supplies the reason.
             RecipientResult::Fenced => self.waiting.push(address),
         }
     }
@@ -143,11 +144,16 @@ impl Nodes<'_> {
     }
 }
 
-/// Refuses malformed addresses, which could otherwise be taken for further commands.
+/// Returns the initial results, in which all well-formed recipients are waiting.
+///
+/// The others are refused here, because a node would take an address with a line break for further
+/// SMTP commands. A malformed sender fails all recipients. An empty sender is valid: it is the null
+/// return path of a bounce.
 fn refuse_malformed(message: &Message) -> RecipientResults {
     let sender_fault =
         if message.sender.is_empty() { None } else { mailbox_fault(&message.sender) };
     let mut results = RecipientResults {
+        // Every failed attempt replaces this text, so it remains only if there was nothing to try.
         why: "no node has an address".to_owned(),
         ..RecipientResults::default()
     };
@@ -228,6 +234,9 @@ impl Handover<'_> {
 
         let mut body = InMemoryBody(Some(self.content.clone()));
         let client = ClientOptions::default();
+        // There are two time limits. Before the final dot, giving up is harmless, so the fence does
+        // that as soon as `deadline` has passed. After the dot, the node may have accepted the
+        // message, and asking another could duplicate it. So the outer timeout waits much longer.
         let upload_time = Duration::from_secs(mail.size / BYTES_PER_SECOND);
         let deadline = Instant::now() + self.step_timeout + upload_time;
         let fence = Deadline(deadline);
@@ -256,7 +265,7 @@ impl Handover<'_> {
             sender: self.message.sender.clone(),
             size: self.content.len() as u64,
             eight_bit: !self.content.is_ascii(),
-            // The client finds out whether it is needed.
+            // This only permits SMTPUTF8. The SMTP client uses it if the message needs it.
             smtputf8: true,
             ret: notifications.ret,
             envelope_id: notifications.envelope_id.clone(),
@@ -278,7 +287,8 @@ impl Handover<'_> {
         let connector = TcpConnector::default();
         let remote =
             RemoteServer { connection: &key, name: self.name, token: None, tracer: &tracer };
-        // A node that is down must not cost a long wait in the second attempt.
+        // The TCP connection gets the brief timeout in both rounds. The long one is meant for a
+        // node that is slow to reply, and must not be spent on one that is down.
         let opened = Session::open(&connector, remote, self.name, BRIEF_TIMEOUT);
         let opened = timeout(self.step_timeout, opened).await.map_err(|_| NodeError::Silent)?;
         opened.map_err(|error| match error.cause() {

@@ -54,10 +54,12 @@ pub(super) enum ZoneAnswer {
 /// The treatment of names that no zone file has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum OtherNames {
-    /// Only the names of loopback addresses exist.
+    /// Only the generated names of the addresses in [`has_name`] exist. This is used with the
+    /// built-in policy.
     #[default]
     Missing,
-    /// Every host and domain exists, and every IPv4 address has a name.
+    /// Hosts and domains get made-up records, and every IPv4 address has a name, so that a user's
+    /// policy finds its destinations. [`internet::answer`] has the exceptions.
     Invented,
 }
 
@@ -134,6 +136,7 @@ impl Zones {
                 other => return other,
             }
         }
+        // The aliases form a loop, or their chain is too long.
         ZoneAnswer::Failure
     }
 
@@ -185,7 +188,8 @@ impl Zone {
 
     /// Returns the wildcard that covers a name which does not exist, if the zone has one.
     fn wildcard_for(&self, origin: &LowerName, name: &LowerName) -> Option<LowerName> {
-        // The closest name that exists decides whether a wildcard applies (RFC 4592 §3.3.1).
+        // Only a wildcard directly below the closest existing ancestor applies (RFC 4592 §3.3.1).
+        // For example, `*.w` covers `q.r.w`, but no longer does so once `r.w` exists.
         let mut encloser = name.base_name();
         while !self.names.contains(&encloser) && origin.zone_of(&encloser) && encloser != *origin {
             encloser = encloser.base_name();
@@ -245,6 +249,7 @@ fn existing_names(records: &file::Records, origin: &Name) -> BTreeSet<LowerName>
         let mut name = key.name().clone();
         while LowerName::new(origin).zone_of(&name) {
             let is_new = names.insert(name.clone());
+            // The ancestors of a known name were added together with it.
             if !is_new {
                 break;
             }
@@ -255,6 +260,10 @@ fn existing_names(records: &file::Records, origin: &Name) -> BTreeSet<LowerName>
 }
 
 /// Answers questions about the generated names of addresses, in both directions.
+///
+/// For example, `127-10-1-2.host.example` has the address `127.10.1.2`, and
+/// `2.1.10.127.in-addr.arpa` points back to that name. Returns `None` if `name` has neither form,
+/// or if `has_name` rejects the address.
 fn answer_for_address(
     name: &LowerName,
     kind: RecordType,
@@ -278,7 +287,8 @@ fn answer_for_address(
 fn single_record(name: &LowerName, kind: RecordType, data: RData) -> ZoneAnswer {
     let name = Name::from(name.clone());
     if data.record_type() != kind {
-        // Pretend that each name is a zone, so that resolvers cache that it has no such record.
+        // A resolver caches a negative answer only if it comes with an SOA record. Generated names
+        // have no zone to take one from, so each name poses as a zone of its own.
         let timer_seconds = ZONE_TTL_SECONDS as i32;
         let soa = SOA::new(
             name.clone(),
@@ -305,6 +315,9 @@ fn parse_address(text: &str, separator: char) -> Option<Ipv4Addr> {
 
 /// Whether an address has a name: 127.0.0.0/9 (the organisation's machines) and 127.200.0.0/17
 /// (outside hosts that have names).
+///
+/// A test can play a client without reverse DNS by connecting from another loopback address, such
+/// as `127.200.128.1`.
 fn has_name(address: Ipv4Addr) -> bool {
     matches!(address.octets(), [127, 0..=127, _, _] | [127, 200, 0..=127, _])
 }
