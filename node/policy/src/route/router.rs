@@ -4,6 +4,12 @@
 //! leave the address to later routers, in two ways: by *declining*, which ends routing if `no_more`
 //! is set, or by *passing*, which continues at `pass_router`. Routers and transports are referred
 //! to by their indexes in [`Routing`].
+//!
+//! Routers also run for a *verification*, in which a rule asks whether an address can be routed,
+//! for example before it accepts a recipient. Nothing is delivered then.
+//!
+//! A redirection replaces an address by new ones, its *targets*, which are routed in turn. If `a`
+//! leads to `b` and `b` to `c`, then `b` is the *parent* of `c`, and both are its *ancestors*.
 
 use std::time::Duration;
 
@@ -40,7 +46,8 @@ impl<'a> Routes<'a> {
         pipes.map(|transport| transport.name.as_str())
     }
 
-    /// Returns the name and the user of each `pipe` transport that has one, with its option `via`.
+    /// Returns `(transport, user, node)` for each `pipe` transport that names a user. The node is
+    /// the option `via`, and `None` means that the delivering node runs the program.
     pub fn pipe_users(self) -> impl Iterator<Item = (&'a str, &'a str, Option<&'a str>)> {
         self.routing.transports.iter().filter_map(|transport| {
             let command = transport.command.as_ref()?;
@@ -90,11 +97,16 @@ pub(crate) struct Router {
     pub(crate) names_envelope: bool,
     /// In a verification, also find out whether the new addresses or the hosts exist.
     pub(crate) verifies_targets: bool,
-    /// Ask this router again about addresses that descend from one that it has already taken.
+    /// Whether this router may handle its own results. If this is false and the router has
+    /// redirected `a` to `b`, it is skipped for `b` and for every address that `b` leads to.
     pub(crate) repeat_use: bool,
     /// New addresses without a domain get that of the old address, instead of `qualify_domain`.
     pub(crate) keeps_domain: bool,
-    /// The router that is not asked about the new addresses in this router's own domains.
+    /// An earlier router that is skipped for the targets that meet this router's `domains`
+    /// condition.
+    ///
+    /// This imitates Postfix, where a local target of `alias_maps` is not looked up in the virtual
+    /// aliases again.
     pub(crate) targets_skip: Option<usize>,
     /// The router to ask if this one passes. The default is the next one.
     pub(crate) pass_router: Option<usize>,
@@ -163,14 +175,17 @@ pub(crate) enum Precondition {
         negated: bool,
         names: Vec<String>,
     },
-    /// Whether the message may go to the members of a list (true) or may not (false).
+    /// Whether a mailing list has approved the message for its members (true) or not (false).
+    /// Without this condition, a sender could bypass moderation by writing directly to an address
+    /// such as `staff-outgoing`.
     ListApproved(bool),
     /// Whether the message is spam (true) or not (false).
     Spam(bool),
     /// Whether the message belongs to a sample of one in this many messages. The answer for a
     /// message never changes.
     Fraction(u64),
-    /// Whether all table entries that the text refers to exist, and the text does not mean no.
+    /// Whether all table entries that the text refers to exist, and the result is not `0`, `no` or
+    /// `false`. An empty result counts as true, because the entry exists.
     Lookup {
         negated: bool,
         text: Template,
@@ -250,9 +265,11 @@ pub(crate) enum Action {
         to: To,
         /// Allow `:fail: text` in the data.
         allow_fail: bool,
-        /// If a new address is an ancestor of the current one, use the current one instead.
+        /// Break loops between aliases. If `a` redirects to `b` and `b` back to `a`, the second
+        /// redirection yields `b` instead, so that a later router can deliver to that mailbox.
         check_ancestor: bool,
-        /// Record the new addresses with the message, and do not look them up again.
+        /// Record the new addresses with the message, instead of looking them up at each attempt.
+        /// If a list changes between attempts, no member then misses the message or gets it twice.
         one_time: bool,
         /// New addresses in the user domains get the suffix that the router has removed.
         keeps_suffix: bool,
@@ -331,6 +348,10 @@ pub(crate) struct DnsLookup {
 }
 
 /// Options of `nexthop`.
+///
+/// Four of them can override the default route. From the highest precedence to the lowest, they are
+/// `routes`, `sender_transports`, `sender_relayhosts` and `relayhost`. The two in the middle are
+/// searched for the envelope sender.
 #[derive(Debug)]
 pub(crate) struct NextHop {
     /// The transport for addresses for which no table names one, and the options for finding hosts.
@@ -385,9 +406,11 @@ impl Transport {
 #[derive(Debug)]
 pub(crate) struct Command {
     pub(crate) program: Template<ProgramPath>,
-    /// The arguments up to and including `--`.
+    /// The arguments up to and including `--`. A placeholder must not supply their leading hyphen,
+    /// or a client could pass an option to the program through an address such as `-x@a.example`.
     pub(crate) arguments: Vec<Template<Argument>>,
-    /// The arguments after `--`.
+    /// The arguments after `--`. The program does not take these for options, so that restriction
+    /// does not apply.
     pub(crate) operands: Vec<Template<Operand>>,
     /// The user that runs the program, as `USER` or `UID:GID`.
     pub(crate) user: Option<String>,

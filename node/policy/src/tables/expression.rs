@@ -5,6 +5,9 @@
 //! crate `regex`. That crate has no look-around, but tables often begin an expression with `^(?!…)`
 //! or `^(?=…)`. Each such assertion is therefore split off and compiled as a *guard*: a separate
 //! expression that must match the start of the text, or must not.
+//!
+//! For example, `^(?!owner-).*-out` becomes the expression `^.*-out` with the guard `^(?:owner-)`,
+//! which must not match.
 
 use std::fmt::Write as _;
 
@@ -122,7 +125,9 @@ impl Expression {
         let mut text =
             Translation { rest: text, out: String::new(), syntax: flags.syntax }.run()?;
         let mut guards = Vec::new();
-        // An empty group stands in for each group of a guard, so that later ones keep their numbers.
+        // An empty group stands in for each group of a guard, so that later ones keep their
+        // numbers. For example, `^(?!(a|b)-)(.*)@` leaves `()^(.*)@`, in which `$2` is still the
+        // local part.
         let mut placeholder_groups = String::new();
         // In multi-line mode, a guard and the rest could match on different lines, so no
         // assertion is split off.
@@ -130,6 +135,9 @@ impl Expression {
             && let Some(LookAhead { assertion, must_match, rest }) = split_look_ahead(&text)
         {
             let guard = build(&format!("^(?:{assertion})"), flags)?;
+            // A table's value could refer to a group in `(?=…)`, but would only get the empty
+            // placeholder. Groups in `(?!…)` are harmless, because they never capture anything when
+            // the whole expression matches.
             if must_match && guard.captures_len() > 1 {
                 return Err(BadExpression::LookAround);
             }
@@ -200,7 +208,11 @@ struct LookAhead<'t> {
     rest: &'t str,
 }
 
-/// Splits off a leading assertion. In a translation, every parenthesis and bar is an operator.
+/// Splits off a leading assertion. Returns `None` if there is none, or if it cannot be tested
+/// separately, as in `^(?!a)b|c` or `^(?!a)?b`.
+///
+/// The text must come from a [`Translation`], which writes literal parentheses and bars in
+/// hexadecimal. All that remain are operators, so it is enough to count them.
 fn split_look_ahead(text: &str) -> Option<LookAhead<'_>> {
     let must_match = text.starts_with("^(?=");
     let after = text.strip_prefix(if must_match { "^(?=" } else { "^(?!" })?;
@@ -268,7 +280,9 @@ impl Translation<'_> {
         while let Ok(c) = self.next_char() {
             let is_escaped = c == '\\';
             let c = if is_escaped { self.next_char()? } else { c };
-            // In the basic syntax, these are operators with a backslash and literals without one.
+            // The basic syntax reverses the meaning of a backslash before these characters: `\(`
+            // opens a group, and `(` is a literal. So `\(` is translated like the unescaped `(` of
+            // the other syntaxes, and vice versa.
             let is_escape_reversed = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
             if is_escaped == is_escape_reversed {
                 self.translate_unescaped(c)?;
@@ -351,7 +365,10 @@ impl Translation<'_> {
             'e' => self.push_byte(0x1b),
             'b' if in_class => self.push_byte(0x08),
             'Z' => self.out.push_str("\\z"),
-            // This is an octal escape. Other digits are back references.
+            // Digits after a backslash are either an octal byte or a back reference. They are read
+            // as octal if they begin with 0, if there are three of them (`\200`), or inside a
+            // class, where no reference can occur. A reference such as `\1` is copied by a later
+            // arm, and the crate `regex` then refuses it.
             '0'..='3' if c == '0' || in_class || leading_digits(self.rest, 8) == 2 => {
                 let (digits, rest) = self.rest.split_at(leading_digits(self.rest, 8));
                 self.rest = rest;
@@ -393,6 +410,10 @@ impl Translation<'_> {
     }
 
     /// Translates what follows `[`.
+    ///
+    /// A class cannot simply be copied, because the crate `regex` has nested classes and set
+    /// operators such as `&&`, where PCRE and POSIX see ordinary characters. In POSIX, even a
+    /// backslash is ordinary here, so `[\w]` matches `\` and `w`.
     fn translate_class(&mut self) -> Result<(), BadExpression> {
         self.out.push('[');
         if self.rest.starts_with('^') {

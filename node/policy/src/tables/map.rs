@@ -5,6 +5,9 @@
 //! A lookup hashes the key, and probes the *slots* of the index from there until it meets a free
 //! one. Each used slot has the number of an [`Entry`], which locates its key and value in the text.
 //! Keys that are networks are also in a trie, which finds the longest prefix for an IP address.
+//!
+//! For example, the lines `anna OK` and `bob REJECT` yield the text `annaOKbobREJECT`. The second
+//! entry has the number 1, the offset 6, and the lengths 3 and 6.
 
 use std::{borrow::Cow, hash::BuildHasher, net::IpAddr};
 
@@ -36,6 +39,10 @@ pub(super) enum Keys {
 
 impl Keys {
     /// Returns the form in which a key is stored and looked up. Borrowed if nothing changes.
+    ///
+    /// Every key is put into lower case. A domain is also converted to ASCII and loses its final
+    /// dot, so `Bücher.example.` becomes `xn--bcher-kva.example`. That would corrupt a local part
+    /// such as `jürgen.b.`, which is why a map must know which of the two a key without `@` is.
     pub(super) fn form(self, key: &str) -> Cow<'_, str> {
         if ascii::is_lowercase(key) && !key.ends_with('.') {
             return Cow::Borrowed(key);
@@ -98,6 +105,9 @@ pub(super) struct DuplicateKey {
     pub(super) first: u32,
     /// At least one of the two lines spells the key differently from its stored form, ignoring
     /// ASCII case.
+    ///
+    /// An example is `bücher.example` next to `xn--bcher-kva.example`. Earlier releases accepted
+    /// such a pair, so the parser must still let the table load.
     pub(super) differs: bool,
     /// The index of the existing entry.
     number: u32,
@@ -113,6 +123,9 @@ pub(super) struct EntryRef<'a> {
 
 impl Map {
     /// Creates a builder with space for this number of entries and bytes of keys and values.
+    ///
+    /// The caller must not insert more than `entries` keys. The index never grows, and [`probe`]
+    /// would loop forever if it were full.
     pub(super) fn builder(keys: Keys, entries: usize, bytes: usize) -> Builder {
         let slots = (entries * 2).next_power_of_two();
         Builder {
@@ -204,6 +217,8 @@ impl Builder {
     pub(super) fn insert(&mut self, key: &str, value: &str, line: u32) -> Result<(), DuplicateKey> {
         let offset = self.text.len();
         let form = self.keys.form(key);
+        // The lengths are compared first because a borrowed form can differ from the key too, by
+        // lacking its final dot.
         let rewritten = form.len() != key.len()
             || matches!(&form, Cow::Owned(form) if !form.eq_ignore_ascii_case(key));
         self.text.push_str(&form);
@@ -316,6 +331,8 @@ fn probe(slots: &[u32], hash: u64, has_key: impl Fn(u32) -> bool) -> Slot {
     }
 }
 
+// The limits ensure that offsets and lengths fit into the fields of `Entry`. Entry numbers must
+// stay below `NUMBER_MASK`, or a slot with the tag `0xff` could be equal to `FREE_SLOT`.
 const _: () = assert!(limits::TABLE_BYTES_MAX < u32::MAX as u64);
 const _: () = assert!(limits::TABLE_ENTRIES_MAX < NUMBER_MASK as usize);
 const _: () = assert!(limits::TABLE_KEY_BYTES_MAX < u16::MAX as usize);

@@ -6,6 +6,14 @@
 //! A *version* is one state of the configuration files, and all its tables are in memory. A lookup
 //! compares names with those of loaded tables and never accesses a file, so a domain or local part
 //! with `/` or `..` from outside cannot select another file.
+//!
+//! The lookups differ in the entries that they consider:
+//!
+//! - [`Tables::get`] finds only the exact key in a map.
+//! - [`Tables::get_partial`] falls back to wildcards such as `*.example`.
+//! - [`Tables::lookup`] falls back to networks instead, and also reads pattern tables.
+//! - [`Tables::find`] returns a match of each kind, without choosing between them.
+//! - A [`Search`] tries ever less specific keys in several tables, as Postfix does.
 
 mod expression;
 pub mod line;
@@ -37,7 +45,9 @@ pub use tidy::tidy;
 #[derive(Debug, Default)]
 pub struct Tables {
     tables: Shards<Table>,
-    /// The policy's settings that affect searches. `None` until the policy has been compiled.
+    /// The policy's settings from which a [`Search`] derives its keys: the characters that begin a
+    /// suffix such as `+x`, and the domains in which a bare local part is tried too. This is `None`
+    /// until the policy has been compiled.
     conventions: Option<Arc<dyn Conventions>>,
 }
 
@@ -64,6 +74,9 @@ impl Parsed {
 }
 
 /// A weak reference to a parsed file. The file is dropped with the last version that uses it.
+///
+/// A node caches these by path and content, so that it need not parse the unchanged files of a new
+/// version again.
 #[derive(Clone, Debug)]
 pub struct SharedTable {
     name: Box<str>,
@@ -94,6 +107,9 @@ pub struct TableMatch<'a> {
 }
 
 /// A part of a key that a pattern has captured.
+///
+/// For example, the rule `/^bug-([0-9]+)@/ help+$1` turns the key `bug-42@a.example` into the value
+/// `help+42`. The capture `42` then has the `start` 5, and `in_key` is `4..6`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Capture {
     /// The offset at which the captured text begins in the value.
@@ -270,7 +286,8 @@ impl Tables {
         entries.into_iter().flatten().map(|(line, number)| (line, number as usize))
     }
 
-    /// Warnings: line numbers, and why the lines may not mean what their author intended.
+    /// Returns the faults that did not keep a table from loading, each with its line number. The
+    /// module [`parse`] explains why these are not errors.
     pub(crate) fn doubts(&self, table: &str) -> &[(usize, String)] {
         self.table(table).map_or(&[], |table| &table.doubts)
     }
@@ -376,6 +393,9 @@ impl List {
         let meaning = AddrSpec::new(address).meaning();
         let key = canonical_address(&meaning);
         self.entries().find(|(line, _)| {
+            // An ordinary line can be compared directly. Only one with a quoted local part or with
+            // characters outside ASCII takes the slower comparison, which sees that
+            // `"anna"@bücher.example` is `anna@xn--bcher-kva.example`.
             let has_other_form = !line.is_ascii() || line.starts_with('"');
             line.eq_ignore_ascii_case(&key) || (has_other_form && AddrSpec::new(line).is_same(&key))
         })

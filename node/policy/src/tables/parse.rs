@@ -5,6 +5,11 @@
 //! version has accepted must still load after an upgrade. So a fault is only a doubt where earlier
 //! versions read the text differently: in a line that is not *plain*, or in an *ambiguous* file,
 //! such as one with another encoding or with Unicode blanks.
+//!
+//! In this file, an "earlier version" is always a release of the program, and not a state of the
+//! configuration. A line is plain if all releases read it alike. For example, `anna: a@x` is plain,
+//! but `anna :a@x` is not, because earlier ones misread the blank before the colon. See
+//! [`is_plain`] for the other cases.
 
 use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap};
 
@@ -111,6 +116,8 @@ impl<'a> FileParser<'a> {
                 return None;
             }
         };
+        // The text differs from the file if decoding has converted UTF-16 or bare carriage returns,
+        // or has removed a byte order mark or invisible characters.
         self.is_ambiguous =
             text.as_bytes() != content || (!text.is_ascii() && text.contains(is_unicode_blank));
         let entries = match format {
@@ -192,8 +199,10 @@ impl<'a> FileParser<'a> {
             let number = u32::try_from(line).unwrap_or(u32::MAX);
             if let Err(duplicate) = map.insert(key, value, number) {
                 let what = format!("{key:?} is already in line {}; remove one", duplicate.first);
-                // A stored table may contain both lines. Keep the one that earlier versions have
-                // used.
+                // An earlier version may have seen two different keys here, and stored the table.
+                // If the first line had an invisible character in its key, for example, lookups
+                // found only the second. So a plain line replaces one that may have been misread,
+                // and the upgrade does not change the answer. Otherwise the first line wins.
                 let is_first_ambiguous =
                     self.is_ambiguous || !original.is_plain(duplicate.first as usize);
                 if is_first_ambiguous && original.is_plain(line) {
@@ -229,7 +238,10 @@ impl<'a> FileParser<'a> {
         })
     }
 
-    /// Reports networks with bits after their prefix.
+    /// Reports networks with bits set after their prefix, such as `10.0.0.1/8`.
+    ///
+    /// Only a map whose keys are all networks is checked. The map is complete by now, so the entry
+    /// stays in it, and `skip_line` merely chooses between an error and a doubt.
     fn check_host_bits(&mut self, map: &Map, original: &OriginalLines<'_>) {
         if !map.is_nets() {
             return;

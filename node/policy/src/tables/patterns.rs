@@ -7,6 +7,17 @@
 //!
 //! Blocks can be nested, but all rules are stored in one flat list. An `if` is a rule that knows
 //! where its block ends, and a lookup jumps there if the key does not match.
+//!
+//! ```text
+//! if /@a\.example$/       rule 0: a block with `end` = 2
+//! /^bug-(.*)@/ help+$1    rule 1
+//! endif                   (not stored)
+//! /^root@/ admin          rule 2
+//! ```
+//!
+//! [`Patterns::parse`] builds that list, with [`Test::parse`] for each pattern and [`parse_value`]
+//! for each value. [`Patterns::find`] performs a lookup. [`Patterns::rules`] serves the checks of a
+//! policy, such as that for open relays, which derive example keys from the expressions.
 
 mod networks;
 
@@ -70,7 +81,9 @@ enum Pattern {
 /// The action of a rule for a key that passes its tests.
 #[derive(Debug)]
 enum Then {
-    /// `pieces` is empty if the text contains no `$`.
+    /// The rule yields a value. `text` is the value as it is written, and `pieces` is the same
+    /// value split at each `$`. If `pieces` is empty, `text` is returned unchanged. That is so for
+    /// a value without `$`, and for every value after a network.
     Value { text: Box<str>, pieces: Vec<Piece> },
     /// The rule is an `if`, and this is the index of the first rule after its `endif`.
     Block { end: usize },
@@ -184,6 +197,9 @@ impl Patterns {
             return expect_end(rest);
         }
 
+        // The block is opened before its pattern is parsed, so an invalid `if` does not cause a
+        // second error at its `endif`. No rule is stored for it then, and `index` is wrong. That
+        // does no harm, because a table with errors is discarded.
         let condition = after_keyword(text, "if");
         if condition.is_some() {
             open_blocks.push(OpenBlock { line, index: self.rules.len() });
@@ -200,7 +216,9 @@ impl Patterns {
         syntax: Syntax,
     ) -> Result<(), BadRule> {
         let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
-        // The number of captures that the value may use. After a network, `$` has no meaning.
+        // This is the number of captures that the value may use. A negated expression has none,
+        // because its rule applies only if it does not match. `None` stands for a network, after
+        // which `$` is an ordinary character.
         let group_count = match &first.pattern {
             Pattern::Expression(expression) => {
                 self.expressions += 1;
@@ -316,6 +334,7 @@ impl Rule {
                 Piece::Text(text) => value.push_str(text),
                 Piece::Group(number) => {
                     let group = groups.as_ref().and_then(|groups| groups.get(*number));
+                    // A group that took no part in the match, as `(-request)?` may, is empty.
                     let bytes = group.map_or(0..0, |group| group.range());
                     // An expression matches bytes, so a group may begin or end within a character.
                     let start = key.ceil_char_boundary(bytes.start);
@@ -385,6 +404,8 @@ fn parse_network(word: &str) -> Result<Option<IpNet>, BadRule> {
     match net(&unbracketed) {
         Some(net) if net.trunc() != net => Err(BadRule::HostBits(net)),
         Some(net) => Ok(Some(net)),
+        // A word such as `10.0.0.0/33` is a mistyped network. The expression `/10.0.0/` consists of
+        // the same kinds of characters, and only its leading slash tells it apart.
         None if looks_like_net(&unbracketed) && !word.starts_with('/') => {
             Err(BadRule::NoNet(unbracketed))
         }

@@ -4,6 +4,10 @@
 //! [`MailTransaction::begin_content`] then rewrites the envelope, and prepares a [`HeaderEditor`].
 //! Once the header has arrived, that editor drops unwanted fields, rewrites addresses, and applies
 //! the *fix-ups*, which add the fields that a submitted message lacks, such as `Date`.
+//!
+//! How much may be changed depends on the client. A *stranger* has not logged in and may not relay,
+//! and its signed headers are not rewritten. A *reinjection* is a message that a content filter
+//! hands back to us, so it has been through these steps once already.
 
 use std::ops::Deref;
 
@@ -78,6 +82,8 @@ impl MailTransaction {
             return Err(reply);
         }
         self.discard |= decision.verdict == Verdict::Discard || self.recipients.is_empty();
+        // A rule at MAIL or RCPT may already have asked for fix-ups. Its request stands unless a
+        // rule of this stage makes a new one.
         self.submission = decision.submission.or_else(|| self.submission.take());
         Ok(())
     }
@@ -134,6 +140,10 @@ impl MailTransaction {
         if let Some(needs) = policy.inspects_content(&dialogue.personality.acl) {
             return Some(needs);
         }
+        // The rules for DATA ignore the content, but the message may still change. An earlier stage
+        // may have left edits to apply, or `decide` may hold the copy of a recipient whose spam
+        // settings differ from the others'. The empty needs allow that without requesting any
+        // checks.
         let may_change =
             dialogue.connection.pending_actions.has_edits() || self.groups.differ_by_choices();
         if may_change { Some(ContentNeeds::default()) } else { None }
@@ -149,7 +159,9 @@ impl MailTransaction {
             sender.clone_from(&rewriting.new);
             self.rewritten.push(rewriting);
         }
-        // The recipients were verified with the general rules.
+        // A rule set that was chosen at MAIL applies only to the sender and the header. The
+        // recipients were verified with the general rewriting rules, so other rules could turn them
+        // into addresses that nobody has checked.
         let general = RuleSet::default();
         let place = AddressPlace::EnvelopeRecipient;
         for recipient in &mut self.recipients {
@@ -190,7 +202,8 @@ pub struct HeaderEditor<P> {
     /// The configuration and the rewriting rules. This is `None` for mail that a content filter
     /// returns, whose fields were already dropped and rewritten when it first arrived.
     pub policy: Option<(P, RuleSet)>,
-    /// Leave a header with a DKIM signature unchanged. We could not sign the message again.
+    /// Do not rewrite the addresses in a header that has a DKIM signature. This is set for the mail
+    /// of strangers, which we could not sign again after breaking its signature.
     pub spares_signed: bool,
     /// Leave the domain in `From` unchanged, because DMARC is checked for that one. A forger could
     /// otherwise name a domain without a policy that is rewritten to ours.
@@ -221,8 +234,9 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             header.take_ticket();
         }
         if let Some((policy, rule_set)) = &self.policy {
-            // `spares_signed` is set for strangers: clients that have not logged in and may not
-            // relay.
+            // `submission_drop_headers` applies to our own clients, and to any message for which a
+            // rule has asked for fix-ups. `spares_signed` is set exactly for strangers, so its
+            // absence identifies our own clients.
             let is_submitted = !self.spares_signed || self.fix_up.is_some();
             drop_fields(&mut header.fields, policy.options(), is_submitted);
             self.rewrite_addresses(policy, rule_set, &mut header);
@@ -270,6 +284,8 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             date: &inputs.date,
         };
         header.added = fix_up(&mut header.fields, &submitter);
+        // The header was scanned before the fix-ups. If they have supplied the missing `From`, the
+        // rules must see that author.
         if header.facts.authors.form() == FromForm::Missing {
             header.facts.authors = Authors::of(header.added.as_bytes());
         }

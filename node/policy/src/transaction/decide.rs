@@ -6,6 +6,11 @@
 //! A client that uses per-recipient data responses (PRDR) gets a reply for each recipient. Any other
 //! gets only one, so a refusal for some of its recipients would cause a bounce. If such a refusal is
 //! due only to a user's own choices about spam, their copy is held in quarantine instead.
+//!
+//! *Choices* are the spam settings that users make for themselves, such as a threshold or a list of
+//! blocked senders, as opposed to the settings that the policy assigns. Suppose that a message is
+//! for Anna and Bob, and only Anna has blocked its sender. Without PRDR, the client gets 250, Bob
+//! gets the message, and Anna's copy is held.
 
 use std::sync::Arc;
 
@@ -117,6 +122,8 @@ impl MailTransaction {
         let choices_differ = self.groups.differ_by_choices();
         if choices_differ {
             self.join_groups_by_senders();
+            // The runs share this record, so that the message counts only once towards each rate,
+            // and their delays do not add up until the client times out.
             self.facts.earlier_acl_runs = Some(Arc::default());
         }
 
@@ -138,7 +145,9 @@ impl MailTransaction {
             self.facts.settings = self.groups.settings(group);
             let decision = driver.check(Stage::Data, &self.facts).await;
 
-            // A client with PRDR can be told of each refusal.
+            // Holding a copy replaces only a refusal that stems from a user's choices and that the
+            // client cannot be told of. A client with PRDR gets each refusal as a reply. A milter's
+            // refusal is not the user's choice, so it stands too.
             let mut may_hold = choices_differ && !self.parameters.prdr;
             if let Some(filters) = filters {
                 filters.split(&mut self.groups, group).await;
@@ -219,12 +228,16 @@ impl MailTransaction {
         let refusal = parts[refused.group].fate.as_ref().err()?;
         let model = self.model_acceptance(refused.group, parts)?;
         let mut edits = model.edits.clone();
+        // The held copy must keep its own recipients, so it does not inherit a discard or a
+        // redirection. An added recipient is already served by the other group's copy.
         edits.retain(|edit| !edit.diverts() && !matches!(edit, Edit::AddRecipient(_)));
         edits.push(Edit::Hold {
             reason: format!("{}{}", Quarantine::UNWANTED, refusal.text()),
             score: refused.score,
             recheck: None,
-            // A refusal must not give a user mail that the rules keep from everybody else.
+            // This flag lets recipients release the copy themselves. They must not be able to do so
+            // with a suspected virus, or with mail that the rules discard or redirect even for the
+            // users who accept it.
             is_spam: !refused.suspects_virus && !model.is_diverted(),
         });
         Some(Accepted { edits, discard: false })
@@ -239,8 +252,11 @@ impl MailTransaction {
             .min_by_key(|accepted| (accepted.is_diverted(), accepted.edits.len()))
     }
 
-    /// Returns the refusal of the whole message, if some part is deferred or all are refused.
-    /// Returns `None` if the client gets a reply for each recipient instead.
+    /// Returns the reply that refuses the whole message. Returns `None` if the message is accepted
+    /// for at least some recipients, or if the client gets a reply for each.
+    ///
+    /// A single reply cannot ask the client to try again for only some recipients. So one deferred
+    /// part defers the whole message, whereas a permanent refusal needs all parts to be refused.
     pub fn common_refusal(&self, parts: &[Part]) -> Option<Reply> {
         if self.parameters.prdr && parts.len() > 1 {
             return None;
@@ -261,6 +277,11 @@ impl MailTransaction {
     }
 
     /// Combines the results of a message in `part_count` parts. `replies` has one for each group.
+    ///
+    /// The last reply is a success if any group has one. With PRDR and several parts, it follows a
+    /// reply for each recipient that was accepted at RCPT. For example, the codes are 353, 550, 250
+    /// and 250 if the first of two recipients is refused. A recipient that was discarded at RCPT
+    /// has no group, and gets a copy of the last reply.
     pub fn final_replies(&self, part_count: usize, replies: &[Reply]) -> FinalReplies {
         let last = replies.iter().find(|reply| !reply.is_error()).unwrap_or(&replies[0]);
         let mut each = Vec::new();

@@ -1,6 +1,10 @@
 //! Handles the commands `MAIL` and `RCPT`, which build the envelope of a transaction.
 //!
 //! The two codes passed to `refusal` are the defaults for a permanent and a temporary refusal.
+//!
+//! The [`Driver`] is the session that runs the transaction. On a real node, its `admit` checks that
+//! the message could be stored, `check` runs the policy's rules, and `review` asks the milters. Its
+//! `rejected` only reports a refusal that has already been decided.
 
 use ppsw_base::{Recipient, SenderKind};
 use ppsw_mail::{
@@ -41,6 +45,8 @@ impl MailTransaction {
             return Err(Refusal::out_of_sequence("Sender already given"));
         }
 
+        // The policy may have changed since the last command. Look up again which personality, and
+        // so which ACL and limits, it gives to the two IP addresses of this connection.
         Dialogue::look_up_ends(driver);
         if driver.dialogue().messages >= SESSION_MESSAGES_MAX {
             let reply = closing("Too many messages in one session");
@@ -163,6 +169,7 @@ impl MailTransaction {
             if let Some(reply) = driver.review(self, Some(&recipient), refusal).await {
                 return Err(self.refuse_recipient(driver, checked_address.as_deref(), reply));
             }
+            // Record the account that has the address now, since it may later pass to someone else.
             recipient.owner = driver.policy().owner(&recipient.address);
             self.groups.add(decision.recipient_settings);
             self.recipients.push(recipient);
@@ -203,6 +210,8 @@ impl MailTransaction {
         let Some(first) = self.recipients.first() else { return Ok(()) };
         let policy = driver.policy();
         let dialogue = driver.dialogue();
+        // Such mail leaves with the null sender if it is for an SRS address, but keeps its sender
+        // otherwise. An envelope has only one sender, so it cannot have both kinds of recipients.
         if self.has_unproven_sender(dialogue)
             && is_srs(&policy, &first.address) != is_srs(&policy, address)
         {
@@ -228,8 +237,11 @@ impl MailTransaction {
         Refusal::Policy(reply)
     }
 
-    /// Whether the message names a sender although the client has not logged in. Such mail to an
-    /// SRS address must leave without its sender.
+    /// Whether the message names a sender although the client has not logged in.
+    ///
+    /// If such mail is for one of our SRS addresses, we pass it on to the address encoded there,
+    /// but with the null sender. Otherwise a stranger could use that route to pass SPF for any
+    /// domain that lists our hosts.
     pub fn has_unproven_sender(&self, dialogue: &Dialogue) -> bool {
         !self.facts.sender.is_empty() && dialogue.connection.authenticated.is_none()
     }
@@ -257,6 +269,9 @@ fn is_own_postmaster(driver: &mut impl Driver, recipient: &str) -> bool {
 }
 
 /// Whether all parameters belong to extensions that were offered.
+///
+/// Each term of the final condition covers one parameter of MAIL, which must be either absent or
+/// offered to this client. `REQUIRETLS` also needs the support of every node in the cluster.
 fn offers_parameters(driver: &mut impl Driver, parameters: &MailParameters) -> bool {
     if parameters.requires_tls && !driver.supports_requiretls() {
         return false;
@@ -290,6 +305,9 @@ fn accepts_auth(dialogue: &Dialogue, policy: &Configuration, value: &str) -> boo
 }
 
 /// Returns the address in a path. Without SMTPUTF8, it must be ASCII (RFC 6531 §3.5).
+///
+/// `None` stands for a path without a full address: the null sender `<>` in MAIL, which is then
+/// stored as an empty string, or the bare `<postmaster>` in RCPT.
 fn mailbox(path: Path, smtputf8: bool) -> Result<Option<String>, Refusal> {
     let Path::Mailbox(address) = path else { return Ok(None) };
     if !smtputf8 && !address.is_ascii() {

@@ -25,6 +25,7 @@ pub(crate) const ANYTHING: &str = "/^/";
 /// The left side of a line of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Key {
+    /// The line is a comment, whose text is kept in the entry's `value`.
     Comment,
     Text(String),
     /// No earlier network of the table contains it, so the longest prefix is the first match.
@@ -45,6 +46,7 @@ pub(crate) struct Entry {
 /// The way in which the keys of a table are matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
+    /// Keys are compared as whole texts, as in `inline:` tables and the [`INDEXED`] types.
     Indexed,
     Networks,
     Posix,
@@ -88,7 +90,9 @@ pub(crate) enum Syntax {
     Aliases,
 }
 
-/// Splits `type:name`. The proxy server makes no difference to the content.
+/// Splits `type:name`. A name without a type is taken for a `hash:` table.
+///
+/// The prefix `proxy:` is dropped. It only makes Postfix read the same table through proxymap(8).
 pub(crate) fn type_and_name(spec: &str) -> (&str, &str) {
     spec.strip_prefix("proxy:").unwrap_or(spec).split_once(':').unwrap_or(("hash", spec))
 }
@@ -128,6 +132,10 @@ pub(crate) fn load(
         }
         _ if INDEXED.contains(&kind) => {
             let lines = reader.read_lines(name, origin, directory)?;
+            // The syntax of a source file depends on the program that reads it, which main.cf does
+            // not name. Aliases are usually written as `root: anna` for `postalias`, but a site can
+            // also write `root anna` and run `postmap`. Postfix reads a `texthash:` file itself,
+            // and always in the second form.
             let is_aliases =
                 syntax == Syntax::Aliases && kind != "texthash" && !is_for_postmap(&lines);
             reader.read_indexed(&lines, if is_aliases { split_alias } else { split_map_entry });
@@ -149,6 +157,9 @@ fn split_map_entry(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Whether no name in a file of aliases has a colon. Only `postmap` can build a table from that.
+///
+/// The colon in `root : anna` counts as the name's, but that in `staff :include:/etc/staff` begins
+/// the value.
 fn is_for_postmap(lines: &[Line]) -> bool {
     lines.iter().filter(|line| !line.is_comment()).all(|line| {
         let (name, rest) = first_word(&line.text);
@@ -307,6 +318,8 @@ impl Reader<'_> {
         if form == Form::Pcre && after_expression(pattern) != Some("") {
             return self.skip_rule(line, "only regexp: tables take a second pattern");
         }
+        // Only the error matters here. Postfix skips a rule whose value has a malformed `$`
+        // reference, or refers to a group although the pattern is negated.
         match has_references(pattern, value) {
             Ok(_) => self.push(Key::Pattern(pattern.to_owned()), value, line.number),
             Err(error) => self.skip_rule(line, &error.to_string()),
@@ -319,6 +332,12 @@ impl Reader<'_> {
     }
 
     /// Flattens a `cidr:` table into plain networks, omitting those that earlier lines cover.
+    ///
+    /// In Postfix the first matching line wins, but in a map of ppswitch the longest prefix does.
+    /// The two disagree if `10.1.0.0/16` follows `10.0.0.0/8`: Postfix never reaches the later
+    /// line, so it must be left out. A map has neither `!` nor `if`, so a negated network becomes
+    /// the networks that make up the rest of its family, and a rule in a block is cut down to the
+    /// addresses that the block's condition matches.
     fn read_networks(&mut self, lines: &[Line]) {
         // Each open `if` block has a scope: the networks to which its rules are restricted.
         let mut scopes: Vec<Vec<IpNet>> = Vec::new();

@@ -6,6 +6,10 @@
 //! configuration names that second server, so it is guessed from its address, port and options.
 //!
 //! The `review_` functions report the ways in which the result differs from Postfix.
+//!
+//! A *service* is an entry of `master.cf`, and its `parameters` are those of `main.cf` with the
+//! entry's `-o` options applied. A table can also choose a filter for one message with the action
+//! `FILTER`. The policy then gives the message a *label*, which a router tests later.
 
 use super::{
     labels::Filter,
@@ -56,8 +60,10 @@ pub(super) fn skips_aliases(parameters: Parameters<'_>) -> bool {
 }
 
 impl<'a> Site<'a> {
-    /// Returns the filter of a service. SpamAssassin does not count, because rules call it, and
-    /// neither does Postfix itself.
+    /// Returns the filter of a service, if it needs a router.
+    ///
+    /// Two kinds of `content_filter` need none. A pipe to SpamAssassin becomes rules that call
+    /// spamd, and a target that only leads back into Postfix's own queue filters nothing.
     fn filter_of(&self, parameters: Parameters<'_>) -> Option<ServiceFilter> {
         let content_filter = parameters.text("content_filter");
         let proxy = parameters.text(PROXY_FILTER);
@@ -96,6 +102,9 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the service as a candidate if its address, port or options suggest reinjection.
+    ///
+    /// The ports 25, 465 and 587 serve ordinary clients, so they never qualify. Permission to use
+    /// XFORWARD is a hint, because filters pass on the original client's address with that command.
     fn as_reinjection(&self, service: &'a Service) -> Option<Reinjection<'a>> {
         let (host, port) = service.host_and_port();
         let port: u16 = port.parse().ok()?;
@@ -159,7 +168,9 @@ impl<'a> Site<'a> {
             .find(|reinjection| self.filter_of(reinjection.parameters).is_none())
     }
 
-    /// Returns the additional settings of the personality for a port.
+    /// Returns the additional settings of the personality for a port, such as
+    /// ` hosts="127.0.0.0/8 ::1" reinjection=#true`. The text is empty unless the filter returns
+    /// its mail to this port.
     pub(super) fn reinjection_settings(&mut self, port: u16) -> String {
         let Some(reinjection) =
             self.likeliest_reinjection().filter(|reinjection| reinjection.port == port)
@@ -249,6 +260,10 @@ impl<'a> Site<'a> {
     }
 
     /// Whether the aliases that a service skips apply on the other side of a filter.
+    ///
+    /// Filtered mail passes Postfix twice, so sites set `no_address_mappings` for one pass to keep
+    /// aliases from being expanded twice. ppswitch expands them once anyway, so that use of the
+    /// option needs no report.
     fn applies_aliases_in_other_pass(&self, parameters: Parameters<'_>) -> bool {
         let has_filter = self.filter_of(parameters).is_some();
         let reinjection = self.likeliest_reinjection();
@@ -260,7 +275,9 @@ impl<'a> Site<'a> {
         if has_filter {
             return !skips_aliases(reinjection.parameters);
         }
-        // The service for reinjection may skip them, if the option is its own.
+        // A service without a filter has another pass only if it is the one for reinjection. It is
+        // recognized by the file and line that set its option. A setting in main.cf proves nothing,
+        // because every service inherits it.
         let origin = parameters.origin(OVERRIDES);
         origin == reinjection.parameters.origin(OVERRIDES) && origin != self.main.origin(OVERRIDES)
     }
@@ -313,6 +330,14 @@ impl<'a> Site<'a> {
 
     /// Sends the mail of an ACL through the filter of its service, unless it has one of the labels
     /// `unfiltered`.
+    ///
+    /// Those labels mark the mail for which a `FILTER` action overrides `content_filter`. Services
+    /// can share an ACL, which then gets only one router. Without labels, it has this form:
+    ///
+    /// ```text
+    /// nexthop "filter_ACL" content-filter=#true personality="ACL" \
+    ///     transport="amavis" relayhost="[127.0.0.1]:10024"
+    /// ```
     pub(super) fn add_filter_router(
         &mut self,
         parameters: Parameters<'_>,

@@ -4,6 +4,15 @@
 //! with `!` is an *exception*. Each list becomes a named list of the policy, which other statements
 //! refer to as `+NAME`. Items that Postfix never matches are reported and left out, so that they do
 //! not begin to take effect.
+//!
+//! For example, `mynetworks = !10.0.0.1, 10.0.0.0/8` becomes the list `+mynetworks`:
+//!
+//! ```text
+//! hosts "mynetworks" "!10.0.0.1" "10.0.0.0/8"
+//! ```
+//!
+//! The *address classes* are the four kinds of domains for which Postfix takes mail from anybody:
+//! local, virtual alias, virtual mailbox and relay domains.
 
 use std::net::IpAddr;
 
@@ -55,6 +64,9 @@ struct ListEntry {
 
 impl ListEntry {
     /// Whether this entry gives the opposite answer for everything that a later one matches.
+    ///
+    /// In `10.0.0.0/8, !10.0.0.1`, for example, the first item matches before the exception is
+    /// reached, so the exception has no effect.
     fn overrules(&self, later: &Self) -> bool {
         self.is_exception != later.is_exception && later.member.is_within(&self.member)
     }
@@ -120,6 +132,10 @@ impl Site<'_> {
     }
 
     /// Defines the trusted clients according to `mynetworks_style`, and returns `+NAME`.
+    ///
+    /// With any style but `host`, Postfix trusts the networks of its machine's interfaces. The
+    /// configuration files do not name those, so they are known only if Postfix listens on loopback
+    /// alone. Otherwise only the node itself is trusted, and the report asks for the rest.
     fn default_mynetworks(&mut self, parameters: Parameters<'_>) -> String {
         let style = parameters.text("mynetworks_style");
         if style != "host"
@@ -154,6 +170,10 @@ impl Site<'_> {
     }
 
     /// Whether a network is too wide to be that of one site.
+    ///
+    /// The importer checks its own result, and translates again if that is an open relay. The first
+    /// round leaves out only huge public networks such as `0.0.0.0/0`. Once an open relay has been
+    /// found, `corrections` says so, and every public network wider than /16 is left out.
     fn admits_strangers(&self, net: IpNet) -> bool {
         let is_public = !is_private(net.network()) || !is_private(net.broadcast());
         let prefix_bits_min = match self.corrections.relaying {
@@ -266,6 +286,9 @@ impl Site<'_> {
             return Vec::from_iter(self.network_member(item, name, &text, net));
         }
 
+        // An item must be a name or, in a list of domains, an address literal such as
+        // `[192.0.2.1]`. Valid networks were handled above, so a host without any letter, such as
+        // `192.168.1`, is a malformed address although it has only the characters of a name.
         let is_literal = kind == Kind::Domains && text.starts_with('[') && text.ends_with(']');
         let is_name = text.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
         let is_number = kind == Kind::Hosts && !text.contains(char::is_alphabetic);
@@ -322,7 +345,9 @@ impl Site<'_> {
         };
         let what = format!("{name}: expected {expected}, found {text:?}");
         let advice = "Correct it, and import again.";
-        // Without an exception, the list would contain more than it should.
+        // Leaving out an exception makes the list match more than it should, which in `mynetworks`
+        // would let an excluded client relay. So it is reported as a blocker, which makes the
+        // policy defer mail. Leaving out any other item only makes the list smaller.
         if item.negated {
             self.report.blocker(&item.origin, &what, advice);
         } else {

@@ -5,6 +5,12 @@
 //! accounts, and a *fallback* such as `luser_relay`. The first check becomes routers with
 //! `verify-only`, and the second ordinary ones. ppswitch writes to no mailboxes, so the mail of
 //! accounts is deferred.
+//!
+//! A *role* address is one that Postfix treats specially by its name, such as `postmaster`. It is
+//! unrelated to the type [`Role`], which is the purpose of a table. An *extension* is the `+shop`
+//! in `anna+shop`, which the policy calls a suffix. Throughout this file, `conditions` is a piece
+//! of policy text that restricts a router to the local domains, such as
+//! ` domains="+mydestination"`.
 
 use super::{
     accounts::{ALWAYS_LISTED, Mailboxes},
@@ -102,6 +108,8 @@ impl Site<'_> {
         } else {
             None
         };
+        // `mailbox_transport` takes the mail of Unix accounts too. The other two fallbacks get only
+        // the mail for names that have no account.
         let has_mailboxes = uses_local_agent && fallback != Some("mailbox_transport");
         let lists_only_aliases = recipient_tables.iter().all(|table| aliases.contains(table));
         let accounts = self.accounts_table(Mailboxes {
@@ -111,6 +119,10 @@ impl Site<'_> {
         });
 
         let checks_recipients = !self.main.text("local_recipient_maps").is_empty();
+        // Find out whether the SMTP server accepts exactly the names that the local agent can
+        // deliver to. The two parameters must name the same tables, which is tested in both
+        // directions, and neither an account nor a fallback may take any other name. An example is
+        // a relay with `local_recipient_maps = $alias_maps`.
         let accepts_only_aliases = uses_local_agent
             && checks_recipients
             && lists_only_aliases
@@ -124,6 +136,9 @@ impl Site<'_> {
         }
         let message =
             self.unknown_user_message("unknown_local_recipient_reject_code", "local recipient");
+        // If only aliases are accepted, the final router `unknown_user` already refuses other
+        // names, and no separate check is needed. That does not hold with `transport_maps`, whose
+        // router comes earlier and could take a recipient that Postfix refuses as unlisted.
         if checks_recipients
             && !(accepts_only_aliases && self.main.text("transport_maps").is_empty())
         {
@@ -228,7 +243,7 @@ impl Site<'_> {
         );
     }
 
-    /// Returns the tables of a parameter, and whether all could be read.
+    /// Translates the tables of a parameter, and reports those that are missing or need adapting.
     fn local_tables(&mut self, name: &str, role: Role) -> LocalTables {
         let origin = self.main.origin(name);
         let mut tables = Vec::new();
@@ -301,6 +316,18 @@ impl Site<'_> {
     }
 
     /// Adds the routers for aliases with an owner, for addresses without and with an extension.
+    ///
+    /// The alias `staff` has an owner if there is also an alias `owner-staff`, which then gets its
+    /// bounces. Without `conditions` and `options`, the first router looks like this:
+    ///
+    /// ```text
+    /// aliases "owned_aliases" lookup="{search:exact:aliases:owner-{local_part}}" \
+    ///     errors-to="owner-{local_part}@{qualify_domain}"
+    /// ```
+    ///
+    /// For `staff+x`, that router would look for `owner-staff+x`, so a second one removes the
+    /// extension first. It does not apply if `staff+x` is an alias in its own right, because the
+    /// alias `staff` is not used then.
     fn add_owned_alias_routers(&mut self, conditions: &str, tables: &str, options: &str) {
         let owner_options =
             property("lookup", &format!("{{search:exact:{tables}:owner-{{local_part}}}}"))
@@ -325,6 +352,8 @@ impl Site<'_> {
         let extension =
             if accepts_only_aliases { String::new() } else { self.optional_extension_condition() };
         let names = property("local-parts", &ALWAYS_LISTED.join(" "));
+        // If `-` is a delimiter, the router `no_postmaster` shortens `mailer-daemon` to `mailer`
+        // and no longer recognizes it. So another router must first test the whole local part.
         if !extension.is_empty() && self.roles_with_delimiter().is_some() {
             self.out.routers.push(format!("discard \"no_mailer_daemon\"{conditions}{names}"));
         }
@@ -353,6 +382,9 @@ impl Site<'_> {
         let extension =
             if to.contains('{') { self.optional_extension_condition() } else { String::new() };
         let options = property("to", &to) + &self.skip_virtual_aliases_option();
+        // With the delimiter `-`, `$user` is `anna` for `anna-shop`, but Postfix leaves names such
+        // as `staff-request` whole. These need an earlier router that removes no extension, or
+        // their mail would go to `staff`.
         if let Some(roles) = self.roles_with_delimiter()
             && !extension.is_empty()
         {

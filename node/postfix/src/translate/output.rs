@@ -64,7 +64,8 @@ struct Definition {
     body: String,
 }
 
-/// The lines of a table, each with the index of the entry that it translates.
+/// The lines of a table, each with the index of the entry that it translates. The index is `None`
+/// for a line that the importer has added itself.
 pub(super) type TableLines = Vec<(String, Option<usize>)>;
 
 /// The parts of the policy directory that have been translated so far.
@@ -88,6 +89,11 @@ pub(crate) struct Output {
 impl Output {
     /// Adds a named statement, and returns its name. Services often share a setting, so an equal
     /// statement is written once. A different one gets a number after its name.
+    ///
+    /// `body` is all the text after the name, including its leading space. For example,
+    /// [`Kind::Hosts`], the name `mynetworks` and the body ` "::1"` yield
+    /// `hosts "mynetworks" "::1"`. A later call with another body returns `mynetworks_2`, so
+    /// callers must use the returned name.
     pub(super) fn define(
         &mut self,
         kind: Kind,
@@ -149,6 +155,9 @@ impl Output {
     }
 
     /// Finds the entry that a line of a translated table came from.
+    ///
+    /// The importer checks the files that it has generated. This traces an error in them back to
+    /// the Postfix table, so that the next round of translation can deal with that entry.
     pub(crate) fn entry_at(&self, place: &Origin) -> Option<EntryId> {
         let (path, lines) = self.tables.get_key_value(&place.file)?;
         let (_, entry_index) = lines.get(place.line.checked_sub(1)?)?;
@@ -243,19 +252,22 @@ pub(super) fn safe_name(text: &str) -> String {
 /// Writes a string of KDL. It is a raw string, `#"…"#`, where that avoids escapes.
 pub(super) fn quoted(text: &str) -> String {
     let text = printable(text);
+    // A raw string cannot contain `"#`, which would end it. A leading quotation mark is avoided
+    // too, since three of them in a row would open a multi-line string.
     if text.contains(['"', '\\']) && !text.contains("\"#") && !text.starts_with('"') {
         return format!("#\"{text}\"#");
     }
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Protects the braces of a text that may contain placeholders.
+/// Doubles the braces in a text, so that the policy does not read `{name}` as a placeholder.
 pub(super) fn literal(text: &str) -> String {
     text.replace('{', "{{").replace('}', "}}")
 }
 
 /// Replaces `${name}`, `$(name)` and `$name` in a text whose braces [`literal`] has doubled.
 pub(super) fn replace_macro(text: &str, name: &str, value: &str) -> String {
+    // `${user}` has become `${{user}}` by now, and `format!` needs each brace doubled once more.
     text.replace(&format!("${{{{{name}}}}}"), value)
         .replace(&format!("$({name})"), value)
         .replace(&format!("${name}"), value)
@@ -317,6 +329,9 @@ pub(super) fn duration(seconds: u64) -> String {
 
 /// Writes a rule that refuses with a reply code, which decides its verb, and a status such as
 /// `7.1`.
+///
+/// The status lacks its first digit, which also follows from the code. For example, 450 and `7.1`
+/// yield `defer code="450 4.7.1" message="…"`, with any conditions after the verb.
 pub(super) fn refusal(code: u64, status: &str, conditions: &str, text: &str) -> String {
     let (verb, class) = if code >= 500 { ("deny", 5) } else { ("defer", 4) };
     format!("{verb}{conditions} code=\"{code} {class}.{status}\" message={}", quoted(text))

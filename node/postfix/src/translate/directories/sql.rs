@@ -7,6 +7,10 @@
 //!
 //! There is no SQL parser: [`outline`] masks all that is in quotes or parentheses, and [`split`]
 //! cuts the query at the keywords that remain visible.
+//!
+//! The query has to change because Postfix asks the database about one key at a time, whereas
+//! ppswitch keeps a copy of the whole table in memory. In Postfix's query, `%s` stands for the key,
+//! `%u` for its local part and `%d` for its domain.
 
 use super::query::{
     DEPTH_MAX, Export, KeyComparison, KeyPart, QUERY_BYTES_MAX, QueryError, Settings,
@@ -128,6 +132,13 @@ fn configured_query(settings: &Settings) -> String {
 
 /// Removes the comparisons with the key from a query, and selects the compared fields instead.
 /// Returns `None` if that might change the answers.
+///
+/// For the example at the top of this file, the full result is the query below. The [`Export`] says
+/// that column 1 is the value and column 2 the key. Its command is filled in later.
+///
+/// ```text
+/// SELECT goto, address FROM alias WHERE (active) AND CONCAT_WS('', goto) <> ''
+/// ```
 fn rewrite(query: &str, keys_only: bool) -> Option<(String, Export)> {
     let Clauses { result, tables, filter } = parse_clauses(query, keys_only)?;
 
@@ -149,6 +160,8 @@ fn rewrite(query: &str, keys_only: bool) -> Option<(String, Export)> {
 
     let query =
         format!("SELECT {} FROM {tables} WHERE {}", columns.join(", "), conditions.join(" AND "));
+    // A placeholder may remain outside the conditions, as in `SELECT CONCAT('%u', v)`. A query for
+    // all rows has no key to put there.
     if uses_key(&query) {
         return None;
     }
@@ -166,6 +179,8 @@ fn parse_clauses(query: &str, keys_only: bool) -> Option<Clauses<'_>> {
     let ["", rest] = split(query, "select")[..] else { return None };
     let [result, rest] = split(rest, "from")[..] else { return None };
     let [tables, filter] = split(rest, "where")[..] else { return None };
+    // `outline` knows nothing of further statements, backslash escapes or comments, so with any of
+    // these the query may have been cut in the wrong places.
     let has_unknown_syntax = [";", "\\", "--", "/*", "#"].iter().any(|mark| query.contains(mark));
     if has_unknown_syntax || has_unsupported_word(result) || has_unsupported_word(filter) {
         return None;
@@ -178,6 +193,8 @@ fn parse_clauses(query: &str, keys_only: bool) -> Option<Clauses<'_>> {
 /// if one of them might combine several rows.
 fn result_columns(result: &str, keys_only: bool) -> Option<Vec<String>> {
     let mut result = split(result, "distinct").pop()?;
+    // If only the existence of a row matters, a constant serves as well. Neither of these could be
+    // kept: `*` has an unknown number of columns, and `'%s'` needs a key.
     if keys_only && matches!(result, "*" | "'%s'") {
         result = "1";
     }
@@ -198,6 +215,11 @@ fn has_unsupported_word(clause: &str) -> bool {
 
 /// Sorts the operands of `AND` into comparisons with the key (`matches`), and `others`. Returns
 /// `None` if the key is used in any other way.
+///
+/// `AND` binds more tightly than `OR`, so a condition is split at `AND` only if it has no `OR`
+/// outside parentheses. An `OR` that involves the key must compare the same part of it in every
+/// operand, as in `a = '%s' OR b = '%s'`. By contrast, `a = '%s' OR open` can hold for any key, so
+/// its keys cannot be listed.
 fn partition_conditions(
     filter: &str,
     depth: usize,
@@ -277,6 +299,8 @@ fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
         let end = at + separator.len();
         let touches_word =
             outline[..at].ends_with(is_word_char) || outline[end..].starts_with(is_word_char);
+        // A keyword must be a whole word, so the `or` in `forward` does not count. An operator such
+        // as `=` may touch its operands.
         if !(touches_word && separator.starts_with(is_word_char)) {
             pieces.push(text[start..at].trim());
             start = end;
