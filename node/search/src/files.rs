@@ -56,6 +56,9 @@ pub struct Since(pub(crate) u64);
 
 impl Since {
     /// Returns a time shortly before the beginning of a period.
+    ///
+    /// The margin keeps a search from missing lines that are slightly out of order. Callers may
+    /// therefore get lines from before the period, and must test the times themselves.
     #[must_use]
     pub const fn new(unix_ms: u64) -> Self {
         Self(unix_ms.saturating_sub(TIME_TOLERANCE_MS))
@@ -84,6 +87,7 @@ pub(crate) fn open(place: &Place, since: Since) -> (Vec<EventFile>, Vec<String>)
         }
         listed = listed_again;
     }
+    // The directory keeps changing, so settle for the latest listing, which may miss a file.
     open_listed(&listed, since)
 }
 
@@ -105,6 +109,8 @@ pub fn newest_lines(
         }
         let path = file.path.clone();
         match file.read_end(bytes_left, &should_continue) {
+            // A file may end in the middle of a line. The separator keeps that fragment from
+            // spoiling the first line of the next file.
             Ok(older) => newest = [older, newest].join(&b'\n'),
             Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
         }
@@ -113,6 +119,9 @@ pub fn newest_lines(
 }
 
 /// Returns the paths and inodes of the files in a place.
+///
+/// The inodes let [`open`] notice a rotation, after which the same names can belong to other files.
+/// A directory that cannot be read counts as empty.
 fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
     let mut listed = BTreeSet::new();
     let Ok(entries) = fs::read_dir(&place.dir) else { return listed };
@@ -262,6 +271,8 @@ fn offset_before_time(file: &File, bytes: u64, time: u64) -> io::Result<u64> {
         let middle = before + (after - before) / 2;
         match time_after_offset(file, middle)? {
             Some(found) if found < time => before = middle,
+            // If the time is unknown, as within a very long line, go on in the earlier half.
+            // Starting too early only costs time, whereas starting too late would lose events.
             _ => after = middle,
         }
     }
@@ -277,7 +288,10 @@ fn time_after_offset(file: &File, offset: u64) -> io::Result<Option<u64>> {
     Ok(timestamp_text(&probe[line_end + 1..]).and_then(parse_time))
 }
 
-/// Returns the time with which a line begins.
+/// Returns the time with which a line begins, without parsing its JSON.
+///
+/// This relies on `time` being the first member, as in `{"time":"2026-11-23T20:00:00.000Z",…`. The
+/// result is `None` for anything else, such as the second half of a line.
 pub(crate) fn timestamp_text(line: &[u8]) -> Option<&[u8]> {
     let rest = line.strip_prefix(b"{\"time\":\"")?;
     Some(&rest[..memchr(b'"', rest)?])

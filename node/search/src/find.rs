@@ -1,6 +1,10 @@
 //! The two passes of a search. The first finds messages and refusals, and the second reads the
 //! lines about the messages that any node has found.
 //!
+//! Two passes are needed because only some lines of a message match a query, and its other lines
+//! may be in the logs of other nodes. A *refusal* is a line without a message id, such as that of a
+//! rejected recipient. It stands alone, so the first pass returns the line itself.
+//!
 //! Each pass is a [`Reader`], to which a [`Source`] feeds blocks of lines, possibly from several
 //! threads. The [`Finder`] keeps only the newest hits of each query, and parses a line only if the
 //! cheaper tests have passed. The [`Collector`] selects lines by their id without parsing them. For
@@ -106,8 +110,10 @@ impl Source {
 
     /// Sends the lines about some messages, and returns the reasons why some may be missing.
     ///
-    /// An `excerpt` has a limited size. Of a message with very many recipients, it has only some
-    /// deliveries and deferrals, and all those with one of the given tokens.
+    /// If `excerpt` is `None`, all lines are sent. Otherwise their size is limited, and each
+    /// message gets an equal share of the room for deliveries and deferrals. Those with one of the
+    /// given tokens do not count towards that share. For example, the token of a subscriber's
+    /// address keeps the delivery to that subscriber among the thousands of a post to a list.
     pub fn read(
         &self,
         ids: &[Id],
@@ -163,6 +169,9 @@ impl Query {
 
 impl Hits {
     /// Whether a hit of this time can be among the newest.
+    ///
+    /// Until a hit has been dropped, any time will do, even if the limit has just been reached. The
+    /// search must find one hit too many to know that there are `more`.
     fn is_recent(&self, time: u64) -> bool {
         !self.more || self.newest.first().is_none_or(|(oldest, _)| time >= *oldest)
     }
@@ -229,6 +238,9 @@ impl Search<'_> {
             if !hits.locked().would_keep(&hit) {
                 continue;
             }
+            // Tokens are hashes, and can match by accident, so only the parsed line decides. The
+            // lock is free during this slow step, and `add` copes if another thread has found the
+            // same hit meanwhile.
             if Event::parse(line).is_some_and(|event| (query.matches)(&event)) {
                 hits.locked().add(hit, query.limit);
             }
@@ -302,6 +314,9 @@ impl Collector<'_> {
         if !block.has_token(message.attempts_token) {
             return false;
         }
+        // The block has only attempts of this message. Once their room is used up, it matters only
+        // if it may have one that the excerpt must keep. Without an excerpt, `attempts_left` is
+        // never reduced.
         message.attempts_left.load(Relaxed) > 0
             || self.excerpt.is_some_and(|tokens| block.has_any_token(tokens))
     }
@@ -309,6 +324,8 @@ impl Collector<'_> {
 
 impl Reader for Collector<'_> {
     fn wants(&self, block: &Block) -> bool {
+        // The size limit stops only an excerpt, because `read` otherwise empties `unsent` each
+        // time.
         self.unsent.locked().len() < EXCERPT_BYTES_MAX
             && self.messages.values().any(|message| self.has_wanted_lines(block, message))
     }

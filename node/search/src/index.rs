@@ -78,7 +78,7 @@ struct IndexedFile {
     end: u64,
     /// Lines before this time were skipped because of their age.
     indexed_since_ms: u64,
-    /// Lines up to this time were dropped because the index is full.
+    /// Lines up to this time were dropped because the index is full. It is 0 if none were.
     evicted_until_ms: u64,
 }
 
@@ -191,6 +191,8 @@ impl Index {
         should_continue: ShouldContinue<'_>,
     ) -> bool {
         let (opened, problems) = files::open(&self.place, since);
+        // The copy shares its blocks and open files with the index. It lets the search read from
+        // the disk without holding the lock that updates and other searches need.
         let indexed_files = self.files.locked().clone();
 
         // The newest lines are those that are not indexed yet.
@@ -204,6 +206,8 @@ impl Index {
                 is_complete &= read_tail(log, end, reader).unwrap_or(false);
             }
         }
+        // Blocks that were dropped for lack of room are not read in any other way, so the result
+        // has a gap if they reach into the period.
         is_complete &= indexed_files.iter().all(|indexed| indexed.evicted_until_ms <= since.0);
 
         for (indexed, block) in newest_blocks(&indexed_files, since) {
@@ -284,11 +288,15 @@ impl IndexedFile {
         mut log: EventFile,
         since: Since,
     ) -> io::Result<Self> {
+        // `files::open` has already moved the position to shortly before the period.
         let start = log.file.stream_position()?;
         Self::new(identity, log.file, start, since).index_new_blocks(log.bytes)
     }
 
     /// Indexes the whole blocks that a growing file has gained.
+    ///
+    /// A remainder that is too short for a block waits for a later update. Until then, each search
+    /// reads it with [`read_tail`].
     fn index_new_blocks(mut self, size: u64) -> io::Result<Self> {
         while size - self.end > BLOCK_BYTES as u64 {
             let mut text = vec![0; (size - self.end).min(READ_BYTES as u64) as usize];
@@ -304,6 +312,8 @@ impl IndexedFile {
             if has_found_block {
                 continue;
             }
+            // No line ends late enough to close a block. At the end of the file, that means that
+            // the last line is still being written.
             if text.len() < READ_BYTES {
                 break;
             }
@@ -320,6 +330,8 @@ impl IndexedFile {
         place: &Place,
         since: Since,
     ) -> io::Result<Self> {
+        // A file that is opened with `TMPFILE` has no name. It cannot be mistaken for a rotated
+        // log, and the kernel frees its space when it is closed, even after a crash.
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let copy = File::from(rustix::fs::open(&place.dir, flags, Mode::RUSR | Mode::WUSR)?);
         let mut indexed = Self::new(identity, copy, log.bytes, since);
@@ -403,7 +415,10 @@ pub(crate) fn lines_in_reverse(mut lines: &[u8]) -> impl Iterator<Item = &[u8]> 
     })
 }
 
-/// Reads the part of a file that is not indexed yet. Returns false if only its end was read.
+/// Passes the part of a file that is not indexed yet to the reader.
+///
+/// Returns false if that part exceeds [`TAIL_BYTES_MAX`], as it may before the first update. Only
+/// its end is read then, so the search is incomplete.
 fn read_tail(
     mut log: EventFile,
     indexed_end: Option<u64>,

@@ -7,6 +7,10 @@
 //! Aliases and lists let one recipient lead to many addresses, so each attempt is traced back to an
 //! accepted recipient, which keeps the latest result (an [`End`]) for each of its addresses. The
 //! least advanced of those results becomes that of the recipient.
+//!
+//! For example, if `staff@` has led to a delivery to `ann@` and a deferral for `bob@`, it is shown
+//! as deferred. The public types come first in this file, then the removal of duplicates, and last
+//! the replay in [`Progress`].
 
 use std::{
     cmp::Reverse,
@@ -66,6 +70,7 @@ pub struct Recipient {
     pub led_to: BTreeMap<String, End>,
     /// The address in RCPT that has led to it.
     pub given: String,
+    /// The account that the address belonged to when the message arrived, if that was recorded.
     pub owner: Owner,
     /// An operator has given it another address.
     pub is_redirected: bool,
@@ -166,6 +171,8 @@ impl MessageHistory {
 
 /// Adds the owners and given addresses of the recipients, and then the replaced recipients.
 fn add_facts_of_arrival(recipients: &mut Vec<Recipient>, arrival: &Event) {
+    // The owners form one sequence: those of the queued recipients, and then those of the replaced
+    // ones. `take` keeps any recipients that the replay has added from using up the latter.
     let mut owners = arrival.owners().map(|(_, owner)| owner);
     for (number, recipient) in recipients.iter_mut().take(arrival.recipients.len()).enumerate() {
         recipient.owner = owners.next().unwrap_or_default();
@@ -235,6 +242,9 @@ fn is_from_mail_log(event: &Event) -> bool {
 }
 
 /// The fields by which the same event is recognised in the mail log and in the message history.
+///
+/// The time is not among them, because each replica records its own. Instead, `next_due` tells the
+/// deferrals of one address apart, and `verb` the kinds of operators' actions.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct EventKey {
     kind: Kind,
@@ -396,12 +406,19 @@ impl Progress {
         let address = event.parents.first().unwrap_or(&event.address);
         match self.by_address.get(&address_key(address)) {
             Some(indexes) => indexes.clone(),
+            // The address is not one that we know, but with a single accepted recipient, nothing
+            // else can have led to it.
             None if self.accepted_count == Some(1) => vec![0],
             None => vec![self.add_recipient(address)],
         }
     }
 
     /// Follows expansions backwards from a recipient's number, to the index of an accepted one.
+    ///
+    /// Recipients are numbered from 0 at arrival, and an expansion appends further numbers. If a
+    /// message arrives for 0 and 1, and the list 0 expands into 2 and 3, then 3 leads back to 0.
+    /// The result is `None` if the arrival or an expansion is missing from the events. Requiring
+    /// `from < number` makes the loop end even if an event is damaged.
     fn original_recipient(&self, mut number: u32) -> Option<usize> {
         let accepted_count = self.accepted_count?;
         while number >= accepted_count {
@@ -431,6 +448,8 @@ impl Progress {
 
         match event.verb.as_str() {
             "held" => self.held = Some(End::from_event(event, State::Held, &description)),
+            // A release without addresses ends the hold. One with addresses sends those recipients
+            // a copy, while the message stays held for the others.
             "released" if event.addresses.is_empty() => self.held = None,
             "released" => self.release_recipients(indexes, event, &description),
             "bounced" | "dropped" => self.give_up_recipients(indexes, event, &description),
@@ -491,13 +510,16 @@ impl Progress {
         let completion_end = self.end_after_completion();
         let mut recipients = Vec::with_capacity(self.recipients.len());
         for (index, mut recipient) in self.recipients.into_iter().enumerate() {
-            // An address that is still deferred after completion is one to which the recipient no
-            // longer led at a later attempt.
+            // Routing can change between attempts: `old@x` may be deferred, become an alias, and
+            // then be delivered as `new@x`. No event ends the deferral of `old@x`, so it is dropped
+            // here, or a message that has left the queue would seem to be waiting.
             if completion_end.is_some() && recipient.has_final_end() {
                 recipient.keep_final_ends();
             }
 
             let mut end = recipient.least_advanced_end();
+            // A completion or a hold concerns the whole message, so it decides for every recipient
+            // without a final result. If both have happened, the completion counts.
             if !end.state.is_final()
                 && let Some(overall) = completion_end.as_ref().or(self.held.as_ref())
             {

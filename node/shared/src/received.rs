@@ -4,6 +4,9 @@
 //! A report has a *row* of passes and failures for each *source*, such as a sending host. Reports
 //! are broadcast to the other nodes, saved over a restart, and added up when somebody asks.
 //!
+//! The *kind* of a row is `dmarc` or `tls`. The *sender* or *reporter* is the domain that has
+//! mailed the report to us, and the report is *verified* if that mail has passed DMARC.
+//!
 //! Anybody can send reports, so the number of rows is limited. Beyond the limit, the oldest reports
 //! are reduced to their sums, or dropped. A summary then has a row that says so.
 
@@ -119,9 +122,13 @@ fn condense_kind(
     sources_max: usize,
     rows: &mut Vec<pb::ReportedSource>,
 ) {
+    // The rows may have been condensed before. An earlier sum joins the new one, instead of
+    // competing for a place as if it were a source.
     let (mut rest, mut named): (Vec<_>, Vec<_>) =
         of_kind.into_iter().partition(|row| row.source == OTHERS);
     if named.len() > sources_max {
+        // The first sort fills half of the places by failures. The second leaves those alone, and
+        // orders all remaining rows by passes to fill the other half.
         named.sort_by_key(|row| Reverse((row.failed, row.passed)));
         named[sources_max / 2..].sort_by_key(|row| Reverse((row.passed, row.failed)));
         rest.extend(named.drain(sources_max..));
@@ -168,6 +175,9 @@ impl State {
     /// Frees a tenth of the room, at the cost of either the verified or the unverified reports,
     /// whichever take more. The oldest are reduced to their sums, and dropped only as a last
     /// resort.
+    ///
+    /// Choosing the larger group keeps a flood of forged reports from displacing the verified ones,
+    /// as long as those take at most half of the room.
     fn make_room(&mut self) {
         let verified_weight: usize =
             self.reports.values().filter(|report| report.is_verified).map(weight).sum();
@@ -182,6 +192,7 @@ impl State {
         for (_, report) in &mut oldest {
             if self.total_weight > TARGET_WEIGHT && report.sources.len() > 1 {
                 self.total_weight -= weight(report);
+                // A limit of 0 leaves only the sum for each kind, so the totals stay right.
                 report.sources = condense(std::mem::take(&mut report.sources), 0);
                 self.total_weight += weight(report);
             }
@@ -199,6 +210,9 @@ impl State {
     }
 
     /// Removes reports whose weight has already been subtracted, and leaves a marker of the loss.
+    ///
+    /// The marker has no domain and no sender, so it replaces the previous marker of its group, and
+    /// cannot fill the room itself. In return, the summary of every domain has to mention the loss.
     fn replace_with_marker(&mut self, dropped_keys: &[Key], is_verified: bool) {
         let mut latest_arrival_ms: Option<u64> = None;
         for key in dropped_keys {

@@ -9,6 +9,9 @@
 //! * A *history* has the counts of a subject over time. Snapshots carry these instead.
 //! * A *try* is a greylisting entry: when a delivery was first attempted, and when it passed.
 //! * A *reset* says that an operator has cleared the reputation of a network.
+//!
+//! An *update* is the regular broadcast of a node's latest changes. A *snapshot* is its whole
+//! state, which another node asks for to catch up.
 
 use std::time::Duration;
 
@@ -53,11 +56,15 @@ impl Topic for Clients {
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
+        // This calls the inherent method of `Clients`. It leaves out the acts that the next update
+        // will carry, which the receiver would otherwise count twice.
         let Records { histories, tries, resets } = Self::snapshot(self);
         let resets: Vec<_> = resets.iter().map(reset_to_proto).collect();
 
-        // Each page of histories repeats the resets, because the receiver ignores histories whose
-        // sender has missed a reset. The first page carries them even if there are no histories.
+        // A node that has missed a reset still has the erased counts, and merging would bring them
+        // back. The receiver therefore ignores the histories of a network unless they come with all
+        // resets that it knows for it. It merges each page separately, so each page of histories
+        // repeats the resets. The first page carries them even if there are no histories.
         let mut pages = vec![pb::ClientNews { resets: resets.clone(), ..Default::default() }];
         for page in histories.chunks(PAGE_RECORDS) {
             let histories = page.iter().map(history_to_proto).collect();
@@ -105,6 +112,7 @@ pub fn list(
         pb::ClientPeriod::Month => Period::Month,
     };
     let limit = match usize::try_from(*limit).unwrap_or(LISTED_MAX) {
+        // Protobuf reads a missing limit as 0.
         0 => LISTED_MAX,
         limit => limit.min(LISTED_MAX),
     };
@@ -135,6 +143,7 @@ fn update_to_proto(update: StateUpdate) -> pb::ClientNews {
     pb::ClientNews {
         acts: acts.into_iter().map(|(subject, counts)| acts_to_proto(subject, counts)).collect(),
         tries: tries.iter().map(greylist_to_proto).collect(),
+        // Each reset is sent twice, because older nodes read only `forgotten`, which has no times.
         forgotten: forgotten.iter().map(|reset| reset.network.to_string()).collect(),
         resets: forgotten.iter().map(reset_to_proto).collect(),
         ..pb::ClientNews::default()
@@ -205,7 +214,9 @@ fn take_update_from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpda
     let networks = std::mem::take(&mut update.forgotten);
 
     let forgotten = if resets.is_empty() {
-        // Older nodes send no time. All others should record the same one, so they take the day.
+        // Older nodes send only the networks. A reset is identified by its network and its time, so
+        // if each receiver used its own clock, each would think that the others had missed a reset,
+        // and ignore their histories. Rounding down to the day lets them agree.
         let at = UnixMs(now.0 - now.0 % DAY_MS);
         let networks = networks.iter().filter_map(|network| network.parse().ok());
         networks.map(|network| Reset { at, network }).collect()
@@ -255,7 +266,8 @@ impl Persistent for Clients {
 }
 
 fn history_to_record((subject, history): (ReputationKey, History)) -> Record {
-    // A blank separates the domain, if there is one.
+    // The key is `h192.0.2.0/24` for all mail of a network, and `h192.0.2.0/24 a.example` for one
+    // sender domain. Bounces have the empty domain, so their key ends with the space.
     let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
     let key = format!("{}{}{domain}", char::from(HISTORY_PREFIX), subject.network).into_bytes();
     let numbers = history.to_numbers().into_iter().flat_map(u32::to_be_bytes);

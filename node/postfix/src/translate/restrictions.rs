@@ -6,8 +6,12 @@
 //! session or envelope, or a *restriction class*: a named list, which becomes an ACL of its own.
 //! Anything else is reported, and normally replaced by a rule that defers the mail.
 //!
-//! Rules are handled as text in the policy language. A [`Step`] in the constants below is the
-//! first one at which that restriction can work.
+//! Rules are handled as text in the policy language. For example, `reject_rbl_client bl.example` is
+//! a lookup, and the test `permit_sasl_authenticated` becomes `accept authenticated="*"`.
+//!
+//! Start at `translate_restrictions`. Lookups and tests follow it, then policy services and
+//! classes, and last the checks for relaying and for unknown addresses. A [`Step`] in the constants
+//! below is the first one at which that restriction can work.
 
 use super::{
     effects::is_about_absent_certificates,
@@ -271,6 +275,8 @@ impl Site<'_> {
         if let Some((_, keyword, step)) =
             ACCESS.iter().find(|(restriction, ..)| *restriction == name)
         {
+            // `has_facts_of` would be too strict here. Like Postfix, `recipient-access` still works
+            // at DATA if the message has only one recipient.
             if *step > context.step {
                 return Some(self.skip_too_early(name, context));
             }
@@ -339,6 +345,8 @@ impl Site<'_> {
         spec: &str,
         context: Context<'_>,
     ) -> String {
+        // With `dotted=#true`, subdomains match the key `.example.org` rather than `example.org`.
+        // Postfix does that unless `parent_domain_matches_subdomains` names the access tables.
         let is_undotted =
             self.matches_subdomains("smtpd_access_maps") || name == "check_sasl_access";
         let dotted = if is_undotted { "" } else { " dotted=#true" };
@@ -525,6 +533,7 @@ impl Site<'_> {
             options += &property("timeout", &duration(timeout));
         }
         let action = service_setting(parameters, &words, "default_action");
+        // The default action of Postfix is "451 4.3.5 Server configuration problem".
         if !action.starts_with("451 4.3.5") {
             options += &property("default-action", &action);
         }
@@ -617,7 +626,8 @@ impl Site<'_> {
         self.define_acl(name, comment, &rules)
     }
 
-    /// Returns the conditions for recipients that anybody may send to, if there are any.
+    /// Returns the conditions for recipients that anybody may send to, or `None` if the site has no
+    /// domains. They exclude `user%elsewhere.example@ours.example`, which asks us to relay.
     fn own_destination_conditions(&self) -> Option<String> {
         let domains = property("domains", self.classes.all.as_ref()?);
         let exceptions = ROUTING_LOCAL_PARTS.map(|item| format!("!{item}"));
@@ -653,6 +663,10 @@ impl Site<'_> {
     }
 
     /// Returns the rule that refuses unknown recipients.
+    ///
+    /// That is `require verify="recipient"`, unless other rules must come first: an address in a
+    /// canonical map counts as known, and an address class may have its own reply code. The rules
+    /// then get their own ACL, so that an `accept` among them does not end the calling list.
     pub(super) fn listed_recipient(&mut self) -> String {
         let mut rules = Vec::new();
         if !self.canonical_recipients.is_empty() {
@@ -744,6 +758,8 @@ pub(super) fn is_comment(rule: &str) -> bool {
 }
 
 /// Whether a rule has no conditions and decides, so that no rule after it is reached.
+///
+/// [`refusal`] writes any conditions between the verb and `code`, so `deny code=` has none.
 pub(super) fn is_final(rule: &str) -> bool {
     let rule = rule.lines().last().unwrap_or_default();
     rule == "accept" || rule.starts_with("deny code=") || rule.starts_with("defer code=")
@@ -756,6 +772,9 @@ pub(super) fn unfinished(what: &str) -> String {
 }
 
 /// Makes a rule log its refusal instead, for `warn_if_reject`.
+///
+/// For example, `deny domains="x" code="554 5.7.1" message="No"` becomes
+/// `warn domains="x" log="No"`.
 fn as_warning(rule: &str) -> String {
     let (verb, rest) = rule.split_once(' ').unwrap_or((rule, ""));
     match (verb, rest.rsplit_once("code=")) {
@@ -765,7 +784,8 @@ fn as_warning(rule: &str) -> String {
         }
         // Negates the condition, so that the rule logs what `require` would have refused.
         ("require", _) => format!("warn {} log=\"{{reason}}\"", rest.replacen('"', "\"!", 1)),
-        // The rules that refuse must not see the variable of an SPF check.
+        // An SPF check only sets a variable here, and rules in the stage `data` refuse the mail if
+        // it is set. Leaving this rule out therefore disables those refusals.
         ("warn", _) if rest.contains("{ set ") => {
             comment("The SPF check only logged its refusals.")
         }

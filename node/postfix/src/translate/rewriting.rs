@@ -5,6 +5,10 @@
 //! So the same parameters are translated for several [`Scope`]s: the main block of rules serves all
 //! recipients and remote clients, and an ACL rule chooses another block for local clients.
 //! Generic maps apply when mail leaves, and become a block that a transport names.
+//!
+//! A client is *local* if it matches `local_header_rewrite_clients`, and *remote* otherwise. To
+//! *complete* an address is to add a missing domain, as in `root` to `root@example.org`, and to
+//! *masquerade* it is to remove subdomains, as in `ann@pc.example.org` to `ann@example.org`.
 
 use super::{
     effects::is_about_absent_certificates,
@@ -49,6 +53,8 @@ enum Client {
 impl Scope {
     const RECIPIENTS: Self = Self { sender: false, recipients: true, header: None };
 
+    /// Returns the scope of a block that an ACL chooses with the control `client-rewriting`. That
+    /// control affects only the envelope sender and the header, so recipients are left out.
     const fn for_client(header: Option<Client>) -> Self {
         Self { sender: true, recipients: false, header }
     }
@@ -92,6 +98,8 @@ impl Site<'_> {
             self.hide_users();
         }
 
+        // In Postfix, each SMTP server can have its own `cleanup` service. The policy rewrites all
+        // envelope recipients with the main block, so a difference there can only be reported.
         let cleanup = self.cleanup_of(server);
         let service_parameter = "cleanup_service_name";
         if self.rewriting_rules(cleanup, Scope::RECIPIENTS)
@@ -135,6 +143,15 @@ impl Site<'_> {
     }
 
     /// Adds a rule for each kind of local client, which completes and rewrites its header.
+    ///
+    /// For `permit_sasl_authenticated`, the rule is as follows. The verb `warn` applies the
+    /// controls without accepting or refusing anything.
+    ///
+    /// ```text
+    /// warn authenticated="*" control="submission" sender-retain=#true {
+    ///     control "client-rewriting" rules="local_clients"
+    /// }
+    /// ```
     fn add_local_client_rules(
         &mut self,
         server: Parameters<'_>,
@@ -184,6 +201,9 @@ impl Site<'_> {
         if tables.is_empty() {
             return String::new();
         }
+        // Our transports leave signed header fields alone. If the site has a milter, that may sign
+        // all outgoing mail, and the generic maps would then no longer change its `From`. So the
+        // same finding needs the operator's attention in that case.
         if self.main.text("smtpd_milters").is_empty() {
             self.report.note(
                 &parameters.origin(&name),
@@ -214,6 +234,7 @@ impl Site<'_> {
         let mut conditions = Vec::new();
         for word in server.words(LOCAL_CLIENTS) {
             match word.to_ascii_lowercase().as_str() {
+                // This word only announces a table, which the next iteration translates.
                 "check_address_map" => {}
                 "permit_inet_interfaces" => conditions.push(property("hosts", "@[]")),
                 "permit_mynetworks" => conditions
@@ -277,7 +298,9 @@ impl Site<'_> {
     fn add_domain_completion_rules(&self, scope: Scope, rules: &mut Vec<String>) {
         let main = self.main;
         let is_remote = scope.header == Some(Client::Remote);
-        // The header of a remote client is completed with another domain than all other addresses.
+        // A domain without a dot, as in `ann@pc`, gets `remote_header_rewrite_domain` appended in
+        // the header of a remote client, and `mydomain` everywhere else. Each of the two gets a
+        // rule whose flags select its share of the addresses.
         for (name, for_remote) in [("mydomain", false), (REMOTE_DOMAIN, true)] {
             let flags =
                 scope.flags(|class| (is_remote && class.starts_with("header")) == for_remote);
@@ -323,8 +346,11 @@ impl Site<'_> {
         rules
     }
 
-    /// Returns the option that keeps an extension from being passed on, if Postfix does not pass it
-    /// on.
+    /// Returns the option that drops an address extension, or nothing if Postfix keeps it.
+    ///
+    /// If a table maps `ann` to `bob`, the policy turns `ann+shop` into `bob+shop` by default.
+    /// Postfix does so only if `propagate_unmatched_extensions` names the `feature`, such as
+    /// `canonical` or `virtual`.
     pub(super) fn keep_suffix(&self, feature: &str) -> &'static str {
         let keeps = self.main.has_word("propagate_unmatched_extensions", feature);
         if keeps { "" } else { " keep-suffix=#false" }

@@ -80,7 +80,10 @@ impl Site<'_> {
         self.add_virtual_alias_router();
         self.add_hyphen_router();
 
-        // The routers for reserved domains and for labels are inserted here later.
+        // Two kinds of routers are inserted here later, once the tables that need them have been
+        // translated: those of `add_reserved_routers`, and those for labels. A label marks mail for
+        // which a table has returned Postfix's action `FILTER`, and its router must come before the
+        // ordinary routes in order to override them.
         self.label_routers_at = self.out.routers.len();
         self.add_relocated_router();
         self.add_class_routers();
@@ -178,8 +181,16 @@ impl Site<'_> {
         property("message", &format!("5.1.1 User unknown{place}"))
     }
 
-    /// Refuses the recipients of a class that its tables lack. Like Postfix, it lets the targets of
-    /// aliases through.
+    /// Adds the router that refuses the recipients of a class that its tables lack.
+    ///
+    /// Like Postfix, it checks only the addresses that clients name, and lets the targets of
+    /// aliases through: `verify-only` keeps it out of deliveries, and verification does not follow
+    /// the aliases. If there are no tables, all recipients count as known.
+    ///
+    /// ```text
+    /// fail "relay_unlisted" domains="+relay_domains" verify-only=#true \
+    ///     lookup="!{search:address:recipients:{address}}" message="5.1.1 User unknown"
+    /// ```
     pub(super) fn refuse_unlisted(
         &mut self,
         class: AddressClass<'_>,
@@ -256,6 +267,9 @@ impl Site<'_> {
     }
 
     /// Adds a router for the addresses of a class to which a table gives another transport.
+    ///
+    /// With `tables-only`, the router declines all other addresses, which go on to the remaining
+    /// routers of the class.
     pub(super) fn add_exceptions_router(&mut self, class: AddressClass<'_>) {
         let main = self.main;
         let citations = cite_transport_tables(main, class);
@@ -278,8 +292,16 @@ impl Site<'_> {
         self.out.routers.push(commented(&citations.join(", "), &statement));
     }
 
-    /// Adds the router that sends a class to a transport. If `hop` is empty, `relayhost` applies
-    /// to the default and relay classes.
+    /// Adds the router that sends a class to a transport.
+    ///
+    /// `hop` is the part after the colon in a setting such as
+    /// `relay_transport = smtp:[gw.example]`. If it is empty, `relayhost` applies to the default
+    /// and relay classes.
+    ///
+    /// ```text
+    /// nexthop "default" transport="smtp" relayhost="[gw.example]" \
+    ///     verify-targets=#false host-find-failed="fail" self="fail"
+    /// ```
     fn add_next_hop_router(&mut self, class: AddressClass<'_>, transport: &str, hop: &str) {
         let main = self.main;
         let mut options = property("transport", transport);
@@ -298,6 +320,7 @@ impl Site<'_> {
                 }
             }
         }
+        // This adds nothing if `hop` is empty, so the option never appears twice.
         options += &property("relayhost", hop);
         options += &self.next_hop_table_options(class);
 
@@ -324,6 +347,11 @@ impl Site<'_> {
     }
 
     /// Returns the option `self`, for the mail whose best host is the server itself.
+    ///
+    /// Postfix bounces such mail as a loop, unless `best_mx_transport` names a transport for it.
+    /// Only `local` can be translated: the router passes the address on to the next one, which
+    /// normally redirects it to the same user at `myhostname`. That leads to local delivery only if
+    /// there is such a next router, and `myhostname` is a local domain. Otherwise the mail waits.
     fn own_host_action(&self, fallback: LocalFallback) -> &'static str {
         let best_mx_transport = self.main.text("best_mx_transport");
         if best_mx_transport.is_empty() {
@@ -356,7 +384,10 @@ impl Site<'_> {
         options + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &tls_tables))
     }
 
-    /// Names the tables that the routers of all address classes search, and returns the reference.
+    /// Defines a name for some tables, and returns a reference such as `+transport_maps`.
+    ///
+    /// This saves the router of each address class from repeating the list. A site without domains
+    /// of its own has only the default class, so its list is returned as it is.
     fn table_set(&mut self, parameter: &str, tables: &str) -> String {
         if tables.is_empty() || self.classes.all.is_none() {
             return tables.to_owned();
@@ -389,6 +420,9 @@ impl Site<'_> {
     }
 
     /// Returns a router that defers its addresses.
+    ///
+    /// The router searches a table that is made for it, whose only entry answers `retry:` for every
+    /// address. The transport that it names is therefore never used.
     pub(super) fn deferring_router(&mut self, name: &str, conditions: &str, text: &str) -> String {
         let lines = vec![
             format!("# The router {name} defers all its addresses."),
@@ -398,8 +432,10 @@ impl Site<'_> {
         format!("nexthop \"{name}\"{conditions}{}{table}", self.plain_smtp_option())
     }
 
-    /// Adds the routers for the two reserved domains. Translated aliases lead to these in place of
-    /// `/dev/null`, and of targets that could not be translated.
+    /// Adds the routers for the reserved domains [`DISCARDED`] and [`WAITING`], if they are used.
+    ///
+    /// Translated aliases lead to the first in place of `/dev/null`, and to the second in place of
+    /// a target that could not be translated.
     fn add_reserved_routers(&mut self) {
         let mut routers = Vec::new();
         if self.reserved_domains.contains(DISCARDED) {

@@ -69,6 +69,8 @@ impl RestrictionList {
             Self::new("helo", "check_helo_access", "helo", Step::Helo),
             Self::new("sender", "check_sender_access", "mail", Step::Mail),
         ];
+        // With this setting, which is its default, Postfix applies these three lists only at RCPT.
+        // Even the client restrictions can then test the sender and the recipient.
         if server.is_yes("smtpd_delay_reject") {
             for list in &mut lists {
                 list.stage = "rcpt";
@@ -115,8 +117,12 @@ impl Server<'_> {
         }
     }
 
-    /// Orders servers from the most specific to the most general, as `false` sorts first. The last
-    /// server of a port also serves other addresses, so it must not be one for loopback.
+    /// Returns a key that sorts servers from the most specific to the most general.
+    ///
+    /// A session gets the first personality that matches. As `false` sorts first, unusual ports
+    /// come before the submission ports, and port 25 is last. Within a port, the order is loopback,
+    /// other addresses, and all addresses. The last server of a port also serves the addresses that
+    /// no server names, so one for loopback comes last only if there is no other.
     fn generality(&self) -> [bool; 4] {
         let is_loopback = self
             .address
@@ -133,6 +139,8 @@ impl Server<'_> {
     /// Returns the conditions that tell its sessions from those of other servers. They name the
     /// service rather than the port where they can, so that listeners may have any port.
     fn selectors(&self, all: &[Self]) -> String {
+        // A listener on a port such as 10025 can have the service `smtp` too. If the site has such
+        // a port, only the number identifies the sessions of port 25.
         let has_other_ports = all.iter().any(|other| !USUAL_PORTS.contains(&other.port));
         let port = match self.port {
             SMTP_PORT if !has_other_ports => property("service", "smtp"),
@@ -155,6 +163,8 @@ impl<'a> Site<'a> {
         let stages_by_server: Vec<Stages> =
             servers.iter().map(|server| self.translate_checks(server)).collect();
         self.report_server_needs(&servers);
+        // Labels take the place of Postfix's action `FILTER`. Mail with one of the returned labels
+        // must skip the `content_filter` of its server.
         let unfiltered_labels = self.add_label_routers();
         for server in &servers {
             self.review_aliases(server.parameters);
@@ -240,6 +250,8 @@ impl<'a> Site<'a> {
             self.report_unusual_port(service, parameters, port);
         }
 
+        // A host name other than `localhost` yields no address, so `a.example:smtp` and
+        // `b.example:smtp` look like the same listener. Only the first becomes a server.
         let address = listening_address(host);
         let first = self.services.iter().find(|other| listens_on(other, host, port));
         if let Some(first) = first
@@ -342,6 +354,10 @@ impl<'a> Site<'a> {
     }
 
     /// Adds the personality that applies `acl` to the sessions that match `selectors`.
+    ///
+    /// ```text
+    /// personality "submit" service="submission" name="mx.example" qualify="senders recipients"
+    /// ```
     fn add_personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str) {
         let parameters = server.parameters;
         let mut options = property("name", &parameters.text("myhostname"));
@@ -352,6 +368,8 @@ impl<'a> Site<'a> {
         // These options are empty unless a content filter returns its mail to this port.
         let reinjection = self.reinjection_settings(server.port);
         options += &reinjection;
+        // The policy infers the role from the ACL names `mx` and `submit`. A name such as
+        // `port_2525` or `submit_2` tells it nothing, so the role has to be stated.
         let role = if server.is_submission() { "submission" } else { "mx" };
         if reinjection.is_empty() && !["mx", "submit"].contains(&acl) {
             options += &property("role", role);
@@ -380,6 +398,8 @@ impl<'a> Site<'a> {
             .add("rcpt", commented("Postfix applies no restrictions to <postmaster>.", postmaster));
         let may_defer = self.add_restrictions(parameters, &mut stages);
 
+        // An SPF service among the restrictions has only marked the message for a check. These
+        // rules act on the result once the content has arrived.
         for rule in self.spf_rules.values().flatten() {
             stages.add("data", rule.clone());
         }
@@ -402,6 +422,8 @@ impl<'a> Site<'a> {
         let skips_check =
             parameters.has_word("receive_override_options", "no_unknown_recipient_checks");
         let last = if parameters.is_yes("smtpd_reject_unlisted_recipient") && !skips_check {
+            // While a deferral is pending, `accept` defers the recipient. Ending the stage that way
+            // keeps the check below from refusing it permanently instead.
             if may_defer {
                 let comment = "A pending defer_if_permit turns this into a deferral.";
                 stages.add("rcpt", commented(comment, "accept deferral-pending=#true"));
@@ -447,7 +469,12 @@ impl<'a> Site<'a> {
         may_defer
     }
 
-    /// Defines an ACL that accepts what no rule refuses, unless it would accept everything.
+    /// Defines the ACL for a whole list of restrictions, and returns its name. Returns `None` if
+    /// the rules cannot refuse anything.
+    ///
+    /// The ACL is *closed* in that it always decides: like a list of Postfix, it accepts at its
+    /// end. Callers use it with `require`, so a permit skips only the rest of this list, and the
+    /// later lists still apply.
     fn define_closed_acl(
         &mut self,
         name: &str,
@@ -463,8 +490,10 @@ impl<'a> Site<'a> {
         Some(self.define_acl(name, comment, &rules))
     }
 
-    /// Returns the ACL with the usual relay restrictions, if those of the configuration are not
-    /// enough.
+    /// Defines an ACL for [`RELAY_GUARD`], if the policy would be an open relay without it.
+    ///
+    /// The importer checks each policy that it has made, and translates again with `corrections` if
+    /// that finds a fault. The first round therefore always returns `None`.
     fn relay_guard(&mut self, parameters: Parameters<'_>) -> Option<String> {
         let (Relaying::Guarded(example) | Relaying::Stopped(example)) = &self.corrections.relaying
         else {

@@ -212,6 +212,10 @@ impl Site<'_> {
             if entries.any(|entry| is_skipped(entry, role) != is_skipped(entry, *other)) {
                 continue;
             }
+            // Some keys depend on the role. For example, `10.1` becomes `10.1.0.0/16` in an access
+            // table, but a comment in a list of hosts. If the keys come out alike and at most one
+            // role needs the values, the two cannot conflict. A file in `unwritten` has had no use
+            // for its values so far.
             let reads_keys_alike = !has_ambiguous_keys(table)
                 || [role, *other].iter().all(|role| !role.is_access() && *role != Role::Hosts);
             if reads_keys_alike && (role.has_only_keys() || self.unwritten.contains_key(path)) {
@@ -247,6 +251,7 @@ impl Site<'_> {
 
     fn write_entries(&mut self, path: &str, table: &Table, role: Role) {
         if matches!(role, Role::Access | Role::HeaderChecks) {
+            // These tables can have the action `FILTER`, whose targets need routers later.
             self.labels.add_table(table_name(path), table);
         }
         let lines = self.translate_entries(path, table, role);
@@ -303,8 +308,18 @@ impl Site<'_> {
         }
     }
 
-    /// Reports a refused entry, and returns the rows that take its place. After the first refusal,
-    /// its value is replaced by one that lets no mail through. After another, its key is at fault.
+    /// Reports an entry that the check of the policy has refused, and returns its replacement.
+    ///
+    /// Leaving the entry out could let mail through that Postfix would have stopped or sent
+    /// elsewhere. So each round of the import tries the next of these steps, and the number of
+    /// `refusals` says how far it has got:
+    ///
+    /// 1. Assume that the value is at fault. Keep the key, with a substitute that makes its mail
+    ///    wait, such as `451` in an access table. An `if` has no value, and skips this step.
+    /// 2. The key must be at fault. If it is a pattern that can match in Postfix, give the
+    ///    substitute to a pattern that matches everything. Header checks skip this step, which
+    ///    would put every message on hold.
+    /// 3. Leave only the comment. This happens at once if the role has no substitute.
     fn replace_refused_entry(
         &mut self,
         entry: &Entry,
@@ -338,6 +353,9 @@ impl Site<'_> {
                     "All mail that reaches this line waits until you rewrite it in the imported table.",
                 )
             }
+            // A plain key is known to be at fault if it was refused again, or if the values do not
+            // count. Losing a malformed key deserves only a note, except in a TLS policy, where the
+            // entry may have been meant to protect the mail for a next hop.
             _ if !is_pattern
                 && role != Role::TlsPolicy
                 && (refusals.len() > 1 || role.has_only_keys()) =>
@@ -402,6 +420,9 @@ impl Site<'_> {
             return Some(UnreachableKey { what, advice });
         }
 
+        // If `parent_domain_matches_subdomains` names the feature, Postfix looks up the parent of
+        // `a.example.org` as `example.org`, and never as `.example.org`. The empty name is in no
+        // such list, so the other roles keep their keys.
         let feature = match role {
             Role::Access | Role::EarlyAccess => "smtpd_access_maps",
             Role::Members => "relay_domains",

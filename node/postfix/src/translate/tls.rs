@@ -6,6 +6,9 @@
 //!
 //! `protocol` is the prefix of an agent's parameters: `smtp` or `lmtp`. The `review_` functions
 //! only add findings to the report.
+//!
+//! A *client* here is a delivery agent of Postfix. A finding that is a *blocker* makes the imported
+//! policy defer all mail, whereas [`NO_NAME`] delays only that of one transport or next hop.
 
 use super::{
     output::property,
@@ -141,6 +144,7 @@ impl Site<'_> {
         if level == "verify" {
             let Verification { names, ca_file } =
                 self.translate_verification(parameters, protocol, &postfix_level, &[], &origin);
+            // `hostname` is the default of `tls-match`.
             if names != ["hostname"] {
                 options.push(property("tls-match", &names.join(" ")));
             }
@@ -150,6 +154,8 @@ impl Site<'_> {
         if postfix_level == "dane" {
             self.review_dane(&self.main.text("relayhost"), &origin);
         }
+        // A policy table can demand TLS for some next hops even if the agent's own level does not,
+        // so the versions for mandatory TLS matter then too.
         let has_tables = !parameters.text(&format!("{protocol}_tls_policy_maps")).is_empty();
         self.review_versions(
             parameters,
@@ -201,6 +207,8 @@ impl Site<'_> {
         let TrustedCas { parameter, folder, sources, trusts_public_cas } =
             TrustedCas::read(parameters, protocol, attributes);
 
+        // A transport trusts either the public CAs or those in one file. It has no option for a
+        // directory, for several files, or for a file in addition to the public CAs.
         let ca_file = match &sources[..] {
             [] => String::new(),
             [path] if *path != folder => self.node_file(&parameter, origin, path),
@@ -302,6 +310,9 @@ impl Site<'_> {
         let is_mandatory = !matches!(&*security_level(parameters, protocol), "none" | "may");
         for suffix in ["policy_maps", "CAfile"] {
             let name = format!("{protocol}_tls_{suffix}");
+            // An agent with tables needs the same tables and CAs as `main.cf`, because entries are
+            // translated with the CAs of `main.cf`. An agent without tables matters only if it
+            // demands TLS: the shared tables would now apply to it, and could lower its level.
             let matters = has_tables || is_mandatory && suffix == "policy_maps";
             if matters && parameters.text(&name) != self.main.text(&format!("smtp_tls_{suffix}")) {
                 let what = format!(
@@ -339,6 +350,9 @@ impl Site<'_> {
     }
 
     /// Translates a value of `smtp_tls_policy_maps`, such as `secure match=example.org`.
+    ///
+    /// That example becomes `verify match=example.org`. The levels `secure` and `verify` differ
+    /// only in the names that they accept by default, so the result always spells those out.
     pub(super) fn tls_policy(&mut self, entry: &Entry) -> String {
         let words = words(&entry.value);
         let level = words.first().map(|level| level.to_ascii_lowercase()).unwrap_or_default();
@@ -416,6 +430,10 @@ impl Site<'_> {
 }
 
 /// Returns the value of the option `tls` for a security level of Postfix.
+///
+/// `dane` becomes `may`, because ppswitch obeys DANE at that level anyway. `none` also becomes
+/// `may` if the agent logs in, because ppswitch sends passwords only over TLS. Levels without an
+/// equivalent, such as `fingerprint`, become `verify`, to which the caller adds [`NO_NAME`].
 fn transport_level(
     parameters: Parameters<'_>,
     protocol: &str,

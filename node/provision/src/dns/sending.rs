@@ -1,4 +1,8 @@
 //! Checks the records by which other servers authenticate our mail: SPF, DKIM and DMARC.
+//!
+//! Each check returns *findings* for `ppswctl dns check`. A finding may carry a *fix*, which is the
+//! record that the operator should publish. A *source* is an address from which a node sends mail,
+//! and the *terms* of an SPF record are its words after `v=spf1`, such as `mx` and `-all`.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -88,6 +92,8 @@ async fn spf_stranger_error(
             let finding = Finding::error(
                 "The SPF record, or one that it includes, allows everybody to send.",
             );
+            // The suggested record replaces `+all`. If the cause is another term, such as an
+            // `include:`, it would keep that term and repair nothing.
             let has_pass_all = terms.iter().any(|term| matches!(*term, "all" | "+all"));
             Ok(Some(if has_pass_all {
                 finding.fix(zone::merged_spf(domain, &Vec::from_iter(&site.sources), terms))
@@ -123,8 +129,10 @@ async fn spf_source_problems(
             unauthorized_sources.push(source);
         }
     }
-    // `/etc/hosts` usually overrides only the name of its own machine, so it can be the cause only
-    // if all missing addresses belong to one node.
+    // The failure may be a false alarm. If the record allows a node by name, as in
+    // `a:mx1.example.org`, our resolver may answer with a loopback address from `/etc/hosts`, while
+    // receivers see the right one. That file usually overrides only the name of its own machine, so
+    // it can be the cause only if all missing addresses belong to one node.
     if let [source, others @ ..] = unauthorized_sources.as_slice()
         && others.iter().all(|other| other.node == source.node)
         && allows_by_name(dns, domain, terms, &source.helo_name).await
@@ -168,6 +176,7 @@ async fn allows_by_name(dns: &dyn Dns, domain: &str, terms: &[&str], name: &str)
 
 /// Checks that the keys which sign for a domain are published, and are aligned for DMARC.
 pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
+    // A domain without keys uses those of its nearest parent, so `signer` may differ from `domain`.
     let keys = site.keys_of(domain);
     let Some(signer) = keys.iter().find(|key| key.retired_ms == 0).map(|key| &key.domain) else {
         return Ok(vec![Finding::warning(format!(
@@ -256,6 +265,8 @@ async fn check_key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, D
 /// Checks the DMARC record that applies to a domain, and its addresses for reports.
 pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
     let records = with_version(or_empty(dns.texts(&format!("_dmarc.{domain}")).await)?, "v=DMARC1");
+    // This is empty if the domain has no record, although it may still inherit that of a parent.
+    // For an empty record, `repaired_dmarc` suggests a new one.
     let own_record = records.first().map_or("", String::as_str);
     if let Some(error) = dmarc_syntax_error(&records) {
         return Ok(vec![Finding::error(error).fix(zone::repaired_dmarc(domain, own_record))]);
@@ -281,6 +292,8 @@ pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
             let finding = Finding::warning(format!(
                 "Expected mailto: and an address in the rua of {owner}, found {uri:?}, which gets no reports."
             ));
+            // The only repair that we can offer is to add a forgotten `mailto:`, and only in the
+            // domain's own record.
             let is_repairable = owner == domain && !uri.contains(':');
             findings.push(if is_repairable {
                 finding.fix(zone::repaired_dmarc(domain, own_record))
@@ -328,6 +341,10 @@ fn dmarc_syntax_error(records: &[String]) -> Option<&'static str> {
 }
 
 /// Warns if `receiver` is another organisation that has not agreed to get the reports of `owner`.
+///
+/// Without such consent, anybody could direct a flood of reports at a stranger. For example,
+/// `b.example` agrees to get those of `a.example` with a TXT record at
+/// `a.example._report._dmarc.b.example`.
 async fn check_report_consent(dns: &dyn Dns, owner: &str, receiver: &str) -> Option<Finding> {
     let is_strict = false;
     if dmarc::is_aligned(&Records(dns), owner, receiver, is_strict).await == Ok(true) {

@@ -7,7 +7,8 @@
 //! an error if the policy is enforced or the records are validated, and otherwise a warning.
 //!
 //! An *exchanger* is the cluster's own name for an MX host. An MX record may use another name that
-//! leads to one of its addresses.
+//! leads to one of its addresses. An MX host that matches no exchanger is *foreign*, such as a
+//! provider's backup MX. These checks do not connect to MX hosts, so its certificate is unknown.
 
 use std::{path::Path, time::Duration};
 
@@ -45,6 +46,9 @@ fn now() -> UnixTime {
 }
 
 /// Checks that a domain's MTA-STS policy can be fetched, and that its MX hosts satisfy it.
+///
+/// `ca_file` is the setting `sts_ca_file`, with the CAs that senders are assumed to trust. `None`
+/// stands for the public CAs.
 pub(super) async fn mta_sts(
     dns: &dyn Dns,
     sts: &StsPolicies,
@@ -54,6 +58,7 @@ pub(super) async fn mta_sts(
     domain: &str,
 ) -> Checked {
     let records = or_empty(dns.texts(&format!("_mta-sts.{domain}")).await)?;
+    // This test is loose, so that a mistyped record is reported below rather than taken for none.
     if !records.iter().any(|text| text.to_ascii_lowercase().contains("v=sts")) {
         return Ok(vec![Finding::ok("MTA-STS, which is optional, is not used.")]);
     }
@@ -135,6 +140,8 @@ async fn web_server_problems(
     let web_server = format!("mta-sts.{domain}");
     let addresses = or_empty(dns.addresses(&web_server).await)?;
     let mut findings = Vec::from_iter(unreachable_warning(site, &web_server, &addresses));
+    // The first fetch may have succeeded only thanks to this node's `https_ca_file`, which senders
+    // do not have. `public_web` repeats it without that file.
     if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
         findings.push(Finding::warning(format!(
             "The policy could not be fetched with only the public CAs, which senders trust. \
@@ -220,8 +227,12 @@ fn expires_soon(certificate: &NodeCertificate, now: UnixTime) -> bool {
     end.saturating_sub_unsigned(now.as_secs()) < NOTICE_SECONDS.min(lifetime / 5)
 }
 
-/// Finds the nodes that lack the certificate which others show for an MX host. Behind a load
-/// balancer, any node may get its mail.
+/// Finds the nodes that lack the certificate which others show for an MX host.
+///
+/// If the host resolves directly to addresses on which nodes listen, only those nodes need the
+/// certificate, and its absence is an error. Otherwise there is presumably a load balancer in
+/// between. We cannot tell which nodes it uses, so each node without the certificate gets a
+/// warning. If no node has one, the callers report that themselves.
 fn missing_certificates(site: &Site, host: &Host, exchanger: &str) -> Vec<Finding> {
     let presented = site.presented_certificates(&host.name, exchanger);
     if presented.is_empty() {
@@ -358,6 +369,9 @@ fn compare_tlsa(site: &Site, dane: &Dane, exchanger: &str, now: UnixTime) -> Opt
             "The TLSA records of {host} match the certificates of all nodes."
         )));
     } else if dane::decisive_records(&dane.records).len() < usable_count {
+        // Some senders ignore a SHA-256 record if there is a SHA-512 record of the same kind (RFC
+        // 7671 §9). The operator may be looking at a correct record that does not count, so the
+        // message mentions this rule.
         Finding::error(format!(
             "No TLSA record of {host} matches the certificate of node {mismatched_nodes}. Senders ignore SHA-256 beside SHA-512."
         ))

@@ -3,6 +3,9 @@
 //! [`all`] writes the output of `ppswctl dns records`, and the checks use the functions for single
 //! records to suggest repairs. A function returns the empty string if it has nothing to suggest,
 //! and sections without records are left out.
+//!
+//! A *source* is an address from which a node sends mail, and an *exchanger* is one of our host
+//! names that MX records should point to. The *present* records are those in the DNS now.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -18,6 +21,16 @@ use super::{
 };
 
 /// Returns all records. Those that belong in another zone, or need preparation, are comments.
+///
+/// Each section is a title with its records, as in this extract:
+///
+/// ```text
+/// ; Incoming mail
+/// example.org. IN MX 10 mx.example.org.
+///
+/// ; MTA-STS is optional. Serve the policy before you publish this.
+/// ; _mta-sts.example.org. IN TXT "v=STSv1; id=1"
+/// ```
 pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String {
     let AddressRecords { own_zone, other_zones } = address_records(site, domain);
     let sections = [
@@ -203,6 +216,9 @@ pub(super) fn spf(site: &Site, domain: &str) -> String {
 }
 
 /// Returns an SPF record with these sources, and with the terms that the domain has already.
+///
+/// For example, the source 192.0.2.1 and the terms `-all mx` give `v=spf1 ip4:192.0.2.1 mx -all`.
+/// Receivers stop at the first term that matches, so our addresses come first and `all` comes last.
 pub(super) fn merged_spf(domain: &str, sources: &[&Source], terms: &[&str]) -> String {
     let mut merged = Vec::new();
     for Source { address, .. } in sources {
@@ -227,7 +243,7 @@ fn closing_all<'a>(terms: &[&'a str]) -> Option<&'a str> {
     {
         return Some(all);
     }
-    // Adding `all` would disable a redirection.
+    // Receivers ignore `redirect=` in a record that has an `all`, so none may be added there.
     let redirects = terms.iter().any(|term| term.starts_with("redirect="));
     if redirects { None } else { Some("~all") }
 }
@@ -243,6 +259,10 @@ pub(super) fn is_policy(word: &str) -> bool {
 }
 
 /// Returns a valid DMARC record that keeps everything that is right in `record`.
+///
+/// For example, `v=dmarc1; p=reject rua=x@a.example` becomes
+/// `v=DMARC1; p=reject; rua=mailto:x@a.example`. An empty `record` means that the domain has none,
+/// and yields the record that we suggest for a start.
 pub(super) fn repaired_dmarc(domain: &str, record: &str) -> String {
     if record.is_empty() {
         return dmarc(domain);
@@ -301,6 +321,9 @@ pub(super) fn mta_sts(domain: &str) -> String {
 
 /// Returns the TLSA records to add to the `published` ones of `host`: one for each key that the
 /// nodes present as our exchanger `name`.
+///
+/// `host` is the name in the MX record, which may be another name for that exchanger. `published`
+/// only chooses the digest: beside a SHA-512 record, some senders would ignore one with SHA-256.
 pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> String {
     let shown = site.presented_certificates(host, name).into_iter();
     let records =

@@ -1,6 +1,10 @@
 //! Fetches the aliases of managed mail domains from web servers, and checks any managed domain in
 //! detail (docs/guides/managed-domains.md).
 //!
+//! A *managed domain* has its own table of aliases, which its *managers* maintain. If they publish
+//! it as a file on their web server, it is also an *HTTPS domain*, and the [`Registry`] has its URL
+//! and the result of its last fetch.
+//!
 //! [`ppsw_client::https`] gets a file, [`ppsw_policy::aliases`] parses it, and [`review`] decides
 //! whether it may become the *live copy*, by which mail is routed. [`audit`] looks for possible
 //! improvements, and [`notification`] notifies the managers. [`schedule`] says when all this is
@@ -77,6 +81,9 @@ impl Domains {
 
     /// Fetches a domain now. With `force`, accepts a file that has shrunk.
     ///
+    /// A file that is more than a quarter smaller than the live copy is normally refused, because
+    /// it may be incomplete, and mail for the missing aliases would bounce.
+    ///
     /// # Errors
     /// The domain is not fetched from a web server, or the result could not be recorded.
     pub async fn fetch(&self, name: &str, force: bool) -> Result<pb::FetchDomainReply, String> {
@@ -107,12 +114,16 @@ impl Domains {
         let https = self.https_domain(name);
         let audit = match self.audit(name).await {
             Some(audit) => audit,
+            // The domain is registered, but has no aliases yet. The reply is still useful, because
+            // it has the problem that has made the fetch fail, if there is one.
             None if https.is_some() => Audit::default(),
             None => {
                 return Err(format!("no managed domain {name}; see `ppswctl domains list`"));
             }
         };
 
+        // The managers get no mail if there is nothing to report. The reply's `letter`, which is
+        // the queue id of that mail, then stays empty.
         let notification =
             Notification::of_report(name, &audit, https.as_deref()).filter(|_| notify_managers);
         let message_id = match notification {
@@ -181,6 +192,8 @@ impl Domains {
 
         let record = pb::RecordFetch {
             domain: name.clone(),
+            // This identifies the version of the domain's settings that we have used. The registry
+            // refuses the result if an operator has changed them during the fetch.
             setting: domain.setting,
             began_ms: began_at.0,
             next_due_ms: schedule::next_fetch(name, self.now(), self.periods.fetch).0,
@@ -247,8 +260,10 @@ impl std::fmt::Debug for Domains {
     }
 }
 
-/// Returns the validators for a conditional request, but only if the live copy is still the file
-/// that was fetched last. Somebody may have changed it since.
+/// Returns the `ETag` and `Last-Modified` for a conditional request, or `None` for a full fetch.
+///
+/// The answer "not modified" only says that the server still has the file that was fetched last. If
+/// somebody has changed or removed the live copy since, we need that file again.
 fn cache_validators(domain: &pb::HttpsDomain, live_hash: Option<BlobHash>) -> Option<Validators> {
     let last = domain.live.as_ref()?;
     if last.table_hash != live_hash?.to_bytes() {

@@ -1,6 +1,10 @@
 //! `/auth`: tells IMAP and POP proxies which mail store has a user's mailbox.
 //!
 //! nginx asks at each login (`auth_http` of its mail module). Dovecot gets a file with all users.
+//!
+//! A *mail store* is a server that keeps mailboxes. To find that of a user, we route the user's
+//! address as if mail had arrived for it, and take the host that would get it by LMTP. People thus
+//! read their mail where it is delivered, without a second table that could disagree.
 
 use std::{
     collections::BTreeSet,
@@ -67,7 +71,8 @@ pub(super) struct Stores {
     pub(super) user_domains: Vec<String>,
     /// Shared secret that authenticates nginx and Dovecot's administrator.
     pub(super) key: Option<Zeroizing<String>>,
-    /// Whether all requests are refused, rather than allowed, if no `key` is configured.
+    /// Whether all requests are refused, rather than allowed, if no `key` is configured. This is
+    /// true unless the pages are served on the node's own HTTP address.
     pub(super) needs_key: bool,
     pub(super) ports: Ports,
 }
@@ -140,6 +145,9 @@ async fn store_for_address(
 }
 
 /// Returns the first LMTP server that is reached over TCP, or else the last failure.
+///
+/// The proxy needs an IP address, so a server behind a Unix socket is of no use. Targets with
+/// another protocol, such as a forwarding address, are not mailboxes of ours.
 fn first_lmtp_server(targets: Vec<Target>) -> Result<IpAddr, NoStore> {
     let mut why = NoStore::Permanent("This account has no mailbox".to_owned());
     for target in targets {
@@ -184,6 +192,8 @@ async fn serve_nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> R
         "pop3" => ("pop3", stores.ports.pop),
         _ => return refuse_login("This service is only for IMAP and POP"),
     };
+    // With methods such as APOP and CRAM-MD5, nginx gets only a digest from the client, but
+    // `check_password` needs the password itself.
     if field_text(&headers, "auth-method") != "plain" {
         return refuse_login("Use plaintext authentication over TLS");
     }
@@ -270,6 +280,14 @@ async fn passwd_file(stores: &Stores, port: Option<u16>) -> Response {
 
 /// Returns the lines of a user in the passwd-file. The store always gets the user's main name,
 /// whichever one they have typed.
+///
+/// ```text
+/// anna:::::::proxy=y nopassword=y host=192.0.2.1 port=143
+/// anna@x.example:::::::proxy=y nopassword=y host=192.0.2.1 port=143 destuser=anna
+/// ```
+///
+/// `nopassword` leaves the check of the password to the store. `port` is `None` if the request has
+/// named no protocol, and only the first line is written then, without its port.
 fn passwd_lines(
     configuration: &Configuration,
     user: &str,
@@ -284,6 +302,8 @@ fn passwd_lines(
         return lines;
     };
     for name in configuration.login_names(&account) {
+        // A name with its own entry in the password table is listed as a user in its own right, so
+        // it must not get a second line here.
         if name != user && configuration.tables().get(PASSWORD_TABLE, &name).is_none() {
             // Writing to a string cannot fail.
             let _ = writeln!(lines, "{name}{fields} port={port} destuser={user}");

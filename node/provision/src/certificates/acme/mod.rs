@@ -92,6 +92,9 @@ impl AcmeError {
     }
 
     /// Whether the same order may succeed later.
+    ///
+    /// A missing DNS command counts, because it is a setting of this node and no fault of the
+    /// order.
     pub(super) fn is_temporary(&self) -> bool {
         matches!(self, Self::Timeout | Self::NoDnsCommand | Self::DnsCommand(_))
             || self.is_stale_request()
@@ -101,7 +104,11 @@ impl AcmeError {
                 .is_some_and(|error| !matches!(error, FetchError::Status(_)))
     }
 
-    /// Whether the nonce or our copy of the order was outdated, as after a repeated request.
+    /// Whether the CA has refused a request only because it was out of date.
+    ///
+    /// Each request carries a *nonce*, a token from the CA that is valid once, and `badNonce` asks
+    /// for a retry with a fresh one. `orderNotReady` answers a signing request for an order in
+    /// another state than we thought. Both can happen if a request reaches the CA twice.
     fn is_stale_request(&self) -> bool {
         let Self::Refused(problem) = self else { return false };
         has_type(problem, "badNonce") || has_type(problem, "orderNotReady")
@@ -136,6 +143,8 @@ pub(super) struct OrderAttempt<'a> {
     pub(super) acme: &'a pb::AcmeRenewal,
     /// The certificate that is renewed, if the CA has given renewal information for it.
     pub(super) replaces: Option<&'a pb::IssuedCertificate>,
+    /// The program and arguments of `acme_dns_command`, which publishes the TXT records for DNS
+    /// challenges. `None` if this node has none.
     pub(super) dns_command: Option<&'a [String]>,
 }
 
@@ -167,6 +176,8 @@ impl OrderAttempt<'_> {
             self.advance(&mut order, &mut records).await
         };
         let chain = timeout(ORDER_TIME_MAX, completed).await;
+        // This is outside the timeout, so that the TXT records are removed even if time has run
+        // out.
         records.clean_up().await;
         chain.map_err(|_| AcmeError::Timeout)?
     }
@@ -206,6 +217,8 @@ impl OrderAttempt<'_> {
         order: &mut Order,
         records: &mut DnsRecords<'_>,
     ) -> Result<String, AcmeError> {
+        // A resumed order may be in any state, so the steps that it has passed are skipped. An
+        // invalid order cannot be saved, but `prove_control` finds out which name has failed.
         if matches!(order.refresh().await?.status, OrderStatus::Pending | OrderStatus::Invalid) {
             self.prove_control(order, records).await?;
         }
@@ -224,6 +237,8 @@ impl OrderAttempt<'_> {
         order: &mut Order,
         records: &mut DnsRecords<'_>,
     ) -> Result<(), AcmeError> {
+        // HTTP challenges need no preparation. Every node can compute the answer from the token in
+        // the CA's request and the public key of the account.
         if self.settings.dns_challenge {
             self.publish_dns_challenges(order, records).await?;
         }
@@ -271,6 +286,8 @@ impl OrderAttempt<'_> {
                 let name = authorization.identifier().to_string();
                 let challenge = authorization.challenge(kind.clone());
                 let mut challenge = challenge.ok_or(AcmeError::NoChallenge(name))?;
+                // `set_ready` asks the CA to check our answer. If the challenge is no longer
+                // pending, an earlier attempt has asked already.
                 if challenge.status == ChallengeStatus::Pending {
                     challenge.set_ready().await?;
                 }
@@ -351,6 +368,8 @@ async fn sign_in(
         }
     }
 
+    // The library sends a contact and a binding only with a key that it has generated itself. Ours
+    // is stored beforehand, so the transport adds both to the library's request.
     transport.registration = Some(Arc::new(Registration::new(settings, &der, &acme.binding_key)?));
     let builder = Account::builder_with_http(Box::new(transport));
     let (account, _credentials) = builder.create_from_key(account_key(&der)?, directory).await?;
