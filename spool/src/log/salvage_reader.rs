@@ -6,6 +6,10 @@
 //! The segments are scanned from the oldest to the newest. After an invalid record, the scan tries
 //! every aligned offset until it finds a valid one, and reports the bytes in between as [`Damage`].
 //! Only the places of entries are kept in memory; their payloads are read again on demand.
+//!
+//! A *flush* is a batch of records that were synced together. A segment's *generation* is its
+//! sequence number, and its *salt* is the random seed of its checksums. Together they form its
+//! [`Stamp`], without which no record can be verified (docs/internals/log-format.md §1, §12).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +46,8 @@ pub(crate) struct SalvageReader {
     segments: BTreeMap<u64, Segment>,
     groups: BTreeMap<GroupId, Group>,
     damage: Vec<Damage>,
-    /// The oldest generation that was needed, or 0 until a record names it.
+    /// The oldest segment that the node still needed, or 0 until a record names it. Older segments
+    /// had been freed, so their absence is not damage.
     oldest_needed_generation: u64,
 }
 
@@ -73,6 +78,7 @@ pub(crate) struct Damage {
     pub(crate) generation: u64,
     pub(crate) file: PathBuf,
     pub(crate) offset: u64,
+    /// The length of the damaged part. It is 0 if the extent is unknown, as for a missing file.
     pub(crate) bytes: u64,
     pub(crate) what: String,
     /// The damaged entry, if its header can be read.
@@ -151,7 +157,8 @@ impl SalvageReader {
         }))
     }
 
-    /// The payload of a damaged entry. It contains errors.
+    /// Returns the payload of a damaged entry without verifying it. The bytes are only good for
+    /// telling the operator which message was probably affected.
     pub(crate) fn damaged_payload(&self, damage: &Damage) -> Option<Bytes> {
         // There is a payload only if the damaged record was identified as an entry.
         damage.entry?;
@@ -180,7 +187,8 @@ impl SalvageReader {
 
         let mut image = Image::new(generation, path, Arc::clone(&file), len, bytes);
         let Some(stamp) = recover_stamp(&mut image)? else {
-            // A file without any record was prepared, and never begun.
+            // A crash while a segment is being created leaves a file without a valid header, but
+            // loses nothing. So this counts as damage only if the file shows traces of records.
             if looks_used(generation, &image.bytes) {
                 let what = "the segment's header and records are damaged";
                 self.report_damage(generation, 0..image.bytes.len(), what.to_owned());
@@ -211,6 +219,8 @@ impl SalvageReader {
                         // file was reused.
                         break;
                     }
+                    // The length in a damaged header may itself be wrong. It is used only if there
+                    // is no later record to show where the damage ends.
                     let claimed_len = padded(bounded_len(rest));
                     let end = next.unwrap_or_else(|| (at + claimed_len).min(image.bytes.len()));
                     self.report_damage(stamp.generation, at..end, what);
@@ -232,7 +242,10 @@ impl SalvageReader {
         Ok(())
     }
 
-    /// Applies a record, as `index::Index::place` does.
+    /// Updates the known entries, checkpoints and needed segments with one valid record.
+    ///
+    /// This mirrors `index::Index::place`, except that it tolerates gaps between entries and
+    /// ignores votes.
     fn apply(&mut self, image: &Image, offset: usize, record: &RecordHeader) {
         let position = Position { term: record.term, index: record.index };
         let next_index = record.index.saturating_add(1);
@@ -281,6 +294,9 @@ impl SalvageReader {
 
     /// Reports damage if the scan of a segment stopped before `end`, which is where the next
     /// segment says that it ends.
+    ///
+    /// The scan cannot notice such a loss by itself: if the last records were replaced by zeros,
+    /// they look like the unused space at the end of any segment.
     fn report_lost_tail(&mut self, generation: u64, end: u64) {
         let end = usize::try_from(end).unwrap_or(usize::MAX);
         if let Some(segment) = self.segments.get(&generation)
@@ -319,6 +335,10 @@ impl SalvageReader {
 
     /// Records which entry the last reported damage affects, if `header` is plausible as the header
     /// of an entry. `damaged_len` is the distance to the next record.
+    ///
+    /// The checksum has failed, so the header is believed only if its length accounts for exactly
+    /// the damaged bytes. Otherwise the damage may span several records, and finding this one entry
+    /// in another node's log would wrongly suggest that nothing is lost.
     fn identify_entry(&mut self, header: &[u8], damaged_len: usize) {
         let is_entry = header.get(field::KIND) == Some(&(Kind::Entry as u8));
         if is_entry
@@ -333,7 +353,10 @@ impl SalvageReader {
 }
 
 impl Runs {
-    /// Adds an entry. Later ones are void, even if the record that says so is lost.
+    /// Adds an entry, and drops any that have the same or a higher index.
+    ///
+    /// An index is written twice only after the group's log was truncated. If entry 8 follows entry
+    /// 10, the old entries 8 to 10 are therefore void, even if the `Truncate` record is lost.
     fn push(&mut self, index: u64, slot: Slot) {
         if self.last().is_some_and(|last| last.index >= index) {
             self.drop_from(index);
@@ -437,6 +460,9 @@ fn recover_stamp(image: &mut Image) -> Result<Option<Stamp>, LogError> {
 
 /// Finds the salt of a segment whose header is damaged. Derives a candidate from each record, and
 /// accepts it if the following record is valid with it.
+///
+/// The second record is essential, because [`salt_of`] finds a matching salt for any bytes,
+/// including damaged ones.
 fn find_salt(generation: u64, bytes: &[u8]) -> Option<u32> {
     (SEGMENT_HEADER..bytes.len()).step_by(ALIGN).find_map(|at| {
         let rest = &bytes[at..];

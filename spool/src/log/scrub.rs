@@ -10,7 +10,9 @@
 //! possible, the log ends as damaged.
 //!
 //! A *flush* is a batch of records that were synced together, and ends with a commit *marker*. The
-//! *head* is the first record of a segment, and the *seal* is the last one of a full segment.
+//! *head* is the first record of a segment, and the *seal* is the last one of a full segment. A
+//! *generation* is the sequence number of a segment. A segment is *released* when no group needs
+//! its entries any more, and the writer may then reuse its file at any moment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -152,6 +154,8 @@ impl Scrub {
     pub(super) fn first_date(&self) -> ScrubDate {
         let now = self.clock.now();
         let stored_date = ScrubDate::read(&*self.shared.disk, &self.shared.dir);
+        // A date in the future is treated like a missing one. Counting from it would postpone the
+        // next scrub by more than a period.
         let Some(stored_date) = stored_date.filter(|stored_date| stored_date.at <= now) else {
             let ago = self.period.mul_f64(rand::random());
             let at = UnixMs(now.0.saturating_sub(u64::try_from(ago.as_millis()).unwrap_or(now.0)));
@@ -265,11 +269,14 @@ impl Scrub {
         offset: u64,
         fault: &ReadFault,
     ) -> Result<bool, Stop> {
+        // Only wrong bytes can be repaired. The other faults mean that the file is too short or
+        // that the disk reports read errors.
         if !matches!(fault, ReadFault::Wrong(_)) {
             return Ok(false);
         }
 
         let state = self.shared.lock();
+        // A segment that has been released meanwhile needs no repair.
         let Some(segment) = state.index.segment(generation) else { return Ok(true) };
         let entry = state.index.entry_at(generation, offset);
         let file = Arc::clone(&segment.file);
@@ -283,12 +290,17 @@ impl Scrub {
             return Ok(true);
         }
 
+        // The record's length field may be the damaged part, so read as much as any record can
+        // occupy.
         let left = file.len().unwrap_or_default().saturating_sub(offset);
         let longest = padded(LOG_RECORD_BYTES_MAX);
         let mut bytes = vec![0; usize::try_from(left).unwrap_or(longest).min(longest)];
         if file.read_at(offset, &mut bytes).is_err() {
             return Ok(false);
         }
+        // Larger damage can pass for a single flipped bit, and the risk grows with the length of
+        // the record. Other nodes may have an exact copy of a long entry, so this tells
+        // `correct_bit` not to search the payload of one.
         let is_last_copy = false;
         if let Some(record) = correct_bit(stamp, &mut bytes, is_last_copy) {
             bytes.truncate(padded(record.len));
@@ -296,7 +308,10 @@ impl Scrub {
             return Ok(true);
         }
 
-        // Only entries can be fetched from other nodes. The length lets later checks skip this one.
+        // Only entries can be fetched from other nodes; a vote, for example, is this node's own.
+        // Later checks need the entry's length in order to skip it. The index in memory is the
+        // reliable source, but it has forgotten entries that were purged or truncated. For those,
+        // the damaged header has to do.
         let len = if let Some(entry) = entry {
             entry.payload_len
         } else if let Some(header) = damaged_entry(stamp, &bytes) {
@@ -356,6 +371,7 @@ impl Scrub {
                 // The next segment is checked later. Here only its head is needed, to find the end
                 // of this one.
                 let head = SegmentCheck::new(self, &**next, *stamp).head()?;
+                // A head uses its field `index` for the offset at which the previous segment ends.
                 let segment_end = head.index;
                 check.check_flushes(segment_end, damaged)?;
                 check.check_seal()
@@ -430,6 +446,8 @@ impl<'a> SegmentCheck<'a> {
     /// Checks all flushes up to `end`, except for the entries that are known to be damaged.
     fn check_flushes(&mut self, end: u64, damaged: &BTreeMap<u64, usize>) -> Result<(), Stop> {
         self.limit = end;
+        // The summary accumulates the values that the flush's marker must repeat. Flushes are
+        // numbered from 0 in each segment.
         let mut flush = FlushSummary::new(0, self.at);
         let mut is_whole = true;
         while self.at < end {
@@ -448,7 +466,9 @@ impl<'a> SegmentCheck<'a> {
             }
 
             if !is_whole {
-                // The marker's checksum includes the damaged records, so it cannot be verified.
+                // The marker's checksum includes the skipped records, so it cannot be verified.
+                // Copying it from the marker makes that comparison pass, while the other fields,
+                // such as the number of records, are still checked.
                 flush.check = u32_at(bytes, MARKER_CHECK);
             }
             if !flush.matches(&parsed, bytes) {
@@ -467,6 +487,8 @@ impl<'a> SegmentCheck<'a> {
         }
     }
 
+    /// Checks that a seal follows the last flush. A seal has no payload, and stores its own offset
+    /// in the field `index`.
     fn check_seal(&mut self) -> Result<(), Stop> {
         self.limit = self.at + padded(0) as u64;
         let (parsed, _) = self.read_record()?;

@@ -11,7 +11,9 @@
 //!
 //! A *flush* is a batch of records that were synced together, and ends with a commit *marker*. The
 //! *head* is the first record of a segment, and the *seal* is the last one of a full segment. A
-//! *generation* is the sequence number of a segment.
+//! *generation* is the sequence number of a segment, and its *salt* is the random seed of its
+//! checksums. Together they form its [`Stamp`]. Files are reused without being erased, so the stamp
+//! is also how current records are told from those that the file held before.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +48,7 @@ const PADDING_AT: usize = 24;
 /// Offset of the checksum over the rest of the header.
 const HEADER_CRC: usize = SEGMENT_HEADER - 4;
 
-/// Name of the segment of a generation.
+/// Returns the file name of a segment, such as `000000000000001a.seg` for generation 26.
 pub(super) fn name(generation: u64) -> String {
     format!("{generation:016x}.seg")
 }
@@ -210,6 +212,8 @@ impl Image {
                 return Err(self.damage(start, "a flush reaches behind the segment's end"));
             }
         }
+        // The loop has ruled out a flush that overshoots. The two can therefore differ only if it
+        // never ran, because `end` lies before the first record.
         if scan.end as u64 != end {
             let what = "the next segment says that this one ends inside its header";
             return Err(self.damage(0, what));
@@ -242,7 +246,9 @@ impl Image {
                 self.correct_or_note(stamp, at, &fault)
             } else {
                 // The flush may be torn. But a torn write never looks like a single wrong bit, so
-                // a record that can be corrected was written completely.
+                // a record that can be corrected was written completely. If it is not corrected
+                // here, the flush is cut off rather than repaired from another node, so the record
+                // is treated as the last copy.
                 let is_last_copy = true;
                 self.correct(stamp, at, is_last_copy)
             };
@@ -250,6 +256,10 @@ impl Image {
                 break (at, fault);
             }
         };
+        // The fault is normally just the end of the log. There are two cases in which cutting the
+        // log here would destroy data: the record is intact but of a kind that only a newer program
+        // knows, or a later marker proves that the flush was synced, so that it may have been
+        // acknowledged.
         if matches!(fault, ParseError::Unknown(_))
             || self.find_later_marker(Some(stamp), scan.end).is_some()
         {
@@ -319,6 +329,8 @@ impl Image {
         }
         let stamp =
             Stamp { salt: u32_at(header, SALT_AT), generation: u64_at(header, GENERATION_AT) };
+        // A reused file is renamed before its new header is written. After a crash in between, it
+        // has an intact header of an older generation.
         Ok(if stamp.generation == self.generation { Some(stamp) } else { None })
     }
 
@@ -347,6 +359,9 @@ impl Image {
         let mut flush = FlushSummary::new(scan.flushes, at as u64);
         loop {
             let bytes = self.bytes.get(at..).unwrap_or_default();
+            // After `correct_or_note` has noted a damaged entry, the flush is scanned again. This
+            // time the entry's header is taken without verifying its checksum, so that the entry
+            // keeps its place in the log until another node supplies the payload.
             let parsed = if self.damaged.contains_key(&at)
                 && let Some(entry) = damaged_entry(scan.stamp, bytes)
             {
@@ -383,6 +398,9 @@ impl Image {
     fn find_later_marker(&self, stamp: Option<Stamp>, start: usize) -> Option<usize> {
         (start..self.bytes.len()).step_by(ALIGN).find(|&at| {
             let bytes = &self.bytes[at..];
+            // A marker stores the offset at which its flush began. The marker of the flush at
+            // `start` itself proves nothing: disks write sectors in any order, so it may have
+            // survived a power cut that tore the records before it.
             looks_like_marker(self.generation, bytes)
                 // An empty flush consists of its marker alone, so `began` may equal `at`.
                 .is_some_and(|began| began > start as u64 && began <= at as u64)
@@ -390,8 +408,11 @@ impl Image {
         })
     }
 
-    /// Corrects an invalid record, or marks it as an entry that other replicas may have. Returns
-    /// whether the scan can go on. Only for flushes that were synced: a torn one has no such entry.
+    /// Corrects an invalid record, or notes it as an entry to fetch from another replica. Returns
+    /// whether the scan can go on.
+    ///
+    /// Call this only for a flush that is known to be synced. In a torn flush, an invalid entry was
+    /// never acknowledged, and there may be no copy of it anywhere.
     fn correct_or_note(&mut self, stamp: Stamp, at: usize, fault: &ParseError) -> bool {
         if matches!(fault, ParseError::Unknown(_)) {
             return false;

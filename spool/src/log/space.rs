@@ -4,6 +4,11 @@
 //! A *free file* is a released segment that waits for reuse. If there is none, a *spare* is
 //! allocated in advance, so that a full disk is noticed while the current segment still has room.
 //!
+//! There are two degrees of shortage. The disk is *low* when its free bytes or inodes fall below
+//! the configured [`SpaceLimits`], and the *headroom* is the number of bytes left until then. A
+//! partition accepts new mail only while a majority of its voters has headroom. The log is *short*
+//! when it cannot even get a file for its next segment.
+//!
 //! This runs on its own thread, so that neither an allocation nor a hanging file system blocks the
 //! writer.
 
@@ -60,7 +65,7 @@ impl Space {
 }
 
 impl Default for Space {
-    /// The state before the first measurement.
+    /// Returns the state before the first measurement, in which space counts as unlimited.
     fn default() -> Self {
         let limits = SpaceLimits::default();
         Self { free_bytes: u64::MAX, free_inodes: u64::MAX, limits, short: false }
@@ -81,6 +86,7 @@ struct WatchState {
     /// Maximum length of the log, including free files. If it is not set, all free files are kept.
     max_bytes: Option<u64>,
     spare: Option<PathBuf>,
+    /// Remembers a wake-up, so that it is not lost if the spare maker is busy at that moment.
     woken: bool,
 }
 
@@ -129,7 +135,7 @@ impl SpaceWatch {
     }
 }
 
-/// Repeats `work` while the disk is too full for it.
+/// Repeats `work`, which opens the log, for as long as the disk is too full for it.
 ///
 /// # Errors
 /// Any error but `NoSpace`.
@@ -138,6 +144,7 @@ pub(super) fn retry_while_full<T>(work: impl Fn() -> Result<T, LogError>) -> Res
     loop {
         match work() {
             Err(LogError::NoSpace(what)) => {
+                // The pause only grows, so this logs the first failure alone.
                 if pause == LOG_FULL_RETRY_MIN {
                     tracing::error!("{what}; the log is opened when there is space");
                 }
@@ -169,8 +176,11 @@ pub(super) struct SpareMaker {
     deletion: Option<Deletion>,
 }
 
-/// A free file that is being deleted, so nobody can reuse it any more. It is shortened step by
-/// step. If the process ends meanwhile, the next start removes the rest.
+/// A free file that is being deleted, so nobody can reuse it any more.
+///
+/// It is shortened step by step, because freeing a whole segment at once can stall the writer's
+/// syncs for tens of milliseconds (see [`LOG_REMOVE_STEPS`]). If the process ends meanwhile, the
+/// next start removes the rest.
 struct Deletion {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
@@ -237,6 +247,10 @@ impl SpareMaker {
     }
 
     /// Takes a free file to delete, if there are too many.
+    ///
+    /// Free files are worth keeping, because syncing blocks that were written before changes no
+    /// metadata and is therefore faster. A few are always kept, and the others for as long as the
+    /// log could grow into them without exceeding its size limit.
     fn take_surplus_file(&self) -> Option<Deletion> {
         let max_bytes = self.shared.disk_space.lock().max_bytes?;
         // Without a margin, a log that is too long for a moment would delete files and then create
@@ -268,6 +282,8 @@ impl SpareMaker {
     /// Makes a spare if one is needed. Returns true if the next segment lacks a file because the
     /// disk is full, which is the new value of [`Space::short`].
     fn ensure_spare(&mut self) -> bool {
+        // A spare that an earlier process has left is adopted even if there are free files. It
+        // occupies its space in any case.
         let needs_spare = self.shared.lock().free.is_empty() || self.leftover_spare.is_some();
         if !needs_spare || self.shared.disk_space.has_spare() {
             return false;
@@ -278,6 +294,8 @@ impl SpareMaker {
                 self.shared.disk_space.lock().spare = Some(path);
                 false
             }
+            // Look again, because the writer may have released a segment in the meantime. Its file
+            // would then serve for the next one.
             SpareResult::Full => self.shared.lock().free.is_empty(),
             SpareResult::Failed => false,
         }

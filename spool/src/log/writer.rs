@@ -9,6 +9,13 @@
 //! - *confirms* the last flush with an empty one when it is idle. Recovery can tell damage from a
 //!   torn write only in a flush that another one follows.
 //!
+//! Segments are numbered by *generation*. An entry is *live* until its group truncates or purges
+//! it, or is forgotten. A *sidecar* is the index file of a full segment, which saves reading that
+//! segment at the next start.
+//!
+//! Callers and the writer meet in [`Shared`]. The writer's loop picks the next [`Work`] with
+//! [`Writer::take`], and carries it out with [`Writer::perform`].
+//!
 //! A write to a full disk is repeated until there is space. Any other error ends the log.
 
 use std::{
@@ -108,8 +115,11 @@ impl State {
         !self.closed && self.failed.is_none()
     }
 
-    /// Whether only the reserve of the last segment is left. `segment_bytes` is the usual size of a
-    /// segment.
+    /// Whether there is no free file, and the current segment is down to its reserve.
+    /// `segment_bytes` is the usual size of a segment.
+    ///
+    /// If no new file can be created either, the node stops taking entries from leaders. This keeps
+    /// the reserve for votes, and for the purges and checkpoints that free segments again.
     pub(super) fn is_near_end(&self, segment_bytes: u64) -> bool {
         self.free.is_empty() && self.left_bytes < segment_bytes / LOG_LAST_RESERVE
     }
@@ -242,7 +252,7 @@ pub(super) struct Writer {
     pub(super) active: ActiveSegment,
     /// Index of the current segment's records.
     pub(super) sidecar: sidecar::Builder,
-    /// The oldest generation that is needed, according to the disk.
+    /// The segments before this generation have been released by a record that is synced.
     pub(super) released: u64,
     pub(super) segment_bytes: u64,
     pub(super) cache_bytes: usize,
@@ -286,11 +296,14 @@ impl Writer {
             Work::Release if self.active.space().is_none() => self.rotate(0)?,
             Work::Release => self.flush(oldest_needed)?,
             Work::Confirm => {
+                // Commit positions normally wait for other records to share a flush with. None have
+                // come, and a sync is about to be spent anyway, so they are saved now.
                 let mut state = self.shared.lock();
                 state.queue_commits();
                 let is_flush_due = !state.queue.is_empty();
                 drop(state);
-                // Any flush confirms the one before it.
+                // If anything is queued now, the next step flushes it. That confirms the previous
+                // flush just as well as an empty one would.
                 if !is_flush_due {
                     self.confirm()?;
                 }
@@ -302,6 +315,9 @@ impl Writer {
     }
 
     /// The oldest generation that must be kept, judged by durable records only.
+    ///
+    /// A purge that is still queued does not count, because a crash would undo it, and its entries
+    /// would be needed again. If no entry is live, only the current segment is kept.
     pub(super) fn needed(&self) -> u64 {
         let generation = self.active.stamp.generation;
         self.shared.lock().index.oldest_live().unwrap_or(generation)
@@ -425,6 +441,8 @@ impl Writer {
                 .index
                 .place(record, record.payload.len(), generation, start + offset)
                 .map_err(|error| LogError::Misuse(error.to_string()))?;
+            // Until now, the cache has held the only copy of this entry. The ticket identifies it
+            // there, and `placed` allows it to be evicted.
             if let Some(ticket) = ticket {
                 state.index.placed(record.group, ticket);
             }
@@ -449,6 +467,9 @@ impl Writer {
     fn rotate(&mut self, first_record_bytes: usize) -> Result<(), LogError> {
         self.release_early()?;
         let generation = self.active.stamp.generation + 1;
+        // The new segment begins by repeating each group's vote, checkpoint and purge position, so
+        // older segments are needed only for their entries. If none of those is live, even the
+        // segment that is about to be sealed is released.
         let (records, released) = {
             let state = self.shared.lock();
             (state.index.head_records(), state.index.oldest_live().unwrap_or(generation))
@@ -468,6 +489,8 @@ impl Writer {
             take_file: &|| self.shared.take_file(),
             wait_for_space: &|e| backoff.wait(e),
         };
+        // The order matters. Recovery takes a seal as proof that a next segment exists, so a crash
+        // between sealing and creating that segment would make the log look damaged.
         let next = ActiveSegment::begin(&**disk, dir, &supply, &plan)?;
         self.active.seal(supply.wait_for_space)?;
         drop(backoff);
@@ -488,8 +511,12 @@ impl Writer {
         self.recycle_segments_before(released)
     }
 
-    /// Releases segments that are not needed, if there is no file for the next segment. The next
-    /// segment's head would release them too, but it needs a file first.
+    /// Releases unneeded segments ahead of a rotation, if there is no file for the next segment.
+    ///
+    /// Normally the first record of the new segment releases them. On a full disk, that would wait
+    /// forever: the new segment needs a file, and only the release can provide one. Each segment
+    /// therefore reserves room at its end for a flush that contains just a release, and
+    /// `releasable` says whether that room is still there.
     pub(super) fn release_early(&mut self) -> Result<(), LogError> {
         let oldest_needed = self.needed();
         if self.shared.has_file() || oldest_needed <= self.released || !self.active.releasable() {

@@ -7,6 +7,10 @@
 //! A rewrite copies the body first, and then proposes the `Carry` with the current state of the
 //! message. Deliveries go on meanwhile. If the message changes before the `Carry` is applied, every
 //! replica refuses it, and a later round tries again.
+//!
+//! The *record* of a message is its envelope and delivery state. An *upload* is a set of chunks
+//! that no `Accept` or `Carry` has claimed yet. This file deletes nothing: once the old entries are
+//! no longer pinned, each replica purges them with a checkpoint of its own.
 
 use std::{
     collections::VecDeque,
@@ -115,14 +119,19 @@ async fn compact(
     let now = replica.clock.instant();
     if pinned {
         carry_upto(replica, upto, rate).await?;
-        // This is `None` if no sample is old enough, because `None` is less than any `Some`.
+        // A message that is still being received cannot be rewritten, so only an abort removes its
+        // pin. That is done only if the upload both is in the way and began at least
+        // `UPLOAD_PINS_MAX` ago, hence the lower of the two indexes. The result is `None` if no
+        // sample is old enough, because `None` is less than any `Some`.
         let overdue_upto = samples.index_older_than(now, UPLOAD_PINS_MAX).min(Some(upto));
         abort_uploads(replica, overdue_upto).await?;
     }
 
     // Recent entries also pin the log, because they may decide whether later ones are refused. In
     // an idle partition no new entries displace them, so a `Settle` entry has to declare that
-    // nothing depends on them any more.
+    // nothing depends on them any more. That is true of entries that were applied `SETTLE_AGE` ago,
+    // because every proposal of that time has passed its deadline. The `Settle` is written only if
+    // the oldest remembered entry is both in the way and old enough to be covered.
     let oldest_dependency = replica.machine.lock().index.remembered();
     let settled = samples.index_older_than(now, SETTLE_AGE);
     if let Some(oldest) = oldest_dependency
@@ -221,9 +230,13 @@ impl Replica {
         };
         let _upload = UploadGuard::new(&self, id);
         let mut reader = BodyReader::new(Arc::clone(&self), &message);
+        // These are the header fields that we added on receipt. The index does not keep them, so
+        // they have to be read from the old entry before it can be purged.
         let prepend = reader.prepend().await?;
 
         // Copy the body. Chunks are proposed one by one, and an inline body goes into the `Carry`.
+        // The chunks keep their numbers and boundaries, so that a delivery which is reading the old
+        // ones can continue in the new ones.
         let mut count = 0;
         let mut bytes = 0;
         let mut inline_body = Bytes::new();
@@ -257,8 +270,8 @@ impl Replica {
             CarryEntry::Ready(payload) => payload,
             CarryEntry::Refused(why) => return Ok(Reply::Refused(why)),
         };
-        // This bypasses the size limit of `Replica::propose`, because the entry has to hold
-        // whatever the original one has held.
+        // This bypasses the size limit of `Replica::propose`. The original entry may have been just
+        // within that limit, and the `Carry` adds the delivery state to it.
         let reply = self.raft.propose(payload, deadline).await?;
         if reply == Reply::Done {
             counter!("ppsw_messages_carried_total").increment(1);
@@ -284,6 +297,8 @@ impl Replica {
             return Ok(CarryEntry::Ready(encoded));
         }
 
+        // The error texts are kept only if the entry stays within the ordinary limit. Everything
+        // else is indispensable, so it may use the higher limit of the Raft group.
         forget_errors(&mut message);
         let encoded = entry::carry(&message, tried, made_at, body.clone());
         if encoded.len() <= PROPOSAL_BYTES_MAX {
@@ -317,7 +332,10 @@ impl Replica {
             count += 1;
         }
 
-        // The chunks are entries about the message too, so the record must be as of a later index.
+        // A `Carry` is refused if any entry about its message follows `made_at`, and the chunks
+        // that were just written are such entries. So a second snapshot is needed. Replicas check
+        // only for changes after that one, which leaves it to us to verify that the recipients in
+        // the chunks are still current.
         let Some(Snapshot { mut message, tried, made_at }) = self.snapshot(id, prepend) else {
             return Ok(CarryEntry::gone(id));
         };
@@ -350,7 +368,8 @@ fn forget_errors(message: &mut QueuedMessage) {
     message.recipients.iter_mut().for_each(RecipientEntry::forget_error);
 }
 
-/// Registers the chunks of a rewrite as an upload in progress.
+/// Registers the chunks of a rewrite as an upload in progress. Otherwise the partition's periodic
+/// upkeep task would take them for abandoned, and abort them.
 struct UploadGuard<'a> {
     replica: &'a Replica,
     id: MessageId,

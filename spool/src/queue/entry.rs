@@ -10,6 +10,9 @@
 //! The *record* of a message is its whole state except for the body. Log compaction writes it again
 //! in a `Carry`. If that would be too long, the recipients and expansions, called the *rest*,
 //! precede it in *record chunks*.
+//!
+//! The file has the format versions and decoded types first, then the decoders, then the encoders,
+//! and finally [`required_version`]. The effect of each entry is defined in `index/apply.rs`.
 
 mod convert;
 mod error;
@@ -40,8 +43,8 @@ use super::{
 /// Highest version of the entry format that this program reads and writes.
 pub(super) const VERSION: u32 = 6;
 
-/// Version of wake-ups, and of outcomes that treat each final address by itself. Older programs
-/// would compute other due times.
+/// Version of `Wake` entries, and of outcomes that schedule each address behind an alias
+/// separately. Older programs would compute other due times.
 pub const WAITS_VERSION: u32 = 6;
 
 /// Version of outcomes that create a message from chunks or only once, and of rewrites whose record
@@ -79,15 +82,18 @@ pub(super) enum Change {
     Outcome(AttemptOutcome),
     /// Adds the recipients to which an address expands.
     Expand(Expand),
-    /// Stops attempts for a message.
+    /// Stops attempts for a message. If `quarantine` is `None`, any stored reason for a hold stays.
     Hold { id: MessageId, quarantine: Option<Quarantine> },
-    /// Ends a hold.
+    /// Ends a hold. If `due` is `None`, the recipients keep their due times.
     Release { id: MessageId, due: Option<UnixMs> },
     /// Sets the due time of some addresses, or of all if none is listed.
     Wake { id: MessageId, addresses: Vec<FinalAddress>, due: UnixMs },
     /// Redirects a recipient to another address.
     Edit { id: MessageId, recipient: u32, address: String, due: UnixMs },
     /// Rewrites a message as it was after the entry `made_at`, so that its old entries can go.
+    ///
+    /// If `rest` is `None`, `record` is complete. Otherwise its recipients and expansions have to
+    /// be filled in from record chunks.
     Carry { id: MessageId, made_at: u64, record: Record, rest: Option<RecordChunks>, body: NewBody },
     /// Announces a planned change of leader.
     Handover { to: NodeId },
@@ -183,6 +189,9 @@ pub(super) fn decode(payload: &Bytes) -> Result<Change, EntryError> {
         return Err(EntryError::Bad(format!("format {} was never written", entry.version)));
     }
 
+    // Protobuf skips fields that it does not know, so a kind that was added later arrives as
+    // `None`. Newer replicas apply such an entry, and skipping it as invalid would leave this one
+    // with a different queue.
     let Some(kind) = entry.kind else {
         let why = "its kind is not known to this program: use a newer ppswd";
         return Err(EntryError::Newer(why.into()));
@@ -310,6 +319,8 @@ pub(super) fn contents_of(
                 _ => (envelope, None),
             }
         }
+        // A bounce or list copy has no `Accept`. It is stored in the outcome of the message from
+        // which it was made, perhaps along with others.
         Some(Kind::Outcome(e)) => {
             match e.creates.into_iter().find(|created| matches_id(created.message, id)) {
                 Some(created) if created.chunks == 0 => (created.envelope, Some(created.body)),
@@ -475,6 +486,7 @@ impl Record {
     /// Sets the recipients and expansions from the bytes that [`carried_rest`] has encoded.
     pub(super) fn complete(&mut self, rest: &[u8]) -> Result<(), FormatError> {
         let rest = pb::Record::decode(rest)?;
+        // `carried_rest` stores every recipient in full, so none has to be taken from the envelope.
         self.recipients = read_attempts(rest.recipients, &[])?;
         self.expansions = rest.expansions.into_iter().map(read_expansion).collect();
         Ok(())
@@ -546,6 +558,7 @@ pub(super) fn checkpoint_state(
 pub(super) fn read_checkpoint_state(
     state: &Bytes,
 ) -> Result<(Vec<MessageId>, Vec<pb::Imported>), EntryError> {
+    // A group that has not taken a checkpoint yet has an empty state.
     if state.is_empty() {
         return Ok(Default::default());
     }
@@ -576,6 +589,11 @@ fn encode(kind: Kind) -> Bytes {
 }
 
 /// The lowest format version whose readers apply this entry correctly.
+///
+/// An older program silently skips unknown fields, but stops at an unknown version. So a field
+/// raises the version only if ignoring it would do harm. For example, ignoring `quarantine` would
+/// deliver a message that should be held, whereas ignoring the name of the host that answered
+/// changes nothing in the queue.
 fn required_version(kind: &Kind) -> u32 {
     let (envelope, record) = match kind {
         Kind::Accept(e) => (e.envelope.as_ref(), None),
@@ -600,6 +618,7 @@ fn required_version(kind: &Kind) -> u32 {
         Kind::Hold(e) if e.quarantine.is_some() => HOLD_VERSION,
         Kind::Outcome(e) if e.creates.iter().any(is_held) => HOLD_VERSION,
         Kind::Import(_) => EXPANSION_VERSION,
+        // An empty address is the original form, in which the whole recipient is replaced.
         Kind::Expand(e) if !e.address.is_empty() => EXPANSION_VERSION,
         _ if record.is_some_and(|record| !record.expansions.is_empty()) => EXPANSION_VERSION,
         _ => FIRST_VERSION,

@@ -8,6 +8,13 @@
 //!
 //! For example, an `Accept` is refused if an `Abort` of its message came first. A replay that began
 //! between the two would accept the message, so [`History::replay_start`] avoids such an index.
+//!
+//! An entry *touches* the messages that it is about. This matters for a `Carry`, which rewrites a
+//! message as it was at the index `made_at`: any touch after that index may have made the copy
+//! stale, so the `Carry` is refused.
+//!
+//! [`Volume`], at the end of the file, is independent of all this. It estimates how many bytes a
+//! range of entries occupies.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -89,9 +96,10 @@ impl History {
         }
     }
 
-    /// Applies a `Settle`: the entry at `at` says that no later entry depends on those up to
-    /// `upto`. It is added to the window itself, so that a replay which sees an entry that it
-    /// refuses also sees the `Settle`.
+    /// Applies the `Settle` at `at`, which says that no later entry depends on those up to `upto`.
+    ///
+    /// The `Settle` itself joins the window, because it can cause a later `Carry` to be refused. A
+    /// replay that sees that `Carry` must therefore see the `Settle` too.
     pub(super) fn settle(&mut self, at: u64, upto: u64) {
         self.touch_all(at);
         self.trim_window(upto);
@@ -100,7 +108,7 @@ impl History {
         }
     }
 
-    /// Notes that the entry at `index` concerns all messages.
+    /// Notes that the entry at `index` concerns all messages, as a `Handover` or `Settle` does.
     pub(super) fn touch_all(&mut self, index: u64) {
         self.window.push_back((index, None));
     }
@@ -130,6 +138,9 @@ impl History {
             }
             self.window.pop_front();
             let Some(id) = id else { continue };
+            // An abort or creation is forgotten together with its own entry, even if later entries
+            // keep the message in the window. A replay may start after that entry from now on, and
+            // this replica must not decide by facts that such a replay would lack.
             if let Some(touched) = self.touched.get_mut(&id) {
                 touched.aborted_at = touched.aborted_at.filter(|aborted_at| *aborted_at > oldest);
                 touched.created_at = touched.created_at.filter(|created_at| *created_at > oldest);
@@ -187,12 +198,17 @@ impl History {
     /// The highest index up to `upto` after which a replay may begin and still decide like this
     /// replica, or `None` if it must begin with the first entry.
     pub(super) fn replay_start(&self, upto: u64) -> Option<u64> {
+        // The replay has to see the whole window, because entries that are yet to come will be
+        // judged by it.
         let mut start = match self.window.front() {
             Some(&(oldest, _)) => upto.min(oldest.checked_sub(1)?),
             None => upto,
         };
         // A replay must not start between a refused entry and its cause. One pass from the top is
         // enough, because moving the start down never puts it inside a range that was passed.
+        //
+        // For example, let entry 10 be refused because of 5, and 7 because of 3. A start of 9 moves
+        // to 4, which separates 3 from 7, and so it moves on to 2.
         for (&refused, &because) in self.refusals.iter().rev() {
             if because <= start && start < refused {
                 start = because.checked_sub(1)?;
@@ -202,6 +218,9 @@ impl History {
     }
 
     /// The lowest start from `upto` on that no refusal forbids.
+    ///
+    /// This is the counterpart of [`Self::replay_start`] for compaction, which needs to know how
+    /// far it must clear the log so that everything up to `upto` can really be purged.
     pub(super) fn next_allowed_start(&self, upto: u64) -> u64 {
         let mut start = upto;
         // As in `replay_start`, one pass is enough, here from the bottom up.
@@ -293,7 +312,7 @@ impl Volume {
     }
 
     /// Size of the entries after `purged` up to `upto`, rounded outwards to the marks. Also drops
-    /// the marks that the purge has made unnecessary.
+    /// the marks that the purge has made unnecessary. `purged` is `None` if nothing was purged yet.
     pub(super) fn bytes_between(&mut self, purged: Option<u64>, upto: u64) -> u64 {
         while self.marks.get(1).is_some_and(|mark| Some(mark.index) <= purged) {
             self.marks.pop_front();
@@ -318,7 +337,8 @@ impl Volume {
         Self { marks: marks.collect(), total }
     }
 
-    /// Size of all entries after `index`, as precise as the marks. Too high rather than too low.
+    /// Estimates the size of the entries after `index`, or of all entries if it is `None`. The
+    /// count begins at the preceding mark, so it is too high rather than too low.
     pub(super) fn bytes_after(&self, index: Option<u64>) -> u64 {
         let next_mark = self.marks.partition_point(|mark| Some(mark.index) <= index);
         let before = self.marks.get(next_mark.saturating_sub(1)).map_or(0, |mark| mark.bytes);

@@ -13,6 +13,13 @@
 //! Each message is stored once, encoded in a [`Slot`]. The due times, pins, holds and totals are
 //! derived from the slots, and [`Index::add`], [`Index::replace`] and [`Index::remove`] keep them
 //! in step. The rules for each kind of entry are in [`apply`].
+//!
+//! A message that is not held has its due time in exactly one of three sets: `loans.due` while it
+//! is lent, `grace.waiting` during the grace, and `due` otherwise. Only `due` is searched for work.
+//!
+//! "Tried" has two meanings. A slot's [`AttemptFlags`] come from the log, and say whether an
+//! outcome is recorded and whether a `Begin` entry has *marked* an attempt as in progress. The
+//! backlog's `note_tried` is local, and only stops counting the message as waiting for this node.
 
 mod apply;
 mod backlog;
@@ -99,9 +106,12 @@ pub(super) struct Index {
     holds: Holds,
     /// The message counts for the summaries that operators see.
     totals: Totals,
-    /// Highest id seen from each node.
+    /// The highest id seen from each node. It outlives the messages, so that a node which restarts
+    /// does not issue an id again.
     highest: BTreeMap<u16, MessageId>,
     handover: Option<Handover>,
+    /// The former ids of messages that were salvaged from other clusters, so that none is imported
+    /// twice.
     imports: Imports,
     /// Messages that the local checkpoint lacks. Not replicated.
     changed: Changed,
@@ -209,7 +219,12 @@ impl Index {
         self.volume.add(index, bytes);
     }
 
-    /// The highest index that a new replica does not need, if entries up to `applied` are applied.
+    /// Returns the index up to which the log may be purged, given that the entries up to `applied`
+    /// are applied. Returns `None` if the whole log is needed.
+    ///
+    /// A Raft checkpoint contains no messages, so the remaining entries must rebuild the whole
+    /// queue. The result therefore lies before the lowest pin. The history may lower it further, so
+    /// that a replay refuses the same entries as this replica did.
     pub(super) fn checkpoint(&mut self, applied: u64) -> Option<u64> {
         let upto = match self.pins.first() {
             Some(pin) => applied.min(pin.checked_sub(1)?),
@@ -217,6 +232,8 @@ impl Index {
         };
         let start = self.history.replay_start(upto)?;
         // Refusals are forgotten only if the caller asks about the current state of the index.
+        // `applied` may even be ahead of it, because Raft's own entries, such as changes of
+        // membership, never reach the queue.
         if Some(applied) >= self.applied {
             self.history.forget_refusals_upto(start);
         }
@@ -359,6 +376,8 @@ impl Index {
             .collect();
         for due in &waiting {
             self.due.remove(due);
+            // The backlog measures whether this node keeps up. These messages are delayed on
+            // purpose, so they must not count.
             self.backlog.note_tried(*due);
         }
         self.grace = Grace { until, waiting };
@@ -484,6 +503,8 @@ impl Index {
         }
         if let Some(due) = head.due_entry(key) {
             self.backlog.enter(due);
+            // A message can change while the deliverer has it, for example through a partial
+            // outcome. It must then stay out of `due`, or it would be lent a second time.
             if self.loans.is_lent(key) {
                 self.loans.due.insert(due);
                 self.backlog.note_tried(due);
@@ -522,6 +543,9 @@ impl Index {
 
     /// Stores the new state of a message, or removes it if all recipients are finished. Returns
     /// true if it was removed.
+    ///
+    /// This ends the message's grace, so an operator's release or the former leader's last outcome
+    /// takes effect at once. A caller that wants the grace to go on calls [`Self::add_to_grace`].
     fn replace(&mut self, old: &Head, message: QueuedMessage, tried: AttemptFlags) -> bool {
         if !message.recipients.iter().any(RecipientEntry::is_open) {
             self.remove(message.id);
@@ -534,6 +558,8 @@ impl Index {
         self.unschedule(key, old);
         let head = Head::new(&message, old.pin, old.record, tried);
         self.schedule(key, &head);
+        // If the deliverer has borrowed the message, it has planned with the old due time and needs
+        // to look at the message again.
         if head.due_entry(key) != old.due_entry(key) {
             self.loans.note_change(key);
         }

@@ -69,7 +69,8 @@ pub(super) struct State {
     /// The term in which this replica leads, if it does.
     pub(super) leading: Option<u64>,
     /// Messages that were due at an unplanned change of leader, so that the former leader may have
-    /// been working on them. Reading the list empties it.
+    /// been working on them. One of them may even have crashed it, so the deliverer takes this list
+    /// as suspects for its crash containment (docs/internals/containment.md).
     pub(super) inherited: Vec<MessageId>,
     /// The reason why this program is too old for an entry of the log.
     outdated: Option<String>,
@@ -187,8 +188,11 @@ impl QueueMachine {
         self.lock().leading
     }
 
-    /// Whether the log says that this leader has handed over although it still leads. It may not
-    /// deliver until it has revoked that in the log.
+    /// Whether this node still leads although it has named a successor in the log.
+    ///
+    /// This is the case during a transfer of leadership, and after one that has failed. The
+    /// successor would rely on the `Handover` entry and deliver without waiting. So this node must
+    /// not deliver until it has revoked the entry with a second `Handover` that names itself.
     pub(super) fn handed_over(&self) -> bool {
         let state = self.lock();
         let Some(handover) = state.index.handover() else { return false };
@@ -266,8 +270,11 @@ impl QueueMachine {
         state.inherited = Vec::new();
     }
 
-    /// Refuses an entry that cannot be decoded. An invalid one is skipped, whereas one from a newer
-    /// program marks this replica as outdated.
+    /// Refuses an entry that cannot be decoded.
+    ///
+    /// An invalid entry is skipped, which is safe because every replica skips it. An entry from a
+    /// newer program is applied by the newer replicas, so skipping it would make the queues differ.
+    /// In that case the index does not advance, and the group stops when it sees `outdated`.
     fn refuse_undecodable(&self, at: Position, bytes: u64, error: EntryError) -> Reply {
         let mut state = self.lock();
         match error {
@@ -305,12 +312,16 @@ impl Machine for QueueMachine {
 
         // Only followers report to the observer. A leader has the same events in its mail log.
         let observer = self.observer.as_ref().filter(|_| self.leading().is_none());
+        // The description is prepared now, because applying the change consumes it. It is recorded
+        // only if the entry is not refused.
         let observed = observer.and_then(|observer| {
             let message_change = MessageChange::of(&change)?;
             Some((observer, observer.describe(self.partition, at.index, message_change)))
         });
 
         let mut state = self.lock();
+        // The id generator learns of the ids that this node issued before a restart, so that it
+        // does not repeat them. An id is used up even if its entry is refused.
         introduced_ids(&change).for_each(|id| self.ids.seen(id));
         let effects = match state.index.apply(at, bytes, change) {
             Ok(effects) => effects,
@@ -357,6 +368,8 @@ impl Machine for QueueMachine {
         highest.iter().for_each(|id| self.ids.seen(*id));
         let mut state = self.lock();
         state.index = Index::restored(highest, imports);
+        // The local checkpoint describes the index that was just replaced. `track` makes its next
+        // update write the whole queue instead of only the changes.
         if !matches!(*self.local_checkpoint(), LocalCheckpoint::Off) {
             state.index.track();
         }
@@ -364,6 +377,7 @@ impl Machine for QueueMachine {
     }
 
     fn recall(&self, fits: &mut dyn FnMut(&Bytes) -> bool) -> bool {
+        // `take` leaves `Off` behind, so every path below has to store the proper state again.
         let offered = std::mem::take(&mut *self.local_checkpoint());
         let LocalCheckpoint::Offered { mut index, note } = offered else {
             *self.local_checkpoint() = offered;
@@ -376,6 +390,7 @@ impl Machine for QueueMachine {
 
         *self.local_checkpoint() = LocalCheckpoint::Accepted;
         index.highest().for_each(|id| self.ids.seen(id));
+        // The index has just been read from the file, so only later changes need to be appended.
         index.mark_all_saved();
         let mut state = self.lock();
         state.index = *index;

@@ -1,5 +1,16 @@
 //! A Raft group in memory, for tests of the queue and of code that uses it. The queue above it is
 //! the real one, and a test decides which proposals wait or fail.
+//!
+//! Committing an entry means pushing it onto a vector and applying it at once. Before that, a
+//! proposal passes three controls:
+//!
+//! 1. An *attempt mark* (a `Begin` entry, which says that a delivery is under way) uses up a permit
+//!    of `marks`. Any other entry fails with the next of `errors`, if there is one.
+//! 2. Every proposal uses up a permit of `gate`. A test stalls commits by taking all permits away,
+//!    and lets them through one at a time by adding permits.
+//! 3. The [`Mode`] decides whether the entry is applied, and whether the proposer hears of it.
+//!
+//! [`MemoryGroup::append`] and forwarded proposals bypass all three.
 
 use std::{
     collections::VecDeque,
@@ -42,7 +53,8 @@ const LAGGING_NODE: NodeId = 9;
 pub enum Mode {
     /// It is applied and answered. Each proposal first needs a permit of `MemoryGroup::gate`.
     Commits,
-    /// It is applied, but the proposer gets no answer.
+    /// It is applied, but the proposer times out. This is the case in which a caller cannot know
+    /// whether its entry was committed.
     Mute,
     /// It is refused, because another node leads.
     Elsewhere,
@@ -65,10 +77,11 @@ pub struct MemoryGroup {
     pub(super) waiting_most: AtomicU64,
     /// The last index that can no longer be read, or 0 if nothing has been trimmed.
     trimmed_upto: AtomicU64,
+    /// Lets a test ask for compaction up to an index, as a node with too long a log would.
     pub(super) trim_wanted: watch::Sender<Option<u64>>,
     /// Whether `forward` finds a leader.
     pub(super) leader_known: Mutex<bool>,
-    /// Free space that the group reports.
+    /// The bytes of new mail for which the group claims to have space. With 0, its disks are low.
     pub(super) headroom: AtomicU64,
     /// Whether the leader has its lease.
     pub lease: AtomicBool,
@@ -106,6 +119,7 @@ impl Proposals for MemoryGroup {
 
         let mode = *self.mode.locked();
         if mode == Mode::Elsewhere {
+            // Node 2 does not exist. It stands for any node other than `NODE`.
             return Err(ProposeError::NotLeader { leader: Some(2) });
         }
         let reply = self.append(payload);
@@ -268,7 +282,8 @@ impl MemoryGroup {
         work();
     }
 
-    /// Purges the entries up to `upto`.
+    /// Makes reads of the entries up to `upto` fail as if they were purged. With 0, all entries are
+    /// readable, including the one at index 0.
     pub fn trim(&self, upto: u64) {
         self.trimmed_upto.store(upto, Ordering::SeqCst);
     }

@@ -7,6 +7,11 @@
 //!
 //! A delivery attempt yields an [`AttemptOutcome`]. It has an [`AddressOutcome`] for each address
 //! that was tried, and the messages that are [`Created`] as a result, such as bounces.
+//!
+//! For example, if recipient 0 is the alias `staff@` for `ann@` and `bob@`, an attempt has two
+//! results, both with `recipient: 0`. If Ann's copy is delivered and Bob's is deferred, `ann@`
+//! joins the recipient's `done` set, and the recipient stays open. The next attempt resolves the
+//! alias again, and skips Ann.
 
 use std::{
     any::Any,
@@ -68,7 +73,8 @@ pub struct RecipientEntry {
     pub attempts: u32,
     /// Reply of the last failure, at most 1 KiB.
     pub last_error: String,
-    /// The facts behind `last_error`.
+    /// The machine-readable form of `last_error`, such as a reply code or the rule that has
+    /// suspended delivery.
     pub reason: Reason,
     /// The next hop at which it waits, unless it has several `waits`.
     pub obstacle: Option<Box<Obstacle>>,
@@ -84,7 +90,8 @@ pub struct RecipientEntry {
     /// The retry state of each address, if several are left. `attempts`, `last_error`, `reason` and
     /// `next_due` are then a summary of these states.
     pub waits: BTreeMap<String, Wait>,
-    /// Number of the expansion that created this recipient, unless the SMTP server accepted it.
+    /// The position in [`QueuedMessage::expansions`] of the expansion that created this recipient.
+    /// It is `None` for a recipient from the envelope.
     pub expansion: Option<u32>,
 }
 
@@ -121,6 +128,8 @@ impl RecipientEntry {
     /// Whether the recipient has failed at its own address, or was dropped or bounced.
     #[must_use]
     pub fn has_failed_itself(&self) -> bool {
+        // When a recipient is finished and only its own address has failed, `failed` is emptied.
+        // The second test recognises that short form.
         self.failed.contains(&self.recipient.address)
             || self.state == RecipientState::Failed && self.failed.is_empty()
     }
@@ -186,7 +195,7 @@ pub struct QueuedMessage {
     /// A delay warning has been sent.
     pub warned: bool,
     /// No attempt begins before this time, even if a recipient is due. After an unplanned change of
-    /// leader, this gives the attempts of the former leader time to end.
+    /// leader, this gives the attempts of the former leader time to end. Otherwise it is zero.
     pub not_before: UnixMs,
 }
 
@@ -217,8 +226,9 @@ pub struct AddressOutcome {
     pub obstacle: Option<Box<Obstacle>>,
     /// Name of the host that answered; empty if none did.
     pub host: String,
-    /// When the transaction of a deferred address began. If the address was woken after that, the
-    /// deferral does not postpone it.
+    /// When the transaction of a deferred address began. If the address was made due after that,
+    /// for example by `queue retry`, the deferral does not postpone it. With `None`, the deferral
+    /// always applies.
     pub began: Option<UnixMs>,
     /// Whether the recipient leads to other addresses too, which this result does not concern.
     pub has_siblings: bool,
@@ -239,9 +249,11 @@ pub struct AttemptOutcome {
     pub warned: bool,
     /// Whether the attempt continues, so that the log must still show it as begun.
     pub partial: bool,
-    /// The addresses whose [`Wait`] is to be removed. After a result for one of several addresses,
-    /// the recipient stays due for the sake of the remaining ones. Listing its
-    /// [`FinalAddress::others`] here says that none remains without a result.
+    /// The addresses whose [`Wait`] is to be removed.
+    ///
+    /// The queue cannot resolve aliases, so it does not know how many addresses a recipient has.
+    /// After a result for one of several, it keeps the recipient due for the sake of any others.
+    /// The deliverer lists [`FinalAddress::others`] here once every address has a result.
     pub obsolete: Vec<FinalAddress>,
 }
 
@@ -403,6 +415,9 @@ impl QueuedMessage {
 
     /// Returns the addresses whose expansions led to the recipient number `recipient`, oldest
     /// first. Empty for a recipient that the SMTP server accepted.
+    ///
+    /// If `all@` was expanded to `staff@`, and that in turn to `ann@`, Ann's ancestors are `all@`
+    /// and `staff@`. Aliases that were passed on the way to an expansion are included.
     #[must_use]
     pub fn ancestors(&self, recipient: u32) -> Vec<&str> {
         let mut ancestors = Vec::new();
@@ -420,8 +435,13 @@ impl QueuedMessage {
 
 impl Expand {
     /// Splits the expansion into parts that fit into an entry each.
+    ///
+    /// The parts must be applied in order, because the `first` of each counts the recipients that
+    /// the earlier ones add. All but the last are `partial`, so the expanded address is not marked
+    /// as done before all of its members are recorded.
     pub(super) fn split(self) -> Vec<Self> {
         let mut parts: Vec<Self> = Vec::new();
+        // Starting without room makes the first recipient open the first part.
         let mut free_bytes = 0;
         let empty_part = Self { into: Vec::new(), partial: true, ..self.clone() };
         for recipient in self.into {
@@ -443,6 +463,7 @@ impl Expand {
             }
         }
 
+        // An expansion without new recipients still needs an entry, to mark its address as done.
         if parts.is_empty() {
             parts.push(empty_part);
         }

@@ -8,6 +8,9 @@
 //!
 //! An *abort* withdraws a message whose client got no `250`. It is *pending* until the partition's
 //! periodic upkeep task has committed it.
+//!
+//! The *lease* is the short time after a majority's answer during which no other node can become
+//! leader. A *witness* is a node that stores and votes, but neither accepts nor delivers mail.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -59,7 +62,8 @@ struct LocalState {
     writing: HashSet<MessageId>,
     /// Pending aborts: messages whose writer has given up, until the abort is applied.
     pending_aborts: BTreeSet<MessageId>,
-    /// The term in which no new attempts may begin.
+    /// The term in which no new attempts may begin, or `None` if attempts are allowed. Because this
+    /// is a term and not a flag, it has no effect if the node is elected again later.
     quiesced_term: Option<u64>,
     /// Whether new messages are refused, whoever leads.
     closed: bool,
@@ -143,6 +147,7 @@ impl Replica {
     /// Adds to [`Self::classes`] all messages whose ids are not newer than `until`. From then on,
     /// their changes are tracked.
     pub async fn count(&self, until: UnixMs) {
+        // Each call counts one page of messages, and returns true when none is left.
         while !self.machine.lock().index.count(until, LIST_PAGE_MESSAGES) {
             // The lock is not fair, so a mere yield could starve new entries for seconds.
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -185,7 +190,7 @@ impl Replica {
         index::all(move |after| replica.machine.lock().index.held(after, LIST_PAGE_MESSAGES))
     }
 
-    /// Like [`Self::held`], without the spam of strangers.
+    /// Like [`Self::held`], but omits spam from clients that have not logged in and may not relay.
     pub fn for_review(self: &Arc<Self>) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
         let replica = Arc::clone(self);
         index::all(move |after| replica.machine.lock().index.for_review(after, LIST_PAGE_MESSAGES))
@@ -275,8 +280,11 @@ impl Replica {
         self.propose(entry::hold(id), deadline).await
     }
 
-    /// Holds a message for a reason that filters have found later. All nodes must support held
-    /// messages.
+    /// Holds a queued message and stores the reason, such as the verdict of a filter that ran after
+    /// the message was accepted.
+    ///
+    /// The caller must make sure that all nodes can read such reasons. The entry has a newer format
+    /// than a plain hold, and would stop an older replica.
     ///
     /// # Errors
     /// As for `hold`.
@@ -409,6 +417,9 @@ impl Replica {
     }
 
     /// Removes a writer. With `needs_abort`, also schedules the abort of its message.
+    ///
+    /// The abort is not proposed here, because this is called from destructors, and often just when
+    /// no majority answers. Until it is committed, this node does not deliver the message.
     pub(super) fn leave(&self, id: MessageId, needs_abort: bool) {
         let mut local = self.local();
         local.writing.remove(&id);
@@ -420,6 +431,9 @@ impl Replica {
             drop(local);
             self.machine.wake_upkeep();
         } else {
+            // No mail is lost by dropping the abort. The upkeep task removes chunks without a
+            // writer anyway. If the whole message was committed, it is delivered although its
+            // client got `451`, so the client's retry causes a duplicate (RFC 5321 §6.1).
             warn!(%id, "too many aborts are waiting; left to the sweep of uploads");
         }
     }
@@ -469,17 +483,25 @@ impl Replica {
     /// Whether this node may deliver from this partition: it has the lease, is not handing over,
     /// and is not a witness.
     pub fn may_deliver(&self) -> bool {
+        // The fault is a deliberate bug that only tests enable.
         self.is_deliverer() && (self.raft.has_lease() || faults::active(Fault::DeliverWithoutLease))
     }
 
     /// Whether an attempt may go on up to its final dot. Unlike [`Self::may_deliver`], this allows
     /// a short gap in the lease.
+    ///
+    /// The next hop does not accept a message before the dot that ends `DATA`, so the steps before
+    /// it cannot cause a duplicate. On a slow link, one lost packet can interrupt the lease, and
+    /// that should not end every running attempt.
     pub fn may_prepare(&self) -> bool {
         self.is_deliverer() && self.raft.expects_lease()
     }
 
     /// Whether this node meets all conditions for delivering, apart from the lease.
     fn is_deliverer(&self) -> bool {
+        // The last two conditions differ after a failed transfer. The replica has resumed by then,
+        // but the log still promises the successor that nothing is in flight, until the upkeep task
+        // revokes that.
         !self.witness
             && self.machine.leading().is_some()
             && !self.is_quiesced()

@@ -3,6 +3,10 @@
 //! A *partition* is a part of the cluster's queue with a Raft group of its own. A node stores new
 //! mail only in a partition that it leads, and only while it has the lease and a majority has disk
 //! space. It prefers its *home* partition, which has the same number as the node.
+//!
+//! A leader has the *lease* while a majority has answered it recently. The *headroom* of a
+//! partition is the number of bytes of new mail for which a majority has space. An *outage* is a
+//! time in which this node has no partition that takes mail and hears from its majority.
 
 use std::{
     collections::BTreeMap,
@@ -152,11 +156,14 @@ impl Spool {
         }
         let inner = &self.inner;
         let _guard = inner.open_close_lock.lock().await;
+        // Another caller may have opened the partition while this one waited for the lock.
         if let Some(partition) = self.get(id) {
             return Ok(partition);
         }
 
         let machine = Arc::new(self.new_machine(id));
+        // The saved index has to be offered first. While the group opens, it decides whether that
+        // index fits the log and can be used ("recalled"), or whether the log must be replayed.
         let checkpoint_file = self.offer_checkpoint(&machine).await;
         let group = inner.groups.open(id, Arc::clone(&machine) as Arc<dyn Machine>).await?;
         if let Some(checkpoints) = &inner.checkpoints {
@@ -212,7 +219,8 @@ impl Spool {
         change.await
     }
 
-    /// Empties a replica that has diverged, after making a copy ([`Groups::start_afresh`]).
+    /// Empties a replica whose history contradicts the leader's, so that it can be filled again.
+    /// Returns the directory with a copy of its former content ([`Groups::start_afresh`]).
     ///
     /// # Errors
     /// An error of the log.
@@ -300,10 +308,13 @@ impl Spool {
         let mut candidates: Vec<_> =
             self.partitions().into_iter().filter(Partition::accepts_messages).collect();
         // Prefers partitions that are not about to be handed over, and among these the home
-        // partition.
+        // partition. In both parts of the key, `false` sorts first.
         candidates.sort_by_key(|partition| {
             (partition.is_quiesced(), u64::from(partition.id()) != inner.node)
         });
+        // If no candidate works, report the last specific cause. `NoPartition` only means that a
+        // candidate has been closed or has changed its leader since it was selected, and must not
+        // hide such a cause. Any other error would be the same for all partitions.
         let mut error = AcceptError::NoPartition;
         for partition in candidates {
             match self.new_writer(&partition) {
@@ -347,6 +358,9 @@ impl Spool {
     pub fn check(&self, bytes: u64) -> Result<(), AcceptError> {
         let accepting = self.accepting_groups();
         let headrooms = accepting.iter().filter(|group| group.has_lease()).map(Group::headroom);
+        // A message needs only one partition, so the one with the most space decides. `None` means
+        // that none has a lease. A headroom of 0 is tested separately, so that it also refuses a
+        // message of unknown size.
         match headrooms.max() {
             Some(headroom) if headroom == 0 || headroom < bytes => Err(AcceptError::NoSpace),
             Some(_) => Ok(()),
@@ -356,7 +370,8 @@ impl Spool {
         }
     }
 
-    /// How long this node has been unable to store messages.
+    /// Returns the time since a majority last answered in any partition that takes mail here. On a
+    /// healthy node this is small, but not zero.
     pub(super) fn outage(&self) -> Duration {
         let majority_ages =
             self.accepting_groups().into_iter().filter_map(|group| group.majority_age());

@@ -4,8 +4,22 @@
 //! says when it is due and why. A recipient with a single address left keeps that state in its own
 //! fields, which costs no further memory.
 //!
-//! An address is *parked* while the reply to its final dot is outstanding. The next hop may already
-//! have the message, so a wake-up must not make it due.
+//! The queue cannot resolve aliases, so it learns of an address only from a result or a wake-up.
+//! One extra wait, [`OTHERS`], stands for the addresses that it has not heard of. Suppose that an
+//! alias for Ann and Bob is due at 9:00:
+//!
+//! ```text
+//! event                              waits                         next_due
+//! (none yet)                         empty                         9:00
+//! Ann is deferred                    OTHERS 9:00, Ann 9:15         9:00
+//! Bob is deferred, OTHERS obsolete   Ann 9:15, Bob 9:30            9:15
+//! Ann is delivered, OTHERS obsolete  empty, as only Bob is left    9:30
+//! ```
+//!
+//! A *wake-up* makes an address due ahead of its time, as `queue retry` does. A leader that hands
+//! over while the reply to a final dot is outstanding *parks* the address, by deferring it with
+//! [`Reason::Unanswered`]. The next hop may already have the message, so a wake-up must not make a
+//! parked address due.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +103,11 @@ impl Wait {
 }
 
 impl RecipientEntry {
-    /// Returns the schedule of one address. One that is new to the recipient is due at once.
+    /// Returns the schedule of one address.
+    ///
+    /// If there are waits, but neither one for this address nor one for [`OTHERS`], the address is
+    /// new to the recipient, for example because an alias has gained a member. It then gets the
+    /// default schedule, which is due at once.
     #[must_use]
     pub fn schedule_of(&self, address: &str) -> Schedule {
         if self.waits.is_empty() {
@@ -133,6 +151,9 @@ impl RecipientEntry {
             return;
         }
         let mut others = Wait { due: self.next_due, ..Wait::default() };
+        // Without waits, the recipient's own fields describe all of its addresses, so the new wait
+        // takes them over. Otherwise they summarise the known addresses, whose errors and attempts
+        // do not apply to the others.
         if self.waits.is_empty() {
             others.attempts = self.attempts;
             others.error.clone_from(&self.last_error);
@@ -157,6 +178,8 @@ impl RecipientEntry {
         self.next_due = earliest;
         let attempts = waits.clone().map(|wait| wait.attempts).max().unwrap_or(0);
         self.attempts = attempts.max(1);
+        // Show the error of the address that is retried next. An untried one is often due earlier,
+        // but has no error to show.
         if let Some(wait) = waits.filter(|wait| wait.attempts > 0).min_by_key(|wait| wait.due) {
             self.last_error.clone_from(&wait.error);
             self.reason = wait.reason;
@@ -200,8 +223,13 @@ impl RecipientEntry {
 
     /// Records the results of one outcome, which may finish the recipient.
     fn record(&mut self, results: &[&AddressOutcome], finishes: bool) {
+        // This only means "tried and still open". If the outcome finishes the recipient, the caller
+        // sets the final state afterwards.
         self.state = RecipientState::Deferred;
         let only_delivers = results.iter().all(|result| result.verdict == AddressStatus::Delivered);
+        // The log does not store `has_siblings` for a delivery, so existing waits are the only sign
+        // that there are other addresses. Recording such a result for the whole recipient would
+        // erase their waits.
         let is_per_address = results.iter().any(|result| result.has_siblings)
             || (only_delivers && !self.waits.is_empty());
         if is_per_address {
@@ -276,7 +304,8 @@ impl QueuedMessage {
         self.recipients.get_mut(recipient as usize).filter(|entry| entry.is_open())
     }
 
-    /// Returns those of `recipients` with an address for which a former leader awaits an answer.
+    /// Returns those of `recipients` that have a parked address, which is one for which a former
+    /// leader still awaits the next hop's reply.
     pub fn parked<'a>(
         &'a self,
         recipients: &'a [u32],
@@ -342,7 +371,8 @@ impl QueuedMessage {
             }
             match entry.waits.get_mut(address) {
                 Some(wait) => wait.wake(due),
-                // Its first deferral may be on its way to the log.
+                // The first deferral of this address may be on its way to the log. Giving it a wait
+                // now lets `due_after_deferral` see the wake-up when that deferral arrives.
                 None => entry.get_or_insert_wait(address).wake(due),
             }
             needs_summary.insert(*recipient);
@@ -367,8 +397,12 @@ impl AttemptOutcome {
             .map(|address| address.recipient)
             .collect();
         for result in &mut outcome.results {
+            // Both fields are cleared in every result, because either would raise the entry to a
+            // format that older nodes cannot read.
             let began = result.began.take();
             let has_siblings = std::mem::take(&mut result.has_siblings);
+            // An older node applies a deferral to the whole recipient. If the alias has members
+            // that are still untried, they would have to wait for this address's retry time.
             if let AddressStatus::Deferred { next_due } = &mut result.verdict
                 && let Some(began) = began
                 && has_siblings

@@ -39,7 +39,7 @@ pub struct MessageWriter {
     replica: Arc<Replica>,
     id: MessageId,
     /// The term in which the message began. If leadership was lost and won again, the message
-    /// fails.
+    /// fails, because each new leader aborts the uploads of earlier terms.
     term: u64,
     /// The bytes that are not in a chunk yet.
     buffer: BytesMut,
@@ -47,7 +47,8 @@ pub struct MessageWriter {
     chunked_bytes: u64,
     /// Number of chunks so far.
     chunk_count: u32,
-    /// Held once the message reaches `LONG_UPLOAD_BYTES`, so that it counts as a long upload.
+    /// Held once the message reaches `LONG_UPLOAD_BYTES`. The partition counts these guards, and
+    /// throttles uploads in favour of small messages when there are many.
     long_upload: Option<LongUpload>,
     /// The proposals of chunks that are not yet committed.
     in_flight: JoinSet<Result<Reply, ProposeError>>,
@@ -98,8 +99,10 @@ impl MessageWriter {
         let mut rest = bytes;
         while !rest.is_empty() {
             let buffered = self.buffer.len();
-            // The chunk size may change while small messages arrive, so check it whenever a chunk
-            // could end.
+            // A chunk normally has 256 KiB, but only 64 KiB while uploads are throttled in favour
+            // of small messages. Throttling can begin or end at any time. So the buffer is first
+            // filled to the smaller size, and is proposed if that is the size wanted at that
+            // moment. Otherwise it is filled on to the larger size.
             let boundary = if buffered < CHUNK_BESIDE_SHORT_BYTES {
                 CHUNK_BESIDE_SHORT_BYTES
             } else {
@@ -119,7 +122,8 @@ impl MessageWriter {
         Ok(())
     }
 
-    /// Returns everything that was written. More can be written afterwards.
+    /// Returns everything that was written, so that filters can read a message before it is
+    /// accepted. More can be written afterwards.
     ///
     /// # Errors
     /// As for `write`.
@@ -201,6 +205,8 @@ impl MessageWriter {
     ) -> Result<Reply, AcceptError> {
         let fits_inline = self.chunk_count == 0 && self.buffer.len() <= INLINE_BODY_BYTES_MAX;
         let body = if fits_inline {
+            // For a while, this lowers the number of chunks that may be in flight, so that further
+            // small messages do not have to wait behind them.
             self.replica.permits.note_small_message();
             BodyBytes::Inline(std::mem::take(&mut self.buffer).freeze())
         } else {
@@ -215,6 +221,8 @@ impl MessageWriter {
 
         self.check_usable()?;
         self.check_space()?;
+        // This is set before proposing. After a timeout, or if this future is dropped, the entry
+        // may still be committed although the client gets no `250`.
         self.needs_abort = true;
         if faults::active(Fault::AckBeforeCommit) {
             // A deliberate bug, with which tests prove that they would notice lost mail.
@@ -259,6 +267,9 @@ impl MessageWriter {
         self.check_usable()?;
         self.check_space()?;
         if self.chunk_count >= CHUNKS_PER_MESSAGE_MAX {
+            // The limit is on the number of chunks, whose sizes vary, and the final size of the
+            // message is not known yet. So the error gives the bytes that did fit as the limit, and
+            // one more as the size.
             let limit = usize::try_from(self.chunked_bytes).unwrap_or(usize::MAX - 1);
             return Err(self.fail(AcceptError::TooLarge { bytes: limit + 1, limit }));
         }

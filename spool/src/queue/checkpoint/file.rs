@@ -4,6 +4,14 @@
 //!
 //! A file is a header followed by *rounds*. Each round has any number of *pieces*, which contain
 //! messages, and ends with a *mark*, which contains the rest of the index.
+//!
+//! Pieces and marks are the two kinds of *frame*. The first round holds all messages, and later
+//! rounds hold the changes. After a crash, a file may look like this:
+//!
+//! ```text
+//! header | piece piece piece mark | piece mark | piece pie
+//!          all messages             changes      ignored, because no mark follows
+//! ```
 
 use std::{
     io,
@@ -62,7 +70,8 @@ const PIECE: u8 = 1;
 /// one log entry. This frame contains the rest of the index as of that entry.
 const MARK: u8 = 2;
 
-/// Owner of a checkpoint.
+/// Identifies the replica whose index a file holds. The index refers to entries of one particular
+/// log, so a file with any other owner is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Owner {
     pub(super) node: NodeId,
@@ -78,6 +87,7 @@ pub(super) enum LoadError {
     Disk(#[from] io::Error),
     #[error("it has format {found}, this program reads format {VERSION}: a newer ppswd wrote it")]
     Version { found: u32 },
+    /// The file is intact, but was written for another node, partition or log.
     #[error(
         "it is {found:?}'s, not {expected:?}'s: copied from elsewhere, or the log is another one"
     )]
@@ -128,7 +138,7 @@ pub(super) struct Writer {
     /// Approximate size of a new file with the same messages; 0 until the first round is complete.
     compact_bytes: u64,
     /// The change counter of the imported messages (`Imports::changes`) at the last mark that this
-    /// writer wrote.
+    /// writer wrote. It is `None` before the first one, which therefore lists the imports in full.
     imports_revision: Option<u64>,
 }
 
@@ -138,6 +148,8 @@ impl Writer {
         let mut header = [0; HEADER_LEN];
         header[..header_field::VERSION].copy_from_slice(MAGIC);
         header[header_field::VERSION..header_field::SALT].copy_from_slice(&VERSION.to_le_bytes());
+        // The salt is never read back. It makes the header's checksum random, and with it the whole
+        // chain, so that frames of another file are not valid in this one.
         header[header_field::SALT..header_field::NODE].copy_from_slice(&rand::random::<[u8; 4]>());
         header[header_field::NODE..header_field::PARTITION]
             .copy_from_slice(&owner.node.to_le_bytes());
@@ -164,8 +176,11 @@ impl Writer {
         self.push(PIECE, piece)
     }
 
-    /// Ends a round and syncs the file. Leaves out the imported messages if the last mark has them:
-    /// there may be very many, and they hardly ever change.
+    /// Ends a round and syncs the file.
+    ///
+    /// The *imports* are the former ids of messages that were salvaged from another cluster. There
+    /// may be very many, and they hardly ever change. So if the previous mark has the same ones,
+    /// this mark only says so, and [`read`] carries them forward.
     pub(super) fn write_mark(
         &mut self,
         mut index_state: pb::IndexState,
@@ -178,6 +193,8 @@ impl Writer {
         self.push(MARK, &index_state.encode_to_vec())?;
         self.sync()?;
         self.imports_revision = Some(imports_revision);
+        // The first round is a full copy of the queue, so its end shows how long a new file would
+        // be.
         if self.compact_bytes == 0 {
             self.compact_bytes = self.cursor.offset;
         }
@@ -185,6 +202,9 @@ impl Writer {
     }
 
     /// Appends a frame, and syncs after every [`LOCAL_SYNC_BYTES`].
+    ///
+    /// Only a mark has to be durable. The syncs in between limit how much unwritten data a sync of
+    /// the log may have to wait for.
     fn push(&mut self, kind: u8, payload: &[u8]) -> io::Result<()> {
         let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         if payload.len() > LOCAL_FRAME_BYTES_MAX {
@@ -273,6 +293,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, 
     let compact_bytes = loaded.bytes + HEADER_LEN as u64;
     let note = std::mem::take(&mut index_state.group);
     let index = Index::read(loaded, index_state)?;
+    // The writer continues right after the last mark, and so overwrites any unfinished round.
     let writer = Writer {
         file: frames.file,
         path: path.to_path_buf(),
@@ -321,7 +342,10 @@ impl Frames {
         Ok(Self { file, len, cursor: Cursor::after_header(crc) })
     }
 
-    /// Returns the next frame. `None` at the end of the file or of its valid part.
+    /// Returns the kind and payload of the next frame, or `None` at the end of the valid part.
+    ///
+    /// An invalid frame is not an error, whether it is torn or damaged. The caller falls back to
+    /// the last mark before it, and the later changes are replayed from the log.
     fn next(&mut self) -> io::Result<Option<(u8, Bytes)>> {
         let cursor = self.cursor;
         let remaining = self.len - cursor.offset;

@@ -3,6 +3,11 @@
 //! Each `write_` function builds a protobuf message of `queue.proto`, and the `read_` function of
 //! the same name reverses it. They are named after the stored types: an `Attempt` stores a
 //! [`RecipientEntry`], and a `Delivered` an [`AddressOutcome`].
+//!
+//! The stored names are narrower than their meanings. An `Attempt` is the state of a recipient
+//! after all attempts so far, and a `Delivered` may also describe a failure or a deferral. An
+//! *obstacle* names the next hop at which a deferred address waits. It is stored inside the
+//! `Reason`, so the readers take it out before they decode the rest.
 
 use bytes::Bytes;
 use ppsw_base::{
@@ -30,6 +35,8 @@ pub(in crate::queue) fn read_id(id: Option<pb::MessageId>) -> Result<MessageId, 
     let Some(id) = id else { return Err(FormatError::Invalid("an entry without a message id")) };
     let node = u16::try_from(id.node).map_err(|_| FormatError::NodeNumber(id.node))?;
     let id = MessageId { second: id.second, counter: id.counter, node };
+    // An id is "writable" if its numbers fit into the digits of its text form. The index packs ids
+    // into keys of a fixed width, and relies on this check.
     if id.is_writable() { Ok(id) } else { Err(FormatError::IdOutOfBounds(id)) }
 }
 
@@ -69,6 +76,7 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
         nul_count: envelope.nul_count,
+        // The DSN parameter `RET` has three states. If neither flag is set, the sender gave none.
         return_headers_only: envelope.ret == Some(Ret::Headers),
         return_full: envelope.ret == Some(Ret::Full),
         envelope_id: envelope.envelope_id,
@@ -158,6 +166,10 @@ pub(super) fn write_delivered(outcome: &AddressOutcome) -> pb::Delivered {
         text: truncate_text(&outcome.text).to_owned(),
         reason,
         host: outcome.host.clone(),
+        // Setting either of these two fields raises the entry to `WAITS_VERSION`. `began_ms` only
+        // serves to keep a deferral from undoing a wake-up, so a final result does not need it. For
+        // a delivery, `RecipientEntry::record` preserves the state of the recipient's other
+        // addresses even without `has_siblings`.
         began_ms: if outcome.is_final() { None } else { outcome.began.map(|began| began.0) },
         has_siblings: outcome.has_siblings && outcome.verdict != AddressStatus::Delivered,
     }
@@ -188,8 +200,10 @@ fn read_wait(wait: pb::Wait) -> (String, Wait) {
     (address, Wait { due: UnixMs(due_ms), attempts, error, reason, obstacle })
 }
 
-/// Encodes a message that a delivery attempt has created, such as a bounce. Returns `None` if it is
-/// in the queue already.
+/// Encodes a message that a delivery attempt has created, such as a bounce.
+///
+/// Returns `None` if the message is in the queue already. While some node is too old for outcomes
+/// that refer to chunks, a long message is queued with an `Accept` of its own.
 pub(super) fn write_created(created: &Created) -> Option<pb::Created> {
     let mut stored = pb::Created { once: created.once, ..pb::Created::default() };
     match &created.body {
@@ -223,6 +237,8 @@ fn read_delivered(mut stored: pb::Delivered) -> Result<AddressOutcome, FormatErr
         pb::Verdict::Unspecified => return Err(FormatError::UnknownVerdict(stored.verdict)),
     };
     let obstacle = take_obstacle(&mut stored.reason);
+    // For older entries without a reason, `read_reason` infers one from the error text. The text of
+    // a delivery is no error, so it gets `Other`, which stands for no particular reason.
     let reason = match verdict {
         AddressStatus::Delivered => Reason::Other,
         AddressStatus::Failed | AddressStatus::Deferred { .. } => {
@@ -278,6 +294,8 @@ pub(in crate::queue) fn write_progress(entry: &RecipientEntry) -> pb::Attempt {
         RecipientState::Delivered => pb::RecipientState::Delivered,
         RecipientState::Failed => pb::RecipientState::Failed,
     };
+    // The text alone does not tell, because `forget_error` drops it from an oversized record and
+    // keeps the reason.
     let has_error = !entry.last_error.is_empty() || entry.reason != Reason::Other;
     let obstacle = entry.obstacle.as_deref();
 
@@ -298,6 +316,9 @@ pub(in crate::queue) fn write_progress(entry: &RecipientEntry) -> pb::Attempt {
 
 /// Decodes recipients with their delivery states. If the field `recipient` is unset, it is taken
 /// from the same position in `envelope_recipients`.
+///
+/// Only the index omits recipients in this way, to save memory. Log entries store them in full, so
+/// their readers pass an empty slice.
 pub(in crate::queue) fn read_attempts(
     attempts: Vec<pb::Attempt>,
     envelope_recipients: &[Recipient],

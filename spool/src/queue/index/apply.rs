@@ -12,6 +12,10 @@
 //! can be purged. Its *record* holds the envelope and the delivery state. An *upload* holds the
 //! chunks that precede such an entry or an `Accept`. A *pin* is the oldest entry that a message
 //! needs.
+//!
+//! A recipient is *open* until it is delivered or has failed for good. An *attempt mark* (the flag
+//! `begun`) says that a message may be on its way to the next hop. After an unplanned change of
+//! leader, marked messages wait for a *grace* period, so that they are not sent twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -163,6 +167,8 @@ impl Index {
         envelope: Envelope,
         body: NewBody,
     ) -> Result<(), Refusal> {
+        // The upload is taken before the checks, so that its chunks stop pinning the log even if
+        // the entry is refused.
         let upload = self.take_upload(id);
         self.check_new(index, id)?;
         if envelope.recipients.is_empty() {
@@ -224,6 +230,11 @@ impl Index {
     }
 
     /// Discards an upload. Unless `upload_only`, also removes the message if it is still untried.
+    ///
+    /// A full abort withdraws a message whose client got no `250`. Once an attempt has begun, the
+    /// next hop may have the message, so it is too late for that. `upload_only` is for cleaning up
+    /// abandoned chunks. These may belong to a failed rewrite, whose message has the same id and
+    /// must stay in the queue.
     fn apply_abort(&mut self, id: MessageId, upload_only: bool) -> Result<(), Refusal> {
         let had_upload = self.take_upload(id).is_some();
         match self.head(id) {
@@ -259,22 +270,28 @@ impl Index {
         let mut effects = Effects::default();
         for (created, body_pin) in new_messages {
             if body_pin < index {
-                // A replay that began among the chunks would refuse this outcome.
+                // Nothing is refused here, but the same protection is needed. A replay that began
+                // among the chunks would refuse this outcome, so no checkpoint may fall there.
                 self.history.note_refusal(index, body_pin);
             }
             self.history.note_creation(index, created.id);
+            // The new message inherits the pin of its parent. A replay that did not know the parent
+            // would refuse this outcome, and the bounce or list copy would be lost.
             self.insert(created, head.pin.min(body_pin), index, AttemptFlags::default());
             effects.accepted += 1;
         }
 
         message.record(&outcome);
+        // A partial outcome reports only some results of an attempt that is still running, so the
+        // attempt mark stays until the last one.
         let begun = head.tried.begun && outcome.partial;
         let tried = AttemptFlags { recorded: true, begun };
         let stays_in_grace = begun && self.is_in_grace(id, &head);
         let is_completed = self.replace(&head, message, tried);
         effects.completed += u64::from(is_completed);
         if stays_in_grace {
-            // The attempt of the former leader continues.
+            // `replace` has ended the grace, but the former leader, which forwards its outcomes, is
+            // still delivering to other addresses of this message.
             self.add_to_grace(id);
         }
         Ok(effects)
@@ -306,11 +323,15 @@ impl Index {
         let mut seen_ids = BTreeSet::new();
         for (created, upload) in outcome.creates.iter().zip(uploads) {
             let id = created.id;
+            // There are two defences against duplicates. This one works even if the repeated
+            // message has a new id: an outcome that finishes nothing new has no reason to create
+            // anything. The proposer sets `once` only where that test is valid.
             if created.once && is_repeated {
                 continue;
             }
             // If the proposer timed out and records the same outcome again, that must not create a
-            // second bounce.
+            // second bounce. This is recognised by the id. The first bounce may have been delivered
+            // already, so the history is asked as well as the queue.
             let existing_pin = self.head(id).map(|head| head.pin);
             if let Some(because) = existing_pin.or_else(|| self.history.created_at(id)) {
                 self.history.note_refusal(index, because);
@@ -359,6 +380,12 @@ impl Index {
 
     /// Refuses a rewrite at `index` unless its record, which was made after the entry at `made_at`,
     /// is known to be still up to date.
+    ///
+    /// A stale record would undo later changes, and could reopen a recipient that has been
+    /// delivered. The record cannot simply be compared with the queued message, because a replica
+    /// that replays only the end of the log does not have that message. So the history decides. The
+    /// first two checks make sure that it still covers everything since `made_at`, and the other
+    /// two look for a change in that range.
     fn check_carry(&mut self, index: u64, id: MessageId, made_at: u64) -> Result<(), Refusal> {
         if made_at >= index || index - made_at > self.history.window_len() {
             return Err(format!("the record of {id} as of {made_at} comes too late at {index}"));
@@ -585,10 +612,13 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
     if recipient_count != first as usize {
         return Err(format!("{} has {recipient_count} recipients, and not {first}", message.id));
     }
+    // A long list takes several entries, and only the last one marks its address as done. If the
+    // leader fails halfway, its successor can therefore add the missing members.
     if !partial {
         entry.done.insert(key);
     }
 
+    // All parts of one expansion share a single element of `expansions`.
     let number = match message.expansions.iter().position(|one| *one == from) {
         Some(number) => number,
         None => {
@@ -612,6 +642,8 @@ fn check_outcome(message: &QueuedMessage, outcome: &AttemptOutcome) -> Result<()
         })?;
         names_open_recipient |= entry.is_open();
     }
+    // An outcome that names no recipient at all is not taken for a repetition. It can still end the
+    // attempt or queue a delay warning.
     if !names_open_recipient && outcome.named_recipients().next().is_some() {
         return Err(format!("this outcome of {} is recorded already", message.id));
     }

@@ -4,6 +4,16 @@
 //! A local checkpoint contains the same bytes. They begin with the fields that the index itself
 //! needs (the [`Head`]), as varints. The Protobuf message `Kept` of `queue.proto` follows, with the
 //! envelope and one `Attempt` for each recipient, which holds that recipient's delivery state.
+//!
+//! ```text
+//! flags | next_due + 1 | size | pin | record - pin | Kept
+//! ```
+//!
+//! `pin` and `record` are log indexes. For a message with chunks at 100 and 103 and its `Accept` at
+//! 107, `pin` is 100, `record` is stored as 7, and the chunks are stored as 0 and 3.
+//!
+//! A recipient is *open* until it is delivered or has failed for good. This is unrelated to
+//! [`Slot::open`], which decodes a slot.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +86,8 @@ impl Head {
         if self.held { None } else { self.next_due }
     }
 
-    /// Entry in the list of due messages.
+    /// Returns the message's sort key in the delivery schedule, or `None` if it is held or has no
+    /// open recipient.
     pub(super) fn due_entry(&self, key: Key) -> Option<Due> {
         self.due().map(|due| Due::new(self.turn(), due, key))
     }
@@ -211,8 +222,10 @@ impl Slot {
         }
     }
 
-    /// Approximate size of the log entries that the message needs: its own bytes, and a record in
-    /// which each recipient may appear twice.
+    /// Estimates the size of the log entries that the message needs: its content and its state.
+    ///
+    /// The slot counts twice, because it usually stores each recipient once, whereas a rewrite in
+    /// the log stores it both in the envelope and with its delivery state.
     pub(super) fn log_bytes(&self, head: &Head) -> u64 {
         let record = (2 * self.bytes.len()).saturating_add(ENTRY_OVERHEAD_BYTES);
         head.size.saturating_add(record as u64)
@@ -262,6 +275,9 @@ impl Slot {
 
     /// Whether an outcome finishes exactly the open recipients, in order, and names no unknown
     /// one. Most outcomes do, and then the envelope need not be decoded.
+    ///
+    /// This is only a shortcut. After `false`, the caller decodes the message and applies the
+    /// outcome in full, which may still finish it.
     pub(super) fn is_finished_by(&self, outcome: &AttemptOutcome) -> bool {
         let mut finished = outcome.finished.iter();
         // This is the number of the current recipient, and after the loop the total.
@@ -273,12 +289,18 @@ impl Slot {
             }
             count += 1;
         }
+        // Every open recipient is listed by now. Unusual outcomes are left to the full path, which
+        // may have to refuse them: those that finish nobody, that list further recipients, or that
+        // have a result for a recipient that does not exist.
         !outcome.finished.is_empty()
             && finished.next().is_none()
             && outcome.results.iter().all(|result| result.recipient < count)
     }
 
-    /// Returns the encoded attempts, and skips all other fields.
+    /// Returns the encoded state of each recipient, in order.
+    ///
+    /// This walks the Protobuf fields by hand, so that the envelope is skipped without being
+    /// decoded. Each element of a repeated field appears as a key, a length and that many bytes.
     fn encoded_attempts(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &*self.bytes;
         if Head::read(&mut rest).is_none() {
@@ -324,6 +346,8 @@ impl Slot {
             body,
             size: head.size,
             warned: head.warned,
+            // Zero means no delay. The delay after a change of leader is known only to the leader's
+            // index, which fills it in (`Index::with_grace`).
             not_before: UnixMs(0),
         };
         Some((head, message))

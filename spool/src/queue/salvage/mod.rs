@@ -66,7 +66,13 @@ pub struct Salvaged {
     pub message: Arc<QueuedMessage>,
 }
 
-/// Something that cannot be saved. Its text names a message, or a file and offset.
+/// Something that cannot be saved. Its text names a message, or a file and offset:
+///
+/// ```text
+/// ID: a part of its content is damaged or missing
+/// log/0000000000000003.seg:0: the segment is missing
+/// FILE:OFFSET: REASON; it was about message ID
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Damage {
     /// A part of a message is lost.
@@ -157,6 +163,8 @@ impl Salvage {
     /// Returns the position of the entry with which a message came into its partition. If
     /// compaction has rewritten the message, this is the entry after which its state was copied,
     /// provided that a log still has it.
+    ///
+    /// If the message's entry cannot be found, the term and index are both 0.
     #[must_use]
     pub fn origin(&self, salvaged: &Salvaged) -> Position {
         let id = salvaged.message.id;
@@ -231,6 +239,7 @@ impl Salvage {
         let queue = self.queues.get(&salvaged.partition);
         let attempt_flags = queue.map(|queue| queue.index.tried(message.id)).unwrap_or_default();
         let record = entry::record(&message, attempt_flags, body_bytes).encode_to_vec();
+        // The `Import` entry has to hold the record, and perhaps an inline body as well.
         if record.len() + INLINE_BODY_BYTES_MAX + IMPORT_OVERHEAD_BYTES <= ENTRY_BYTES_MAX {
             return Ok(record.into());
         }
@@ -265,6 +274,8 @@ impl Salvage {
         reported.extend(losses.unreadable.into_iter().map(|damage| file_damage(damage, None)));
 
         for id in losses.incomplete_messages {
+            // The missing chunk may belong to only one of several copies. If compaction has
+            // rewritten the message, the original or a later copy can still be complete.
             let is_saved = self.queues.values().any(|queue| queue.index.get(id).is_some());
             if !is_saved {
                 let what = "a part of its content is damaged or missing".to_owned();
@@ -274,7 +285,11 @@ impl Salvage {
         reported
     }
 
-    /// Returns false if the damaged entry is in another log, or is covered by the checkpoint.
+    /// Whether damage to a file may have lost something that is needed.
+    ///
+    /// It is harmless if the checkpoint covers the damaged entry, or another log has it. Damage
+    /// that cannot be attributed to an entry of a known group could have hit anything, so it
+    /// counts.
     fn is_loss(&self, damage: &salvage_reader::Damage) -> bool {
         let Some((group, position)) = damage.entry else { return true };
         let Some(queue) = self.queues.get(&group) else { return true };
@@ -304,6 +319,8 @@ impl Queue {
         let checkpoint = stored.map(read_checkpoint).transpose().map_err(|e| misuse(group, e))?;
         let checkpoint = checkpoint.unwrap_or_default();
         let entries = Merged::new(Arc::clone(logs), group, best, checkpoint.upto);
+        // The control group holds the cluster's shared state and no mail, so its index stays empty.
+        // Its entries are merged all the same, so that `is_loss` can judge damage to them.
         if group == CONTROL_GROUP {
             return Ok(Some(Self { entries, index: Index::default() }));
         }
@@ -319,6 +336,7 @@ impl Queue {
     /// Applies all readable entries to the index. Fails if a newer program wrote one of them.
     fn apply_entries(&mut self, group: GroupId, losses: &mut Losses) -> Result<(), LogError> {
         let Self { entries, index } = self;
+        // This is never reset, because any later entry may depend on the missing one.
         let mut is_after_gap = false;
         for at in entries.range() {
             let payload = match entries.entry(at) {
@@ -333,6 +351,7 @@ impl Queue {
                     continue;
                 }
             };
+            // Raft's own entries, such as changes of membership, contain nothing for the queue.
             let Some(proposal) = proposal_of(&payload) else { continue };
             let Some((_, position)) = entries.find(at) else { continue };
             match entry::decode(&proposal) {
@@ -370,7 +389,9 @@ fn apply_after_gap(
             losses.incomplete_messages.insert(*id);
         }
         Change::Outcome(outcome) if index.get(outcome.message).is_none() => {
-            // The message of the outcome is lost, but those that it created may be whole.
+            // The index will refuse this outcome, because its message is lost. But the bounces or
+            // list copies that it created may be whole, so each is queued by a made-up `Accept`.
+            // That has the outcome's position, which is where their content will be read from.
             for created in &outcome.creates {
                 let envelope = created.envelope.clone();
                 let accept = Change::Accept { id: created.id, envelope, body: created.into() };
@@ -386,7 +407,9 @@ fn apply_after_gap(
         Change::Carry { id, rest: Some(_), .. } => Some(*id),
         _ => None,
     };
-    // Other refusals are those that every replica has made, too.
+    // Other refusals are not reported here: missing body chunks were noted above, and the gap
+    // itself is reported as damage to a file. The entry's size is given as 0, because the index
+    // needs it only to estimate the length of a running node's log.
     if index.apply(entry_position, 0, change).is_err() {
         losses.incomplete_messages.extend(id_with_chunked_record);
     }
