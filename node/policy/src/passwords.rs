@@ -1,4 +1,12 @@
 //! Reads the password hashes of `users/passwd`, as crypt(3) and Dovecot write them.
+//!
+//! A value either has the form of crypt(3), such as `$6$SALT$CHECKSUM`, or begins with the name of
+//! a Dovecot *scheme* in braces, such as `{SSHA}BASE64`. The two can be combined, as in
+//! `{SHA512-CRYPT}$6$SALT$CHECKSUM`.
+//!
+//! This module checks only the form of a hash, so that `ppswctl` can report a broken entry before
+//! its user fails to log in. The SMTP server compares passwords with the parsed
+//! [`Hash`](enum@Hash).
 
 use std::num::NonZeroU32;
 
@@ -73,6 +81,9 @@ const CRYPT_SCHEMES: [&str; 8] = [
 
 /// A well-formed password hash, without its `{SCHEME}` prefix. It does not implement `Debug`,
 /// because it is a secret.
+///
+/// `ShaCrypt`, `Yescrypt`, `Bcrypt` and `Argon2` keep the whole text, such as `$6$SALT$CHECKSUM`,
+/// because the libraries that verify them parse it themselves.
 pub enum Hash<'a> {
     Md5Crypt {
         salt: &'a str,
@@ -130,6 +141,8 @@ impl<'a> Hash<'a> {
         let scheme = scheme.to_ascii_uppercase();
         let hash = match scheme.as_str() {
             name if CRYPT_SCHEMES.contains(&name) => return parse_crypt(rest),
+            // `{MD5}` can precede either an MD5-crypt hash (`{MD5}$1$…`) or a plain digest. Neither
+            // hex nor base64 contains `$`, so the first character tells them apart.
             "MD5" if rest.starts_with('$') => return parse_crypt(rest),
             "PLAIN" | "CLEAR" | "CLEARTEXT" if rest.is_empty() => None,
             "PLAIN" | "CLEAR" | "CLEARTEXT" => Some(Self::Plain(rest)),
@@ -274,11 +287,15 @@ fn parse_digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
     let length = algorithm.digest_length();
     let bytes = match encoding {
         "HEX" => decode_hex(text),
+        // Without a named encoding, an unsalted digest may be in hex or in base64. Its size is
+        // fixed, so the length of the text decides: MD5 takes 32 characters in hex, and 24 in
+        // base64. This does not work with a salt, which may have any length.
         "" if !is_salted && text.len() == 2 * length => decode_hex(text),
         "" | "B64" | "BASE64" => STANDARD.decode(text).ok(),
         _ => return Err(BadHash::Unknown),
     };
 
+    // The decoded bytes are the digest followed by the salt, which takes up all the rest.
     let mut digest = bytes.ok_or(BadHash::Damaged)?;
     let has_valid_length = if is_salted { digest.len() > length } else { digest.len() == length };
     if !has_valid_length {

@@ -6,6 +6,10 @@
 //!
 //! Crates for retries do not fit, because they count the attempts of a call. The schedule of a
 //! message depends on its age, and is part of the policy language.
+//!
+//! The policy can choose a schedule by the last error, as in `rule "F,1d,1h" errors="refused_A"`.
+//! The schedule is parsed into a [`RetryRule`], and each word of `errors` into an `ErrorPattern`,
+//! which is matched against the [`DeliveryError`] of the failed attempt.
 
 pub(crate) mod rules;
 
@@ -84,7 +88,10 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Whether only another host can help: this one does not support the message.
+    /// Whether the host lacks something that the message needs, so that waiting would not help.
+    ///
+    /// The SMTP client still tries the other hosts. If none of them supports the message, it fails
+    /// the recipient at once instead of following the retry schedule.
     #[must_use]
     pub const fn is_lasting(self) -> bool {
         matches!(self, Self::Utf8 | Self::RequireTls | Self::Size)
@@ -219,6 +226,8 @@ impl ErrorPattern {
             | (Self::Timeout(mx), Cause::Timeout | Cause::TimeoutConnect) => {
                 mx.is_none() || *mx == error.mx
             }
+            // A request to slow down is still a 4xx reply, so a pattern such as `rcpt_4xx` covers
+            // it. One that came before `MAIL` has no command that a pattern could name.
             (
                 Self::Reply(stage, digits),
                 Cause::Reply { to, code, .. } | Cause::Throttled { to: Some(to), code, .. },
@@ -264,6 +273,9 @@ impl RetryRule {
         for step in &self.steps {
             if age < step.until {
                 let interval = step.interval_at(age.saturating_sub(step_start));
+                // Only the end of the whole rule shortens a wait, and the end of a step does not.
+                // With `F,2h,15m; F,5d,8h`, a failure at the age of 119 minutes is followed by the
+                // full 15 minutes, but one at 119 hours only by the remaining hour.
                 return Some(interval.min(end.saturating_sub(age)).max(RETRY_INTERVAL_MIN));
             }
             step_start = step.until;
@@ -280,7 +292,11 @@ impl RetryRule {
 
 impl Step {
     /// Returns the interval that applies once `time_in_step` has passed since the step began.
-    /// With `G,16h,30m,1.5`, it is 30 minutes at first, 45 from minute 30, and 67.5 from minute 75.
+    ///
+    /// The schedule knows only the age of the message, and not its previous interval. So this
+    /// replays the intervals from the start of the step, as if every attempt had been on time. With
+    /// `G,16h,30m,1.5`, the result is 30 minutes at first, 45 from minute 30, and 67.5 from minute
+    /// 75.
     fn interval_at(&self, time_in_step: Duration) -> Duration {
         let mut interval = self.interval;
         let mut interval_start = Duration::ZERO;

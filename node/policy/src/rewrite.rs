@@ -137,7 +137,7 @@ struct Flags {
     whole: bool,
 }
 
-/// The bits of all positions in a header.
+/// The bits of all positions in a header. The two lowest bits are those of the envelope.
 const HEADER_PLACES: u8 = 0b1111_1100;
 
 /// The bits of all positions, which is the default.
@@ -236,6 +236,8 @@ impl Rewrites {
         misfit: &mut Option<Misfit>,
     ) -> Option<Rewriting> {
         let mut draft = Draft::new(address);
+        // A bounce comes back to the encoded sender that we sent out. The default block, whose name
+        // is `None`, decodes it first, so that rules and routers see the real address.
         if place == AddressPlace::EnvelopeRecipient && set.0.is_none() {
             draft.decode_return_path(definitions);
         }
@@ -302,6 +304,8 @@ impl Rewrites {
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
     /// header and the changes, or `None` if nothing changes.
+    ///
+    /// `is_allowed` can veto each change, for example to spare a field that DKIM has signed.
     pub(crate) fn apply_to_header(
         &self,
         set: &RuleSet,
@@ -424,7 +428,8 @@ fn may_replace(new: &str, old: &str) -> bool {
     mailbox_fault(new).is_none() && (new.is_ascii() || !old.is_ascii()) && !quotes_malformed
 }
 
-/// The new address from a rule that matches. It is `None` if the address does not change.
+/// The result of a rule that matches. `Ok(None)` leaves the address as it is, but still counts as a
+/// match, so that `to="*"` with the flag `q` exempts an address from the later rules.
 type Replaced = Result<Option<NewAddress>, Misfit>;
 
 impl Rule {
@@ -440,7 +445,9 @@ impl Rule {
             return None;
         }
 
-        // Try the address without needless quotes, then as it was given, then without any quotes.
+        // Up to three spellings are tried. Dropping needless quotes lets `"anna"@x` match `anna@x`.
+        // The address as given matches a pattern that has those quotes itself. Dropping even the
+        // necessary quotes lets `"list-a b"@x` match `list-*@x`.
         let origin = Origin::of_recipient(Role::At);
         let normalized = AddrSpec::new(address).without_needless_quotes();
         let replaced =
@@ -450,7 +457,8 @@ impl Rule {
         }
         let replaced =
             self.apply_to_spelling(Filled::of_address(address, origin).span(), definitions);
-        // A regular expression could not tell the end of a bare local part.
+        // The third spelling is only for patterns that match the two parts separately. Given
+        // `"a@b"@c` as `a@b@c`, a regular expression could not tell where the local part ends.
         if replaced.is_some() || !matches!(self.pattern, Pattern::Parts { .. }) {
             return replaced;
         }
@@ -752,6 +760,8 @@ fn compile_replacement(
     } else if matches!(pattern, Pattern::Parts { .. })
         && matches!(template.pieces(), [Piece::Wildcard(1..)])
     {
+        // The replacement is a lone capture, such as `{1}`. In `LOCAL@DOMAIN`, a `*` captures text
+        // from only one side of the `@`, so it cannot yield a whole address.
         compiler.warn(span, text, Some("this gives no domain; write \"{1}@DOMAIN\"".to_owned()));
     } else {
         compiler.warn(span, text, text_syntax::address_fault(&template));

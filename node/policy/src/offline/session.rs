@@ -2,6 +2,10 @@
 //!
 //! [`Session`] is a [`Driver`] for the same [`Dialogue`] and [`MailTransaction`] that the server
 //! uses, so it applies the same rules. The TLS handshake is assumed, and no message is stored.
+//!
+//! Recipients can have personal filter settings, so one message may have several results.
+//! Recipients with the same settings form a *group*, and the rules for the content run once for
+//! each group. Groups that reach the same result are merged into a [`Part`].
 
 use std::sync::Arc;
 
@@ -37,11 +41,13 @@ pub struct Session<'a> {
     context: &'a EvaluationContext,
     dialogue: Dialogue,
     mail: Option<Box<MailTransaction>>,
-    /// The rule that has decided last.
+    /// The rule that decided the most recent stage, or `None` if no rule did.
     pub(super) rule: Option<Place>,
-    /// The rule that has discarded the message, or else the first recipient.
+    /// The rule that has discarded the whole message, or else the first one that has discarded a
+    /// recipient. The client sees a discard as a success, so later stages still run and overwrite
+    /// `rule`. This field lets the simulator name the cause afterwards.
     pub(super) discarding_rule: Option<Place>,
-    /// Explanations since they were last taken, if they are wanted.
+    /// The explanations that have not been taken yet, or `None` if none are being recorded.
     explained: Option<Vec<pb::ExplainedStage>>,
 }
 
@@ -100,6 +106,8 @@ impl<'a> Session<'a> {
             discarding_rule: None,
             explained: None,
         };
+        // The addresses at the two ends of the connection select the personality, and with it the
+        // host name, the ACL and the limits of this session.
         Dialogue::look_up_ends(&mut session);
         session
     }
@@ -124,6 +132,8 @@ impl<'a> Session<'a> {
     pub async fn command(&mut self, line: &str) -> (Reply, Option<Reply>) {
         match self.execute(line.as_bytes()).await {
             Ok(reply) => (reply, None),
+            // A session has separate limits for refused recipients and for protocol errors. Once
+            // one is exceeded, these calls return a further reply that closes the connection.
             Err(Refusal::Policy(reply)) => (reply, self.dialogue.too_many_refusals()),
             Err(Refusal::Protocol(reply)) if reply.closes() => (reply, None),
             Err(Refusal::Protocol(reply)) => (reply, self.dialogue.count_error()),
@@ -137,6 +147,8 @@ impl<'a> Session<'a> {
         match Dialogue::parse(self, verb, line).await? {
             Command::Ehlo(name) | Command::Helo(name) => {
                 self.mail = None;
+                // A new greeting aborts the open transaction, as `RSET` does (RFC 5321 §4.1.4). The
+                // variables that rules have set for that message must go with it.
                 let greeted = Dialogue::hello(self, name, verb == "EHLO").await;
                 if in_transaction {
                     self.dialogue.connection.forget_message();
@@ -159,6 +171,8 @@ impl<'a> Session<'a> {
             }
             Command::Rcpt { recipient, parameters } => {
                 let mut mail = self.take_transaction()?;
+                // The transaction borrows the whole session as its driver, so it cannot stay in
+                // `self.mail` during the call. It is put back even if the recipient is refused.
                 let added = mail.add_recipient(self, recipient, parameters).await;
                 self.mail = Some(mail);
                 added
@@ -215,8 +229,11 @@ impl<'a> Session<'a> {
         mail.final_replies(parts.len(), &replies)
     }
 
-    /// Ends the transaction, and returns it unless it is refused as a whole. Each [`Part`] holds
-    /// the groups of recipients for which the rules have reached the same result.
+    /// Ends the transaction, and returns it with the decision for each of its parts.
+    ///
+    /// `size` is separate from `content`, because an envelope may state the size of a message
+    /// without providing its text. The error is the single reply for a message that is refused as a
+    /// whole: for example, it exceeds a limit, or the rules refuse all of its parts.
     pub(super) async fn finish(
         &mut self,
         content: &Content,
@@ -257,7 +274,7 @@ impl<'a> Session<'a> {
             return Err(limit);
         }
 
-        // The body is scanned only if the rules need the content.
+        // `needs` is `None` if no rule inspects or changes the message, which then needs no scan.
         let checks = needs.map(|needs| {
             let origin = mail.origin(&self.dialogue);
             let trace = mail.trace(
@@ -282,8 +299,11 @@ impl<'a> Session<'a> {
         mail.is_some_and(|mail| mail.recipients.iter().any(|it| it.address == address))
     }
 
-    /// Whether a new client gets a recipient accepted, and not discarded. The names are not parsed,
-    /// so that a made-up one cannot hide an acceptance by its syntax.
+    /// Whether a new client gets a recipient accepted, and not discarded.
+    ///
+    /// The check for open relays calls this with names and addresses that it has made up. They
+    /// bypass the command parser, because a syntax error in one of them would look like a refusal,
+    /// and hide the fact that the rules would have relayed the mail.
     pub(crate) async fn admits(mut self, helo: &str, sender: &str, recipient: &str) -> bool {
         if Dialogue::connect(&mut self).await.is_err()
             || Dialogue::hello(&mut self, helo, /* EHLO */ true).await.is_err()

@@ -6,6 +6,10 @@
 //! An envelope may leave facts open, such as the port or the answer to a callout. Each of them is
 //! taken from [`Guesses`], which gives the first alternative by default. A caller can vary the
 //! guesses, and run the envelope again, to see whether the result depends on them.
+//!
+//! [`Simulator::run`] is the main entry. For each transaction, `send_envelope` issues the commands
+//! up to `DATA`, the session decides about the content, and `apply_and_route` finds the final
+//! addresses of the accepted recipients.
 
 use std::{
     collections::BTreeMap,
@@ -91,7 +95,10 @@ pub struct Envelope {
     pub recipients: Vec<String>,
     pub size: Option<u64>,
     pub content: Content,
-    /// A name, or the address of the client, about which the DNS has no good answer.
+    /// A name, or the address of the client, whose DNS lookups are made to fail.
+    ///
+    /// `ppswctl policy replay` sets this to reproduce a logged refusal that blames the DNS. An
+    /// empty string means that the blamed address had no domain, and stands for `qualify_domain`.
     pub faulty_name: Option<String>,
 }
 
@@ -122,6 +129,8 @@ pub struct SimulationResult {
     pub sender: String,
     /// Whether the rules look at the content, or change the message.
     pub inspects_content: bool,
+    /// The ACL that received the message. Like `kind` and `label`, it is kept because the
+    /// conditions of routers can test it.
     acl: String,
     kind: Option<SenderKind>,
     label: String,
@@ -234,6 +243,8 @@ impl Simulator {
     /// Whether the session has TLS, because the facts state or imply it, or else by a guess.
     fn uses_tls(&self, client: &Client, service: Service) -> bool {
         let guesses = self.guesses();
+        // `client.tls` is also false if a log simply does not mention TLS. The caller then declares
+        // the fact unknown, and the last term tries TLS first and plaintext as the alternative.
         client.tls
             || client.user.is_some()
             || client.certificate.is_some()
@@ -289,7 +300,9 @@ impl Simulator {
                 undecided_indexes.iter().map(|at| &*envelope.recipients[*at]).collect();
             let outcomes = self.run_transaction(envelope, &addresses, &mut simulation).await;
             for (position, recipient) in outcomes.into_iter().enumerate() {
-                // The result of the first recipient is final, so the loop ends.
+                // A postponed recipient stays undecided, and is sent again in the next round. The
+                // first one has no earlier recipient to conflict with, so its result is always
+                // final. Each round thus decides at least one recipient, and the loop ends.
                 if position == 0 || !recipient.is_postponed() {
                     results.insert(undecided_indexes[position], recipient);
                 }
@@ -368,6 +381,8 @@ impl Simulator {
             .map(|name| if name.is_empty() { qualify_domain } else { name });
         *self.dns.faulty.locked() = faulty.cloned();
         let mut client = envelope.client.clone();
+        // A logged refusal may not say whether the client had logged in. By default we assume that
+        // it had not. The alternative is a login, with the sender standing in for the user name.
         if client.user.is_none() && self.guesses().guesses_opposite(Unknown::User, 0) {
             client.user = Some(envelope.sender.clone());
         }
@@ -407,6 +422,7 @@ impl Simulator {
         simulation.kind = Some(mail.kind);
         simulation.label = disposition.label;
         if accepted.discard || disposition.discard || mail.is_discarded() {
+            // Recipients start out as `Fate::Discarded`, so only the cause remains to be noted.
             members.iter_mut().for_each(|to| to.rule.clone_from(&session.discarding_rule));
             return;
         }
@@ -463,6 +479,10 @@ impl Recipient {
     }
 
     /// Whether the recipient only needs another transaction.
+    ///
+    /// The session itself replies 452 to a recipient that cannot share a transaction with the
+    /// earlier ones, for example because its filter settings differ. A 452 that comes from a rule
+    /// is a real deferral, which another transaction would not cure.
     fn is_postponed(&self) -> bool {
         self.rule.is_none()
             && matches!(&self.fate, Fate::Refused(Stage::Rcpt, reply) if reply.code() == 452)
@@ -563,6 +583,8 @@ impl Callouts for GuessedCallouts {
     }
 
     async fn ask_service(&self, service: &PolicyService, _: &str) -> ServiceAnswer {
+        // The empty string is the default guess, and means that the service was not asked. The
+        // others are the actions with which a policy service may answer.
         let all = ["", "REJECT guessed", "DEFER guessed", "OK", "HOLD", "DISCARD"];
         // The service's address in memory identifies the question, so each gets its own guess.
         let subject = std::ptr::from_ref(service).addr();

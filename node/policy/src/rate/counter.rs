@@ -86,8 +86,11 @@ pub(super) struct Counter {
     recent: f64,
     /// The pool of tokens that this node may use or lend. It is negative after events on credit.
     tokens: f64,
-    /// Room in the pool beyond the node's quota, for refunded tokens that had been borrowed. It
-    /// dwindles as fast as their owners refill them.
+    /// The number of tokens that the pool may hold beyond the node's quota.
+    ///
+    /// A refund always goes into this node's pool, even if the event had used a borrowed token.
+    /// Without extra room, a full pool would lose that token. The room shrinks as fast as the other
+    /// nodes refill their pools, because the lender is replacing the token meanwhile.
     extra_room: f64,
     loans: Vec<Loan>,
     /// When an event last happened or was expected here. With an empty quota, a request from
@@ -99,7 +102,11 @@ pub(super) struct Counter {
     search: Option<Box<Search>>,
     /// An event waits for the next token.
     has_waiting_event: bool,
-    /// Other nodes have said how much is left, or have asked themselves.
+    /// Whether an event on credit is ruled out.
+    ///
+    /// This is set when a node that owns tokens answers, and when another node sends a request,
+    /// which shows that the key is in use there. An event on credit sets it too, so that there is
+    /// only one. It is cleared after a whole period without activity.
     has_heard_from_peers: bool,
     /// It has changed since it was last saved.
     is_unsaved: bool,
@@ -241,7 +248,9 @@ impl Counter {
 
     /// Returns the number of whole tokens in the pool.
     fn whole_tokens(&self) -> u32 {
-        // Refunded tokens are rounded, because a single one begins to dwindle at once.
+        // A refunded token in the extra room begins to shrink at once, so that a moment later only
+        // 0.999 of it is left. Truncating that would make the refund useless. While there is such a
+        // token, we therefore round to the nearest whole number.
         let tolerance = if self.extra_room > 0.5 { 0.5 } else { EPSILON };
         // The cast truncates, and turns a debt into 0.
         (self.tokens + tolerance) as u32
@@ -266,14 +275,21 @@ impl Counter {
             return Progress::Ended(RateOutcome::Over);
         }
         let lifetime = self.loan_time().min(ASK_PAUSE);
-        // This much is left of a full burst when the rate allows the next event. With a limit of
-        // 10 events, `recent` has faded from 10 to 10 × e^(-1/10), or about 9.05, by then.
+        // Finding no token does not prove that the rate is exceeded, because tokens can be lost in
+        // a restart. The search reports `Over` only if the `recent` events of all nodes add up to
+        // more than a threshold, and `Unknown` otherwise.
+        //
+        // The limit itself would be too high a threshold, because `recent` starts to fade at once.
+        // We use the amount that is left of a full burst when the rate allows the next event. With
+        // a limit of 10 events, that is 10 × e^(-1/10), or about 9.05.
         let threshold = self.event_limit() * (-1.0 / self.event_limit()).exp();
         self.search.take_if(|search| search.has_expired(now));
         let search = self.search.get_or_insert_with(|| Box::new(Search::new(lifetime, now)));
         let progress = search.step(peers, threshold - self.recent, now);
-        // The nodes with tokens do not answer. The first event of a key must not be refused for that,
-        // so it is let through on credit, unless another node has had one.
+        // With a limit of one event among three nodes, two nodes own no token. If the owner is
+        // down, they would have to refuse even the very first event of the key. Such a node
+        // therefore lets one event through on credit, unless it has heard about the key from
+        // another node.
         if progress == Progress::Ended(RateOutcome::Unknown)
             && quota.is_empty()
             && !self.has_heard_from_peers
@@ -313,7 +329,9 @@ impl Counter {
     /// Ends the loans that this node holds, because another one needs tokens. Returns whether there
     /// are any to give back.
     pub(super) fn recall_loans(&mut self, now: Instant) -> bool {
-        // Otherwise two nodes could take the last token from each other again and again.
+        // An event here is waiting for these tokens, and takes one only when it next polls. If we
+        // gave them back first, two nodes could take the last token from each other again and
+        // again, without either using it.
         if self.has_waiting_event {
             return false;
         }
@@ -345,7 +363,8 @@ impl Counter {
         if !wants_tokens {
             return Answer { lent: 0, recent: self.recent };
         }
-        // Lend only half of the tokens, because the next client may come to this node.
+        // Lend only half of the tokens, because the next client may come to this node. Rounding up
+        // lets the last token go to a node that needs it, unless an event is waiting for it here.
         let spare = self.whole_tokens();
         let lent = if self.has_waiting_event { spare / 2 } else { spare.div_ceil(2) };
         self.tokens -= f64::from(lent);
@@ -420,10 +439,13 @@ impl Counter {
         let events = self.events_in(elapsed);
         self.used = (self.used - events).max(0.0);
         self.recent *= (-events / self.event_limit()).exp();
+        // The cluster as a whole regains one token for each event that the rate allows. This node
+        // gets its proportion of them, such as 42 of every 125, and the rest appear on other nodes.
         let refilled_here = events * quota.tokens / quota.cluster_tokens;
         self.extra_room = (self.extra_room - (events - refilled_here)).max(0.0);
         self.refill(quota, refilled_here);
-        // Events on credit are forgotten like all others.
+        // A node with an empty quota gets no refill with which to pay off an event on credit.
+        // Capping the debt at `used` makes it disappear when that event no longer counts.
         self.tokens = self.tokens.max(-self.used);
         self.has_heard_from_peers &= self.was_active(self.rate.time, now);
     }

@@ -76,7 +76,7 @@ pub(super) struct Table {
     counters: HashMap<CounterId, Counter>,
     /// All nodes that share the limits, in order. It is empty if this one counts alone.
     nodes: Vec<NodeId>,
-    /// Index of this node.
+    /// The index of this node in `nodes`, or 0 if it counts alone.
     own_index: usize,
     peers: Peers,
     /// Counters that need tokens of others.
@@ -109,10 +109,15 @@ impl Table {
     ) -> Option<RateOutcome> {
         let quota = self.quota(rate, id, self.own_index);
         let Some((counter, peers)) = self.get_or_create(rate, id, now) else {
+            // The table is full, so this key cannot be counted. Its events go unlimited rather than
+            // being refused for a rate that they may never have reached.
             metrics::counter!("ppsw_rates_not_counted_total").increment(1);
             return Some(RateOutcome::Within);
         };
         let progress = counter.charge(quota, peers, now);
+        // There are two reasons to ask the other nodes. The counter may borrow ahead of need, in
+        // which case this event does not wait. Or the event has found no token, and its search
+        // begins another round (`Progress::Ask`).
         let is_request_due = !peers.is_empty() && counter.begin_request_if_due(quota, now);
         if is_request_due || progress == Progress::Ask {
             self.needing_tokens.push_back(id);
@@ -124,6 +129,9 @@ impl Table {
     }
 
     /// Counts an event that happens without a token.
+    ///
+    /// A `warn` rule cannot defer an event whose outcome is unknown, so the event goes ahead.
+    /// Counting it lets this node at least notice when its own events exceed the rate.
     pub(super) fn overdraw(&mut self, id: CounterId) {
         self.counters.entry(id).and_modify(Counter::count_event);
     }
@@ -169,7 +177,8 @@ impl Table {
             let Some(counter) = self.counters.get(&id) else { continue };
             for node in self.peers.nodes() {
                 // A node that hangs could lend tokens long after the request has been given up, and
-                // they would be lost. It is only asked whether it is back.
+                // they would be lost. It therefore gets a share that neither wants nor returns
+                // anything. An answer to that is enough to mark the node as responsive again.
                 let wants = self.peers.is_responsive(node, now);
                 let share = Share { rate: counter.rate(), id, back: 0, wants };
                 add_share(requests, node, share, now);
@@ -204,6 +213,8 @@ impl Table {
         }
         let has_tokens_to_return = counter.recall_loans(now);
         if has_tokens_to_return {
+            // Only the front of the queue is checked for loans that have ended. The other node
+            // needs these tokens now, so they must not wait behind loans that are still running.
             self.loan_ends.push_front(LoanEnd { at: now, id: share.id });
         }
         answer
@@ -293,6 +304,10 @@ impl Table {
     }
 
     /// Removes the counters that behave like new ones, at most once in [`SWEEP_PAUSE`].
+    ///
+    /// This is the last resort for a full table. Unlike [`Self::remove_obsolete_before_growth`], it
+    /// does not require a counter to have been idle for a whole period. The pause keeps a flood of
+    /// new keys from causing a scan of the whole table for each of them.
     fn sweep(&mut self, now: Instant) {
         if self.swept_at.is_some_and(|swept_at| now < swept_at + SWEEP_PAUSE) {
             return;

@@ -47,8 +47,12 @@ pub(super) struct Address {
     pub(super) step: Option<usize>,
     /// Index of the router whose blind copy has led to this address.
     pub(super) blind: Option<usize>,
-    /// The local part contains a source route (`%`, `!` or `@`) that the rules for recipients have
-    /// not seen, because it comes from another value of the client, such as the sender.
+    /// Whether the local part contains a source route that the rules for recipients have not seen.
+    ///
+    /// Many servers read `user%b@a` or `b!user@a` as a request to relay to `user@b`. Recipients are
+    /// checked for this when they are accepted, but a redirection can build an address from other
+    /// client input, such as `{sender_local_part}`. Routing refuses to send a stranger's mail to
+    /// such an address by SMTP.
     pub(super) has_unchecked_route: bool,
 }
 
@@ -100,9 +104,10 @@ impl Address {
         if ancestors.is_empty() {
             return self;
         }
-        // The records do not name the router. A router that expands once would expand the same
-        // address again, and a router with `repeat-use=#false` has seen the address already. So
-        // assume that all of these took it.
+        // The queue records which addresses were expanded, but not by which router. We assume that
+        // every router for which it matters has taken them. Otherwise, a `one-time` router would
+        // expand a list that contains itself again, and a router with `repeat-use=#false` could
+        // handle the descendants of an address that it has handled already.
         let taken: Vec<usize> = (0..routers.len())
             .filter(|&index| routers[index].expands_once() || !routers[index].repeat_use)
             .collect();
@@ -149,6 +154,8 @@ impl Address {
     /// Makes this address a descendant of `from`.
     pub(super) fn child_of(mut self, from: &Arc<Ancestor>, routers: &[Router]) -> Self {
         self.from = Some(Arc::clone(from));
+        // A further redirection may copy the unchecked local part, so the mark is inherited for as
+        // long as the new local part still has one of the characters that can form a route.
         self.has_unchecked_route |= from.has_unchecked_route && self.local.contains(ROUTE_MARKS);
         self.skip = self.routers_to_skip(routers);
         self
@@ -186,6 +193,7 @@ impl Address {
         let mut child_text = self.text();
         let mut parents = Vec::new();
         for ancestor in self.ancestors() {
+            // An alias that lists itself appears twice in a row, but is reported only once.
             if ancestor.text != child_text {
                 parents.push(ancestor.text.clone());
             }
@@ -209,6 +217,9 @@ impl Address {
 
     /// The routers that must not be asked again: those that took an equal ancestor, and those with
     /// `repeat-use=#false` that took any ancestor.
+    ///
+    /// This is how loops of aliases end. If `anna` is redirected to `anna` and `anna@home.example`,
+    /// the new `anna` skips the router for aliases, and goes on to the one for her mailbox.
     fn routers_to_skip(&self, routers: &[Router]) -> Vec<usize> {
         let key = self.key();
         let mut skipped = Vec::new();
@@ -317,6 +328,8 @@ impl<'a> View<'a> {
 impl Prefix {
     /// Returns the length of the prefix in a local part. The rest must not be empty.
     fn length(&self, local: &str) -> Option<usize> {
+        // `UpTo` is a prefix with a wildcard, which takes as much as it can: `*-` removes `a-b-`
+        // from `a-b-c`.
         let length = match self {
             Self::Exact(start) => local.strip_prefix(start.as_str()).map(|_| start.len()),
             Self::UpTo(end) => local.rfind(end.as_str()).map(|at| at + end.len()),
@@ -361,6 +374,11 @@ impl Facts for View<'_> {
         }
     }
 
+    /// Appends the value of a placeholder, marked with its origin.
+    ///
+    /// Text with an origin is client input, in which a comma or a quote cannot act as syntax. The
+    /// origin `None` marks text that the administrator has written. An affix that has matched
+    /// exactly, such as `-request`, counts as written, because the policy spells it out.
     fn fill_slot(&self, field: Placeholder, out: &mut Filled) {
         let is_of_local_part =
             matches!(field, Placeholder::LocalPart | Placeholder::Prefix | Placeholder::Suffix);
@@ -388,6 +406,7 @@ impl Facts for View<'_> {
 
     fn found_entry(&self, key: &str) {
         if let Some(keys) = self.keys {
+            // The table name is left empty, because the match may be an item of a policy list.
             keys.add("", key, &self.address.folded, &self.address.domain);
         }
         if let Some(listing) = self.listing {

@@ -7,6 +7,10 @@
 //!
 //! An alias that the administrator points at somebody else still takes its queued mail along.
 //! Otherwise, neither a successor nor the correction of a wrong alias would get that mail.
+//!
+//! For example, a message for `anna@` is queued while the mail store is down. If Anna is renamed
+//! meanwhile, it goes to her new address. If she leaves and a new user gets `anna@`, it is deferred
+//! until it expires. `docs/reference/accounts.md` lists all cases.
 
 use std::collections::HashSet;
 
@@ -118,11 +122,17 @@ fn withheld_target(address: &str) -> Target {
 impl Routes<'_> {
     /// Whether the history of addresses, which the table [`NAMES`] stores, must be consulted for
     /// mail with this recorded owner.
+    ///
+    /// `Owner::Redirected` marks a recipient that an administrator has chosen, meaning whoever has
+    /// the address now. Without the table, no change of owner has been recorded at all.
     fn may_have_changed_hands(&self, owner: &Owner) -> bool {
         *owner != Owner::Redirected && self.definitions.tables.has(NAMES)
     }
 
     /// Returns the detour for an address that no longer leads to the person with this account id.
+    ///
+    /// `address` is the one being routed, and may be an alias. `id.address` was the person's main
+    /// address when the mail arrived. `None` means that `address` is routed as for new mail.
     fn detour(&self, address: &str, id: &AccountId, accepted: Acceptance<'_>) -> Option<Detour> {
         let history = self.history(&id.address);
         if history.periods.is_empty() {
@@ -146,10 +156,16 @@ impl Routes<'_> {
         // has been passed on deliberately.
         let leads_through_main_address = path.contains(&id.address);
         let is_withheld = if leads_through_main_address {
+            // The mail goes through the leaver's own name. Its new owner may have the mail only if
+            // the same mailbox has merely got a new password (`passes_mail_on`), or if the name is
+            // now an alias for a successor. If nobody owns it, ordinary routing decides.
             !history.passes_mail_on(id.since_ms)
                 && current_owner.is_some()
                 && !self.has_successor(&id.address)
         } else {
+            // The mail was sent to an alias that now bypasses the leaver. A role such as
+            // `postmaster@` should follow its alias, but a personal alias that has gone to a
+            // newcomer or to a catch-all should not.
             current_owner.is_some() && path.iter().any(|name| self.is_lost_alias(name, accepted))
         };
         if is_withheld || self.is_changing_hands(&id.address) {
@@ -167,8 +183,14 @@ impl Routes<'_> {
         id: &AccountId,
         present_address: String,
     ) -> Option<Detour> {
+        // The person has a new main address, and `address` has not kept up: it still leads to the
+        // old one, or to nothing. An alias that was pointed at somebody else meets neither
+        // condition, and so takes its mail along.
         let is_renamed = present_address != id.address
             && (path.contains(&id.address) || !self.is_routed(address));
+        // The mail may also have been sent to a name that the person had given up before it
+        // arrived. Their main address is then unchanged, and only the history of that name shows
+        // the rename.
         let is_former_name =
             path.first().is_some_and(|name| self.was_renamed(name, &present_address));
         if is_renamed || is_former_name { Some(Detour::Moved(present_address)) } else { None }
@@ -286,12 +308,16 @@ impl Routes<'_> {
         if is_still_held || !was_intended {
             return None;
         }
-        // An apparent suffix may be part of another person's name.
+        // An apparent suffix may be part of another person's name. If `-` is a delimiter and
+        // `anna-maria` has her own mailbox, the history of `anna` says nothing about her mail.
         let own = self.own_mailbox(&AddrSpec::new(address).key());
         if own.is_some_and(|own| own.address != main_address) {
             return None;
         }
-        // The address may have been an alias in the early part of the first period.
+        // The id needs a time at which this person held the address. The start of their period will
+        // not do, because the first period starts at 0, when the address may still have been an
+        // alias for somebody else. So we use the arrival of the message or, if the address was
+        // vacant by then, the last millisecond of the period.
         Some(AccountId {
             address: main_address,
             since_ms: at_ms.min(period_at_arrival.until_ms - 1),

@@ -4,6 +4,14 @@
 //! In this module, `taken` lists the indexes of the routers that have taken the address so far.
 //! A [`Misfit`] is client input that is not allowed where a template puts it. A reason may begin
 //! with a status code, which [`super::reason`] splits off.
+//!
+//! A router *takes* an address when it redirects it or chooses its destination. Several routers can
+//! take one address, because those with `unseen` take only a copy. New addresses remember these
+//! routers, so that a redirection back to the same address is not repeated forever.
+//!
+//! The resolver calls `view` to test the conditions, and then `ask` to run the action. From there,
+//! `redirect` makes new addresses, while the routers that deliver search for hosts and hand the
+//! result to `outcome_for_hosts`, which builds the [`Destination`].
 
 use std::{borrow::Cow, collections::HashSet, pin::pin, sync::Arc};
 
@@ -63,6 +71,9 @@ pub(super) enum RouterOutput {
 
 /// Describes the output of a router for a route trace. An `unseen` router takes only a copy, and
 /// leaves the address to the following routers.
+///
+/// Typical results are `redirects a copy to a@example.org, b@example.org` and
+/// `takes it for transport smtp`.
 pub(super) fn describe_output(output: &RouterOutput, unseen: bool) -> String {
     let copy = if unseen { " a copy" } else { "" };
     match output {
@@ -162,7 +173,11 @@ impl AddressResolver<'_> {
             Precondition::HasLines { negated, name } => {
                 table_name(name, view).is_some_and(|name| tables.len(&name) > 0) != *negated
             }
+            // An address without `from` is a recipient of the envelope. A content filter gets only
+            // those, because aliases apply after it has returned the message.
             Precondition::AwaitsFilter => view.context.awaits_filter && view.address.from.is_none(),
+            // This is the implicit condition of `bcc` routers, which copy neither the targets of
+            // aliases nor our own reports, such as bounces.
             Precondition::Original => {
                 view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
             }
@@ -309,6 +324,8 @@ impl AddressResolver<'_> {
             Some(Ok(Redirection::Blackhole)) => self.discarded(router, view),
             Some(Ok(Redirection::Fail(text))) if allow_fail => fails(text),
             Some(Ok(Redirection::Fail(_) | Redirection::Forbidden(_))) => {
+                // The entry has something that this router does not allow, such as a pipe or a
+                // file. The mistake is in our table, so the mail waits until it is corrected.
                 RouterOutcome::Defer(format!("bad item in the data of router {}", router.name))
             }
         }
@@ -355,7 +372,9 @@ impl AddressResolver<'_> {
             if is_list && !members.insert(child.key()) {
                 continue;
             }
-            // `check-ancestor` breaks a loop by passing the current address on to other routers.
+            // If `a` redirects to `b` and `b` back to `a`, `check-ancestor` replaces that second
+            // `a` by `b`. As its own child, `b` then skips this router, so that a later one can
+            // deliver to its mailbox.
             if checks_ancestor && view.address.has_ancestor(&child) {
                 child = view.address.without_history(None);
             }
@@ -380,6 +399,9 @@ impl AddressResolver<'_> {
         if children.is_empty() {
             return declines("the entry is empty");
         }
+        // During a delivery, the addresses from a `one-time` router are stored with the message
+        // before they are routed, so that later attempts see the same members even if the list
+        // changes. Verifications and traces have no message to store them with, and simply go on.
         if !(self.expands && router.expands_once()) {
             return RouterOutcome::Take(RouterOutput::Children(children));
         }
@@ -540,7 +562,9 @@ impl AddressResolver<'_> {
         }
         if let Some(set) = transport.client.changes.as_ref().and_then(|it| it.rewriting.as_ref()) {
             let Routes { rewrites, definitions, .. } = self.routes;
-            // Only an error matters here, so the rewritten address is discarded.
+            // The transport rewrites the recipient when it sends the message, but there a misfit
+            // would just leave the address unchanged. We try the rules now in order to fail the
+            // address instead, and have no use for their result.
             rewrites.apply_to_recipient(set, definitions, &view.address.text())?;
         }
         Ok(())
@@ -555,6 +579,8 @@ impl AddressResolver<'_> {
         hosts: Vec<Host>,
     ) -> Result<Option<Destination>, Misfit> {
         let transport = transport.and_then(|index| self.routes.routing.transports.get(index));
+        // A content filter returns the message to us. The address is checked when it is routed
+        // again, to its real destination.
         if let Some(transport) = transport
             && !router.is_content_filter()
         {

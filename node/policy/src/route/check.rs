@@ -5,6 +5,10 @@
 //! their templates may compute the table's name. So the check makes up an address that matches one
 //! key ([`MadeUpFacts`]), fills in each router's template with it, and records the lookups. They
 //! show how the router uses the table ([`TableUse`]), and so which syntax all its values must have.
+//!
+//! For example, `tables/routes` has the key `a.example`, and a router has
+//! `route="{table:routes:{domain}}"`. With `a.example` as the domain, the template looks up that
+//! very entry and adds nothing to it, so every value of the table must be a valid route.
 
 use std::{borrow::Cow, cell::RefCell, collections::HashSet};
 
@@ -156,6 +160,8 @@ impl Routes<'_> {
 
     /// Checks any table but the settings and the bans of a mailing list.
     fn check_ordinary_table(&self, table: &str, faults: &mut Faults) {
+        // Doubts are the parser's warnings about lines that load but may not mean what their author
+        // intended, such as a key in typographic quotes.
         for (line, what) in self.definitions.tables.doubts(table) {
             faults.add(*line, what.clone());
         }
@@ -163,6 +169,8 @@ impl Routes<'_> {
             sts::faults(&self.definitions.tables).for_each(|(line, what)| faults.add(line, what));
         }
         self.check_networks(table, faults);
+        // Routers such as `aliases` and `nexthop` name their tables directly, so the syntax of
+        // those values is known without a made-up address.
         self.value_faults(table, |line, what| faults.add(line, what));
 
         if self.definitions.tables.lines(table).is_some() {
@@ -309,8 +317,11 @@ impl Routes<'_> {
         let lookups = facts.lookups.into_inner();
         let lookup_index =
             lookups.iter().position(|(table, key)| table == entry.table && key == entry.key)?;
-        // The value is used directly only if the template is a single lookup in this table. In
-        // nested lookups, all but the last only provide a key.
+        // A value is a complete route or redirection only if the template consists of a single
+        // lookup in this table. In `{table:ports:{address}}:2525`, it is only a part of the route.
+        // In `{table:hosts:{table:sites:{domain}}}`, the inner lookup runs first, and the values of
+        // `sites` are only keys. So the lookup must be the last one, and the table must not also
+        // appear within the key.
         let is_used_directly = match pieces {
             [Piece::Table { key, .. } | Piece::Search { key, .. }] => {
                 lookup_index + 1 == lookups.len() && !key.table_names().contains(&entry.table)
@@ -330,6 +341,8 @@ impl Routes<'_> {
             transport: self.routing.transports.get(*transport)?,
             ignore_hosts,
         };
+        // We run the real search against an empty DNS, in which no host exists. `Ignore` makes it
+        // continue past those hosts, so that it reaches a malformed word anywhere in the route.
         let route_options = RouteOptions { randomize: false, not_found: NotFound::Ignore };
         // The search waits only for the DNS, and `FixedDns` answers at once.
         match search.manual(route, route_options).now_or_never()? {
@@ -378,10 +391,12 @@ impl Faults {
 
 /// Describes an entry whose key looks like a network, but is none.
 fn network_fault(key: &str, value: &str) -> Option<String> {
-    // A malformed IPv6 address was split at its first colon. Join the parts again.
+    // The key of a map ends at its first colon unless it is a valid network, so the malformed
+    // `2001:db8::/129` arrives as the key `2001` with the value `db8::/129`. Join the parts again.
     let rest = value.split_whitespace().next().filter(|word| word.contains("::"));
     let full_key = rest.map_or_else(|| key.to_owned(), |rest| format!("{key}:{rest}"));
-    // An access table may name a network by its leading octets.
+    // An access table may name a network by its leading octets, as in `192.168 REJECT`. That is not
+    // an error, provided that an action follows.
     let is_octets = key.split('.').count() < 4 && key.split('.').all(|n| n.parse::<u8>().is_ok());
     let is_access_entry = is_octets && rest.is_none() && !value.is_empty();
     if !looks_like_net(&full_key) || net(key).is_some() || is_access_entry {

@@ -6,6 +6,10 @@
 //!
 //! The kinds of routers that stand for Postfix's tables, such as `aliases` and `nexthop`, are
 //! called *tabled*. Their own options are set aside, and [`tabled`] builds their actions.
+//!
+//! Errors are collected in the [`Compiler`] instead of being returned, so that one run can report
+//! many of them. A function may therefore return an incomplete router or transport after reporting
+//! an error.
 
 mod affixes;
 pub(crate) mod changes;
@@ -185,6 +189,7 @@ fn add_transports(
             let span = children(transports).get(taken).map(|node| node.name().span());
             compiler.errors.at(span.unwrap_or_else(|| SourceSpan::from(0)), what);
         }
+        // This transport makes no connection, so its port 0 is never used.
         routing.transports.push(Transport::new(lists::TRANSPORT, Protocol::List, 0));
     }
     names
@@ -200,9 +205,13 @@ fn add_router(
     if routing.routers.iter().any(|known| known.name == router.name) {
         compiler.errors.at(span, format!("router {:?} is defined twice", router.name));
     }
+    // Routers are tried in order, so an earlier one could take an address and let its mail bypass
+    // the filter.
     if router.is_content_filter() && !routing.routers.iter().all(Router::is_content_filter) {
         compiler.errors.at(span, "routers with content-filter must come before all others");
     }
+    // A tag or banner for external mail breaks signatures, so warn if this router would send such
+    // marked mail on to other sites.
     if let Some(warning) = changes::misplaced_mark(&router, &routing.transports) {
         compiler.errors.warn(span, warning);
     }
@@ -330,6 +339,9 @@ struct References {
 impl References {
     /// Looks up the named routers, and stores their indexes in the router at `index`.
     fn resolve(self, index: usize, routers: &mut [Router], compiler: &mut Compiler<'_>) {
+        // `pass-router` may only jump forwards, which guarantees that the walk through the routers
+        // ends. `targets-skip` names a router that new addresses would meet before this one, since
+        // they start again at the top.
         let below = index + 1..routers.len();
         routers[index].pass_router =
             find_router(self.pass_router, routers, below, "router below this one", compiler);
@@ -379,7 +391,10 @@ fn compile_router(
     let mut statement = tabled::TabledRouter { kind, span, sets, settings: Vec::new() };
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
-        // `keep-suffix` is in `tabled::WORDS`, but `redirect` has an option of that name too.
+        // Options that `tabled` compiles itself are set aside for it. Those that a tabled router
+        // shares with the other kinds, such as `ignore-hosts`, take the next branch. `redirect` is
+        // excluded because its `keep-suffix` has the same name as an option in `tabled::WORDS`, and
+        // would be lost if it were set aside.
         if kind_options.contains(&setting.name)
             && tabled::WORDS.contains(&setting.name)
             && kind != "redirect"
@@ -481,6 +496,8 @@ fn build_action(
         "fail" => Action::Fail { message: options.message.ok_or("message=")? },
         // Only `accept` remains.
         _ => {
+            // `accept` finds no hosts, so its transport must know where to deliver. A router that
+            // is only used for verification never delivers, and needs no transport.
             let has_destination =
                 options.transport.is_some_and(|index| has_own_destination(&transports[index]));
             if !verify_only && !has_destination {
@@ -577,6 +594,8 @@ fn compile_precondition(
         "local-parts" => Precondition::LocalParts(compiler.list_of(ListKind::LocalParts, setting)),
         "senders" => Precondition::Senders(compiler.list_of(ListKind::Addresses, setting)),
         "fraction" => Precondition::Fraction(positive_number(setting, FRACTION_MAX, compiler)?),
+        // `content-filter=#false` is the same as leaving the option out. In contrast, `spam=#false`
+        // and `list-approved=#false` are conditions that test for the opposite.
         "content-filter" if setting.flag(&mut compiler.errors) => Precondition::AwaitsFilter,
         "content-filter" => return None,
         "spam" => Precondition::Spam(setting.flag(&mut compiler.errors)),
@@ -625,6 +644,7 @@ fn compile_text_precondition(
         "lookup" => Precondition::Lookup { negated, text },
         "has-table" => Precondition::HasTable { negated, name: text.typed() },
         "has-lines" => Precondition::HasLines { negated, name: text.typed() },
+        // Only `from-parent` remains.
         _ => Precondition::FromParent(text.typed()),
     })
 }

@@ -1,4 +1,10 @@
 //! The destination of an address and the way to deliver there.
+//!
+//! A [`Destination`] is the result of routing that the delivery code works from. It combines the
+//! [`Host`]s that a router has found with the settings of the transport.
+//!
+//! Two parties have a say in TLS. Our own policy sets a minimum level ([`Tls`]), and the receiving
+//! domain can raise it for its hosts by publishing DANE records or an MTA-STS policy ([`Demands`]).
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -32,6 +38,7 @@ pub struct Host {
     pub name: String,
     pub addresses: Vec<IpAddr>,
     pub port: u16,
+    /// Hosts with lower numbers are tried first, as with MX records.
     pub preference: u16,
     /// Whether the host comes from an MX record.
     pub mx: bool,
@@ -71,8 +78,11 @@ impl Host {
 /// The demands that a domain has published for TLS with one of its hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Demands {
-    /// The domain of the route `DOMAIN/mx` that names the host. Its demands count instead of those
-    /// of the recipient's domain (RFC 8461 §3.4).
+    /// The domain whose MX records led to this host, if our policy has named that domain.
+    ///
+    /// With `route="relay.example/mx"`, mail for `anna@example.org` goes to the MX hosts of
+    /// `relay.example`. The demands of that domain then count instead of those of `example.org`
+    /// (RFC 8461 §3.4).
     pub gateway: Option<String>,
     pub dane: Dane,
     pub sts: Sts,
@@ -136,6 +146,9 @@ pub struct Program {
 }
 
 /// Whether connections to a host are encrypted (RFC 3207).
+///
+/// The variants are ordered from the weakest to the strictest, and callers rely on that when they
+/// compare levels.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Tls {
     Never,
@@ -172,12 +185,15 @@ pub struct ClientOptions {
     /// Fail 8-bit content if the host does not offer `8BITMIME` (RFC 6152 §3), instead of sending
     /// it anyway. It is never converted to 7 bits, because that breaks DKIM and S/MIME signatures.
     pub eight_bit_strict: bool,
-    /// Deliver mail that needs `SMTPUTF8` to a host without it. By default, only LMTP does.
+    /// Whether to change a non-ASCII envelope for a host that lacks `SMTPUTF8`, instead of failing
+    /// the mail. `None` means that the option `utf8` is not set: LMTP then downgrades, and SMTP
+    /// does not.
     pub downgrades_utf8: Option<bool>,
     /// Use `BDAT` if the host offers it (RFC 3030).
     pub chunking: bool,
     pub long_lines: LongLines,
-    /// This is a journal copy, whose header names the envelope. No other mail shares its transaction.
+    /// Whether this is the copy from a `bcc` router with `envelope=#true`. Its header lists the
+    /// sender and all recipients, even blind ones, so no other delivery may share its transaction.
     pub names_envelope: bool,
     pub auth: Option<Auth>,
     /// The name of the node that makes the connection, to its own loopback address.
@@ -325,6 +341,10 @@ pub struct Destination {
 
 impl Destination {
     /// Whether a sender's demand for TLS applies to this hop (RFC 8689).
+    ///
+    /// The demand covers relaying by SMTP, and not the final delivery by LMTP or to a program. A
+    /// content filter on a loopback address is exempt too: the message does not leave the machine,
+    /// and regains its `REQUIRETLS` when the filter returns it.
     #[must_use]
     pub fn obeys_requiretls(&self) -> bool {
         let mut addresses = self.hosts.iter().flat_map(|host| &host.addresses);

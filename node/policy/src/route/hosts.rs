@@ -6,6 +6,12 @@
 //!
 //! If this machine is among the hosts, only those with a better preference remain, because the
 //! others would send the mail back (RFC 5321 §5.1).
+//!
+//! "This machine" and *own* cover the whole cluster here: a host also counts if it has the name or
+//! address of one of our personalities, whichever node serves it.
+//!
+//! [`Search::manual`] handles a route such as `gw.example:2525 partner.example/mx`, and
+//! [`Search::by_dns`] handles a domain. Both get their addresses from `resolve_addresses`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -115,11 +121,15 @@ impl Search<'_> {
             match result {
                 WordHosts::Hosts { hosts: fallbacks, is_backup } => {
                     append_fallbacks(&mut hosts, fallbacks);
-                    // A fallback relay would send the mail back to the backup MX.
+                    // We are a backup MX of this domain. If its better hosts are down, a relay that
+                    // a later word names would follow the same MX records, and send the mail back
+                    // to us. So the rest of the route is dropped.
                     if is_backup {
                         break;
                     }
                 }
+                // We are the best host only if no earlier word has hosts. After a DNS failure that
+                // is not known, so the failure is reported instead of a loop.
                 WordHosts::Own if hosts.is_empty() && temporary_failure.is_none() => {
                     return HostOutcome::Own(OWN_ADDRESS_REASON.to_owned());
                 }
@@ -157,6 +167,7 @@ impl Search<'_> {
             ));
         }
         if options.randomize || self.transport.randomize {
+            // The SMTP client tries hosts of equal preference in random order.
             hosts.iter_mut().for_each(|host| host.preference = 0);
         }
         HostOutcome::Hosts(hosts)
@@ -197,6 +208,8 @@ impl Search<'_> {
         } else if matches!(resolved.own_rank, Some(OwnRank::Best)) {
             WordHosts::Own
         } else if resolved.own_rank.is_some() {
+            // We are a backup MX, and no better host has a usable address. If the DNS has failed,
+            // one may still turn up. Otherwise, we are in effect the best host.
             resolved.temporary_failure.map_or(WordHosts::Own, WordHosts::BackupWithoutAnswer)
         } else if let Some(why) = resolved.temporary_failure {
             WordHosts::TemporaryFailure(why)
@@ -268,6 +281,8 @@ impl Search<'_> {
     ) -> DomainHosts {
         let (mut mx, has_mx) = match self.lookups.mx(domain).await {
             Ok(mx) => (mx, true),
+            // The domain exists but has no MX record. It then acts as its own mail host
+            // (RFC 5321 §5.1), unless the router's option `mx-domains` forbids that.
             Err(DnsError::NoRecord) => {
                 if self.definitions.holds(mx_domains, Subject::Domain(domain)) {
                     return HostOutcome::NotFound("the domain has no MX record".to_owned()).into();
@@ -281,6 +296,7 @@ impl Search<'_> {
                 return HostOutcome::TemporaryFailure(format!("host lookup: {why}")).into();
             }
         };
+        // An empty name is a null MX, by which a domain says that it accepts no mail (RFC 7505).
         mx.retain(|mx| !mx.host.is_empty());
         if mx.is_empty() {
             return HostOutcome::NoMailHost(format!(
@@ -364,6 +380,9 @@ impl Search<'_> {
             Err(DnsError::NoName | DnsError::NoRecord) => return HostStatus::NoUsableAddress,
         };
 
+        // The order of these steps matters. Ignored addresses go first, so that an MX record that
+        // points to an ignored `::1` does not count as us and displace the other hosts. The IP
+        // family comes last, because a host is still us if only its other family shows that.
         addresses.retain(|address| !self.is_in_ignore_hosts(address));
         if addresses.iter().any(|address| self.is_own(*address, port)) {
             return HostStatus::Own;

@@ -9,6 +9,10 @@
 //!
 //! The *user domains* are those in which our own users have their addresses. A *record* stores a
 //! user's choices, such as forwarding, and a [`History`] says who has held an address when.
+//!
+//! For example, on the trail from `a.smith@example.edu` through `anna@example.edu` to
+//! `anna@store.example`, the first address is an alias and the last is outside the user domains.
+//! The main address is the one in the middle.
 
 use ppsw_mail::{AddrSpec, canonical_user};
 
@@ -36,8 +40,12 @@ pub(crate) struct Mailbox {
 }
 
 impl Mailbox {
-    /// Creates the mailbox of an address, without its suffix. The longest key gives the local part.
-    /// If there is none, only `+` begins a suffix, since `anna-maria` may be a name of its own.
+    /// Creates the mailbox of an address, without its suffix.
+    ///
+    /// `keys` are the table entries that have matched the address, with or without its suffix, so
+    /// the longest shows how much of the local part is the name. For `anna-maria-news`, the key
+    /// `anna-maria` wins over `anna`. Without any key, only `+` begins a suffix, since `anna-maria`
+    /// may be a name of its own.
     fn new(address: &Address, keys: Vec<TableKey>) -> Self {
         let listed_local =
             keys.iter().map(|it| AddrSpec::new(&it.key).local()).max_by_key(|it| it.len());
@@ -136,6 +144,8 @@ impl Routes<'_> {
         if !self.is_user_domain(domain) {
             return None;
         }
+        // A bare login such as `anna` belongs to only one of the namesakes, and must not create a
+        // mailbox in every user domain.
         let has_login =
             self.has_login(address) || (self.has_login(local) && self.qualified(local) == address);
         if has_login { Some(Mailbox::of_login(address.to_owned())) } else { None }
@@ -172,6 +182,8 @@ impl Routes<'_> {
                 }
             }
 
+            // This address is redirected, but the alias may be hiding a real mailbox of the same
+            // name. To find out, ask how it would be delivered if no router redirected it.
             let mailbox = Mailbox::new(address, self.mailbox_keys_ignoring_aliases(address));
             let next = user_hops.peek().map(|(_, next)| *next);
             if self.is_main_address(address, &mailbox, next, &trail.end) {
@@ -198,6 +210,8 @@ impl Routes<'_> {
         }
 
         match end {
+            // The redirection leads nowhere. A broken alias is nobody's address, but a real mailbox
+            // keeps its owner even if its mail is sent astray.
             End::Unknown => mailbox.is_store,
             _ if self.is_person(mailbox) => true,
             // An alias for another of our addresses.
@@ -244,7 +258,11 @@ impl Routes<'_> {
         })
     }
 
-    /// Whether nothing but the record of an older version keeps an alias apart from its target.
+    /// Whether a mailbox is really an alias that counts as a person only because of its record.
+    ///
+    /// Versions before 0.4.0 let an alias store choices (see `is_person`). Such an address is
+    /// recognised by elimination: it has neither a place for delivery nor a login, and it leads to
+    /// another address in a user domain.
     pub(crate) fn is_old_alias(&self, mailbox: &Mailbox) -> bool {
         if mailbox.is_store || self.login_entry(&mailbox.address).is_some() {
             return false;
@@ -253,9 +271,11 @@ impl Routes<'_> {
         hops.iter().skip(1).any(|hop| self.is_user_domain(&hop.address.domain))
     }
 
-    /// Returns the mailbox of an address that is delivered because of the table entries `keys`. If
-    /// they list only a local part, all namesakes with the same entries share the mailbox of the
-    /// first one. An address with its own login keeps its own mailbox.
+    /// Returns the mailbox of an address that is delivered because of the table entries `keys`.
+    ///
+    /// If the single entry `anna` delivers both `anna@a.example` and `anna@b.example`, they are one
+    /// person, whose main address is the first of these namesakes. An address keeps a mailbox of
+    /// its own if no entry names it, if an entry includes its domain, or if it has its own login.
     fn final_mailbox(&self, address: &Address, keys: &[TableKey]) -> Mailbox {
         let mut mailbox = Mailbox { is_store: true, ..Mailbox::new(address, keys.to_vec()) };
         if keys.is_empty() || mailbox.is_listed_with_domain() || self.has_login(&mailbox.address) {
@@ -312,6 +332,10 @@ impl Routes<'_> {
 
     /// Whether the tables know a person in all the ways in which they did. A missing password is
     /// ignored if it may have moved to a login server.
+    ///
+    /// A login server is Dovecot or saslauthd, which checks the passwords that `users/passwd`
+    /// lacks. Clearing `before.has_login` makes the comparison treat the person as if they had
+    /// never had an entry there.
     pub(crate) fn knows_as_before(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
         let current = self.standing(mailbox);
         if !current.has_login && self.definitions.options.has_login_server() {

@@ -44,7 +44,8 @@ struct Route {
     disposition: Disposition,
     /// The next hops, or the reason after `error:` or `retry:`.
     hops_or_reason: Filled,
-    /// Whether the disposition comes from a table, and is not the router's default.
+    /// Whether a table entry has named the transport, or `error`, `retry` or `discard` in its
+    /// place. An entry such as `:[gw.example]` does not count, so `tables-only` declines it.
     is_listed: bool,
 }
 
@@ -126,7 +127,9 @@ impl AddressResolver<'_> {
                 search.hosts_of_recipient_domain(domain, &options.defaults).await
             }
         };
-        // Recipients in different domains share a search if they have the same next hops.
+        // The key holds everything that the search depends on: the transport, and either the next
+        // hops or, without any, the recipient's domain. Recipients in different domains thus share
+        // one search if they all go to the same relay host.
         let key = format!(
             "{transport_index} {} {hops_or_reason}",
             if hops.is_empty() { &**domain } else { "" }
@@ -179,7 +182,8 @@ impl Route {
             let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed = disposition.is_some();
-            // Unlike in the table for recipients, a transport alone keeps the relay host.
+            // For a sender, a transport alone (`slow:`) keeps the relay host. A bare `error:` or
+            // `retry:` must clear it, or the name of the host would become the text of the reason.
             if !hops_or_reason.is_empty() || !matches!(route.disposition, Disposition::Transport(_))
             {
                 route.hops_or_reason = hops_or_reason.into();
@@ -189,6 +193,9 @@ impl Route {
             let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed |= disposition.is_some();
+            // For a recipient, `slow:` also clears the relay host, so that the mail goes to the
+            // transport's `hosts` or to the recipient's domain. Only `:` changes nothing, which
+            // exempts an address from a less specific entry.
             if !hops_or_reason.is_empty() || disposition.is_some() {
                 route.hops_or_reason = hops_or_reason.into();
             }
@@ -199,6 +206,10 @@ impl Route {
 
 /// Returns those next hops of an envelope that contain text from the client, and the index of its
 /// transport. Returns `None` if the router gives the envelope to no transport.
+///
+/// The check of a policy calls this with made-up envelopes, to find out whether a stranger can
+/// choose the host to which mail goes. That can happen if a table of patterns inserts a captured
+/// part of the address into the next hop.
 pub(super) fn open_names(
     options: &NextHop,
     transports: &[Transport],
@@ -245,6 +256,9 @@ fn outcome_for_bad_value(router: &Router, error: &BadValue) -> RouterOutcome {
 }
 
 /// Returns the text after `error:` or `retry:`, with a code in the class of `default_status`.
+///
+/// The class is the first digit, and has to agree with the outcome even if the table says
+/// otherwise. For example, `retry:5.3.2 Closed` gives `4.3.2 Closed`.
 fn reason_with_status(text: Span<'_>, default_status: Status) -> String {
     let Wording(text) = Wording::of(text);
     let (status, text) = Status::split(if text.is_empty() { UNDELIVERABLE } else { &text });
@@ -285,8 +299,8 @@ fn tls_policy_of_hop(
     if let Some(policy) = tls_entry(tables, view, hop, None)? {
         return Ok(policy);
     }
-    // The key of a map ends at its first colon, so an entry for `HOST:PORT` is stored under the
-    // host, with the port at the start of its value.
+    // The key of a map ends at its first colon, so the line `[gw.example]:587 encrypt` is stored
+    // under `[gw.example]`, with the value `587 encrypt`. Look again without the port.
     let (host, port) = syntax::split_port(hop);
     if port.is_some()
         && let Some(policy) = tls_entry(tables, view, host, port)?
@@ -306,7 +320,9 @@ fn tls_entry(
     let Some(value) = value_for(Some(tables), view, Filled::of_value(key).span()) else {
         return Ok(None);
     };
-    // The key is a next hop, so its captures have no blanks and can add no attribute.
+    // A table of patterns can insert parts of the key, which the client may have chosen, into the
+    // value. It is still safe to parse the value as plain text: a next hop contains no blanks, so
+    // it cannot add an attribute such as `tafile=`.
     let (entry_port, policy) = syntax::port_and_level(value.shown());
     if entry_port != port {
         return Ok(None);
@@ -316,6 +332,9 @@ fn tls_entry(
 
 /// Gives a destination the strictest TLS level among its next hops, and sets the names that the
 /// certificate of each host may have.
+///
+/// A destination has only one level and one CA file for all its hosts. Taking the strictest level
+/// ensures that no next hop gets less protection than its entry demands.
 fn apply_tls(destination: &mut Destination, policies: &[HopPolicy<'_>], domain: &str) {
     let Some(level) = policies.iter().map(|hop| hop.policy.level).max() else { return };
     // A table must not lower the level of a transport that logs in, or it could expose the password.

@@ -8,6 +8,11 @@
 //! *passes* it, which may jump to the one that `pass-router` names. A router with `unseen` takes
 //! only a *copy*, and the address itself goes on. A *blind* copy is one that the sender must not
 //! learn about.
+//!
+//! The two central functions are `step`, which walks through the routers, and `resolve`, which
+//! repeats it for each level and collects the [`Target`]s. `verify` is the cheaper counterpart of
+//! `resolve` for SMTP sessions, and follows only a single chain of addresses. The work of an
+//! individual router is in [`super::ask`].
 
 use std::{
     collections::{HashMap, HashSet},
@@ -162,6 +167,9 @@ impl<'a> AddressResolver<'a> {
     }
 
     /// Whether this is a verification that accepts the router's entry without checking its targets.
+    ///
+    /// The option `verify-targets=#false` asks for this. A callout overrides it, because it needs
+    /// the final address and a host to ask.
     pub(super) const fn trusts(&self, router: &Router) -> bool {
         self.verify && !self.calls_out && !router.verifies_targets
     }
@@ -233,7 +241,9 @@ impl<'a> AddressResolver<'a> {
             let Some(StepResult { errors_to, output, status, .. }) = original else {
                 return Verified::Yes(None);
             };
-            // `Status::DIRECTORY` is the code for a DNS lookup that has failed temporarily.
+            // `Status::DIRECTORY` is the code for a DNS lookup that has failed temporarily. It is
+            // kept apart from other deferrals, because the ACL may accept such an address from our
+            // own clients, which often cannot retry.
             let is_unresolved = status == Status::DIRECTORY;
             match output {
                 RouterOutput::Final(RouteResult::Deliver(destination)) => {
@@ -282,7 +292,9 @@ impl<'a> AddressResolver<'a> {
         let address = address.expanded(&recipient.ancestors, &routing.routers);
 
         let mut targets = Targets::default();
-        // Two paths to the same address count as one, unless routers would treat them differently.
+        // An address that is reached twice, such as a member of two nested lists, is routed only
+        // once. The key also has the routers that it skips, because those can change the result,
+        // and the router of its blind copy, because a copy must not replace the real delivery.
         let mut seen = HashSet::new();
         let mut level = vec![address];
         let is_traced = steps.is_some();
@@ -426,6 +438,10 @@ impl<'a> AddressResolver<'a> {
 
     /// Turns failures into deferrals if the routers have looked for the address in a table that has
     /// not been loaded yet.
+    ///
+    /// A table can be filled by a *source*, such as a command that queries LDAP. Until that has run
+    /// for the first time, a missing entry does not mean that the user is unknown, and a failure
+    /// would bounce valid mail.
     fn defer_if_table_awaited(&self, address: &Address, results: &mut [StepResult]) {
         let Some(awaited) = self.routes.definitions.awaited_tables.get() else { return };
         if awaited.is_empty() {
@@ -505,7 +521,10 @@ impl<'a> AddressResolver<'a> {
                 }
             };
 
-            // A copy that cannot be made must not delay the delivery to the address itself.
+            // If this router works on a copy, even its failure or deferral affects only that copy,
+            // and the address itself goes on. `unseen` has no effect on the last router, after
+            // which the address could only fail. A blind copy stays a copy even there, since it
+            // must never stand in for the real delivery.
             let is_copy = router.is_blind || (router.unseen && next_index < routers.len());
             let errors_to = self.errors_to(router, &view).await;
             trace.record(router, !is_copy, || describe_output(&output, is_copy));
@@ -576,11 +595,14 @@ impl<'a> AddressResolver<'a> {
                 return previous_sender;
             }
         };
+        // The check below is itself a verification. Stopping here keeps it from recursing forever
+        // if the `errors-to` address passes through a router with `errors-to` too.
         if self.verify {
             return Some(text.into());
         }
 
-        // Error messages have the null sender.
+        // Bounces will go to this address, so verify it as a bounce would be routed: with the null
+        // sender.
         let context = MessageContext { sender: "", ..*self.context };
         let verification = pin!(async {
             let resolver = AddressResolver::new(self.routes, self.dns, &context).verifying(true);

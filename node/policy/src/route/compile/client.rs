@@ -84,6 +84,7 @@ const FAMILIES: [(&str, IpFamily); 5] = [
 /// The values of `auth-user` and `auth-password-file`.
 struct Login {
     user: String,
+    /// The file with the password or, for `xoauth2`, with the settings for obtaining a token.
     secret_file: PathBuf,
 }
 
@@ -260,16 +261,21 @@ impl TransportOptions {
         if tls == Tls::Never {
             return Err("tls-certificate-file has no effect with tls=\"never\"");
         }
+        // Without `tls-key-file`, one PEM file holds both the chain and the private key.
         let key = self.key_file.take().unwrap_or_else(|| chain.clone());
         Ok(Some(Arc::new(OwnCertificate::Files { chain, key })))
     }
 
     /// Checks that the options for connecting suit each other and the level of TLS.
     fn check_connection_options(&self, tls: Tls) -> Result<(), &'static str> {
+        // A Unix socket is a path on the delivering node. It cannot be reached through another node
+        // (`via`), has no source address, and has no host name to verify a certificate for.
         let needs_host = self.options.via.is_some() || self.options.source.is_some();
         if self.options.socket.is_some() && (needs_host || tls == Tls::Verify) {
             return Err("socket excludes via, source and tls=\"verify\"; use a TCP port for those");
         }
+        // The levels below `Must` allow plaintext, which a connection that begins with the TLS
+        // handshake cannot fall back to.
         if self.options.implicit_tls && tls < Tls::Must {
             return Err("tls-implicit needs tls=\"must\" or tls=\"verify\"");
         }
@@ -301,6 +307,8 @@ impl TransportOptions {
                 Err("auth-password-file is for auth=\"plain\", auth=\"login\" and auth=\"xoauth2\"")
             }
             Some(Mechanism::External) => {
+                // EXTERNAL sends no secret, so it does not require TLS. Without `auth-user`, the
+                // identity is empty, which asks the host to derive it from the connection.
                 Ok(Some(Auth::External { identity: self.user.take().unwrap_or_default() }))
             }
             Some(Mechanism::Password(mechanism)) => {
@@ -324,6 +332,9 @@ impl TransportOptions {
                 "auth-credentials-file replaces auth-user and auth-password-file: remove them",
             );
         }
+        // Unlike `take_login`, this allows `tls="may"`, because the transport may also serve hosts
+        // that have no entry in the file. Whenever the SMTP client does find an entry, it insists
+        // on TLS for that host.
         if tls == Tls::Never {
             return Err(PLAINTEXT_ERROR);
         }
