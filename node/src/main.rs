@@ -1,4 +1,8 @@
 //! `ppswd`: runs a node, a development cluster, and their helper processes. See `ppswd --help`.
+//!
+//! This file parses the command line and prints results; the node itself is in [`run`]. Two
+//! commands bypass [`run_command`], because their callers expect the exit codes of `sysexits.h`:
+//! `sendmail`, which is recognised even before clap runs, and `explode-list`.
 
 use std::{
     io::Write,
@@ -180,6 +184,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             journal::write(journal::Priority::Error, &format!("ppswd: {error}"));
+            // Some reasons to stop have exit codes of their own, such as 74 for a failed disk.
             let stop = error.downcast_ref::<run::Stop>();
             stop.map_or(ExitCode::FAILURE, |stop| ExitCode::from(stop.exit_code()))
         }
@@ -187,6 +192,8 @@ fn main() -> ExitCode {
 }
 
 /// Runs the sendmail emulation, if the program's name or its first argument asks for it.
+///
+/// Returns its exit code, or `None` if this is an ordinary call of `ppswd`.
 fn run_as_sendmail() -> Option<ExitCode> {
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     let name = words.next().unwrap_or_default();
@@ -195,7 +202,8 @@ fn run_as_sendmail() -> Option<ExitCode> {
         return Some(ExitCode::from(sendmail::run(name, words.collect())));
     }
 
-    // clap would swallow a leading `--`, and refuse a name that is not UTF-8.
+    // The arguments of `ppswd sendmail` must not go through clap, which would swallow a leading
+    // `--` and refuse a name that is not UTF-8. Only `ppswd sendmail --help` is left to clap.
     if let Some((command, arguments)) = words.collect::<Vec<_>>().split_first()
         && command == "sendmail"
         && arguments != ["--help"]
@@ -285,6 +293,17 @@ fn comma_separated(numbers: &[impl ToString]) -> String {
 }
 
 /// Says what became of the cluster, and what may be missing.
+///
+/// The text always has the following lines, unless the node was alone already. Further lines name
+/// outdated or missing partitions, removed nodes that still answer, and a missing CA key.
+///
+/// ```text
+/// node 1 is now the only member of cluster NAME. Start it, and let new machines join.
+/// Never start the nodes 2, 3 again: they are refused. Keep their disks.
+/// …
+/// - in partitions 1, 2, 3: messages that only lost nodes had on disk
+/// `ppswd salvage DATA… --into` adds what is left on other disks.
+/// ```
 fn describe_recovery(recovered: &Recovered) -> String {
     let Recovered { node, cluster, lost, answering, kept, missing, outdated, can_admit } =
         recovered;
@@ -353,13 +372,16 @@ fn check(path: &Path) -> Result<(), Failure> {
     for problem in &problems {
         eprintln!("{}", problem.report);
     }
-    // Only warnings, because a node starts with such tables.
+    // A "problem" keeps the configuration from loading, while a "fault" is an entry that loads but
+    // does not work for mail. A push refuses faults, but a node starts with them, so we only warn.
     for fault in faults(&config.config) {
         eprintln!("warning: {fault}");
     }
 
     let certificates =
         Certificates::load(&config.certificates).inspect_err(|errors| eprintln!("{errors}")).ok();
+    // Obstacles would keep a valid configuration from running under this machine's systemd unit,
+    // such as a path that the unit forbids. They change the last line, but not the exit code.
     let systemd_obstacles = run::obstacles(&config, path);
     let warnings = run::service_warnings(&config, path, certificates.as_ref());
     for warning in systemd_obstacles.iter().chain(&warnings) {

@@ -81,8 +81,12 @@ impl From<AcceptError> for Failure {
 
 /// Parts of a message that are kept because rules inspect them after its end.
 pub(super) struct Inspected {
+    /// The header before our edits and the hashes of the body, for verifying signatures.
     pub(super) original: Original,
     /// The header ends at a malformed line, or at a bare line feed.
+    ///
+    /// The server before us may then have seen further fields, which we take for part of the body.
+    /// The condition `single-header` must not trust a field just because we found it only once.
     pub(super) is_header_broken: bool,
     /// Set if rules need the parts of the message.
     pub(super) parts: Option<MimeScan>,
@@ -185,6 +189,9 @@ impl Content {
     }
 
     /// Whether the client is so far beyond the limit that reading on is a waste.
+    ///
+    /// A message that is only somewhat too large is read to its end, so that the session can go on
+    /// after the refusal. At a little over twice the limit, the session is closed instead.
     pub(super) fn is_far_over_limit(&self) -> bool {
         self.received_bytes > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
     }
@@ -205,7 +212,8 @@ impl Content {
         self.reader.finish(&mut rest);
         self.add_decoded(&rest).await;
         if !self.ends_with_crlf {
-            // BDAT may leave the last line open (RFC 3030 §4.1); the next hop may need DATA.
+            // A message sent with BDAT need not end with CRLF (RFC 3030 §4.1). We may have to relay
+            // it with DATA, where the final dot must begin a line, so the last line is completed.
             self.add_decoded(b"\r\n").await;
         }
         // If the header has not ended yet, the message has no body.
@@ -213,6 +221,7 @@ impl Content {
             let end = HeaderEnd { fields: self.header.len(), separator_missing: false };
             self.end_header(end).await;
         }
+        // The "folder" breaks overlong lines, and may still have bytes in its buffer.
         if let Some(mut folder) = self.edited.folder.take() {
             self.store(&folder.finish()).await;
         }
@@ -233,7 +242,11 @@ impl Content {
         }
     }
 
-    /// Returns the body that the spool has got, if a filter may want it.
+    /// Returns the stored body, for the filters that rules may call.
+    ///
+    /// If the policy needed no filters when the content began, this returns `PolicyChanged`. That
+    /// does not fail the message: the caller keeps the error in place of the body, and it matters
+    /// only if a newer policy calls a filter after all.
     pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn StoredBody>, BodyError> {
         let inspected = self.inspected.as_ref();
         if inspected.is_some_and(|inspected| inspected.filtering.has_filters()) {
@@ -337,6 +350,8 @@ impl Content {
             self.store(&fields).await;
         }
 
+        // The header ended at a line that is not a field, so we insert the missing empty line.
+        // Otherwise `body` already begins with that CRLF, unless the message has no body at all.
         if end.separator_missing {
             self.fold_and_store(b"\r\n").await;
         }

@@ -119,8 +119,11 @@ impl Listener {
     }
 }
 
-/// Reads exactly the header. It usually arrives in one piece, and then takes two system calls
-/// instead of one for each byte.
+/// Reads the PROXY header. Returns `None` if it is valid but names no client.
+///
+/// The bytes after the header belong to SMTP or TLS, and must stay in the socket. A header of
+/// version 1 does not announce its length, so it would have to be read byte by byte. It usually
+/// arrives in one piece, however, and then we can peek at it and consume it with a single read.
 async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<proxy::Addresses>, ProxyError> {
     let mut buffer = [0; PROXY_PEEK_BYTES];
     let Ok(peeked_bytes) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
@@ -175,8 +178,9 @@ impl PendingConnection {
 
     /// Reads the balancer's PROXY header, and then begins the session.
     async fn admit_after_proxy_header(mut self, front: &Arc<FrontEnd>) {
-        // Waiting here pauses the accept loop, so a burst stays in the kernel's queue. It is not
-        // refused, because the clients are unknown until their headers are read.
+        // The semaphore limits how many connections may be waiting for their header. At the limit,
+        // we pause the accept loop, so that a burst stays in the kernel's queue. We do not refuse
+        // these connections, because we cannot tell whose they are until their headers are read.
         let Ok(permit) = Arc::clone(&front.activity.pending_proxy_headers).acquire_owned().await
         else {
             return self.turn_away(front, "full", "421 4.3.2 Too many connections\r\n");
@@ -232,6 +236,11 @@ impl PendingConnection {
     }
 
     /// Gives the client a session, if it may have one.
+    ///
+    /// Two defences against overload come before the limits on the number of sessions. The node is
+    /// *busy* while the load average exceeds `smtp_load_reserve`, and then refuses new clients. It
+    /// *sheds* load by refusing a random percentage of them, either on its own or because of
+    /// `ppswctl shed`. The site's own hosts, listed in `smtp_reserve_hosts`, are exempt from both.
     fn admit_or_refuse(self, front: &Arc<FrontEnd>) {
         if front.activity.is_draining() {
             let text = "421 4.3.2 This host is not accepting mail now, try another\r\n";
@@ -260,6 +269,9 @@ impl PendingConnection {
         let ticket = match admitted {
             Ok(ticket) => ticket,
             Err(refusal) => {
+                // These two refusals show that the whole node lacks capacity, so they count when
+                // the cluster judges whether mail is flowing. In contrast, `HostFull` concerns only
+                // one client, and `Shed` is deliberate throttling.
                 if matches!(refusal, Refusal::Full | Refusal::Busy) && !self.is_health_check {
                     session::flow::record_lack_of_room(front, &personality, client);
                 }

@@ -92,6 +92,10 @@ pub struct Certificates {
     store: Arc<RwLock<Store>>,
 }
 
+/// The certificates from both sources: this node's files, and those that the cluster shares.
+///
+/// If both have one for a name, the shared one is used. The other waits in `overridden_files`, so
+/// that it can return without a reload when the cluster's certificate is removed.
 #[derive(Default)]
 struct Store {
     /// The certificates in use, by name in lower case.
@@ -266,6 +270,8 @@ impl Certificates {
                 return Err(errors);
             }
         };
+        // The new store contains only the files. The cluster's certificates are carried over under
+        // the same lock as the swap, so that no handshake finds a store without them.
         let mut new = std::mem::take(&mut *new.store.write_locked());
         let mut store = self.store.write_locked();
         new.share(std::mem::take(&mut store.shared));
@@ -286,6 +292,7 @@ impl Certificates {
         let mut report = Vec::new();
         if let Some(why) = &store.reload_error {
             let problem = format!("{why}. The old ones are in use, and the next start would fail");
+            // The name is empty because this problem concerns the whole directory.
             report.push(describe_missing("", problem));
         }
 
@@ -353,6 +360,7 @@ impl Certificates {
         cas: Vec<CertificateDer<'static>>,
     ) -> Result<(), ClientCaError> {
         let mut roots = RootCertStore::empty();
+        // A CA has no host name to match, hence the empty one.
         let client_ca_validities = cas.iter().map(|ca| Validity::of(ca, "")).collect();
         for ca in cas {
             roots.add(ca)?;
@@ -402,8 +410,10 @@ impl Certificates {
             .map(|identity| TlsAcceptor::from(Arc::clone(&identity.config)))
     }
 
-    /// Returns the acceptor for a personality, if it has a certificate. With `client_usage`, the
-    /// client is asked for a certificate with that usage.
+    /// Returns the acceptor for a personality, if it has a certificate.
+    ///
+    /// The client is asked for a certificate only if `client_usage` is set and there are CAs to
+    /// verify it. The value says whether a certificate issued for a server is acceptable too.
     pub(super) fn acceptor(&self, name: &str, client_usage: Option<Usage>) -> Option<Acceptor> {
         let store = self.store.read_locked();
         let identity = store.by_name.get(&name.to_ascii_lowercase())?;
@@ -415,7 +425,8 @@ impl Certificates {
             if let Ok(mut config) =
                 server_config(&identity.key, &store.keys, Some(Arc::clone(&verifier) as _))
             {
-                // In a resumed session the client would show no certificate.
+                // A client that resumes a TLS session does not show its certificate again, so the
+                // verifier would have nothing to record. Resumption is therefore turned off.
                 config.session_storage = Arc::new(NoServerSessionStorage {});
                 config.send_tls13_tickets = 0;
                 return Some(Acceptor { config: Arc::new(config), verifier: Some(verifier) });

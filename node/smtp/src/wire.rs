@@ -63,6 +63,9 @@ const SESSION_REPLY_BYTES_MAX: usize = 16 * 1024;
 /// A connection to a client: TCP, TLS over it, or a pipe in tests.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
     /// Whether bytes have arrived that nobody has read.
+    ///
+    /// This helps to detect clients that talk before our reply. Only plain TCP asks the socket; on
+    /// other transports, early input is noticed only if it is already in the session's buffer.
     fn has_input(&self) -> bool {
         false
     }
@@ -83,7 +86,8 @@ impl Transport for tokio_rustls::server::TlsStream<Box<dyn Transport>> {}
 
 impl Transport for tokio::io::DuplexStream {}
 
-/// Takes the place of the stream during a handshake.
+/// A placeholder for the stream, which the TLS handshake takes by value. It stays in place if the
+/// handshake fails, so that later replies are discarded.
 impl Transport for tokio::io::Empty {}
 
 /// Why there is no more input.
@@ -125,7 +129,10 @@ impl Wire {
         }
     }
 
-    /// Ends the input when this token is cancelled.
+    /// Ends the input when this token is cancelled. `None` means that nobody is logged in.
+    ///
+    /// The token belongs to the client's login, and is cancelled when the user is locked or gets
+    /// another password. A stolen password thus stops working even in sessions that are open.
     pub(super) fn set_revocation(&mut self, revoked: Option<CancellationToken>) {
         self.revoked = revoked;
     }
@@ -190,6 +197,9 @@ impl Wire {
                 tokio::task::yield_now().await;
             }
 
+            // The wait has two phases, so that stalled clients do not tie up large buffers. The
+            // first uses the full buffer, but lasts only for `DATA_PAUSE`. The outer error of
+            // `timed_read` is the timeout, and the inner one is a lost connection.
             let mut timed_read =
                 unless_revoked(self.revoked.clone(), timeout(DATA_PAUSE, self.fill(read_size)))
                     .await?;
@@ -206,6 +216,7 @@ impl Wire {
             }
             timed_read.map_err(|_| Lost::TimedOut)??;
 
+            // A full buffer suggests that more is waiting, so the next read asks for twice as much.
             if self.input.len() >= read_size {
                 self.read_size = (2 * read_size).min(SESSION_READ_BYTES_MAX);
             }

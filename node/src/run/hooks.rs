@@ -5,6 +5,15 @@
 //!
 //! The control plane starts first, so a call may arrive before the [`Services`] exist. It then gets
 //! an empty answer, or the error [`Starting`].
+//!
+//! The traits document each call. They are implemented below in this order:
+//!
+//! * [`DrainHooks`] take the node out of service, and count the work that must finish first.
+//! * [`StatusHooks`] supply the facts for status reports.
+//! * [`SharedStateHooks`] exchange state outside Raft, such as rate limits and reputations.
+//! * [`QueueHooks`] explain queued messages, and carry out commands on them.
+//! * [`ConfigurationHooks`] compile and assess policies, and manage users and domains.
+//! * [`DiagnosticHooks`] serve DNS checks, traces, log searches and dry runs.
 
 use std::sync::{
     Arc, OnceLock,
@@ -137,6 +146,8 @@ impl Hooks {
                 CompileError::Wrong(lines) => Invalid(lines.join("\n")),
                 CompileError::Unread(why) => Refused(why),
             })?;
+        // The secrets for SRS and BATV addresses are not among the files. A configuration normally
+        // gets them when it is activated, which this one never is.
         configuration.set_return_paths(self.live.return_paths());
         Ok((explainer, configuration))
     }
@@ -228,6 +239,8 @@ impl StatusHooks for Hooks {
         let Some(Services { front, .. }) = self.services.get() else { return Vec::new() };
         let Some(running) = self.live.running() else { return Vec::new() };
 
+        // A submission host without a certificate is reported because nobody can log in there. On a
+        // site where nobody has a password, that would be a false alarm.
         let mut login_names = running.submission_names();
         if !has_logins(&running) {
             login_names.clear();
@@ -257,6 +270,8 @@ impl SharedStateHooks for Hooks {
     }
 
     fn apply_update(&self, mut update: pb::ClientNews) {
+        // Reports of crashes are accepted even before the services exist, because delivery must
+        // know which messages are suspects before it tries them.
         if let Some(crashes) = update.crashes.take() {
             self.suspects.learn(&crashes, SystemClock.instant());
         }
@@ -286,6 +301,8 @@ impl SharedStateHooks for Hooks {
 #[async_trait]
 impl QueueHooks for Hooks {
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
+        // The policy can limit how long held mail is kept, with `hold_expiry` or
+        // `lists_hold_expiry`. That time counts from the message's arrival, not from the hold.
         if message.state == MessageState::Held
             && let Some(running) = self.live.running()
             && let Some((limit, _)) = hold_limit(message, &running)
@@ -333,6 +350,9 @@ impl QueueHooks for Hooks {
     }
 
     /// Lists or clears the hints that deliveries, callouts and the flow monitor keep about `name`.
+    ///
+    /// A *hint* is something that this node remembers from earlier attempts, for example that a
+    /// host is down, or the answer to a callout.
     fn destination(&self, name: &str, action: DestinationAction) -> Vec<pb::Remembered> {
         let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
         let Some(services) = self.services.get() else { return Vec::new() };
@@ -357,7 +377,10 @@ impl QueueHooks for Hooks {
 
 #[async_trait]
 impl ConfigurationHooks for Hooks {
-    /// Describes the stored records whose owner is ambiguous.
+    /// Describes the stored user settings whose owner is ambiguous.
+    ///
+    /// Older versions stored them under a local part such as `anna`, which several domains may
+    /// have.
     async fn unclear_records(&self) -> Vec<String> {
         let Some(running) = self.live.running() else { return Vec::new() };
         ppsw_manage::abridged(blocking::drive(async move { running.unclear_records() }).await)

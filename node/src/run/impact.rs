@@ -93,7 +93,8 @@ impl LogEvent {
 struct Case<'a> {
     context: MessageContext<'a>,
     recipient: QueuedRecipient<'a>,
-    /// `None` for queued mail, which has passed the ACLs already.
+    /// The SMTP transaction to replay through the ACLs. With `None`, only the routing is compared:
+    /// queued mail has passed the ACLs already, and mail without a client never meets them.
     envelope: Option<Envelope>,
 }
 
@@ -112,6 +113,8 @@ impl Case<'_> {
 /// The results of a sample so far, and its deadline.
 struct Sample {
     counts: pb::ImpactCounts,
+    /// The first few distinct addresses behind the counts. They let the control plane tell many
+    /// messages for one person from a mistake that affects many people.
     addresses: pb::ImpactAddresses,
     deadline: Instant,
 }
@@ -214,6 +217,7 @@ impl Assessment {
         for line in lines.rsplit(|byte| *byte == b'\n') {
             // The first and the last line may be incomplete, and other events have other members.
             let Ok(logged) = serde_json::from_slice::<LogEvent>(line) else { continue };
+            // Both times are in UTC with a fixed width, so they can be compared as strings.
             if logged.time < oldest {
                 return sample;
             }
@@ -237,6 +241,8 @@ impl Assessment {
                 self.check(&case, &mut sample).await;
             }
         }
+        // We ran out of lines before reaching `oldest`. If that is due to the limit on reading, the
+        // log may contain recent mail that we have not seen.
         sample.counts.partial |= lines.len() >= LOG_BYTES;
         sample
     }
@@ -267,8 +273,10 @@ impl Assessment {
             None => {}
         }
 
-        // A recipient is repaired if the new version treats it as the baseline did, but the running
-        // version does not.
+        // Suppose that the last push dropped a domain by mistake. Its recipients are "repaired" if
+        // the new version treats them as the baseline did. Anybody whom it treats differently from
+        // the baseline is "unrepaired". The control plane can end the grace period early if the
+        // nodes find some of the first kind and none of the second.
         let Some(baseline) = &self.baseline else { return };
         if case.difference(&baseline.to_new).await.is_some() {
             self.impact.unrepaired += 1;

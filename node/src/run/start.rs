@@ -184,6 +184,8 @@ impl Node<'_> {
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
         let load = Arc::new(self.machine_load());
         let certificates = Certificates::load(&self.config.certificates)?;
+        // So far, only the local files are loaded. This flag turns true once the node has tried to
+        // load the cluster's certificates too, which take precedence over them.
         let (loaded_sender, has_certificates) = watch::channel(false);
         let outgoing =
             self.start_outgoing(certificates.clone(), has_certificates.clone(), tasks)?;
@@ -228,7 +230,8 @@ impl Node<'_> {
     }
 
     fn machine_load(&self) -> Load {
-        // The nodes of a demo ignore the load: they share a machine, often with a compiler.
+        // A "confined" dialer is the sandbox of a demo cluster (see `dialer`). Its nodes ignore the
+        // load, because they share a machine, often with a compiler.
         if self.dialer.is_confined() { Load::new(Arc::new(|| None)) } else { Load::of_machine() }
     }
 
@@ -472,6 +475,7 @@ impl Node<'_> {
         }));
 
         let web = Arc::new(web.with_limits(certificates::FETCH));
+        // The "suggestions" are the renewal windows that CAs publish for their certificates.
         tasks.spawn(certificates::follow_suggestions(plane.clone(), web.clone()));
         tasks.spawn(certificates::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
         tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), presented.clone()));
@@ -480,6 +484,7 @@ impl Node<'_> {
             let router = certificates::challenges(plane);
             tasks.serve(http::serve_setting("acme_http", address, None, router));
         }
+        // If the pages for managers have the same address, `serve_pages` serves MTA-STS with them.
         if let Some(address) = self.config.mta_sts_https
             && Some(address) != self.config.manage.address
         {

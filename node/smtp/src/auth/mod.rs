@@ -113,7 +113,9 @@ pub enum Login {
 }
 
 /// Checks a password that did not come by SMTP. Failures count with those of SMTP sessions.
-/// A name is wrong unless it comes from [`Configuration::canonical_login`].
+///
+/// The caller should pass `user` through [`Configuration::canonical_login`] first. If the password
+/// turns out to belong to another name than `user`, the result is [`Login::Wrong`].
 pub async fn check_password(
     front: &FrontEnd,
     service: &'static str,
@@ -204,6 +206,9 @@ impl Exchange {
                 None => malformed(),
             },
             Self::ScramProof(challenged) => match challenged.check(&response) {
+                // The client's proof is right, and we must now prove that we know the secret too.
+                // SMTP's 235 reply cannot carry SASL data (RFC 4954 §4), so our proof travels in
+                // one more challenge.
                 Some(server_proof) => {
                     let reply = Reply::plain(334, STANDARD.encode(server_proof));
                     Step::Challenge(Self::ScramEnd(challenged), reply)
@@ -282,7 +287,8 @@ impl Credentials {
         policy: &Configuration,
     ) -> Option<(String, ApplicationPassword)> {
         let password = Box::pin(policy.application_password(&self.user, &self.password)).await?;
-        // A table of senders may know the user only by the bare name that they have typed.
+        // Somebody who types `Anna` is logged in as `anna`, even if the account is called
+        // `anna@example.org`, because a table of senders may know only the bare name.
         let account = policy.account(&self.user)?;
         let name = if self.user.contains('@') {
             account.name().to_owned()
@@ -295,8 +301,12 @@ impl Credentials {
         Some((name, password))
     }
 
-    /// Checks the password with `users/passwd`, or with Dovecot or saslauthd if the user has no
-    /// hash there. For a locked user, it is wrong.
+    /// Checks the password with `users/passwd`, or with a login server if the user has no hash
+    /// there.
+    ///
+    /// `Answer::Right` contains the name under which the user is logged in. Dovecot may return
+    /// another name than the client sent, so a lock on either name makes the answer `Wrong`.
+    /// `server` is the address to which the client has connected, or `None` outside SMTP.
     pub(super) async fn verify(
         self,
         front: &FrontEnd,
@@ -317,7 +327,9 @@ impl Credentials {
             let login_server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
             record_server_health(front, login_server, &user, &answer);
             match answer {
-                // Another spelling of a name must not get around its entry in the table.
+                // The typed name has no entry in `users/passwd`, but the login server has mapped it
+                // to one that has. That entry takes precedence, and may even lock the user, so
+                // another spelling of the name must not get around it.
                 Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
                 answer => answer,
             }
@@ -347,6 +359,7 @@ impl Credentials {
                 Err(error @ (BadHash::Unknown | BadHash::Damaged)) => {
                     tracing::warn!(user = self.user, %error, "users/passwd: this user cannot log in");
                 }
+                // The entry is `*` or `!`, which locks the user on purpose and needs no warning.
                 Err(_) => {}
             }
         }
@@ -378,7 +391,10 @@ fn record_server_health(front: &FrontEnd, server: &str, user: &str, answer: &Ans
         Answer::Right(_) | Answer::Wrong => flow.succeeded(FlowStep::Login, server, now),
         Answer::Unavailable => flow.is_broken(FlowStep::Login, server, now),
         Answer::UnavailableForUser => {
-            // Failures are told apart by user, so that one user cannot make the server look broken.
+            // The server has answered, so the fault may lie with this one account. The cluster
+            // judges such failures by how many different messages and victims they affect, which it
+            // counts by these "witnesses". The user's name stands in for both, so one user who
+            // keeps retrying counts only once and cannot make the server look broken.
             let witnesses = [Kind::Message, Kind::Victim].map(|kind| (kind, checksum(user)));
             flow.failed(FlowStep::Login, server, &Failures::one(now, String::new(), &witnesses));
         }

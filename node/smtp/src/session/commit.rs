@@ -45,6 +45,8 @@ impl Session {
             // A new cluster needs a moment to learn that all its nodes support reinjection.
             Box::pin(reinjection::await_level(&self.front.supports)).await;
         }
+        // This is `Some` only for a reinjected message, and describes the message that we sent to
+        // the content filter.
         let original = self.original_of(receiving)?;
 
         let recipients_before_edits =
@@ -65,13 +67,19 @@ impl Session {
         let (provenance, decision) = self.provenance(receiving, &mut changes).await;
         let kind = provenance.kind;
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
+        // `replaced` lists the recipients that were accepted but will not get the message, so that
+        // the log can still name them. It starts with those discarded at RCPT. `owners::record`
+        // adds those that edits have removed, and notes who owns each address that edits have
+        // added.
         envelope.replaced = std::mem::take(&mut receiving.mail.discarded);
         owners::record(&mut envelope, recipients_before_edits, &self.policy());
         if let Some(original) = &original {
             reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
         }
         if receiving.mail.has_unproven_sender(&self.dialogue) {
-            // This affects only mail to an SRS address, which we pass on to the original sender.
+            // This affects only mail to one of our SRS addresses, which we relay from anybody to
+            // the outside sender of a message that we once forwarded. If it kept a forged sender,
+            // it would pass SPF for every domain that lists our hosts, so it gets the null sender.
             srs_reply::drop_sender(&mut envelope, &mut receiving.mail.rewritten);
         }
 
@@ -109,6 +117,7 @@ impl Session {
                  that: a new cluster learns their versions within seconds; otherwise update the nodes \
                  whose `version` is older in `ppswctl --json status`"
             );
+            // This borrows the 451 reply of a spool failure, which does not include the string.
             return Err(Failure::Spool(String::new()).reply());
         }
         Ok(())
@@ -154,6 +163,14 @@ impl Session {
     }
 
     /// Returns the kind of sender that counts for signing, given the `kind` of the transaction.
+    ///
+    /// A *stranger* is a client that has not logged in and may not relay, and its mail is not
+    /// signed. Two kinds of client count as strangers even if we trust them, because they pass on
+    /// the mail of others: a content filter, and a host that a rule marks with
+    /// `control="external"`.
+    ///
+    /// Conversely, a stranger counts as a relay host if a rule with `control="dkim on"` has
+    /// identified it by its address or certificate.
     fn effective_sender_kind(&self, kind: SenderKind) -> SenderKind {
         let connection = &self.dialogue.connection;
         if self.dialogue.personality.is_reinjection || connection.is_external {
@@ -223,6 +240,10 @@ impl Session {
     }
 
     /// Builds the envelope, including the header fields that go before the stored content.
+    ///
+    /// These fields are, in order: our trace fields such as `Received`, the fields that fix-ups
+    /// have added, and the header that was held back for inspection, if any. `provenance` is `None`
+    /// for an envelope that only describes a refused message in a bounce.
     pub(super) fn envelope(
         &self,
         receiving: &Receiving,

@@ -35,8 +35,10 @@ use super::{
 };
 use crate::{content::Failure, new_body::NewBody};
 
-/// Returns the mildest treatment of any part, in the terms of DMARC. Returns `None` if a part is
-/// deferred, because the client will send the message again.
+/// Returns the mildest treatment of any part, which is how the message counts in DMARC reports.
+///
+/// `Some(Policy::None)` is DMARC's word for normal delivery. A plain `None` means that a part is
+/// deferred: the client will send the message again, so it must not be counted yet.
 fn mildest_treatment(parts: &[Part]) -> Option<Policy> {
     // `None` sorts before every policy.
     parts.iter().map(treatment_of_part).min()?
@@ -159,7 +161,9 @@ impl Session {
         let mut copies = copy_for_each_part(receiving, inspection, &mut parts).await?.into_iter();
         let recipients = std::mem::take(&mut receiving.mail.recipients);
         let sender = receiving.mail.facts.sender.clone();
-        // There is one reply for each group of recipients, and a part covers one or more groups.
+        // A group consists of recipients with the same personal settings, such as spam thresholds.
+        // The rules run once for each group, and a part covers one or more groups. These replies
+        // are indexed by group, and are placeholders until the loop overwrites them.
         let mut replies =
             vec![MailTransaction::stored(receiving.id); receiving.mail.groups.count()];
 
@@ -167,9 +171,12 @@ impl Session {
         for Part { fate, groups, bad_mail } in parts {
             receiving.mail.bad_mail = bad_mail;
             receiving.mail.recipients = receiving.mail.groups.members(&recipients, &groups);
+            // The edits of the previous part may have changed the sender.
             receiving.mail.facts.sender.clone_from(&sender);
             let part_result = match fate {
                 Ok(accepted) => {
+                    // The copies are in the order of the accepted parts, and each has a message id
+                    // of its own. If only one part is accepted, it uses the original instead.
                     if let Some(copy) = copies.next() {
                         receiving.replace_body(Ok(copy)).await?;
                     }
@@ -214,7 +221,9 @@ impl Session {
         let to = receiving.mail.facts.sender.clone();
         let recipients = reported_failures(&receiving.mail.recipients, refusal);
         let original = self.envelope(receiving, Changes::default(), None);
-        // The rules have refused the content, so it is not returned, whoever the sender is.
+        // `entitlement` says how much of a message a bounce may quote. The rules have refused this
+        // content, so we pass `Disowned` whoever the sender is, which limits the quote to the
+        // header. The result is `None` for the null sender, who never gets a bounce.
         let extent = entitlement(Event::Failure, &original, ReturnPath::Disowned);
         let Some(extent) = extent else { return Ok(()) };
         if recipients.is_empty() {
@@ -257,8 +266,10 @@ impl Session {
     }
 }
 
-/// Copies the message if it is accepted in several forms, so that each has its own. All are
-/// written before the first is accepted: a later failure would make the client repeat it.
+/// Copies the message for each accepted part. Returns no copies if fewer than two are accepted.
+///
+/// All copies are written before the first is committed. If copying failed after a commit, the
+/// client would send the message again, and the first part's recipients would get it twice.
 async fn copy_for_each_part(
     receiving: &mut Receiving,
     inspection: Option<&Inspection>,

@@ -111,6 +111,8 @@ impl Session {
         if !self.is_health_check {
             self.choose_milters(Stage::Connect).await;
         }
+        // A milter's 554 replaces the banner but leaves the session open, because the server must
+        // then wait for QUIT (RFC 5321 §3.1). If the reply is a closing one, `say` ignores `Ready`.
         if let Some(reply) = self.greet_milters(Event::Connect).await {
             return self.say(reply, State::Ready).await;
         }
@@ -124,6 +126,12 @@ impl Session {
     }
 
     /// Returns the banner, which names the machine and the personality.
+    ///
+    /// ```text
+    /// ppsw-1.example (mx.example [192.0.2.1]:25) ESMTP ppswitch VERSION DATE (TAG)
+    /// ```
+    ///
+    /// By the tag, a node that delivers mail recognises that it has reached its own cluster.
     fn banner(&self, now: UnixMs) -> String {
         let server = self.dialogue.connection.server;
         greeting_text(format_args!(
@@ -144,6 +152,8 @@ impl Session {
         if let Err(reply) = Dialogue::hello(self, name, is_esmtp).await {
             return self.say(reply, State::Ready).await;
         }
+        // Only a refusal that closes the connection is returned here. As in Postfix, the client
+        // gets any other refusal of a milter in reply to MAIL.
         if let Some(reply) = self.greet_milters(Event::Helo).await {
             return self.say(reply, State::Closed).await;
         }
@@ -193,6 +203,8 @@ impl Session {
             Ok(acceptor) => acceptor,
             Err(refusal) => return self.refuse(refusal, state).await,
         };
+        // An attacker on the path could append plaintext commands to STARTTLS, in the hope that we
+        // execute them after the handshake as if they had come over TLS (CVE-2011-0411).
         if self.wire.has_buffered_input() {
             let text = "Nothing may follow STARTTLS before its reply";
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
@@ -282,13 +294,17 @@ impl Session {
         self.accept_login(EXTERNAL, user, Proof::Elsewhere).await
     }
 
-    /// Answers the first message of SCRAM. An unknown user gets a decoy, which looks the same.
+    /// Answers the first message of SCRAM.
+    ///
+    /// An unknown user gets a made-up challenge, the *decoy*, and fails only at the proof. The
+    /// reply therefore does not reveal which users exist.
     async fn send_scram_challenge(&mut self, first: ClientFirst) -> Result<State, Lost> {
         let login = self.policy().login_for(&first.user);
         let user = login.as_ref().unwrap_or(&first.user);
         let hash = self.policy().password_hash(user).map(str::to_owned);
         let decoy = self.policy().scram_decoy(&first.user);
         let Some((challenged, text)) = first.challenge(hash, &decoy) else {
+            // The system could not supply random bytes for the nonce.
             let reply = Reply::new(454, reply::POLICY_LATER, "Temporary failure");
             return self.say(reply, State::Ready).await;
         };
@@ -333,6 +349,8 @@ impl Session {
         self.dialogue.connection.primary_login =
             if primary == user { None } else { Some(primary.into()) };
 
+        // The login is registered with its proof, so that the session can be ended if the user is
+        // locked or the password changes.
         let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
         self.wire.set_revocation(Some(revoked));
@@ -349,6 +367,7 @@ impl Session {
         let user = credentials.user.clone();
         let guess = credentials.as_guess(&self.front);
         let policy = self.policy();
+        // The user may have typed another name of their account than the one in `users/passwd`.
         if let Some(login) = policy.login_for(&user) {
             credentials.user = login;
         }
@@ -369,7 +388,8 @@ impl Session {
                 self.accept_login(mechanism, user, hash.into()).await
             }
             Answer::Wrong => self.refuse_login(mechanism, &user, Some(guess)).await,
-            // After 535, mail programs forget the password, and servers bounce their mail.
+            // An outage must not look like a wrong password. After a 535, mail programs forget the
+            // stored password, and servers bounce their mail.
             Answer::Unavailable | Answer::UnavailableForUser => {
                 let text = "Passwords cannot be checked now, try again later";
                 self.say(Reply::new(454, reply::POLICY_LATER, text), State::Ready).await
@@ -378,6 +398,10 @@ impl Session {
     }
 
     /// Refuses a login. The reply is the same for a wrong password and for a locked user.
+    ///
+    /// `guess` is a fingerprint of the name and password. With it, a device that keeps trying an
+    /// outdated password counts only once towards blocking its address. It is `None` for SCRAM and
+    /// EXTERNAL, where we see no password.
     async fn refuse_login(
         &mut self,
         mechanism: &'static str,

@@ -241,6 +241,8 @@ impl Session {
                 self.close_transaction();
                 // Accepting a message clears its charges, so these are for one that has failed.
                 if !self.charges.is_empty() {
+                    // The 0 is the index of the first charge to take back. Strangers get no refund,
+                    // because their rate limits must also slow down the guessing of addresses.
                     self.refund(0).await;
                 }
             }
@@ -259,6 +261,8 @@ impl Session {
                 self.end_message_of_milters().await;
             }
         }
+        // We have ended the session ourselves, for example after too many errors. The policy's
+        // `notquit` rules run for their side effects, as there is nothing left to refuse.
         if self.has_sent_banner && !self.has_received_quit {
             self.check(Stage::NotQuit, &Transaction::default()).await;
         }
@@ -331,6 +335,8 @@ impl Session {
         if self.login.as_ref().is_some_and(Login::has_expired) {
             return Err(Lost::Revoked);
         }
+        // The line reader has refused this command for its line end. Some clients are allowed to
+        // end commands with a bare LF, and for them we fetch the line back from the reader.
         let line = if matches!(line, Line::BareLineEnd) {
             self.recover_bare_lf_line().await
         } else {
@@ -344,6 +350,8 @@ impl Session {
         faults::provoke("session", &line);
 
         self.verb = command::verb(&line);
+        // A health check may greet us and then hang up without being logged. Any other command
+        // shows that this is a real session.
         self.is_health_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
         let verb = self.verb;
         let next = match Dialogue::parse(self, verb, &line).await {
@@ -463,6 +471,9 @@ impl Session {
     }
 
     /// Whether the current command is DATA, from a client that does not wait for replies.
+    ///
+    /// Such a client sends its message without waiting for 354. If we refuse DATA, [`Self::say`]
+    /// has to close the session, or a line such as `MAIL FROM:<…>` in the body would be executed.
     fn is_data_of_impatient_client(&self) -> bool {
         self.sync.sent_early_input && self.sync.client_must_wait && self.verb == "DATA"
     }
@@ -491,6 +502,8 @@ impl Session {
         });
 
         self.apply_side_effects(&decision);
+        // A delay holds back our reply to slow the client down. At `notquit`, the session is
+        // already ending, so there is nobody to slow down.
         if !decision.delay.is_zero() && stage != Stage::NotQuit {
             // Earlier replies must not wait for this one.
             if self.wire.flush().await.is_ok() {

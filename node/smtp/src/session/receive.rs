@@ -167,7 +167,9 @@ impl Session {
                 let elapsed = self.front.clock.instant().saturating_duration_since(receiving.since);
                 let time_left = DATA_TIME_MAX.checked_sub(elapsed).ok_or(Lost::TimedOut)?;
                 if size > 0 {
-                    // A message may have any number of chunks. Its size and its time are limited.
+                    // A session may send only so many commands that achieve nothing. A chunk with
+                    // content resets that count, because a message may have any number of chunks
+                    // and is limited by size and time instead. Empty chunks still count.
                     self.dialogue.note_progress();
                 }
                 let chunk = timeout(time_left, self.read_chunk(receiving, size, last));
@@ -200,7 +202,9 @@ impl Session {
         if last {
             return self.finish_message(receiving).await;
         }
-        // Wrong line ends can be reported only for the whole message, other failures at once.
+        // If the message has already failed, for example by its size, we refuse it now instead of
+        // asking for more chunks. Bare line ends become a failure only when the content is
+        // finished.
         if receiving.content.failure().is_some() {
             return self.finish_message(receiving).await;
         }
@@ -228,6 +232,8 @@ impl Session {
         }
         self.tap.end_of_content(names(&self.dialogue.connection));
         self.wire.shrink();
+        // BDAT gets 503 without MAIL or RCPT, and 554 if all recipients were refused. As with DATA,
+        // these count as protocol errors, of which a session may have only a few.
         let is_out_of_sequence = matches!(reply.code(), 503 | 554);
         if is_out_of_sequence {
             return self.protocol_error(reply, next).await;
@@ -235,9 +241,11 @@ impl Session {
         self.say(reply, next).await
     }
 
-    /// Returns the reply to content if a milter has refused the sender or all recipients. A client
-    /// that pipelines has sent the command anyway, and must not take a temporary refusal for a
-    /// permanent one.
+    /// Returns the reply to DATA or BDAT if a milter has refused the sender or all recipients.
+    ///
+    /// A client that pipelines sends DATA before it has seen that refusal. Our usual answer would
+    /// be 503 or 554, which it might take for a permanent failure although the milter has only
+    /// deferred the message. We therefore repeat the milter's own reply.
     fn milter_refusal_to_repeat(&self, state: &State) -> Option<Reply> {
         let lacks_recipients = match state {
             State::Ready => true,
@@ -248,6 +256,9 @@ impl Session {
     }
 
     /// Refuses a bounce to an untagged address of a user whose mail always leaves with a BATV tag.
+    ///
+    /// BATV adds a tag to the envelope sender of outgoing mail, so real bounces come back to the
+    /// tagged address. A bounce to the plain address concerns mail that somebody else has forged.
     fn refusal_of_forged_bounce(&self, mail: &MailTransaction) -> Option<Reply> {
         // The tag was checked and removed before the message went to a content filter.
         let is_bounce = mail.facts.sender.is_empty() && !self.dialogue.personality.is_reinjection;
@@ -275,7 +286,8 @@ impl Session {
     ) -> Result<Box<Receiving>, Reply> {
         self.milter_refusal = None;
         let refusal = mail.predata(self).await.err();
-        // Bounces are not checked at RCPT, because others ask there whether a sender exists.
+        // Forged bounces are refused here rather than at RCPT. Other servers verify our users'
+        // addresses with `MAIL FROM:<>` and RCPT, which looks like a bounce until DATA is sent.
         if let Some(reply) = refusal.or_else(|| self.refusal_of_forged_bounce(&mail)) {
             self.log_rejection("predata", &mail, &reply, "");
             return Err(reply);

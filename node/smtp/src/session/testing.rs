@@ -1,4 +1,14 @@
 //! Fakes for policy, spool, DNS and log, and a client that speaks line by line.
+//!
+//! A test builds a [`Bench`], which is the real SMTP server on top of these fakes, and talks to it
+//! through a [`Client`] over an in-memory pipe. It then checks [`Bench::accepted`] for the stored
+//! messages, and [`Bench::events`] for the log.
+//!
+//! [`Bench::new`], [`Bench::with`] and [`Bench::limited`] replace the ACLs with a closure, which
+//! suits tests of the protocol. [`Bench::configured`] and [`Bench::with_files`] run real rules.
+//!
+//! The fakes come first in this file, followed by the bench, the client, and the client's TLS
+//! setup.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -43,6 +53,7 @@ pub(crate) const OURS: &str = "127.0.0.9";
 /// A client that is asked for a certificate.
 pub(crate) const ASKED_FOR_CERTIFICATE: &str = "127.0.0.77";
 
+/// The default client. It is outside `smtp_reserve_hosts`, so it is not one of our hosts.
 const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 200, 1, 1));
 
 /// The hash of `secret`.
@@ -59,6 +70,9 @@ pub(crate) fn decision(verdict: Verdict) -> Decision {
 type Rule = dyn Fn(Stage, &Connection, &Transaction) -> Decision + Send + Sync;
 
 /// Returns a configuration with one personality, and rewriting rules like those of Cambridge.
+///
+/// `acl` names the personality: `mx` gets the host name `mx.example`. `options` holds further lines
+/// of the policy. The ACL itself is only a placeholder, because a [`Rule`] decides instead.
 fn configuration(acl: &str, options: &str, size_limit: u64) -> Arc<Configuration> {
     let policy = format!(
         r#"qualify_domain "ppsw.example"
@@ -214,7 +228,10 @@ impl Events for TestEvents {
     }
 }
 
-/// A DNS that knows one host.
+/// A DNS in which only [`STRANGER`] has a verified name, `c1.example.net`.
+///
+/// Reverse lookups return `forged.example` first, which the server must skip because it does not
+/// resolve to the client's address.
 struct TestDns;
 
 #[async_trait]
@@ -263,7 +280,7 @@ pub(crate) struct Bench {
     pub(crate) spool: Arc<TestSpool>,
     pub(crate) events: Arc<TestEvents>,
     pub(crate) policy: CurrentPolicy,
-    /// A user that is locked.
+    /// The name of the one locked user, or an empty string if nobody is locked.
     pub(crate) locked: Arc<Mutex<String>>,
     pub(crate) service: Service,
     pub(crate) client: IpAddr,
@@ -440,7 +457,7 @@ impl Client {
         self.stream.flush().await.unwrap();
     }
 
-    /// Reads one reply, with all its lines.
+    /// Reads one reply with all its lines, and appends `<closed>` if the connection ends first.
     pub(crate) async fn reply(&mut self) -> String {
         let mut reply = String::new();
         while let Some(line) = self.read_reply_line().await {

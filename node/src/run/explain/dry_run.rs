@@ -83,6 +83,8 @@ pub(super) fn begin(
 }
 
 /// Copies a front end, but replaces the parts that store, log or count anything.
+///
+/// DNS and the filters remain real, so a dry run does send its message to the scanners.
 fn simulated_front_end(
     front: &FrontEnd,
     rules: &Arc<ExplainingRules>,
@@ -123,6 +125,9 @@ fn simulated_front_end(
 }
 
 /// Runs a future without recording its metrics.
+///
+/// A local recorder applies to a thread, but a task shares its thread with real sessions and may
+/// move to another. The recorder is therefore installed anew for each poll.
 fn without_metrics<F: Future + Send>(work: F) -> impl Future<Output = F::Output> + Send {
     let mut work = Box::pin(work);
     poll_fn(move |context| {
@@ -161,6 +166,8 @@ impl DryRun for Dialogue {
             return self.send_chunk_line(line).await;
         }
 
+        // This is the size that a BDAT command announces, and 0 for any other line. After DATA, a
+        // line that looks like BDAT is just text.
         let chunk_bytes =
             if self.in_message { 0 } else { chunk_size(line.as_bytes()).unwrap_or(0) };
         if chunk_bytes > CHUNK_BYTES_MAX {
@@ -170,12 +177,18 @@ impl DryRun for Dialogue {
 
         self.write(format!("{line}\r\n").as_bytes()).await;
         self.chunk_bytes_left = chunk_bytes;
+        // The server replies only after the whole chunk or the final dot. Until then it waits for
+        // more input, so we must not wait for it in turn.
         if chunk_bytes > 0 || (self.in_message && line != ".") {
             return Ok(step_without_reply(line));
         }
         Ok(self.read_reply(line).await)
     }
 
+    /// Sends a piece of a message from a file, and returns the reply after the last piece.
+    ///
+    /// Unless the server has accepted DATA, the pieces are dropped, as it would read them as
+    /// commands.
     async fn content(&mut self, part: pb::SessionContent) -> Option<pb::SessionStep> {
         if !self.in_message {
             return None;
@@ -195,8 +208,10 @@ impl DryRun for Dialogue {
 }
 
 impl Dialogue {
-    /// Sends a line of a BDAT chunk. If the chunk ends with the line's text, the line end comes
-    /// only from the terminal, and is dropped.
+    /// Sends a line of a BDAT chunk, with as much of its CRLF as fits into the chunk.
+    ///
+    /// An operator cannot type a line without ending it. The line `hello` is therefore sent without
+    /// CRLF after `BDAT 5`, and with it after `BDAT 7`. After `BDAT 4`, it is refused.
     async fn send_chunk_line(&mut self, line: String) -> Result<pb::SessionStep, String> {
         if line.len() as u64 > self.chunk_bytes_left {
             let left = self.chunk_bytes_left;

@@ -52,7 +52,8 @@ struct Shared {
     running: Mutex<Running>,
     /// Parsed files that some configuration still uses.
     table_cache: Mutex<TableCache>,
-    /// All configurations mark return paths with the same secrets.
+    /// The secrets for SRS and BATV addresses. All configurations share them, so that a bounce is
+    /// still recognised after a push.
     return_paths: ReturnPaths,
     /// The tables that have a `[[table_source]]`.
     sourced_tables: Vec<String>,
@@ -233,16 +234,20 @@ impl Live {
             )
         })?;
 
-        // Reading cannot fail in practice: the policy was compiled from this file just before.
+        // The review looks for entries that compile but cannot work for mail. They are errors in
+        // newly pushed files, but are only logged for files that have been active before. It reads
+        // the policy again, which cannot fail in practice because we have just compiled that file.
         let policy = files.paths.iter().find(|(path, _)| path == POLICY);
         ppsw_policy::review(&configuration, &files.review, || {
             policy.and_then(|(_, hash)| files.read(hash).ok())
         })
         .map_err(CompileError::Wrong)?;
+        // `separate` is `None` for files that will not become active, as in a dry run.
         if let Some(set_without_push) = &files.separate {
-            // A table source always sets its table without a push, even if its output equals the
-            // pushed file. Its table is therefore unfilled until it appears in this set, and
-            // addresses that routers seek in it are deferred instead of failed.
+            // A table source is a command that fills a table, for example from LDAP. Until it has
+            // run, the pushed file may lack valid users, so routers must defer the addresses that
+            // they seek there instead of failing them. We can tell that it has run because it
+            // always sets its table without a push, even if its output equals the pushed file.
             let mut unfilled_tables = self.0.sourced_tables.clone();
             unfilled_tables.retain(|table| !set_without_push.contains(&table_path(table)));
             configuration.await_tables(unfilled_tables);
@@ -269,6 +274,8 @@ fn read_error(path: &str, error: &std::io::Error) -> CompileError {
 }
 
 /// Formats a problem as one line for the person who pushes.
+///
+/// The form is `policy.kdl:12:5: PROBLEM (ADVICE)`, where the place and the advice are optional.
 fn format_problem(problem: &Problem) -> String {
     let place = match problem {
         Problem { file: Some(file), line: Some(line), column: Some(column), .. } => {
@@ -287,6 +294,9 @@ struct Prepared {
 }
 
 /// Returns the configuration behind a handle from [`Live`], ready for routing.
+///
+/// The control plane does not know the type [`Configuration`], so the handle has to be downcast.
+/// The result is `None` only for a handle that this module has not created.
 pub(super) fn configuration_of(compiled: &dyn Compiled) -> Option<Arc<Configuration>> {
     let Prepared { configuration, live } = (compiled as &dyn Any).downcast_ref()?;
     configuration.set_return_paths(live.return_paths());
@@ -355,6 +365,9 @@ impl Compiled for Prepared {
     }
 
     /// Returns the times at which a user with a new password may have been mistaken for a new user.
+    ///
+    /// Release 0.5.0 took a person whose password was removed and then reissued for a new owner of
+    /// the address, and withheld their queued mail. This method and the next one repair that.
     fn doubtful_arrivals(&self) -> BTreeSet<u64> {
         self.configuration.doubtful_arrivals()
     }
@@ -377,7 +390,8 @@ impl Compiled for Prepared {
     }
 }
 
-/// Returns the path of a table's file.
+/// Returns the path of a table's file: `aliases` is in `tables/aliases`, while a name with a slash,
+/// such as `users/passwd`, is already a path.
 fn table_path(table: &str) -> String {
     if table.contains('/') { table.to_owned() } else { format!("tables/{table}") }
 }

@@ -44,7 +44,7 @@ const EVIDENCE_FILE: &str = "evidence";
 /// The limit for reading a file, far above its real size.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// A line has a message id, a state and a line end.
+/// A line has a message id of 16 bytes, a state and a line end, as in `1vN3kq-000001-02x\n`.
 const LINE_BYTES: usize = 18;
 
 /// The state in a line while code of this process is executing for the message.
@@ -63,7 +63,8 @@ pub(super) struct Crash {
     pub(super) number: u64,
     /// The machine has been started again since.
     pub(super) rebooted: bool,
-    /// When a suspect was last worked on.
+    /// When the file of trials was last written. If a suspect was executing, this serves as the
+    /// time of the crash, which the dying process could not record.
     pub(super) last_trial: UnixMs,
     pub(super) messages: Vec<(MessageId, Role)>,
 }
@@ -90,6 +91,8 @@ impl Journal {
         boot_id: &str,
         evidence: Vec<pb::Suspicion>,
     ) -> io::Result<Self> {
+        // The evidence includes the last crash. It is saved before the files that describe that
+        // crash are emptied, so that another crash at this point loses nothing.
         save(dir, evidence)?;
         let in_flight = Mutex::new(files::create(&dir.join(IN_FLIGHT_FILE))?);
         let trials = files::create(&dir.join(TRIALS_FILE))?;
@@ -154,7 +157,8 @@ fn read_crash(dir: &Path, boot_id: &str) -> Option<Crash> {
     for (id, _) in parse_lines(&read_file(dir, IN_FLIGHT_FILE)) {
         messages.push((id, Role::InFlight));
     }
-    // Keep only the gravest role of each message.
+    // A suspect can appear in both files. Roles are ordered by how strongly they point to the
+    // message, so the strongest is sorted first and survives the removal of duplicates.
     messages.sort_by_key(|(id, role)| (*id, std::cmp::Reverse(*role)));
     messages.dedup_by_key(|(id, _)| *id);
 
@@ -175,6 +179,11 @@ fn parse_line(line: &[u8]) -> Option<(MessageId, char)> {
 
 /// Assigns each suspect its role in a crash, from its state at that moment. A suspect that was
 /// waiting for a server cannot have ended the process.
+///
+/// The strongest evidence is `Alone`: our code was executing for this suspect and for no other.
+/// `Program` is weaker, because an external program runs for long enough to be hit by an unrelated
+/// failure. If several suspects were active, each gets `Executing`. After a reboot, the file may be
+/// outdated and the cause may be a power failure, so all are merely `InFlight`.
 fn assign_roles(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)> {
     let executing = trials.iter().filter(|(_, state)| *state != WAITING).count();
     let mut roles = Vec::with_capacity(trials.len());
@@ -272,8 +281,10 @@ pub(super) struct Activity {
     trial: Option<Trial>,
 }
 
-/// A suspect's line in the file of trials. It is written twice for each poll, which only suspects
-/// can afford.
+/// A suspect's line in the file of trials.
+///
+/// It is written before and after each poll of the attempt's future. Those two system calls would
+/// be too expensive for all mail, so only suspects are tracked this closely.
 struct Trial {
     journal: Arc<Journal>,
     id: MessageId,
@@ -353,6 +364,8 @@ impl Drop for Executing {
             activity.programs.fetch_sub(1, Ordering::SeqCst);
         }
         let was_last = activity.executing.fetch_sub(1, Ordering::SeqCst) == 1;
+        // The end of a program can change the state even while our own code is still executing,
+        // namely from `PROGRAM` to `EXECUTING`.
         if was_last || *is_program {
             activity.record_state();
         }

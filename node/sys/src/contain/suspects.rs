@@ -72,6 +72,9 @@ struct State {
 }
 
 /// Whether all nodes can store why a message is held.
+///
+/// Delivery asks this before it holds a message that causes crashes. While the answer is `Unknown`,
+/// it tries again later, rather than hold the message without an explanation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reasons {
     /// All nodes can store the reason.
@@ -182,7 +185,10 @@ impl Suspects {
         other_nodes.retain(|node| *node != plane.node());
         let reasons = Reasons::in_cluster(plane, clock, started);
 
-        // With a lease, this node has applied all changes of the membership.
+        // A crash during a delivery program normally counts against the message only if another
+        // node has survived, which rules out a failure of the whole site. A single node can have no
+        // such survivor, so it blames the program anyway. Its list of members must be current for
+        // that, which is certain while it leads the control group with a lease.
         let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
         let mut state = self.0.locked();
         state.other_nodes = other_nodes;
@@ -214,6 +220,8 @@ impl Suspects {
             return;
         }
 
+        // We do not know the number by which the former leader will report its crash, so we invent
+        // one. The evidence counts inherited crashes separately, to avoid counting this one twice.
         let crash = rand::random();
         let now = clock.now();
         let mut state = self.0.locked();
@@ -306,6 +314,9 @@ impl State {
     /// Suspects the messages that were in flight when the last process of this node crashed.
     fn suspect_messages_of(&mut self, crash: Crash, clock: &dyn Clock) {
         for (id, role) in crash.messages {
+            // An accusation needs the time of the crash, because other nodes compare it with their
+            // own start to see whether they survived it. A mere suspicion expires within minutes,
+            // so it counts from now, however long this node was down.
             let at = if is_accused(role) { crash.last_trial } else { clock.now() };
             self.evidence.suspect(id, crash.number, role, at);
         }
@@ -320,8 +331,9 @@ impl State {
     fn begin_trial(&mut self, id: MessageId, role: Role, now: Instant) -> Option<Arc<Activity>> {
         let needs_turn = is_accused(role) || self.evidence.was_in_two_crashes(id);
         let turn = self.turn.as_ref().filter(|turn| turn.is_current(now));
-        // No trial starts during the turn of an accused message. Otherwise a new culprit could make
-        // it look as if the accused one had crashed the node again.
+        // A suspect that needs a turn waits for the current one to end. A suspect of only one crash
+        // may start beside others, but not during the turn of an accused message: if it crashed the
+        // node then, it would look as if the accused one had done so again.
         let must_wait = turn.is_some_and(|turn| needs_turn || turn.is_accused);
         if must_wait || !self.has_waited_for_reports(role, now) || self.evidence.is_convicted(id) {
             return None;
@@ -337,6 +349,10 @@ impl State {
     }
 
     /// Whether the other nodes have had their chance to tell about crashes that we do not know.
+    ///
+    /// An accused message may have crashed a node that is still down, and that node's report could
+    /// convict it without a further crash. It therefore waits until all nodes have reported, or for
+    /// [`ABSENT_NODE_WAIT`] at most. Other suspects wait only for [`REPORT_WAIT`].
     fn has_waited_for_reports(&self, role: Role, now: Instant) -> bool {
         let Some(last_suspicion_at) = self.last_suspicion_at else { return true };
         if self.other_nodes.is_empty() {

@@ -4,6 +4,10 @@
 //! addresses follow. The DNS server, the balancer and the mail sink start first, and then the
 //! nodes. A new cluster also gets its policy pushed. Once all nodes are ready, `cluster.json` is
 //! written for other programs, and it is removed again when the cluster stops.
+//!
+//! The *sink* is an SMTP and LMTP server that stands in for all destinations, and stores their mail
+//! in `DIR/sink`. It and the nodes are child processes, while the DNS server and the balancer run
+//! in this process.
 
 use std::{io, path::Path, time::Duration};
 
@@ -170,6 +174,8 @@ impl Cluster {
             let id = ppsw_control::join(&data, self.plan.control(node), &token, Some(&peer), None)
                 .await
                 .map_err(|error| control_error("let a node join", error))?;
+            // The cluster assigns the numbers, but the plan has already derived each node's
+            // addresses and directory from the number that it expects. The two must agree.
             if id != u64::from(node) {
                 let reason = format!("node {node} was numbered {id}");
                 return Err(control_error("let a node join", reason));
@@ -211,7 +217,10 @@ impl Cluster {
         Err(DevError::NotReady { seconds: DEV_START_MAX.as_secs(), reasons: reasons.join("\n") })
     }
 
-    /// Returns the reasons why the cluster is not ready.
+    /// Returns the reasons why the cluster is not ready, or an empty list if it is.
+    ///
+    /// It is not enough that each node reports itself ready. The cluster must also have settled:
+    /// each partition has all its voters and is led by its own node, and all features are enabled.
     async fn reasons_not_ready(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         for node in 1..=self.plan.nodes {
@@ -470,6 +479,9 @@ fn write_files(plan: &Plan, policy: Option<&Policy>, filters: &[(&str, &str)]) -
 }
 
 /// Creates a CA, and a certificate for each host name of the policy.
+///
+/// `policy` is the one given with `--policy`, and `None` stands for the built-in example. There,
+/// the submission service has a self-signed certificate, and the CA signs only those of the relays.
 fn write_certificates(certificates: &Path, policy: Option<&Policy>) -> io::Result<()> {
     let names = if let Some(policy) = policy {
         policy.host_names()
