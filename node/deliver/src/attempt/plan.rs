@@ -534,7 +534,7 @@ impl<'a> Expansions<'a> {
     }
 
     /// Returns the keys of an expanded address and of all addresses that have led to it.
-    fn ancestor_keys(&self, from: &Expansion, parent: Option<&Recipient>) -> HashSet<String> {
+    fn ancestor_keys(&self, from: &Expansion) -> HashSet<String> {
         let mut keys = HashSet::new();
         for ancestor in self.message.ancestors(from.recipient) {
             keys.insert(canonical_key(ancestor));
@@ -543,8 +543,8 @@ impl<'a> Expansions<'a> {
             keys.insert(canonical_key(address));
         }
         keys.insert(canonical_key(&from.address));
-        if let Some(parent) = parent {
-            keys.insert(canonical_key(&parent.address));
+        if let Some(parent) = self.message.recipients.get(from.recipient as usize) {
+            keys.insert(canonical_key(&parent.recipient.address));
         }
         keys
     }
@@ -581,11 +581,12 @@ impl<'a> Expansions<'a> {
         }
     }
 
-    /// Notes and returns the members of an expansion that are not recipients yet. With
+    /// Returns the members of an expansion that are not recipients yet. With
     /// `reports_success`, the first one inherits the request for a report of success.
-    fn register_members(
+    fn new_members(
         &mut self,
         from: &Expansion,
+        ancestors: &HashSet<String>,
         into: Vec<String>,
         reports_success: bool,
     ) -> Vec<Recipient> {
@@ -606,13 +607,12 @@ impl<'a> Expansions<'a> {
         // mailbox would get nothing.
         let number = from.recipient;
         let parent = self.message.recipients.get(number as usize).map(|entry| &entry.recipient);
-        let ancestors = self.ancestor_keys(from, parent);
         let mut seen = HashSet::new();
         let mut new_members = Vec::new();
         for address in into {
             let key = canonical_key(&address);
             if seen.insert(key.clone())
-                && (ancestors.contains(&key) || self.existing_addresses.insert(key))
+                && (ancestors.contains(&key) || !self.existing_addresses.contains(&key))
             {
                 // An expansion with its own address for bounces (`errors_to`) is a mailing list.
                 // Its members do not inherit the sender's requests for notifications, whereas those
@@ -637,7 +637,8 @@ impl<'a> Expansions<'a> {
         if self.newly_expanded.contains(&from.address) {
             return Admission::Duplicate;
         }
-        let new_members = self.register_members(&from, into, reports_success);
+        let ancestors = self.ancestor_keys(&from);
+        let new_members = self.new_members(&from, &ancestors, into, reports_success);
 
         let mut expanded_bytes = self.expanded_bytes;
         for member in &new_members {
@@ -658,6 +659,9 @@ impl<'a> Expansions<'a> {
             return Admission::TooLarge { from, why };
         }
 
+        // Members count as recipients only now, so that a refused list hides none from other lists.
+        let keys = new_members.iter().map(|member| canonical_key(&member.address));
+        self.existing_addresses.extend(keys.filter(|key| !ancestors.contains(key)));
         let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
         self.expanded_bytes = expanded_bytes;
         self.recipient_count = count;

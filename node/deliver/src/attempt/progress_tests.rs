@@ -256,3 +256,16 @@ fn expiry_follows_the_rules_of_the_policy() {
     assert_eq!(expiry("", reply("450 later")), at(5 * DAY));
     assert_eq!(expiry("", Reason::Other), None);
 }
+
+#[tokio::test]
+async fn lists_that_share_too_many_members_are_all_deferred() {
+    let mut post = message("staff@y", "");
+    post.recipients.extend(message("everybody@y", "").recipients);
+    let count = ppsw_policy::limits::ROUTE_CHILDREN_MAX + 1;
+    let members = (0..count).map(|number| format!("{number}@y")).collect();
+    let routing = Always(RouteResult::Expand(members), Options::default());
+
+    let plan = plan_due(&post, &routing, UnixMs(0)).await;
+
+    assert!(plan.expansions.is_empty(), "a list was recorded as expanded, without its members");
+}
