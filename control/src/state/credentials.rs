@@ -18,6 +18,7 @@ use std::{
     sync::Arc,
 };
 
+use ppsw_base::levels::KEPT_REVOCATION_LEVEL;
 use ppsw_proto::control as pb;
 
 use super::{Refusal, State, check_text};
@@ -208,7 +209,12 @@ impl State {
     /// Forgets the credentials that have expired or whose CA is retired. They are refused anyway.
     fn forget_unusable_credentials(&mut self, now_ms: u64) {
         let trusted: BTreeSet<String> = self.authorities.iter().map(|ca| ca.name.clone()).collect();
+        let keeps_revocations = self.settings.feature_level >= KEPT_REVOCATION_LEVEL;
         Arc::make_mut(&mut self.credentials).retain(|_, credential| {
+            // The CA of a certificate that was never seen is unknown, and may still be trusted.
+            if keeps_revocations && credential.revoked_ms > 0 && credential.authority.is_empty() {
+                return true;
+            }
             let is_trusted = trusted.is_empty() || trusted.contains(&credential.authority);
             is_trusted && !has_expired(credential, now_ms)
         });
@@ -415,6 +421,19 @@ mod tests {
         assert!(apply(&mut state, add("bert", "admin", 39, "")).is_err(), "made before");
         let again = State::from_proto(state.to_proto()).unwrap();
         assert_eq!(again, state);
+    }
+
+    #[test]
+    fn revocation_of_an_unknown_name_is_kept_once_all_nodes_keep_it() {
+        for (level, expected) in [(8, None), (KEPT_REVOCATION_LEVEL, Some(40))] {
+            let mut state = cluster(1);
+            state.settings.feature_level = level;
+            let ca = pb::Authority { name: "new".to_owned(), ..pb::Authority::default() };
+            state.authorities = Arc::new(vec![ca]);
+            apply(&mut state, revoke("bert", 40, true)).unwrap();
+            state.forget_unusable_credentials(50);
+            assert_eq!(state.revoked_at("bert"), expected);
+        }
     }
 
     #[test]

@@ -94,3 +94,5 @@ pub const REPAIR_LEVEL: u32 = 9;
 pub const NO_USER_LEVEL: u32 = 9;
 /// Queue entries that give each final address its own due time, and that make addresses due.
 pub const WAITS_LEVEL: u32 = 9;
+/// Keeping the revocation of an unknown certificate when the list of credentials is full.
+pub const KEPT_REVOCATION_LEVEL: u32 = 9;
