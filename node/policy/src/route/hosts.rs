@@ -115,12 +115,19 @@ impl Search<'_> {
         let lookups = route.words.iter().map(|word| self.hosts_of_word(word, route.source));
         let results = join_all(lookups).await;
 
+        let is_random = options.randomize || self.transport.randomize;
         let mut temporary_failure = None;
         let mut hosts: Vec<Host> = Vec::new();
         for result in results {
             match result {
                 WordHosts::Hosts { hosts: fallbacks, is_backup } => {
+                    let first_new = hosts.len();
                     append_fallbacks(&mut hosts, fallbacks);
+                    if is_random {
+                        // The SMTP client tries hosts of equal preference in random order. A backup
+                        // MX still comes after the better hosts of its domain.
+                        renumber_preferences(&mut hosts[first_new..], 0);
+                    }
                     // We are a backup MX of this domain. If its better hosts are down, a relay that
                     // a later word names would follow the same MX records, and send the mail back
                     // to us. So the rest of the route is dropped.
@@ -166,9 +173,8 @@ impl Search<'_> {
                 "5.4.4 no host of the route {route:?} has an address"
             ));
         }
-        if options.randomize || self.transport.randomize {
-            // The SMTP client tries hosts of equal preference in random order.
-            hosts.iter_mut().for_each(|host| host.preference = 0);
+        if is_random {
+            hosts.sort_by_key(|host| host.preference);
         }
         HostOutcome::Hosts(hosts)
     }
@@ -514,11 +520,32 @@ mod tests {
         dns::FixedDns,
         files::POLICY,
         golden::shown,
-        route::{MessageContext, route},
+        route::{MessageContext, RouteResult, route},
     };
 
     /// No other test of this process may send mail to this port.
     const PORT: u16 = 9;
+
+    #[tokio::test]
+    async fn random_order_keeps_a_backup_mx_last() {
+        let policy = r#"
+            routers { manualroute "all" route="far.example/mx 203.0.113.3" transport="smtp" }
+            transports { smtp "smtp" randomize=#true }"#;
+        let files = BTreeMap::from([(POLICY.to_owned(), policy.into())]);
+        let configuration = Configuration::from_files(&files).unwrap();
+        let dns = FixedDns::default()
+            .with_mx("far.example", 10, "best.example")
+            .with_mx("far.example", 20, "backup.example")
+            .with_address("best.example", "203.0.113.1".parse().unwrap())
+            .with_address("backup.example", "203.0.113.2".parse().unwrap());
+
+        let context = MessageContext::default();
+        let found = route(configuration.routes(), &dns, &context, "a@b.example").await;
+
+        let RouteResult::Deliver(to) = &found[0].result else { panic!("{}", shown(&found)) };
+        let order: Vec<_> = to.hosts.iter().map(|host| (&*host.name, host.preference)).collect();
+        assert_eq!(order, [("best.example", 0), ("203.0.113.3", 0), ("backup.example", 1)]);
+    }
 
     #[tokio::test]
     async fn address_of_this_node_is_no_next_hop() {
