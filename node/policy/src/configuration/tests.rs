@@ -119,17 +119,30 @@ acl "b" { require; warn; accept senders="" endpass=#true; deny }"#,
 
 /// Runs these rules for a recipient from an outside client.
 async fn asked(rules: &str, eval_context: &EvaluationContext) -> Decision {
+    asked_from("s@x.example", rules, eval_context).await
+}
+
+async fn asked_from(sender: &str, rules: &str, eval_context: &EvaluationContext) -> Decision {
     let policy = format!("acl \"local\" {{ rcpt {{ {rules} }} }}");
     let files = BTreeMap::from([(POLICY.to_owned(), policy.into_bytes())]);
     let configuration = Configuration::from_files(&files).unwrap();
     let (client, server) = ("192.0.2.9:4000".parse(), "127.0.0.1:25".parse());
     let mut connection = Connection::new(client.unwrap(), server.unwrap(), Service::Smtp);
     let transaction = Transaction {
-        sender: "s@x.example".to_owned(),
+        sender: sender.to_owned(),
         recipient: Some("r@y.example".to_owned()),
         ..Transaction::default()
     };
     configuration.check(Stage::Rcpt, &mut connection, &transaction, eval_context).await
+}
+
+#[tokio::test]
+async fn final_negation_in_an_address_list_excludes_the_null_sender() {
+    let eval_context = example::eval_context(0);
+    for (sender, expected) in [("", "accept"), ("s@x.example", "deny")] {
+        let decision = asked_from(sender, r#"deny senders="!"; accept"#, &eval_context).await;
+        assert_eq!(decision.verdict.name(), expected, "<{sender}>");
+    }
 }
 
 #[tokio::test]

@@ -256,3 +256,10 @@ async fn condition_after_the_last_modifier_of_a_warn_rule_gets_a_warning() {
         expect(&warnings(rule, "", "", "").await, expected, rule);
     }
 }
+
+#[tokio::test]
+async fn ignored_negation_of_a_parent_is_reported() {
+    let router = r#"dnslookup "others" from-parent="!all@a.example" transport="smtp""#;
+    let found = warnings("", router, "", "").await;
+    assert!(found.contains("from-parent cannot be negated"), "{found}");
+}

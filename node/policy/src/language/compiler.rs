@@ -328,7 +328,11 @@ impl<'t> Compiler<'t> {
         while let Some(word) = words.next() {
             let (_, without_negation) = negation(word);
             // A final `!` in an address list is valid: it negates the empty sender of a bounce.
-            if without_negation.is_empty() && (words.peek().is_some() || kind != Kind::Addresses) {
+            if without_negation.is_empty() && words.peek().is_none() && kind == Kind::Addresses {
+                items.push(Item::new(word, Matcher::Glob(NamePattern::new(""))));
+                return;
+            }
+            if without_negation.is_empty() {
                 self.errors.warn(entry.span(), item_syntax::lone_negation(words.peek().copied()));
             }
             let matcher = match without_negation.strip_prefix('+') {

@@ -640,6 +640,11 @@ fn compile_text_precondition(
     if setting.name == "lookup" {
         compiler.warn(setting.span, source, text_syntax::constant_lookup(&text));
     }
+    if setting.name == "from-parent" && negated {
+        let what = "from-parent cannot be negated, so the \"!\" is ignored; \
+                    handle that address in an earlier router";
+        compiler.errors.warn(setting.span, what.to_owned());
+    }
     Some(match setting.name {
         "lookup" => Precondition::Lookup { negated, text },
         "has-table" => Precondition::HasTable { negated, name: text.typed() },
