@@ -55,6 +55,10 @@ async fn fill(cluster: &Cluster, leader: NodeId) {
 async fn damaged_body_comes_from_another_replica() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;
+    // Otherwise a checkpoint may replace the damaged entry before a copy arrives.
+    for node in [1, 2] {
+        cluster.node(node).tape.leaves.store(u64::MAX, Ordering::Relaxed);
+    }
     cluster.say(1, "the other rotten one").await.unwrap();
     cluster.say(1, "the rotten one").await.unwrap();
     let index = cluster.group(1).status().last_index.unwrap();
