@@ -100,6 +100,51 @@ async fn domain_from_a_router_is_an_open_relay() {
     }
 }
 
+/// Returns routers that pass mail on to the aliases of an inner domain under some conditions.
+fn guarded_routers(conditions: &str) -> String {
+    format!(
+        r#"redirect "in" domains="books.example" {conditions} to="{{local_part}}@inner.invalid"
+        {ALIASES}"#
+    )
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn condition_that_a_stranger_can_meet_does_not_hide_an_inner_domain() {
+    for conditions in [
+        r#"senders="*@corp.example""#,
+        r#"senders="boss@corp.example""#,
+        r#"local-parts="fax-*""#,
+        r#"senders="*@corp.example" local-parts="fax-*""#,
+    ] {
+        let routers = &guarded_routers(conditions);
+        let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2";
+        Site { routers, pattern, ..Site::default() }.expect("OPEN RELAY").await;
+    }
+}
+
+#[tokio::test]
+async fn condition_that_excludes_a_needed_character_gets_no_warning() {
+    let routers = &guarded_routers(r#"local-parts="!*=* fax-*""#);
+    let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2";
+    Site { routers, pattern, ..Site::default() }.expect_nothing().await;
+}
+
+#[tokio::test]
+async fn harmless_inner_domain_does_not_hide_another_relay() {
+    let routers = &guarded_routers(r#"local-parts="!*=* fax-*""#);
+    let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2\n/^(.+)=(.+)@fax\\.books\\.example$/ $1@$2";
+    Site { routers, pattern, ..Site::default() }.expect("OPEN RELAY").await;
+}
+
+#[tokio::test]
+async fn sender_that_the_rules_refuse_opens_no_inner_domain() {
+    let rule = r#"deny senders="*@corp.example""#;
+    let routers = &guarded_routers(r#"senders="*@corp.example""#);
+    let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2";
+    Site { rule, routers, pattern, ..Site::default() }.expect_nothing().await;
+}
+
 #[tokio::test]
 async fn check_follows_a_stranger_into_an_inner_domain() {
     let routers = r#"redirect "in" domains="books.example" to="{local_part}@inner.invalid"

@@ -49,16 +49,16 @@ use crate::{
 
 /// Maximum number of our own domains with which each statement is tried. The others are reached through
 /// the examples of its patterns.
-const DOMAINS_MAX: usize = 4;
+pub(super) const DOMAINS_MAX: usize = 4;
 
 /// Maximum number of further envelopes that are tried if the rules refuse the plain ones.
 const ENVELOPES_MAX: usize = 48;
 
 /// A local part whose way through the routers is followed.
-const TRACED_LOCAL_PART: &str = "carried-part";
+pub(super) const TRACED_LOCAL_PART: &str = "carried-part";
 
 /// Maximum number of envelopes with which a session is simulated for one statement.
-const SESSIONS_MAX: usize = 100;
+pub(super) const SESSIONS_MAX: usize = 100;
 
 /// A statement through which a stranger can choose where mail goes.
 pub(super) struct StrangersChoice {
@@ -115,11 +115,11 @@ impl StrangersChoice {
 }
 
 /// A stranger's connection to a personality, and the domains that its mail can have.
-struct Entrance<'a> {
-    personality: &'a str,
+pub(super) struct Entrance<'a> {
+    pub(super) personality: &'a str,
     connection: Connection,
     /// Envelopes for our domains that the rules accept.
-    accepted: Vec<Probe>,
+    pub(super) accepted: Vec<Probe>,
     /// The rules may admit a stranger, but no simulation has met their conditions. All our domains then
     /// count as accepted.
     is_assumed: bool,
@@ -159,12 +159,18 @@ impl Configuration {
         for rule in self.rewrites.for_probes(&self.rule_sets_for_recipients(), &self.definitions) {
             choices_by_place.push((rule.place().clone(), entrance.choices(&mut prober, &rule)));
         }
+        let paths = self.guarded_paths(&entrance).await;
+        let mut guarded = Vec::new();
         for router in &self.routing.routers {
             let probed = ProbedRouter { routes: self.routes(), router, personality };
             // Probe only routers in which client input can reach an address, host or program.
             if probed.has_slots() {
                 choices_by_place
                     .push((router.place.clone(), entrance.choices(&mut prober, &probed)));
+                for path in &paths {
+                    guarded
+                        .extend(self.guarded_choice(&entrance, path, &mut prober, &probed).await);
+                }
             }
         }
 
@@ -188,6 +194,9 @@ impl Configuration {
 
         for (place, choices) in choices_by_place {
             found.extend(self.reachable_choice(&entrance, &place, choices).await);
+        }
+        for choice in guarded {
+            add_unless_known(&mut found, choice);
         }
         found
     }
@@ -291,7 +300,12 @@ impl Configuration {
 
     /// Whether the rules accept an envelope from two unrelated networks. Its addresses are assumed
     /// to exist, because a probe cannot know the names of real users.
-    async fn rules_accept(&self, entrance: &Entrance<'_>, sender: &str, recipient: &str) -> bool {
+    pub(super) async fn rules_accept(
+        &self,
+        entrance: &Entrance<'_>,
+        sender: &str,
+        recipient: &str,
+    ) -> bool {
         // Verify with a single router that accepts every address.
         let action = Action::Accept { transport: None };
         let routers = vec![Router::new(String::new(), Place::default(), action)];
@@ -396,7 +410,7 @@ impl Configuration {
     }
 
     /// Whether a session accepts an envelope, and a transport gets an address in the chosen domain.
-    async fn relays(
+    pub(super) async fn relays(
         &self,
         entrance: &Entrance<'_>,
         sender: &str,
@@ -449,13 +463,13 @@ impl<'a> Entrance<'a> {
     }
 
     /// Whether a stranger's mail can reach a domain, directly or by a redirection.
-    fn reaches_domain(&self, domain: &str) -> bool {
+    pub(super) fn reaches_domain(&self, domain: &str) -> bool {
         self.inner_domains.contains_key(domain)
             || self.accepted.iter().any(|it| domain_of(it) == domain)
     }
 
     /// Describes a choice that no simulation has confirmed yet.
-    fn unconfirmed_choice(&self, place: &Place, choice: Choice) -> StrangersChoice {
+    pub(super) fn unconfirmed_choice(&self, place: &Place, choice: Choice) -> StrangersChoice {
         StrangersChoice {
             connection: self.connection.clone(),
             place: place.clone(),
@@ -467,11 +481,20 @@ impl<'a> Entrance<'a> {
     }
 }
 
-fn domain_of(probe: &Probe) -> &str {
+/// Keeps one choice for each statement, and prefers one that is relayed.
+fn add_unless_known(found: &mut Vec<StrangersChoice>, choice: StrangersChoice) {
+    match found.iter_mut().find(|known| known.line() == choice.line()) {
+        Some(known) if choice.is_relayed && !known.is_relayed => *known = choice,
+        Some(_) => {}
+        None => found.push(choice),
+    }
+}
+
+pub(super) fn domain_of(probe: &Probe) -> &str {
     AddrSpec::new(probe.recipient.shown()).domain()
 }
 
-fn context_of<'a>(personality: &'a str, sender: &'a str) -> MessageContext<'a> {
+pub(super) fn context_of<'a>(personality: &'a str, sender: &'a str) -> MessageContext<'a> {
     MessageContext { sender, personality, kind: Some(SenderKind::Stranger), ..<_>::default() }
 }
 

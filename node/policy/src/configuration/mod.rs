@@ -24,6 +24,7 @@ mod edited;
 mod examples;
 mod forgetting;
 mod grants;
+mod guarded;
 mod identity;
 #[cfg(test)]
 mod label_tests;

@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 
 use ppsw_base::SenderKind;
+use ppsw_mail::AddrSpec;
 
 use super::{
     address::{Address, View},
@@ -31,6 +32,9 @@ use crate::{
     },
     tables::Tables,
 };
+
+/// Maximum number of probes that are adapted to a router, and of the variations of each.
+const ADAPTED_MAX: usize = 4;
 
 /// A router, for mail that has come through one personality.
 pub(crate) struct ProbedRouter<'a> {
@@ -100,15 +104,81 @@ impl ProbedRouter<'_> {
         pairs
     }
 
-    /// Returns the domain, host or program that the client can choose with this probe, if the
-    /// router takes it. `keys` records the table lookups.
-    fn choice(&self, probe: &Probe, keys: &Keys) -> Option<Choice> {
-        let context = MessageContext {
+    /// Varies some of the probes until they meet the router's conditions on the sender and the
+    /// local part. Returns nothing if it has no such condition, or passes on no client input.
+    pub(crate) fn adapt(&self, probes: &[Probe]) -> Vec<Probe> {
+        let mut domain_conditions = Vec::new();
+        let mut guards = Vec::new();
+        for (condition, _) in &self.router.conditions {
+            match condition {
+                Precondition::Domains(_) => domain_conditions.push(condition),
+                Precondition::LocalParts(list) | Precondition::Senders(list) => {
+                    guards.push((condition, list));
+                }
+                _ => {}
+            }
+        }
+        if guards.is_empty() || !self.has_slots() {
+            return Vec::new();
+        }
+
+        let mut adapted = probes.to_vec();
+        adapted.retain(|probe| domain_conditions.iter().all(|it| self.meets(probe, it)));
+        if adapted.is_empty() {
+            // An earlier router may redirect them into a domain that this one takes.
+            adapted = probes.to_vec();
+        }
+        let definitions = self.routes.definitions;
+        for (condition, list) in guards {
+            let examples = examples_of(list, &definitions.lists, &definitions.tables);
+            adapted.truncate(ADAPTED_MAX);
+            adapted =
+                adapted.iter().flat_map(|it| self.adapt_to(condition, &examples, it)).collect();
+        }
+        adapted
+    }
+
+    /// Returns variations of a probe that meet a condition and keep [`LABEL`] in the local part.
+    fn adapt_to(
+        &self,
+        condition: &Precondition,
+        examples: &[Example],
+        probe: &Probe,
+    ) -> Vec<Probe> {
+        if self.meets(probe, condition) {
+            return vec![probe.clone()];
+        }
+        let variations = examples.iter().flat_map(|example| probe.variations(example));
+        std::iter::once(probe.with_null_sender())
+            .chain(variations)
+            .filter(|it| AddrSpec::new(it.recipient.shown()).local().contains(LABEL))
+            .filter(|it| self.meets(it, condition))
+            .take(ADAPTED_MAX)
+            .collect()
+    }
+
+    /// Whether a probe without affixes meets one of the router's conditions.
+    fn meets(&self, probe: &Probe, condition: &Precondition) -> bool {
+        let context = self.context_of(probe);
+        let Some(address) = Address::new(probe.recipient.shown(), "") else { return false };
+        let view = View::whole(self.routes.definitions, &context, &address, None);
+        let no_dns = FixedDns::default();
+        AddressResolver::new(self.routes, &no_dns, &context).holds(condition, &view)
+    }
+
+    fn context_of<'p>(&'p self, probe: &'p Probe) -> MessageContext<'p> {
+        MessageContext {
             sender: probe.sender.shown(),
             personality: self.personality,
             kind: Some(SenderKind::Stranger),
             ..MessageContext::default()
-        };
+        }
+    }
+
+    /// Returns the domain, host or program that the client can choose with this probe, if the
+    /// router takes it. `keys` records the table lookups.
+    fn choice(&self, probe: &Probe, keys: &Keys) -> Option<Choice> {
+        let context = self.context_of(probe);
         let address = Address::new(probe.recipient.shown(), "")?;
         let whole = View::whole(self.routes.definitions, &context, &address, None);
         let view = View { keys: Some(keys), ..whole }.without(self.router.affix.as_ref())?;

@@ -1,0 +1,172 @@
+//! Follows a stranger through routers that take only certain senders or local parts.
+//!
+//! Such a condition keeps nobody out, because a stranger chooses both. But the plain probes of
+//! [`super::choices`] do not meet it, and so they never see the domain to which the router passes
+//! mail. This search has its own limits, so that it cannot use up those of the plain probes.
+
+use std::collections::BTreeSet;
+
+use ppsw_mail::AddrSpec;
+
+use super::{
+    Configuration,
+    choices::{
+        DOMAINS_MAX, Entrance, SESSIONS_MAX, StrangersChoice, TRACED_LOCAL_PART, context_of,
+        domain_of,
+    },
+    simulated::Permissive,
+};
+use crate::{
+    language::{
+        example::Example,
+        probe::{LABEL, Probe, Prober},
+    },
+    route::{self, probed::ProbedRouter},
+};
+
+/// A way into a domain that only certain senders or local parts reach.
+pub(super) struct GuardedPath {
+    /// The envelope that the stranger sends. Its recipient contains [`TRACED_LOCAL_PART`].
+    outer: Probe,
+    /// The text before the traced part, in the address that arrives in the domain.
+    prefix: String,
+    /// The rest of that address's local part.
+    suffix: String,
+    domain: String,
+}
+
+impl GuardedPath {
+    /// Returns `None` if the address that `outer` has led to has lost the traced part.
+    fn new(outer: &Probe, inner_address: &str) -> Option<Self> {
+        let (local, domain) = AddrSpec::new(inner_address).parts()?;
+        let (prefix, suffix) = local.split_once(TRACED_LOCAL_PART)?;
+        Some(Self {
+            outer: outer.clone(),
+            prefix: prefix.to_owned(),
+            suffix: suffix.to_owned(),
+            domain: domain.to_owned(),
+        })
+    }
+
+    /// Returns the first probes for the routers at the end of the path.
+    fn inner_probes(&self) -> [Probe; 2] {
+        let prefix = Example::fixed(&self.prefix);
+        let suffix = Example::fixed(&self.suffix);
+        Probe::for_domain(&self.domain).map(|probe| Probe {
+            sender: self.outer.sender.clone(),
+            recipient: probe.with_affixes(&prefix, &suffix).recipient,
+        })
+    }
+
+    /// Returns the recipient that this path would turn into an inner address.
+    fn outer_recipient(&self, inner_address: &str) -> Option<String> {
+        let (local, domain) = AddrSpec::new(inner_address).parts()?;
+        if domain != self.domain {
+            return None;
+        }
+        let chosen = local.strip_prefix(&self.prefix)?.strip_suffix(&self.suffix)?;
+        Some(self.outer.recipient.shown().replace(TRACED_LOCAL_PART, chosen))
+    }
+}
+
+impl Configuration {
+    /// Finds one path into each domain that the plain probes do not reach.
+    pub(super) async fn guarded_paths(&self, entrance: &Entrance<'_>) -> Vec<GuardedPath> {
+        let mut paths: Vec<GuardedPath> = Vec::new();
+        for probe in self.adapted_probes(entrance) {
+            let sender = probe.sender.shown();
+            let recipient = probe.recipient.shown();
+            let context = context_of(entrance.personality, sender);
+            let (_, steps) =
+                route::explain(self.routes(), &Permissive, &context, recipient, false).await;
+            for step in steps.iter().skip(1) {
+                if let Some(path) = GuardedPath::new(&probe, &step.address)
+                    && !entrance.reaches_domain(&path.domain)
+                    && paths.iter().all(|known| known.domain != path.domain)
+                    && self.rules_accept(entrance, sender, recipient).await
+                {
+                    paths.push(path);
+                }
+            }
+        }
+        paths.truncate(DOMAINS_MAX);
+        paths
+    }
+
+    /// Adapts the accepted envelopes to each router, and puts [`TRACED_LOCAL_PART`] into them.
+    fn adapted_probes(&self, entrance: &Entrance<'_>) -> Vec<Probe> {
+        let personality = entrance.personality;
+        let mut accepted: Vec<_> =
+            entrance.accepted.iter().map(|it| it.with_local_part(LABEL)).collect();
+        accepted.dedup_by(|a, b| domain_of(a) == domain_of(b));
+
+        let mut probes = Vec::new();
+        for router in &self.routing.routers {
+            let probed = ProbedRouter { routes: self.routes(), router, personality };
+            for adapted in probed.adapt(&accepted) {
+                let local = AddrSpec::new(adapted.recipient.shown()).local();
+                let traced = adapted.with_local_part(&local.replacen(LABEL, TRACED_LOCAL_PART, 1));
+                for (prefix, suffix) in &probed.affixes() {
+                    probes.push(traced.with_affixes(prefix, suffix));
+                }
+            }
+        }
+        let mut seen = BTreeSet::new();
+        probes.retain(|probe| seen.insert(envelope_of(probe)));
+        probes.truncate(SESSIONS_MAX);
+        probes
+    }
+
+    /// Returns a choice that a router offers at the end of a path, preferably one that is relayed.
+    pub(super) async fn guarded_choice(
+        &self,
+        entrance: &Entrance<'_>,
+        path: &GuardedPath,
+        prober: &mut Prober<'_>,
+        probed: &ProbedRouter<'_>,
+    ) -> Option<StrangersChoice> {
+        let mut candidates = Vec::new();
+        for first in path.inner_probes() {
+            for (choice, probe) in prober.choices(probed, &first) {
+                if let Some(recipient) = path.outer_recipient(probe.recipient.shown()) {
+                    candidates.push((choice, probe, recipient));
+                }
+            }
+        }
+
+        let mut best = None;
+        for (choice, probe, recipient) in candidates.into_iter().take(SESSIONS_MAX) {
+            let sender = probe.sender.shown();
+            if !arrives(probed, &recipient, &probe).await
+                || !self.rules_accept(entrance, sender, &recipient).await
+            {
+                continue;
+            }
+            let is_relayed = self.relays(entrance, sender, &recipient, &choice).await;
+            let mut found = entrance.unconfirmed_choice(&probed.router.place, choice);
+            found.envelope = Some((sender.to_owned(), recipient));
+            found.is_relayed = is_relayed;
+            if is_relayed {
+                return Some(found);
+            }
+            best.get_or_insert(found);
+        }
+        best
+    }
+}
+
+/// Whether mail for `recipient` really comes to a router as the envelope `inner`. A condition on
+/// the way may exclude the characters that the choice needs.
+async fn arrives(probed: &ProbedRouter<'_>, recipient: &str, inner: &Probe) -> bool {
+    let context = context_of(probed.personality, inner.sender.shown());
+    let (_, steps) = route::explain(probed.routes, &Permissive, &context, recipient, false).await;
+    steps
+        .iter()
+        .filter(|step| step.address.eq_ignore_ascii_case(inner.recipient.shown()))
+        .flat_map(|step| &step.routers)
+        .any(|tried| tried.name == probed.router.name)
+}
+
+fn envelope_of(probe: &Probe) -> (String, String) {
+    (probe.sender.shown().to_owned(), probe.recipient.shown().to_owned())
+}
