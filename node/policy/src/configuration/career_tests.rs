@@ -36,6 +36,12 @@ impl Organisation {
         self.versions.push((self.site.push(), self.staff.clone()));
     }
 
+    /// A rollback can bring back a password, and a name that has one is still in use.
+    fn vacate(&mut self, address: &str) {
+        self.staff.remove(address);
+        self.site.unset(BOXES, address).unset(PASSWORDS, address);
+    }
+
     fn act(&mut self, action: usize, address: &'static str, choice: usize) {
         let other = ADDRESSES[choice % ADDRESSES.len()];
         match (action, self.staff.get(address).copied()) {
@@ -54,9 +60,9 @@ impl Organisation {
                     .forward(&self.site.account(address), &format!("p{}@x.example", self.hired));
             }
             (1, Some(person)) if !self.staff.contains_key(other) => {
-                self.staff.remove(address);
+                self.vacate(address);
                 self.staff.insert(other, person);
-                self.site.unset(BOXES, address).set(BOXES, other, "ok").unset(ALIASES, other);
+                self.site.set(BOXES, other, "ok").unset(ALIASES, other);
                 self.push();
                 self.site.rename(address, other);
             }
@@ -64,7 +70,10 @@ impl Organisation {
             (2, _) => {
                 self.site.unset(BOXES, address).activate(Cause::Change);
                 self.site.set(BOXES, address, "ok").activate(Cause::Change);
-                self.site.restore(address);
+                // Somebody who has a password is recognized by it.
+                if !self.site.active.contains_key(&(PASSWORDS.to_owned(), address.to_owned())) {
+                    self.site.restore(address);
+                }
             }
             // A password is issued, stolen and removed, and later issued again.
             (6, _) => {
@@ -81,8 +90,7 @@ impl Organisation {
                 self.site.draft = self.site.active.clone();
             }
             _ => {
-                self.staff.remove(address);
-                self.site.unset(BOXES, address);
+                self.vacate(address);
                 if self.staff.contains_key(other) {
                     self.site.set(ALIASES, address, other);
                 }

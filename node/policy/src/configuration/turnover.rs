@@ -268,6 +268,11 @@ impl Turnover<'_> {
         if self.moment.cause == Cause::Push {
             last.until_ms = 0;
         }
+        // Other changes leave that record in place, and the loss of a password must not make it count.
+        let after = self.after.routes();
+        if last.until_ms != 0 && !after.knows_as_before(new, last.presence) {
+            last.presence = after.standing(new);
+        }
         // A void grant that has been removed is forgotten, so that it applies to the present holder
         // if it is added again.
         last.void_grants.retain(|grant| self.old_grants(&new.address).contains(grant));

@@ -337,6 +337,17 @@ fn lost_password_ends_credentials_but_neither_mail_nor_rights() {
 }
 
 #[test]
+fn lost_password_does_not_complete_the_departure_of_a_failed_push() {
+    let mut site = site_with_credentials();
+    let mail = site.accept(KIM);
+    site.unset(BOXES, KIM).prepare(Cause::Push);
+    site.set(BOXES, KIM, "ok").unset(PASSWORDS, "kim").activate(Cause::Change);
+    assert_eq!(site.delivers(&mail), KIM);
+    assert!(site.manages(KIM, CHOIR));
+    assert_eq!(working_credentials(&site, "kim"), [false; 2]);
+}
+
+#[test]
 fn credentials_return_with_the_same_password_and_survive_its_next_change() {
     let mut site = site_with_credentials();
     site.unset(PASSWORDS, "kim").prepare(Cause::Push);
