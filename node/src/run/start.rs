@@ -754,7 +754,12 @@ impl Node<'_> {
     }
 
     fn own_mail(&self) -> OwnMail {
-        OwnMail { spool: self.plane.spool(), log: self.log.clone(), clock: Arc::new(SystemClock) }
+        OwnMail {
+            configuration: self.configuration.clone(),
+            spool: self.plane.spool(),
+            log: self.log.clone(),
+            clock: Arc::new(SystemClock),
+        }
     }
 
     fn host_name(&self) -> String {

@@ -30,6 +30,7 @@ use ppsw_mail::{
 use ppsw_policy::{Options, retry::DeliveryError};
 use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created, QueuedMessage};
 
+use super::own_mail::rewrite_recipients;
 use crate::attempt::{
     dsn_options::{ReportedName, notify_of, reported_name, sender_for},
     result::{AddressResult, AttemptContext},
@@ -275,7 +276,8 @@ impl AttemptContext<'_> {
             Returned::of(&original.first_bytes, original.is_whole, extent, return_limit(options));
         // If mail that we sent has come back to us, its sender may be one of our own SRS or BATV
         // addresses. Nobody else would decode that, so the report goes to the address behind it.
-        let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
+        let configuration = self.routing.configuration();
+        let untagged = configuration.as_ref().and_then(|it| it.untagged(&to));
         let to = untagged.unwrap_or(to);
 
         let mut keys = keys.into_iter();
@@ -296,7 +298,10 @@ impl AttemptContext<'_> {
                 returned: &returned,
                 now: self.now,
             };
-            let (envelope, content) = report.to_message();
+            let (mut envelope, content) = report.to_message();
+            if let Some(configuration) = &configuration {
+                rewrite_recipients(configuration, &mut envelope);
+            }
             let mut created = Created::new(id, envelope, content);
             // A large outcome is split over several log entries. This keeps each report in the same
             // entry as its results, so that no failure is recorded without its bounce.

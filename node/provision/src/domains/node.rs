@@ -54,7 +54,12 @@ impl Domains {
             bytes_max: settings.size_max,
         };
         let notifier = MailNotifier {
-            own_mail: OwnMail { spool: plane.spool(), log, clock: clock.clone() },
+            own_mail: OwnMail {
+                configuration: configuration.clone(),
+                spool: plane.spool(),
+                log,
+                clock: clock.clone(),
+            },
             configuration: configuration.clone(),
             host_name,
         };

@@ -49,6 +49,13 @@ fn imported_policies_decide_as_postfix_does() {
     for folder in folders {
         let seed = number("PPSW_POSTFIX_SEED", 1);
         let mut envelopes = envelopes::generate(&folder, &zone, count, seed);
+        for envelope in &mut envelopes {
+            // The manual lists this difference: only Postfix merges such recipients.
+            envelope.recipients.dedup_by(|a, b| a != b && a.eq_ignore_ascii_case(b));
+        }
+        if folder.ends_with("hosting") {
+            envelopes.push(bounced_to_rewritten_address());
+        }
         if folder.ends_with("gateway") {
             envelopes.extend(["loop@home.example", "suspect@home.example"].map(partly_unknown));
         }
@@ -81,6 +88,18 @@ fn partly_unknown(sender: &str) -> Envelope {
         sender: sender.to_owned(),
         recipients: vec!["anna@firm.example".to_owned(), "nobody@firm.example".to_owned()],
         field: "Subject: one recipient is unknown".to_owned(),
+    }
+}
+
+/// The bounce of this message reaches its sender only through `recipient_canonical_maps`.
+fn bounced_to_rewritten_address() -> Envelope {
+    Envelope {
+        client: [127, 40, 1, 1].into(),
+        submission: false,
+        helo: "client.home.example".to_owned(),
+        sender: "w@www.club.example".to_owned(),
+        recipients: vec!["gone@home.example".to_owned()],
+        field: "Subject: this bounces".to_owned(),
     }
 }
 
