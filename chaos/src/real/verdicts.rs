@@ -84,7 +84,8 @@ fn watch(
         }
     }
 
-    if printed.is_empty() {
+    // A fault that stops all nodes can span every sample of the round, so ask once more.
+    if printed.is_empty() && (1..=nodes).all(|node| sentence(node).is_none()) {
         return vec!["no status page has answered".to_owned()];
     }
     Vec::new()
