@@ -377,7 +377,15 @@ impl<'a> Sender<'a> {
         self.shared.sink.with(self.shared.round, |history| {
             items.iter().for_each(|item| history.expect(*item, Some(hash), fate));
         });
-        Message { case: None, sender: sink::SENDER.to_owned(), recipients, content, items }
+        Message { case: None, sender: self.envelope_sender(number), recipients, content, items }
+    }
+
+    /// The verdict takes refusals for an outage only if they concern three senders.
+    fn envelope_sender(&self, number: u64) -> String {
+        match self.shared.mix {
+            Mix::Light { .. } => format!("s{}.{}", number % 3, sink::SENDER),
+            _ => sink::SENDER.to_owned(),
+        }
     }
 }
 
