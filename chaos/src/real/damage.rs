@@ -136,6 +136,10 @@ impl Incident<'_> {
         if rng.random_ratio(3, 4) {
             disk.lose_local_checkpoints()?;
             self.outcome.notes.push("no local checkpoints".to_owned());
+        } else if harm == Harm::Sector {
+            // With both checkpoints and index files, only the weekly scrub reads an old sector.
+            disk.lose_indexes()?;
+            self.outcome.notes.push("no index files".to_owned());
         }
         if matches!(company, Company::Dead | Company::Removed) {
             self.cluster.kill(self.other, UNTIL_STARTED);

@@ -170,7 +170,7 @@ impl Disk {
     /// Reads the segments of the log. If the node runs, those that it frees meanwhile are left out.
     pub(super) fn segments(&self) -> Result<Segments, HarnessError> {
         let mut segments = Segments::new();
-        for path in self.segment_paths()? {
+        for path in self.log_files("seg")? {
             if let Ok(bytes) = fs::read(&path) {
                 segments.insert(path, bytes);
             }
@@ -180,7 +180,7 @@ impl Disk {
 
     /// Makes these the only segments of the log. The node must be down.
     pub(super) fn replace_segments(&self, segments: &Segments) -> Result<(), HarnessError> {
-        for path in self.segment_paths()? {
+        for path in self.log_files("seg")? {
             match segments.get(&path) {
                 Some(bytes) => write(&path, bytes)?,
                 None => {
@@ -191,11 +191,19 @@ impl Disk {
         Ok(())
     }
 
-    fn segment_paths(&self) -> Result<Vec<PathBuf>, HarnessError> {
+    fn log_files(&self, extension: &str) -> Result<Vec<PathBuf>, HarnessError> {
         let path = self.log();
         let files = fs::read_dir(&path).map_err(|error| HarnessError::File { path, error })?;
         let paths = files.flatten().map(|file| file.path());
-        Ok(paths.filter(|path| path.extension().is_some_and(|it| it == "seg")).collect())
+        Ok(paths.filter(|path| path.extension().is_some_and(|it| it == extension)).collect())
+    }
+
+    /// Deletes the index files, so that the node reads every segment when it starts. It must be down.
+    pub(super) fn lose_indexes(&self) -> Result<(), HarnessError> {
+        for path in self.log_files("idx")? {
+            fs::remove_file(&path).map_err(HarnessError::in_file(&path))?;
+        }
+        Ok(())
     }
 
     /// Deletes the local checkpoints, so that the node replays its log. It must be down.
