@@ -71,14 +71,13 @@ fn new_address(configuration: &Configuration, address: &str) -> Option<String> {
     if AddrSpec::new(address).local().contains(['%', '!']) {
         return None;
     }
-    let as_recipient = configuration.rewrite(address, AddressPlace::EnvelopeRecipient)?;
     // We mostly write to a sender, whom the rules for senders have rewritten on arrival. Applying
     // those again could turn the address into somebody else's.
-    let as_sender = configuration.rewrite(address, AddressPlace::EnvelopeSender);
-    if as_sender.is_some_and(|it| it.new == as_recipient.new) {
+    if configuration.rewrite(address, AddressPlace::EnvelopeSender).is_some() {
         return None;
     }
-    Some(as_recipient.new)
+    let rewriting = configuration.rewrite(address, AddressPlace::EnvelopeRecipient)?;
+    Some(rewriting.new)
 }
 
 #[cfg(test)]
@@ -95,6 +94,9 @@ mod tests {
             address "anna.smith@example.edu" to="anna@example.edu" flags="T"
             address "js@example.edu" to="john@example.edu"
             address "jane@example.edu" to="js@example.edu"
+            address "john@example.edu" to="john.smith@example.edu" flags="F"
+            address "ben@example.edu" to="ben@store.example.edu"
+            address "*@store.example.edu" to="{1}@example.edu" flags="F"
             address "*%*@example.edu" to="{1}@{2}" flags="T"
         }
         routers { dnslookup "internet" transport="smtp" }
@@ -118,6 +120,11 @@ mod tests {
     #[test]
     fn rewritten_sender_is_not_rewritten_again() {
         assert_eq!(rewritten("js@example.edu"), "js@example.edu");
+    }
+
+    #[test]
+    fn masqueraded_sender_is_rewritten() {
+        assert_eq!(rewritten("ben@example.edu"), "ben@store.example.edu");
     }
 
     #[test]
