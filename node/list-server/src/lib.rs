@@ -43,7 +43,7 @@ use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::InM
 use ppsw_control::{Plane, Verb};
 use ppsw_deliver::{
     content::derived::derive,
-    reports::own_mail::{OwnMail, rewrite_recipients},
+    reports::own_mail::{OwnMail, form_in, rewrite_recipients},
     traits::{ListProgram, ListResult},
 };
 use ppsw_lists::{
@@ -317,7 +317,8 @@ impl ListDeps {
         let id = self.new_id()?;
         let (mut envelope, content) = self.render_notice(list, notice, id, self.clock.now());
         about.envelope.address_to_sender(&mut envelope);
-        rewrite_recipients(&self.configuration.borrow(), &mut envelope);
+        let form = form_in(&about.envelope, &notice.to);
+        rewrite_recipients(&self.configuration.borrow(), &mut envelope, form);
         derive(replica, id, envelope, &mut InMemoryBody(Some(content)))
             .await
             .map_err(ListError::Queue)

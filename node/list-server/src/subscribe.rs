@@ -15,7 +15,7 @@ use ppsw_lists::{
 };
 use ppsw_mail::{AddrSpec, message::HeaderBuilder};
 use ppsw_manage::set_member;
-use ppsw_policy::tables::Tables;
+use ppsw_policy::{AddressForm, tables::Tables};
 use ppsw_signing::alignment::is_proven;
 
 use super::{
@@ -80,7 +80,9 @@ impl Lists {
         let JoinResponse::Send(notice) = answer else {
             return Ok(Asked::Withheld);
         };
-        deps.own_mail.send(|id, now| deps.render_notice(list, &notice, id, now)).await?;
+        deps.own_mail
+            .send(AddressForm::Original, |id, now| deps.render_notice(list, &notice, id, now))
+            .await?;
         Ok(Asked::Sent)
     }
 }

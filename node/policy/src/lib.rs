@@ -79,4 +79,4 @@ pub use language::{
     personality::{Personality, Qualify, Role},
     texts::Texts,
 };
-pub use rewrite::{AddressPlace, Rewriting, RuleSet};
+pub use rewrite::{AddressForm, AddressPlace, Rewriting, RuleSet};

@@ -71,6 +71,15 @@ pub enum AddressPlace {
     Header(AddressField),
 }
 
+/// Whether rewriting rules have already seen an address to which this cluster writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AddressForm {
+    /// The address is as somebody wrote it, for example in the policy or in a DMARC record.
+    Original,
+    /// The address may be a result of the rules, like the sender of a queued message.
+    Rewritten,
+}
+
 /// An address that rewriting has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewriting {
@@ -209,7 +218,7 @@ impl Rewrites {
         address: &str,
         place: AddressPlace,
     ) -> Option<Rewriting> {
-        self.apply_noting_misfit(set, definitions, address, place, &mut None)
+        self.apply_noting_misfit(set, definitions, Draft::new(address), place, &mut None)
     }
 
     /// Applies a block to a recipient, and fails if any rule results in a [`Misfit`]. The mail must
@@ -222,8 +231,35 @@ impl Rewrites {
     ) -> Result<Option<Rewriting>, Misfit> {
         let mut misfit = None;
         let place = AddressPlace::EnvelopeRecipient;
-        let rewriting = self.apply_noting_misfit(set, definitions, address, place, &mut misfit);
+        let draft = Draft::new(address);
+        let rewriting = self.apply_noting_misfit(set, definitions, draft, place, &mut misfit);
         misfit.map_or(Ok(rewriting), Err)
+    }
+
+    /// Applies the block without a name to the recipient of a bounce or a notice. Returns `None` if
+    /// it does not change.
+    ///
+    /// Routers expect rewritten addresses. If a site turns `anna@` into `Anna.Smith@` in senders,
+    /// and back in recipients, they know no `Anna.Smith@`, and so her bounces would be lost.
+    pub(crate) fn apply_to_own_mail(
+        &self,
+        definitions: &Definitions,
+        address: &str,
+        form: AddressForm,
+    ) -> Option<String> {
+        // The address may come from a stranger, who must not use source routes.
+        if AddrSpec::new(address).local().contains(['%', '!']) {
+            return None;
+        }
+        let mut draft = Draft::new(address);
+        // If the rules for senders would change their own result, repeating them could turn the
+        // address into somebody else's.
+        draft.skips_sender_rules = form == AddressForm::Rewritten
+            && self.apply(definitions, address, AddressPlace::EnvelopeSender).is_some();
+        let set = RuleSet::default();
+        let place = AddressPlace::EnvelopeRecipient;
+        let rewriting = self.apply_noting_misfit(&set, definitions, draft, place, &mut None)?;
+        Some(rewriting.new)
     }
 
     /// Applies the rules of a block in order. `misfit` receives the first value that does not fit.
@@ -231,11 +267,10 @@ impl Rewrites {
         &self,
         set: &RuleSet,
         definitions: &Definitions,
-        address: &str,
+        mut draft: Draft<'_>,
         place: AddressPlace,
         misfit: &mut Option<Misfit>,
     ) -> Option<Rewriting> {
-        let mut draft = Draft::new(address);
         // A bounce comes back to the encoded sender that we sent out. The default block, whose name
         // is `None`, decodes it first, so that rules and routers see the real address.
         if place == AddressPlace::EnvelopeRecipient && set.0.is_none() {
@@ -348,12 +383,22 @@ struct Draft<'a> {
     last_rule: Option<usize>,
     whole: bool,
     reverses_srs: bool,
+    /// Rules that also apply to envelope senders change nothing. A match still ends the block if
+    /// the rule has the flag `q`.
+    skips_sender_rules: bool,
 }
 
 impl<'a> Draft<'a> {
     const fn new(original: &'a str) -> Self {
         let current = Cow::Borrowed(original);
-        Self { original, current, last_rule: None, whole: false, reverses_srs: false }
+        Self {
+            original,
+            current,
+            last_rule: None,
+            whole: false,
+            reverses_srs: false,
+            skips_sender_rules: false,
+        }
     }
 
     /// Decodes the address if it is one of our SRS or BATV addresses.
@@ -373,6 +418,9 @@ impl<'a> Draft<'a> {
         definitions: &Definitions,
         first_misfit: &mut Option<Misfit>,
     ) -> bool {
+        if self.skips_sender_rules && rule.flags.places & AddressPlace::EnvelopeSender.bit() != 0 {
+            return rule.apply(&self.current, definitions).is_some();
+        }
         let mut matched = false;
         let rounds = if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 };
         for _ in 0..rounds {
@@ -398,7 +446,7 @@ impl<'a> Draft<'a> {
 
     /// Returns `None` if the address has ended up as it began.
     fn finish(self, place: AddressPlace) -> Option<Rewriting> {
-        let Self { original, current, last_rule, whole, reverses_srs } = self;
+        let Self { original, current, last_rule, whole, reverses_srs, .. } = self;
         let rule = last_rule?;
         let new = current.into_owned();
         if new == original {

@@ -51,6 +51,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_reinjected,
         is_verified_post,
         is_outside_post,
+        is_sender_exempt,
     } = provenance;
     let authentication = authentication.map(|checks| pb::Authentication {
         spf: write_auth(checks.spf),
@@ -69,6 +70,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_reinjected,
         is_verified_post,
         is_outside_post,
+        is_sender_exempt,
     }
 }
 
@@ -82,17 +84,16 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         arc: read_auth(checks.arc()),
         results: checks.results,
     });
-    let pb::Provenance { author, signs, is_reinjected, is_verified_post, is_outside_post, .. } =
-        stored;
     Provenance {
         kind,
-        author,
-        signs,
+        author: stored.author,
+        signs: stored.signs,
         authentication,
         filters,
-        is_reinjected,
-        is_verified_post,
-        is_outside_post,
+        is_reinjected: stored.is_reinjected,
+        is_verified_post: stored.is_verified_post,
+        is_outside_post: stored.is_outside_post,
+        is_sender_exempt: stored.is_sender_exempt,
     }
 }
 
@@ -117,6 +118,7 @@ mod tests {
             is_reinjected: false,
             is_verified_post: false,
             is_outside_post: false,
+            is_sender_exempt: false,
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";
         assert_eq!(decode_provenance(bytes).unwrap(), provenance);

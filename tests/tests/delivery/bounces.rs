@@ -37,12 +37,21 @@ fn start() -> Cluster {
         own_domains "+local"
         srs_domain "ours.example"
         acl "all" {{
+            mail {{ warn senders="spared@*" control="client-rewriting" rules="none"; accept }}
             rcpt {{ accept domains="*ours.example"; accept hosts="127.0.0.0/24" }}
         }}
-        rewrite {{ address "old@ours.example" to="fail-hidden2@hidden.example" flags="T" }}
+        rewrite {{
+            address "old@ours.example" to="fail-hidden2@hidden.example" flags="T"
+            address "*@former.example" to="{{1}}@ours.example"
+            address "js@ours.example" to="john@ours.example"
+            address "jane@ours.example" to="js@ours.example"
+        }}
+        rewrite "none" {{}}
         routers {{
             lists "lists" domains="lists.ours.example"
             redirect "team" local-parts="team" to="fail-hidden1@hidden.example, hidden3@hidden.example"
+            redirect "owned" local-parts="owned" to="fail@example.org" errors-to="owner@former.example"
+            fail "former" domains="former.example" message="5.1.2 This domain has been renamed"
             redirect "away" local-parts="away" to="fine@example.org"
             fail "full" local-parts="full" message="5.2.2 Mailbox is full"
             fail "shut" local-parts="shut" message="5.7.1 Delivery is not authorized"
@@ -201,4 +210,25 @@ fn bounce_for_our_own_srs_address_reaches_the_sender() {
     });
     send(&cluster, INSIDE, &tagged, &["<full@ours.example>"]);
     assert!(mail_for(&cluster, "a@example.org")[0].contains("Action: failed"));
+}
+
+#[test]
+fn bounce_is_rewritten_if_its_recipient_was_spared_as_a_sender() {
+    let cluster = start();
+    send(&cluster, INSIDE, "spared@former.example", &["<fail@example.org>"]);
+    assert_eq!(mail_for(&cluster, "spared@ours.example").len(), 1);
+}
+
+#[test]
+fn bounce_to_a_rewritten_sender_is_not_rewritten_again() {
+    let cluster = start();
+    send(&cluster, INSIDE, "jane@ours.example", &["<fail@example.org>"]);
+    assert_eq!(mail_for(&cluster, "js@ours.example").len(), 1);
+}
+
+#[test]
+fn errors_to_may_name_an_address_that_needs_rewriting() {
+    let cluster = start();
+    send(&cluster, INSIDE, "anna@ours.example", &["<owned@ours.example>"]);
+    assert_eq!(mail_for(&cluster, "owner@ours.example").len(), 1);
 }

@@ -27,10 +27,10 @@ use ppsw_mail::{
         },
     },
 };
-use ppsw_policy::{Options, retry::DeliveryError};
+use ppsw_policy::{AddressForm, Options, retry::DeliveryError};
 use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created, QueuedMessage};
 
-use super::own_mail::rewrite_recipients;
+use super::own_mail::{form_in, rewrite_recipients};
 use crate::attempt::{
     dsn_options::{ReportedName, notify_of, reported_name, sender_for},
     result::{AddressResult, AttemptContext},
@@ -269,7 +269,8 @@ impl AttemptContext<'_> {
         let options = self.routing.options();
         let envelope = &self.message.envelope;
         // Only the sender can be forged. Any other addressee comes from our own policy.
-        let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
+        let is_for_sender = to == envelope.sender;
+        let path = if is_for_sender { original.path } else { ReturnPath::Plausible };
         // A sender that appears to be forged hears only of failures, and gets only the header back.
         let Some(extent) = entitlement(kind.event(), envelope, path) else { return Ok(()) };
         let mut returned =
@@ -279,6 +280,7 @@ impl AttemptContext<'_> {
         let configuration = self.routing.configuration();
         let untagged = configuration.as_ref().and_then(|it| it.untagged(&to));
         let to = untagged.unwrap_or(to);
+        let form = if is_for_sender { form_in(envelope, &to) } else { AddressForm::Original };
 
         let mut keys = keys.into_iter();
         // Too many recipients for one report are spread over several.
@@ -300,7 +302,7 @@ impl AttemptContext<'_> {
             };
             let (mut envelope, content) = report.to_message();
             if let Some(configuration) = &configuration {
-                rewrite_recipients(configuration, &mut envelope);
+                rewrite_recipients(configuration, &mut envelope, form);
             }
             let mut created = Created::new(id, envelope, content);
             // A large outcome is split over several log entries. This keeps each report in the same

@@ -88,7 +88,7 @@ use crate::{
     rate::Rates,
     retry::{DeliveryError, RetryRule, rules::RetryRules},
     return_path::ReturnPaths,
-    rewrite::{AddressPlace, Rewrites, Rewriting, RuleSet},
+    rewrite::{AddressForm, AddressPlace, Rewrites, Rewriting, RuleSet},
     route::{OwnCertificate, Routes, router::Routing},
     tables::{TableError, Tables},
 };
@@ -449,6 +449,11 @@ impl Configuration {
         place: AddressPlace,
     ) -> Option<Rewriting> {
         self.rewrites.apply_set(set, &self.definitions, address, place)
+    }
+
+    /// Rewrites the recipient of a bounce or a notice. Returns `None` if it does not change.
+    pub fn rewrite_own_recipient(&self, address: &str, form: AddressForm) -> Option<String> {
+        self.rewrites.apply_to_own_mail(&self.definitions, address, form)
     }
 
     /// Returns the address for which one of our valid SRS or BATV addresses stands.

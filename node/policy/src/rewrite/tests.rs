@@ -176,3 +176,60 @@ proptest! {
         paper.rewrite(&address, RECIPIENT);
     }
 }
+
+/// Returns where a bounce or notice for an address goes, under rules that feed each other.
+fn own_mail_to(address: &str, form: AddressForm) -> String {
+    let rules = r#"
+        address "anna.smith@a.example" to="anna@a.example" flags="T"
+        address "js@a.example" to="john@a.example"
+        address "jane@a.example" to="js@a.example"
+        address "ben@a.example" to="ben@store.example"
+        address "*@store.example" to="{1}@a.example" flags="F"
+        address "*@b.example" to="{1}@store.example" flags="T"
+        address "*@b.example" to="{1}+out@b.example" flags="F"
+        address "*%*@a.example" to="{1}@{2}" flags="T"
+    "#;
+    let rewritten = loaded(rules).unwrap().rewrite_own_recipient(address, form);
+    rewritten.unwrap_or_else(|| address.to_owned())
+}
+
+#[test]
+fn bounce_follows_the_rules_for_recipients() {
+    assert_eq!(own_mail_to("anna.smith@a.example", AddressForm::Rewritten), "anna@a.example");
+}
+
+#[test]
+fn bounce_follows_the_rules_for_recipients_although_the_sender_would_change_again() {
+    assert_eq!(own_mail_to("eva+out@b.example", AddressForm::Rewritten), "eva+out@store.example");
+}
+
+#[test]
+fn rewritten_sender_is_not_rewritten_again() {
+    assert_eq!(own_mail_to("js@a.example", AddressForm::Rewritten), "js@a.example");
+}
+
+#[test]
+fn bounce_to_a_masqueraded_sender_follows_all_rules() {
+    assert_eq!(own_mail_to("ben@a.example", AddressForm::Rewritten), "ben@store.example");
+}
+
+#[test]
+fn original_address_follows_all_rules() {
+    assert_eq!(own_mail_to("jane@a.example", AddressForm::Original), "js@a.example");
+}
+
+#[test]
+fn skipped_rule_still_ends_the_block() {
+    let rules = r#"
+        address "*@a.example" to="{1}+x@a.example" flags="q"
+        address "*@*" to="archive@b.example" flags="T"
+    "#;
+    let policy = loaded(rules).unwrap();
+    assert_eq!(policy.rewrite_own_recipient("anna+x@a.example", AddressForm::Rewritten), None);
+}
+
+#[test]
+fn own_mail_follows_no_source_route() {
+    let address = "bob%example.net@a.example";
+    assert_eq!(own_mail_to(address, AddressForm::Original), address);
+}

@@ -46,6 +46,7 @@ use crate::{
     dns::{Dns, concurrently},
     language::listing::Listing,
     limits,
+    rewrite::AddressForm,
 };
 
 /// Maximum number of addresses of one message that are routed in parallel. Each may wait for the
@@ -601,12 +602,15 @@ impl<'a> AddressResolver<'a> {
             return Some(text.into());
         }
 
-        // Bounces will go to this address, so verify it as a bounce would be routed: with the null
-        // sender.
+        // Bounces will go to this address, so verify it as a bounce would be routed: rewritten, and
+        // with the null sender.
         let context = MessageContext { sender: "", ..*self.context };
         let verification = pin!(async {
+            let Routes { rewrites, definitions, .. } = self.routes;
+            let rewritten = rewrites.apply_to_own_mail(definitions, &text, AddressForm::Original);
+            let address = rewritten.as_ref().unwrap_or(&text);
             let resolver = AddressResolver::new(self.routes, self.dns, &context).verifying(true);
-            match Box::pin(resolver.verify(&text)).await {
+            match Box::pin(resolver.verify(address)).await {
                 Verified::Yes(_) => None,
                 Verified::No(why) | Verified::Later(why) | Verified::Unresolved(why) => Some(why),
             }

@@ -172,6 +172,14 @@ impl MailTransaction {
         }
     }
 
+    /// Whether `client-rewriting` has kept the general rewriting rules from the sender, and no other
+    /// rule has changed it. The general rules must then be applied to a bounce in full.
+    pub fn is_sender_exempt(&self) -> bool {
+        let mut places = self.rewritten.iter().map(|change| change.place);
+        self.rewriting != RuleSet::default()
+            && places.all(|place| place != AddressPlace::EnvelopeSender)
+    }
+
     /// Returns the authenticated user as an address.
     fn authenticated_address(&self, dialogue: &Dialogue, policy: &Configuration) -> Option<String> {
         let name = dialogue.connection.authenticated.as_deref()?;

@@ -16,7 +16,7 @@ use ppsw_control::{
 use ppsw_deliver::reports::own_mail::OwnMail;
 use ppsw_observe::maillog::MailLog;
 use ppsw_policy::{
-    Configuration,
+    AddressForm, Configuration,
     aliases::{Size, table_name},
     dns::Dns,
     tables::Tables,
@@ -189,7 +189,9 @@ impl Notifier for MailNotifier {
         let options = configuration.options();
         let host_name = &self.host_name;
         self.own_mail
-            .send(|id, now| notification.to_message(&Writer { options, host_name, id, now }))
+            .send(AddressForm::Original, |id, now| {
+                notification.to_message(&Writer { options, host_name, id, now })
+            })
             .await
             .map_err(DomainError::NotSent)
     }

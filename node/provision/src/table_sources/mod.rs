@@ -21,7 +21,7 @@ use ppsw_control::{
 };
 use ppsw_deliver::reports::own_mail::OwnMail;
 use ppsw_mail::message::{bounce::wrap, plain};
-use ppsw_policy::Configuration;
+use ppsw_policy::{AddressForm, Configuration};
 use ppsw_proto::control as pb;
 use ppsw_shared::leader::OnLeader;
 use ppsw_sys::blocking;
@@ -233,9 +233,9 @@ impl Sources {
             body,
         };
         let host_name = &*self.host_name;
-        let sent = self
-            .own
-            .send(|id, now| notification.to_message(&Writer { options, host_name, id, now }));
+        let sent = self.own.send(AddressForm::Original, |id, now| {
+            notification.to_message(&Writer { options, host_name, id, now })
+        });
         sent.await.map(drop)
     }
 }

@@ -7,7 +7,7 @@ use futures::StreamExt as _;
 use ppsw_control::{Operator, PlaneError, QueueAction};
 use ppsw_mail::message::OwnMessage;
 use ppsw_manage::{Actor, Notice, Searched, Services, Unavailable};
-use ppsw_policy::{accounts::MAILBOX_NOTICE, rate::Rate};
+use ppsw_policy::{AddressForm, accounts::MAILBOX_NOTICE, rate::Rate};
 use ppsw_proto::control as pb;
 use tokio::time::timeout;
 
@@ -79,7 +79,8 @@ impl Services for Node {
 
     async fn notify(&self, notice: &Notice) -> Result<(), Unavailable> {
         let from = format!("postmaster@{}", self.configuration.borrow().options().qualify_domain);
-        let sent = self.own_mail.send(|id, now| {
+        // The address of an account is that of its mailbox, which is where rewriting ends.
+        let sent = self.own_mail.send(AddressForm::Rewritten, |id, now| {
             let message = OwnMessage {
                 id,
                 now,

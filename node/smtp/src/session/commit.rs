@@ -231,6 +231,7 @@ impl Session {
             is_reinjected,
             is_verified_post: false,
             is_outside_post: false,
+            is_sender_exempt: receiving.mail.is_sender_exempt(),
         };
         (provenance, signing)
     }

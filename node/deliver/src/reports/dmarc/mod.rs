@@ -14,7 +14,7 @@ use ppsw_auth::dmarc::{self, Published};
 use ppsw_base::Clock;
 use ppsw_control::Plane;
 use ppsw_mail::AddrSpec;
-use ppsw_policy::{Configuration, dns::Dns};
+use ppsw_policy::{AddressForm, Configuration, dns::Dns};
 use ppsw_shared::{
     daily::{self, DailyCounts, Subject},
     leader::OnLeader,
@@ -88,7 +88,9 @@ impl DmarcReporter {
     async fn send_report(&self, domain: &str, report: &Report<'_>) {
         for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
             let Some(to) = self.authorised_report_address(domain, uri).await else { continue };
-            if let Err(why) = self.mail.send(|id, now| report.to_message(to, id, now)).await {
+            let sent =
+                self.mail.send(AddressForm::Original, |id, now| report.to_message(to, id, now));
+            if let Err(why) = sent.await {
                 tracing::warn!(domain, to, why, "cannot send a DMARC report");
             }
         }

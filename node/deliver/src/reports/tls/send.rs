@@ -11,7 +11,7 @@ use ppsw_client::{
     sts::{self, StsPolicies},
 };
 use ppsw_control::Plane;
-use ppsw_policy::{Configuration, dns::Dns};
+use ppsw_policy::{AddressForm, Configuration, dns::Dns};
 use ppsw_shared::{daily, leader::OnLeader};
 use tokio::sync::watch;
 
@@ -97,7 +97,9 @@ impl Reporter {
         if let Some(address_and_query) = uri.strip_prefix("mailto:") {
             let address = address_and_query.split('?').next().unwrap_or_default();
             if is_plain(address) {
-                self.mail.send(|id, now| report.to_message(address, id, now)).await?;
+                self.mail
+                    .send(AddressForm::Original, |id, now| report.to_message(address, id, now))
+                    .await?;
             }
         } else {
             let content = report.compressed().into();
