@@ -46,7 +46,7 @@ pub(crate) fn describe() {
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(
         "ppsw_away_nodes",
-        "Nodes that have been silent for so long that others may take their votes, reported by the control group's leader."
+        "Nodes that have been silent long enough to be replaced as voters, reported by the control group's leader."
     );
     describe_gauge!(
         "ppsw_survivable_node_losses",
@@ -54,7 +54,7 @@ pub(crate) fn describe() {
     );
     describe_gauge!(
         "ppsw_kept_logs",
-        "Copies on this node of replicas that had committed entries which their leader lacked."
+        "Replica logs that this node has set aside because their leader lacked entries that they had committed."
     );
     describe_gauge!(
         "ppsw_leaving_nodes",
@@ -62,7 +62,7 @@ pub(crate) fn describe() {
     );
     describe_gauge!(
         "ppsw_busiest_sender_recipients",
-        "Recipients in the last hour of whoever has sent to most, reported by the control group's leader."
+        "Recipients of the busiest sender in the last hour, reported by the control group's leader."
     );
     describe_gauge!(
         "ppsw_raft_leaderless",

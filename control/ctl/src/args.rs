@@ -206,7 +206,7 @@ pub(crate) enum Command {
     SoftBounce(SoftBounce),
     /// Shed load: reject a share of a personality's SMTP sessions.
     ///
-    /// This applies to all nodes. Relay hosts (`smtp_reserve_hosts`) are exempt.
+    /// This applies to all nodes. Reserved hosts (`smtp_reserve_hosts`) are exempt.
     Shed {
         #[command(subcommand)]
         command: ShedCommand,
