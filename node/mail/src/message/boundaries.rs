@@ -29,9 +29,8 @@ impl Boundaries {
     pub(super) fn of<'a>(media_types: impl Iterator<Item = &'a MediaType>) -> (Self, bool) {
         let mut open = Vec::new();
         let mut are_all_kept = true;
-        let readings = media_types.flat_map(|media_type| media_type.readings_of("boundary"));
-        for boundary in readings.filter(|boundary| !boundary.is_empty()) {
-            let bytes = boundary.trim_end().as_bytes().to_vec();
+        for boundary in media_types.flat_map(spellings) {
+            let bytes = boundary.trim_ascii_end().to_vec();
             if boundary.len() > BOUNDARY_BYTES_MAX {
                 are_all_kept = false;
             } else if !open.contains(&bytes) {
@@ -73,4 +72,17 @@ impl Boundaries {
         }
         is_consistent
     }
+}
+
+/// Returns the bytes that programs may take for the boundary of a media type.
+fn spellings(media_type: &MediaType) -> Vec<&[u8]> {
+    let mut spellings = Vec::new();
+    for text in media_type.readings_of("boundary").filter(|text| !text.is_empty()) {
+        // Some programs remove all white space from the end, and others only that of ASCII.
+        spellings.push(text.trim_end().as_bytes());
+        spellings.push(text.as_bytes());
+    }
+    let raw = media_type.raw_boundaries.iter().map(Vec::as_slice);
+    spellings.extend(raw.filter(|bytes| !bytes.is_empty()));
+    spellings
 }

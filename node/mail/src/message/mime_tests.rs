@@ -167,6 +167,19 @@ fn malformed_boundary_is_also_read_as_python_reads_it() {
 }
 
 #[test]
+fn boundary_outside_ascii_hides_no_file() {
+    let boundaries: [&[u8]; 4] = [b"b\xc2\xa0", b"b\x0b", b"b\xe9", b"\xc3\xa9\xff"];
+    for boundary in boundaries {
+        let header = [b"Content-Type: multipart/mixed; boundary=\"", boundary, b"\"\n"].concat();
+        let mut scan = MimeScan::new(&header);
+        scan.add(&[b"--", boundary, b"\nContent-Type: a/b; name=a.exe\n\n"].concat());
+        let parts = scan.finish();
+        assert_eq!(summary(&parts), "a/b a.exe", "{boundary:?}");
+        assert_eq!(parts.fault, None, "{boundary:?}");
+    }
+}
+
+#[test]
 fn second_type_hides_no_file() {
     let file = "Content-Type: a/b; name=a.exe\n\n";
     for (first, body) in [("multipart/mixed; boundary=b", "--b\n"), ("message/rfc822", "")] {

@@ -79,6 +79,19 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     [plain, join_extended(extended), variants]
 }
 
+/// Returns the readings of one parameter with the bytes that the sender has written.
+pub(super) fn raw_values(value: &[u8], name: &str) -> Vec<Vec<u8>> {
+    // In Latin-1, each byte is a character, so none is lost on the way through `read`.
+    let text: String = value.iter().copied().map(char::from).collect();
+    let mut values = Vec::new();
+    for reading in read(text.as_bytes()) {
+        let Some((_, value)) = reading.iter().find(|(key, _)| key == name) else { continue };
+        let bytes: Result<Vec<u8>, _> = value.chars().map(u8::try_from).collect();
+        values.extend(bytes);
+    }
+    values
+}
+
 /// Turns the sections of each name into complete parameters.
 fn join_extended(extended: BTreeMap<String, Vec<Section>>) -> Vec<Parameter> {
     let mut joined = Vec::new();

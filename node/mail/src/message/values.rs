@@ -37,6 +37,9 @@ pub struct MediaType {
     pub sub: String,
     /// The parameters, in each way in which mail programs read them.
     readings: Vec<Vec<Parameter>>,
+    /// The readings of the boundary as bytes, if the value is not UTF-8. Decoding replaces such
+    /// bytes, and the boundary would then match no line of the body.
+    pub(super) raw_boundaries: Vec<Vec<u8>>,
 }
 
 impl MediaType {
@@ -70,7 +73,7 @@ impl MediaType {
     pub(super) fn or_plain(value: Option<&[u8]>) -> Self {
         match value.and_then(Self::read) {
             Some(media_type) => media_type,
-            None => Self { main: "text".into(), sub: "plain".into(), readings: Vec::new() },
+            None => Self { main: "text".into(), sub: "plain".into(), ..Self::default() },
         }
     }
 
@@ -79,6 +82,9 @@ impl MediaType {
         let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
         let mut media_type = Self::read_leniently(value)?;
         media_type.readings.extend(parameters::read(value));
+        if str::from_utf8(value).is_err() {
+            media_type.raw_boundaries = parameters::raw_values(value, "boundary");
+        }
         Some(media_type)
     }
 
@@ -110,6 +116,7 @@ impl MediaType {
             main: parsed.c_type.to_ascii_lowercase(),
             sub: parsed.c_subtype.unwrap_or_default().to_ascii_lowercase(),
             readings: vec![parameters.map(|pair| (pair.name.into(), pair.value.into())).collect()],
+            raw_boundaries: Vec::new(),
         })
     }
 }
