@@ -239,9 +239,9 @@ fn describe_scope(rule: &StandingRule) -> String {
         ("--domain", domain),
         ("--user", user),
         ("--client", client),
-        ("--to", Some(order.to.clone()).filter(|to| !to.is_empty())),
     ];
     let given = conditions.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let text: Vec<String> = given.map(|(name, value)| format!("{name} {value}")).collect();
-    if text.is_empty() { "--all".to_owned() } else { text.join(" ") }
+    let scope = if text.is_empty() { "--all".to_owned() } else { text.join(" ") };
+    if order.to.is_empty() { scope } else { format!("{scope} --to {}", order.to) }
 }

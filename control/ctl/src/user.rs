@@ -63,7 +63,11 @@ async fn lock(
         let user = reply.lock.as_ref().map_or("", |lock| lock.user.as_str());
         note!("ppswctl: users/passwd has no user {user}: check the spelling");
     }
-    print_locks(admin, reply.lock.into_iter().collect(), as_json).await
+    let printed = print_locks(admin, reply.lock.into_iter().collect(), as_json).await;
+    if printed.is_err() {
+        note!("ppswctl: the user is locked, but their queued messages could not be counted");
+    }
+    printed
 }
 
 async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Result<(), Failure> {

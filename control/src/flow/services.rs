@@ -284,7 +284,9 @@ impl StepAssessment<'_> {
         let first_node = nodes.first()?;
         let reply = &self.step.by_node.get(first_node)?.detail;
         let node_names = self.facts.names(&nodes);
-        let since = self.failing_since_text();
+        // A recent deferral on a node that is not named must not shorten the time.
+        let beginnings = nodes.iter().map(|node| self.step.by_node[node].first);
+        let since = self.facts.time(beginnings.max()?.0);
         Some(DEFERRING.warning(format!(
             "all {mail} has been deferred on {node_names} since {since}, with {reply}"
         )))

@@ -185,6 +185,18 @@ fn filter_is_critical_only_on_every_node() {
 }
 
 #[test]
+fn deferral_on_a_healthy_node_does_not_shorten_the_outage_of_another() {
+    let mut cluster = Cluster::new();
+    cluster.fail(1, FlowStep::Accept, "our hosts");
+    let recent = cluster.fail(2, FlowStep::Accept, "our hosts");
+    recent.first_age_ms = 0;
+    recent.last_age_ms = 0;
+    recent.is_conclusive = false;
+    cluster.succeed(3, FlowStep::Accept, "our hosts");
+    cluster.says(Level::Warning, "Mail is flowing, but all mail from our hosts has been deferred on ppsw-1 (node 1) since 02:14 UTC, with 451 4.3.5.");
+}
+
+#[test]
 fn deferrals_without_a_known_cause_count_unless_the_node_was_not_ready() {
     let mut cluster = Cluster::new();
     cluster
