@@ -40,6 +40,7 @@ use crate::{
         filled::{Filled, Origin, Role, Span},
         item_syntax,
         list::{Kind, List, Subject},
+        listing::ROUTE_MARKS,
         slots::{Misfit, NewAddress, OneAddress},
         source::{Setting, flag, place, text},
         template::{Facts, Piece, Placeholder, Scope, Template},
@@ -71,12 +72,12 @@ pub enum AddressPlace {
     Header(AddressField),
 }
 
-/// Whether rewriting rules have already seen an address to which this cluster writes.
+/// Whether the rules for recipients have already changed an address to which this cluster writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressForm {
-    /// The address is as somebody wrote it, for example in the policy or in a DMARC record.
+    /// They have not, as with an address from the policy or from a DMARC record.
     Original,
-    /// The address may be a result of the rules, like the sender of a queued message.
+    /// They may have, because a rule can apply to senders and recipients alike.
     Rewritten,
 }
 
@@ -93,6 +94,8 @@ pub struct Rewriting {
     pub whole: bool,
     /// The old address is one of our SRS addresses, so the message is relayed to another domain.
     pub reverses_srs: bool,
+    /// One of the rules that changed it also applies to the recipients of incoming mail.
+    pub is_by_recipient_rule: bool,
 }
 
 /// The rewriting rules of a policy.
@@ -248,7 +251,7 @@ impl Rewrites {
         form: AddressForm,
     ) -> Option<String> {
         // The address may come from a stranger, who must not use source routes.
-        if AddrSpec::new(address).local().contains(['%', '!']) {
+        if AddrSpec::new(address).local().contains(ROUTE_MARKS) {
             return None;
         }
         let mut draft = Draft::new(address);
@@ -277,7 +280,7 @@ impl Rewrites {
             draft.decode_return_path(definitions);
         }
         for (index, rule) in self.rules.iter().enumerate() {
-            if rule.flags.places & place.bit() == 0 || rule.set != *set {
+            if !rule.applies_to(place) || rule.set != *set {
                 continue;
             }
             let matched = draft.apply_rule(rule, index + 1, definitions, misfit);
@@ -383,6 +386,7 @@ struct Draft<'a> {
     last_rule: Option<usize>,
     whole: bool,
     reverses_srs: bool,
+    is_by_recipient_rule: bool,
     /// Rules that also apply to envelope senders change nothing. A match still ends the block if
     /// the rule has the flag `q`.
     skips_sender_rules: bool,
@@ -397,6 +401,7 @@ impl<'a> Draft<'a> {
             last_rule: None,
             whole: false,
             reverses_srs: false,
+            is_by_recipient_rule: false,
             skips_sender_rules: false,
         }
     }
@@ -418,7 +423,7 @@ impl<'a> Draft<'a> {
         definitions: &Definitions,
         first_misfit: &mut Option<Misfit>,
     ) -> bool {
-        if self.skips_sender_rules && rule.flags.places & AddressPlace::EnvelopeSender.bit() != 0 {
+        if self.skips_sender_rules && rule.applies_to(AddressPlace::EnvelopeSender) {
             return rule.apply(&self.current, definitions).is_some();
         }
         let mut matched = false;
@@ -440,19 +445,24 @@ impl<'a> Draft<'a> {
             self.current = Cow::Owned(new);
             self.last_rule = Some(rule_number);
             self.whole |= rule.flags.whole;
+            self.is_by_recipient_rule |=
+                rule.set.0.is_none() && rule.applies_to(AddressPlace::EnvelopeRecipient);
         }
         matched
     }
 
     /// Returns `None` if the address has ended up as it began.
     fn finish(self, place: AddressPlace) -> Option<Rewriting> {
-        let Self { original, current, last_rule, whole, reverses_srs, .. } = self;
+        let Self {
+            original, current, last_rule, whole, reverses_srs, is_by_recipient_rule, ..
+        } = self;
         let rule = last_rule?;
         let new = current.into_owned();
         if new == original {
             return None;
         }
-        Some(Rewriting { place, old: original.to_owned(), new, rule, whole, reverses_srs })
+        let old = original.to_owned();
+        Some(Rewriting { place, old, new, rule, whole, reverses_srs, is_by_recipient_rule })
     }
 }
 
@@ -481,6 +491,10 @@ fn may_replace(new: &str, old: &str) -> bool {
 type Replaced = Result<Option<NewAddress>, Misfit>;
 
 impl Rule {
+    fn applies_to(&self, place: AddressPlace) -> bool {
+        self.flags.places & place.bit() != 0
+    }
+
     /// Applies the rule once. Returns `None` if the pattern does not match. Each spelling of the
     /// address is tried, so that a client cannot evade the rule by quoting the local part.
     fn apply(&self, address: &str, definitions: &Definitions) -> Option<Replaced> {

@@ -70,8 +70,8 @@ pub struct Provenance {
     pub is_verified_post: bool,
     /// For a list's copy of a post: an untrusted client has sent the post.
     pub is_outside_post: bool,
-    /// A named block of rewriting rules has replaced the general one, and left the sender as it was.
-    pub is_sender_exempt: bool,
+    /// No rewriting rule for recipients has changed the sender, so a bounce needs all of them.
+    pub bounce_needs_all_rules: bool,
 }
 
 impl SenderKind {

@@ -534,9 +534,9 @@ pub struct Provenance {
     /// For a list's copy of a post: an untrusted client has sent the post.
     #[prost(bool, tag = "8")]
     pub is_outside_post: bool,
-    /// A named block of rewriting rules has replaced the general one, and left the sender as it was.
+    /// No rewriting rule for recipients has changed the sender, so a bounce needs all of them.
     #[prost(bool, tag = "9")]
-    pub is_sender_exempt: bool,
+    pub bounce_needs_all_rules: bool,
 }
 /// The results of sender authentication that this cluster has computed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -51,7 +51,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_reinjected,
         is_verified_post,
         is_outside_post,
-        is_sender_exempt,
+        bounce_needs_all_rules,
     } = provenance;
     let authentication = authentication.map(|checks| pb::Authentication {
         spf: write_auth(checks.spf),
@@ -70,7 +70,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_reinjected,
         is_verified_post,
         is_outside_post,
-        is_sender_exempt,
+        bounce_needs_all_rules,
     }
 }
 
@@ -93,7 +93,7 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         is_reinjected: stored.is_reinjected,
         is_verified_post: stored.is_verified_post,
         is_outside_post: stored.is_outside_post,
-        is_sender_exempt: stored.is_sender_exempt,
+        bounce_needs_all_rules: stored.bounce_needs_all_rules,
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
             is_reinjected: false,
             is_verified_post: false,
             is_outside_post: false,
-            is_sender_exempt: false,
+            bounce_needs_all_rules: false,
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";
         assert_eq!(decode_provenance(bytes).unwrap(), provenance);

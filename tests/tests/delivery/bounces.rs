@@ -43,6 +43,7 @@ fn start() -> Cluster {
         rewrite {{
             address "old@ours.example" to="fail-hidden2@hidden.example" flags="T"
             address "*@former.example" to="{{1}}@ours.example"
+            masquerade "former.example" flags="F"
             address "js@ours.example" to="john@ours.example"
             address "jane@ours.example" to="js@ours.example"
         }}
@@ -217,6 +218,13 @@ fn bounce_is_rewritten_if_its_recipient_was_spared_as_a_sender() {
     let cluster = start();
     send(&cluster, INSIDE, "spared@former.example", &["<fail@example.org>"]);
     assert_eq!(mail_for(&cluster, "spared@ours.example").len(), 1);
+}
+
+#[test]
+fn bounce_is_rewritten_if_only_a_rule_for_senders_has_changed_its_recipient() {
+    let cluster = start();
+    send(&cluster, INSIDE, "anna@pc.former.example", &["<fail@example.org>"]);
+    assert_eq!(mail_for(&cluster, "anna@ours.example").len(), 1);
 }
 
 #[test]

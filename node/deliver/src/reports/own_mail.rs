@@ -71,8 +71,8 @@ pub fn rewrite_recipients(
 /// Returns the form of an address that was taken from the queued message with this envelope.
 #[must_use]
 pub fn form_in(envelope: &Envelope, address: &str) -> AddressForm {
-    let is_sender_exempt = envelope.provenance.as_ref().is_some_and(|it| it.is_sender_exempt);
-    if is_sender_exempt && AddrSpec::new(address).is_same(&envelope.sender) {
+    let needs_all_rules = envelope.provenance.as_ref().is_some_and(|it| it.bounce_needs_all_rules);
+    if needs_all_rules && AddrSpec::new(address).is_same(&envelope.sender) {
         AddressForm::Original
     } else {
         AddressForm::Rewritten

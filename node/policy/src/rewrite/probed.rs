@@ -25,8 +25,8 @@ impl Rewrites {
         sets: &[&RuleSet],
         definitions: &'a Definitions,
     ) -> Vec<ProbedRewriting<'a>> {
-        let recipient_bit = AddressPlace::EnvelopeRecipient.bit();
-        let rules = self.rules.iter().filter(|rule| rule.flags.places & recipient_bit != 0);
+        let rules =
+            self.rules.iter().filter(|rule| rule.applies_to(AddressPlace::EnvelopeRecipient));
         let rules = rules.filter(|rule| sets.contains(&&rule.set));
         rules.map(|rule| ProbedRewriting { rule, definitions }).collect()
     }

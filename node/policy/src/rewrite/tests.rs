@@ -230,6 +230,7 @@ fn skipped_rule_still_ends_the_block() {
 
 #[test]
 fn own_mail_follows_no_source_route() {
-    let address = "bob%example.net@a.example";
-    assert_eq!(own_mail_to(address, AddressForm::Original), address);
+    for address in ["bob%example.net@a.example", "\"bob@example.net\"@b.example"] {
+        assert_eq!(own_mail_to(address, AddressForm::Original), address);
+    }
 }

@@ -172,12 +172,12 @@ impl MailTransaction {
         }
     }
 
-    /// Whether `client-rewriting` has kept the general rewriting rules from the sender, and no other
-    /// rule has changed it. The general rules must then be applied to a bounce in full.
-    pub fn is_sender_exempt(&self) -> bool {
-        let mut places = self.rewritten.iter().map(|change| change.place);
-        self.rewriting != RuleSet::default()
-            && places.all(|place| place != AddressPlace::EnvelopeSender)
+    /// Whether no rewriting rule for recipients has changed the sender, so that a bounce needs all
+    /// of them.
+    pub fn bounce_needs_all_rules(&self) -> bool {
+        let mut changes = self.rewritten.iter();
+        let of_sender = changes.find(|change| change.place == AddressPlace::EnvelopeSender);
+        of_sender.is_none_or(|change| !change.is_by_recipient_rule)
     }
 
     /// Returns the authenticated user as an address.

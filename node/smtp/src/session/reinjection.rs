@@ -122,7 +122,8 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
             .clone()
             .filter(|_| after_filter.author == before_filter.author),
         filters: before_filter.filters.max(after_filter.filters),
-        is_sender_exempt: before_filter.is_sender_exempt && after_filter.is_sender_exempt,
+        bounce_needs_all_rules: before_filter.bounce_needs_all_rules
+            && after_filter.bounce_needs_all_rules,
         ..after_filter
     });
 

@@ -19,6 +19,7 @@ pub(super) fn drop_sender(envelope: &mut Envelope, rewritten: &mut Vec<Rewriting
             rule: 0,
             whole: false,
             reverses_srs: false,
+            is_by_recipient_rule: false,
         });
     }
 }
