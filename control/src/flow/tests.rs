@@ -187,7 +187,9 @@ fn filter_is_critical_only_on_every_node() {
 #[test]
 fn deferral_on_a_healthy_node_does_not_shorten_the_outage_of_another() {
     let mut cluster = Cluster::new();
-    cluster.fail(1, FlowStep::Accept, "our hosts");
+    cluster
+        .fail_for(1, (FlowStep::Accept, "our hosts"), &[(Kind::Victim, 3), (Kind::Message, 3)])
+        .detail = "451 4.3.5".to_owned();
     let recent = cluster.fail(2, FlowStep::Accept, "our hosts");
     recent.first_age_ms = 0;
     recent.last_age_ms = 0;
