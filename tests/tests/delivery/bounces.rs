@@ -37,7 +37,11 @@ fn start() -> Cluster {
         own_domains "+local"
         srs_domain "ours.example"
         acl "all" {{
-            mail {{ warn senders="spared@*" control="client-rewriting" rules="none"; accept }}
+            mail {{
+                warn senders="spared@*" control="client-rewriting" rules="none"
+                warn senders="copied@*" control="client-rewriting" rules="copy"
+                accept
+            }}
             rcpt {{ accept domains="*ours.example"; accept hosts="127.0.0.0/24" }}
         }}
         rewrite {{
@@ -46,8 +50,10 @@ fn start() -> Cluster {
             masquerade "former.example" flags="F"
             address "js@ours.example" to="john@ours.example"
             address "jane@ours.example" to="js@ours.example"
+            address "copied@ours.example" to="js@ours.example"
         }}
         rewrite "none" {{}}
+        rewrite "copy" {{ address "copied@ours.example" to="js@ours.example" }}
         routers {{
             lists "lists" domains="lists.ours.example"
             redirect "team" local-parts="team" to="fail-hidden1@hidden.example, hidden3@hidden.example"
@@ -231,6 +237,13 @@ fn bounce_is_rewritten_if_only_a_rule_for_senders_has_changed_its_recipient() {
 fn bounce_to_a_rewritten_sender_is_not_rewritten_again() {
     let cluster = start();
     send(&cluster, INSIDE, "jane@ours.example", &["<fail@example.org>"]);
+    assert_eq!(mail_for(&cluster, "js@ours.example").len(), 1);
+}
+
+#[test]
+fn bounce_is_not_rewritten_again_after_a_copy_of_a_general_rule() {
+    let cluster = start();
+    send(&cluster, INSIDE, "copied@ours.example", &["<fail@example.org>"]);
     assert_eq!(mail_for(&cluster, "js@ours.example").len(), 1);
 }
 
