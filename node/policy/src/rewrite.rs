@@ -94,7 +94,7 @@ pub struct Rewriting {
     pub whole: bool,
     /// The old address is one of our SRS addresses, so the message is relayed to another domain.
     pub reverses_srs: bool,
-    /// One of the rules that changed it also applies to the recipients of incoming mail.
+    /// It is an envelope sender, and a rule for recipients makes one of the same changes.
     pub is_by_recipient_rule: bool,
 }
 
@@ -283,12 +283,38 @@ impl Rewrites {
             if !rule.applies_to(place) || rule.set != *set {
                 continue;
             }
+            let before = draft.clone();
             let matched = draft.apply_rule(rule, index + 1, definitions, misfit);
+            if place == AddressPlace::EnvelopeSender && draft.current != before.current {
+                draft.is_by_recipient_rule |=
+                    self.has_recipient_rule_for(definitions, &before, &draft.current);
+            }
             if matched && rule.flags.quit {
                 break;
             }
         }
         draft.finish(place)
+    }
+
+    /// Whether a single rule for the recipients of incoming mail turns `before` into `after`. This
+    /// compares results instead of rules, because a named block may contain a copy of such a rule.
+    fn has_recipient_rule_for(
+        &self,
+        definitions: &Definitions,
+        before: &Draft<'_>,
+        after: &str,
+    ) -> bool {
+        for (index, rule) in self.rules.iter().enumerate() {
+            if !rule.applies_to(AddressPlace::EnvelopeRecipient) || rule.set.0.is_some() {
+                continue;
+            }
+            let mut trial = before.clone();
+            trial.apply_rule(rule, index + 1, definitions, &mut None);
+            if trial.current == after {
+                return true;
+            }
+        }
+        false
     }
 
     /// Whether any rule of a block applies to headers.
@@ -379,6 +405,7 @@ impl Rewrites {
 }
 
 /// An address on its way through the rules of a block, from which a [`Rewriting`] is made.
+#[derive(Clone)]
 struct Draft<'a> {
     original: &'a str,
     current: Cow<'a, str>,
@@ -445,8 +472,6 @@ impl<'a> Draft<'a> {
             self.current = Cow::Owned(new);
             self.last_rule = Some(rule_number);
             self.whole |= rule.flags.whole;
-            self.is_by_recipient_rule |=
-                rule.set.0.is_none() && rule.applies_to(AddressPlace::EnvelopeRecipient);
         }
         matched
     }

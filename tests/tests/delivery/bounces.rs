@@ -39,7 +39,7 @@ fn start() -> Cluster {
         acl "all" {{
             mail {{
                 warn senders="spared@*" control="client-rewriting" rules="none"
-                warn senders="copied@*" control="client-rewriting" rules="copy"
+                warn senders="copied@* twice@*" control="client-rewriting" rules="copy"
                 accept
             }}
             rcpt {{ accept domains="*ours.example"; accept hosts="127.0.0.0/24" }}
@@ -51,9 +51,14 @@ fn start() -> Cluster {
             address "js@ours.example" to="john@ours.example"
             address "jane@ours.example" to="js@ours.example"
             address "copied@ours.example" to="js@ours.example"
+            address "twice@ours.example" to="js@lab.ours.example"
         }}
         rewrite "none" {{}}
-        rewrite "copy" {{ address "copied@ours.example" to="js@ours.example" }}
+        rewrite "copy" {{
+            address "copied@ours.example" to="js@ours.example"
+            address "twice@ours.example" to="js@lab.ours.example"
+            address "*@lab.ours.example" to="{{1}}@ours.example" flags="F"
+        }}
         routers {{
             lists "lists" domains="lists.ours.example"
             redirect "team" local-parts="team" to="fail-hidden1@hidden.example, hidden3@hidden.example"
@@ -244,6 +249,13 @@ fn bounce_to_a_rewritten_sender_is_not_rewritten_again() {
 fn bounce_is_not_rewritten_again_after_a_copy_of_a_general_rule() {
     let cluster = start();
     send(&cluster, INSIDE, "copied@ours.example", &["<fail@example.org>"]);
+    assert_eq!(mail_for(&cluster, "js@ours.example").len(), 1);
+}
+
+#[test]
+fn bounce_is_not_rewritten_again_after_a_copy_and_a_rule_for_senders() {
+    let cluster = start();
+    send(&cluster, INSIDE, "twice@ours.example", &["<fail@example.org>"]);
     assert_eq!(mail_for(&cluster, "js@ours.example").len(), 1);
 }
 

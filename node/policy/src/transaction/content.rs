@@ -174,15 +174,10 @@ impl MailTransaction {
 
     /// Whether no rewriting rule for recipients has changed the sender, so that a bounce needs all
     /// of them.
-    pub fn bounce_needs_all_rules(&self, policy: &Configuration) -> bool {
+    pub fn bounce_needs_all_rules(&self) -> bool {
         let mut changes = self.rewritten.iter();
-        let Some(change) = changes.find(|it| it.place == AddressPlace::EnvelopeSender) else {
-            return true;
-        };
-        // A named block may contain copies of the rules for recipients.
-        let as_recipient = policy.rewrite(&change.old, AddressPlace::EnvelopeRecipient);
-        let has_same_result = as_recipient.is_some_and(|it| it.new == change.new);
-        !change.is_by_recipient_rule && !has_same_result
+        let of_sender = changes.find(|change| change.place == AddressPlace::EnvelopeSender);
+        of_sender.is_none_or(|change| !change.is_by_recipient_rule)
     }
 
     /// Returns the authenticated user as an address.

@@ -231,7 +231,7 @@ impl Session {
             is_reinjected,
             is_verified_post: false,
             is_outside_post: false,
-            bounce_needs_all_rules: receiving.mail.bounce_needs_all_rules(&self.policy()),
+            bounce_needs_all_rules: receiving.mail.bounce_needs_all_rules(),
         };
         (provenance, signing)
     }
