@@ -6,6 +6,7 @@ use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
     find,
+    hops::wait_for_queue,
     ledger::ARRIVAL,
     patient, process,
     sink::ID_FIELD,
@@ -53,6 +54,8 @@ fn wrong_bits_everywhere_and_a_lost_log_lose_nothing() {
     for node in 1..=3 {
         send(&cluster, node, &format!("first-{node}"));
     }
+    // A message that the sink has not yet acknowledged when it stops would arrive twice.
+    wait_for_queue(&cluster, &[]);
     process::signal(cluster.file.sink.pid, Signal::STOP);
     let ids: Vec<String> = (0..24).map(|n| format!("queued-{n:02}")).collect();
     for (node, id) in (0..3).cycle().zip(&ids) {
