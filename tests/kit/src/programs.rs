@@ -59,7 +59,7 @@ fn build_once(dir: &Path, name: &str) {
 /// Prepares a build whose programs end up in `dir`.
 fn cargo_build(dir: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    cargo.current_dir(workspace());
     cargo.args(["build", "--features=tools", "--target-dir"]).args(dir.parent());
     if dir.ends_with("debug") {
         cargo.arg("--profile=test");
@@ -75,4 +75,15 @@ fn cargo_build(dir: &Path) -> Command {
         }
     }
     cargo
+}
+
+/// Finds the root of the workspace, starting from the package's folder in which a test runs.
+///
+/// The path is not compiled in, because `ppswd` links this crate, and its checksum would then
+/// depend on the location of the checkout.
+fn workspace() -> PathBuf {
+    let current = env::current_dir().expect("the current directory");
+    let root = current.ancestors().find(|dir| dir.join("Cargo.lock").exists());
+    let root = root.expect("run the test inside the repository, or set PPSW_BUILT=1");
+    root.to_owned()
 }

@@ -10,6 +10,7 @@
 #![allow(clippy::panic, reason = "a test fails by panicking")]
 
 mod addresses;
+mod checkout;
 mod crates;
 mod tuples;
 
