@@ -11,7 +11,7 @@ const UNRELEASED: [&str; 2] = ["tests", "chaos"];
 /// Whether the code outside tests asks Cargo for the path of its package.
 fn names_the_checkout(source: &str) -> bool {
     // Literals are not tokens, so this one becomes a word.
-    let source = source.replace("\"CARGO_MANIFEST_", "CHECKOUT \"");
+    let source = source.replace("\"CARGO_MANIFEST_DIR\"", "CHECKOUT");
     without_tests(tokens(&source)).iter().any(|token| token == "CHECKOUT")
 }
 
