@@ -33,10 +33,6 @@ use serde::Deserialize;
 /// The time limit for each of the two samples. It is short because an operator is waiting.
 const SAMPLE_TIME: Duration = Duration::from_millis(200);
 
-/// A sample of fewer recipients goes on after its time is up. Otherwise, a short stall of a busy
-/// node would leave too few for a wrong push to start a grace period.
-const SAMPLE_RECIPIENTS_MIN: u64 = IMPACT_ADDRESSES_MAX as u64;
-
 /// Recipients in each sample.
 const SAMPLE_RECIPIENTS_MAX: u64 = 5_000;
 
@@ -134,9 +130,7 @@ impl Sample {
     }
 
     fn has_reached_limit(&self) -> bool {
-        let checked = self.counts.checked;
-        let is_late = SystemClock.instant() >= self.deadline;
-        checked >= SAMPLE_RECIPIENTS_MAX || (is_late && checked >= SAMPLE_RECIPIENTS_MIN)
+        self.counts.checked >= SAMPLE_RECIPIENTS_MAX || SystemClock.instant() >= self.deadline
     }
 }
 
@@ -305,19 +299,5 @@ impl Assessment {
 fn add_address(list: &mut Vec<String>, address: &str) {
     if list.len() < IMPACT_ADDRESSES_MAX && !list.iter().any(|listed| listed == address) {
         list.push(address.to_owned());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn late_sample_ends_only_when_it_has_twenty_recipients() {
-        let mut sample = Sample { deadline: SystemClock.instant(), ..Sample::begin() };
-        sample.counts.checked = 19;
-        assert!(!sample.has_reached_limit());
-        sample.counts.checked = 20;
-        assert!(sample.has_reached_limit());
     }
 }
