@@ -59,7 +59,7 @@ fn build_once(dir: &Path, name: &str) {
 /// Prepares a build whose programs end up in `dir`.
 fn cargo_build(dir: &Path) -> Command {
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(workspace());
+    cargo.current_dir(workspace(dir));
     cargo.args(["build", "--features=tools", "--target-dir"]).args(dir.parent());
     if dir.ends_with("debug") {
         cargo.arg("--profile=test");
@@ -77,13 +77,14 @@ fn cargo_build(dir: &Path) -> Command {
     cargo
 }
 
-/// Finds the root of the workspace, starting from the package's folder in which a test runs.
+/// Finds the root of the workspace, above the package that Cargo is testing, or else above `dir`.
 ///
 /// The path is not compiled in, because `ppswd` links this crate, and its checksum would then
 /// depend on the location of the checkout.
-fn workspace() -> PathBuf {
-    let current = env::current_dir().expect("the current directory");
-    let root = current.ancestors().find(|dir| dir.join("Cargo.lock").exists());
-    let root = root.expect("run the test inside the repository, or set PPSW_BUILT=1");
+fn workspace(dir: &Path) -> PathBuf {
+    let package = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
+    let start = package.as_deref().unwrap_or(dir);
+    let root = start.ancestors().find(|folder| folder.join("Cargo.lock").exists());
+    let root = root.expect("the workspace is unknown: use `cargo test`, or set PPSW_BUILT=1");
     root.to_owned()
 }

@@ -8,10 +8,10 @@ use super::{CRATES, Crate, fs, tokens, without_tests};
 /// Crates that no released program links.
 const UNRELEASED: [&str; 2] = ["tests", "chaos"];
 
-/// Whether the code outside tests asks Cargo for the path of its package.
+/// Whether the code outside tests has the path of its package compiled in.
 fn names_the_checkout(source: &str) -> bool {
-    // Literals are not tokens, so this one becomes a word.
-    let source = source.replace("\"CARGO_MANIFEST_DIR\"", "CHECKOUT");
+    // Literals are not tokens, so the whole call becomes a word.
+    let source = source.replace("env!(\"CARGO_MANIFEST_DIR\")", "CHECKOUT");
     without_tests(tokens(&source)).iter().any(|token| token == "CHECKOUT")
 }
 
