@@ -44,8 +44,8 @@ pub(crate) fn compare(sites: &[Site]) {
     let count: usize = sites.iter().map(|site| compare_site(site, seed)).sum();
     assert!(
         count == 0,
-        "expected the behaviour of the last release, found the {count} differences above. Correct \
-         the code, or describe the change in CHANGELOG.md and tests/tests/comparison/intended.toml"
+        "expected the behaviour of the release, found the {count} differences above. Correct the \
+         code, or name the harm of the old result in tests/tests/comparison/intended.toml"
     );
 }
 
@@ -72,7 +72,7 @@ fn compare_site(site: &Site, seed: u64) -> usize {
         descriptions: describe(site, &work),
         work,
         world: World::new(site, &(old_policy.text() + &new_policy.text())),
-        intended: Intended::load(),
+        intended: Intended::since(&old),
     };
     // Whether an entry is too broad must not depend on the seed.
     let usual_steps = describe(site, &work::generate(site, &old_policy, SEED));
@@ -167,7 +167,8 @@ impl Comparison<'_> {
     /// Writes the work and the transcripts into files.
     fn keep(&self, transcripts: &[Transcript]) {
         let name = &self.site.name;
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("comparison").join(name);
+        let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("comparison");
+        let folder = all.join(&self.sides[0].release.name).join(name);
         drop(fs::remove_dir_all(&folder));
         fs::create_dir_all(&folder).unwrap();
         let steps = self.descriptions.iter().enumerate();

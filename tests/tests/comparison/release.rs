@@ -8,6 +8,8 @@ use std::{
 use ppsw_tests::process::program;
 
 pub(crate) struct Release {
+    /// The name of the folder, which is the commit of a release.
+    pub(crate) name: String,
     /// The folder with `ppswd` and `ppswctl`.
     pub(crate) programs: PathBuf,
     /// The folder with `deploy` and `docs`.
@@ -22,6 +24,7 @@ impl Release {
 
     pub(crate) fn new() -> Self {
         Self::named_by("PPSW_COMPARED").unwrap_or_else(|| Self {
+            name: "this build".to_owned(),
             programs: program("ppswd").parent().unwrap().to_owned(),
             files: repository().to_owned(),
         })
@@ -36,7 +39,8 @@ impl Release {
                 folder.display()
             );
         }
-        Some(Self { programs: folder.clone(), files: folder })
+        let name = folder.file_name().unwrap().to_str().unwrap().to_owned();
+        Some(Self { name, programs: folder.clone(), files: folder })
     }
 }
 

@@ -69,7 +69,7 @@ pub(crate) fn run(release: &Release, policy: &Policy, world: &World, work: &[Ste
             servers: world.serve(),
             node: Node::start(release, &dir),
             transcript: Transcript::default(),
-            additions: Intended::load().additions(),
+            additions: Intended::since(&Release::old()).additions(),
             step: 0,
             origins: HashMap::new(),
             accepted: BTreeSet::new(),

@@ -24,6 +24,18 @@ pub(crate) enum Place {
     Command,
     /// The first bytes that the node has sent to a server with TLS, and its HTTP requests.
     Tls,
+    /// The answer of `route --offline`.
+    Route,
+    /// The replies of `session --offline`.
+    Session,
+    /// The exit code and the findings of `policy check`.
+    Check,
+    /// The colour of the verdict.
+    Verdict,
+    /// The alerts that fire.
+    Alerts,
+    /// The answers of the web pages.
+    Pages,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

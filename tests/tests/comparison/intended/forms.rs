@@ -1,0 +1,78 @@
+//! The forms in which an entry describes the differences that it covers.
+
+use regex::Regex;
+use serde::Deserialize;
+
+use crate::{differences::Difference, transcript::Place};
+
+/// The new policy adds header fields. This can hide nothing else, so it may select any amount of work.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Field {
+    work: Vec<Pattern>,
+    names: Vec<String>,
+}
+
+/// These banners, disclaimers and footers are written into a body in another way.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Addition {
+    pub(super) texts: Vec<String>,
+}
+
+/// A fixed text has become another. This can hide nothing else, so it may apply to all work.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Replacement {
+    pub(super) place: Place,
+    pub(super) old: String,
+    pub(super) new: String,
+}
+
+/// Some work has another result.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Change {
+    /// Each of these must occur in the description of the step.
+    work: Vec<Pattern>,
+    pub(super) places: Vec<Place>,
+    /// Each line that has gone or come must match one of these.
+    pub(super) old: Vec<Pattern>,
+    pub(super) new: Vec<Pattern>,
+}
+
+/// A whole line, in which `…` stands for any text.
+#[derive(Deserialize)]
+#[serde(from = "String")]
+pub(super) struct Pattern(Regex);
+
+impl From<String> for Pattern {
+    fn from(text: String) -> Self {
+        Self(Regex::new(&format!("(?mi)^{}$", regex::escape(&text).replace('…', ".*"))).unwrap())
+    }
+}
+
+impl Field {
+    pub(super) fn covers(&self, difference: &Difference, causes: &[String]) -> bool {
+        let is_selected =
+            causes.iter().any(|step| self.work.iter().all(|pattern| pattern.0.is_match(step)));
+        let mut first_lines =
+            difference.new.iter().filter(|line| !line.starts_with('\t')).peekable();
+        is_selected
+            && difference.key.place == Place::Copy
+            && difference.old.is_empty()
+            && first_lines.peek().is_some()
+            && first_lines
+                .all(|line| self.names.iter().any(|name| line.starts_with(&format!("{name}:"))))
+    }
+}
+
+impl Change {
+    pub(super) fn selects(&self, step: &str) -> bool {
+        self.work.iter().all(|pattern| pattern.0.is_match(step))
+    }
+}
+
+pub(super) fn all_match(lines: &[String], patterns: &[&Pattern]) -> bool {
+    lines.iter().all(|line| patterns.iter().any(|pattern| pattern.0.is_match(line)))
+}
