@@ -61,7 +61,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: ppswd
-          image: ppswitch:0.6.0
+          image: ppswitch:0.7.0
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
