@@ -226,6 +226,7 @@ impl Rewrites {
 
     /// Applies a block to a recipient, and fails if any rule results in a [`Misfit`]. The mail must
     /// not go to the unchanged address then, because the rule may exist to prevent just that.
+    /// A result that merely lacks a part, because a capture is empty, is no such failure.
     pub(crate) fn apply_to_recipient(
         &self,
         set: &RuleSet,
@@ -461,6 +462,8 @@ impl<'a> Draft<'a> {
             let new = match replaced {
                 Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
                 Ok(None) => break,
+                // The rule has found nothing to work with, as when `*+*@*` meets `+15550100@`.
+                Err(misfit) if misfit.is_missing() => break,
                 Err(misfit) => {
                     first_misfit.get_or_insert(misfit);
                     break;

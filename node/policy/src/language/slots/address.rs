@@ -92,7 +92,7 @@ impl Meaning for NewAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         let new_address = Self::of_parts(text)?;
         if new_address.local.is_empty() && !text.is_empty() && text.written().is_none() {
-            return Err(Misfit::new(text.shown(), "an address, because it has no local part"));
+            return Err(Misfit::missing(text.shown(), "an address, because it has no local part"));
         }
         Ok(new_address)
     }

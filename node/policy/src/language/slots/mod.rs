@@ -35,12 +35,24 @@ pub(crate) trait Meaning: Sized {
 pub(crate) struct Misfit {
     value: String,
     slot: &'static str,
+    /// The slot lacks a text, rather than having a forbidden one.
+    is_missing: bool,
 }
 
 impl Misfit {
     /// `slot` describes what was expected, such as "a domain".
     pub(crate) fn new(value: &str, slot: &'static str) -> Self {
-        Self { value: value.chars().take(limits::DOMAIN_TEXT_SHOWN).collect(), slot }
+        let value = value.chars().take(limits::DOMAIN_TEXT_SHOWN).collect();
+        Self { value, slot, is_missing: false }
+    }
+
+    /// Like [`Self::new`], for a text that is incomplete because a value in it is empty.
+    fn missing(text: &str, slot: &'static str) -> Self {
+        Self { is_missing: true, ..Self::new(text, slot) }
+    }
+
+    pub(crate) const fn is_missing(&self) -> bool {
+        self.is_missing
     }
 
     /// Returns the reason why an address fails, with its status code.
