@@ -20,6 +20,8 @@ use crate::tables::TableMatch;
 pub(crate) enum Role {
     /// Characters of a local part.
     Local,
+    /// The start of a suffix as the policy spells it, such as the hyphen of `-*`.
+    Delimiter,
     /// The quotation marks and backslashes of a local part, which are no part of its meaning.
     Quoting,
     /// The `@` between a local part and its domain.

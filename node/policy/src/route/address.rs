@@ -254,6 +254,8 @@ pub(super) struct View<'a> {
     pub(super) is_prefix_written: bool,
     /// Whether the suffix matched exactly, so that it counts as text of the policy.
     pub(super) is_suffix_written: bool,
+    /// The number of bytes at the start of `suffix` that the policy spells out.
+    pub(super) delimiter_bytes: usize,
     /// Records lookups for a route trace, if one was requested.
     pub(super) notes: Option<&'a Notes>,
     /// Records whether a table or list has the address, if that was requested.
@@ -280,6 +282,7 @@ impl<'a> View<'a> {
             suffix: "",
             is_prefix_written: false,
             is_suffix_written: false,
+            delimiter_bytes: 0,
             notes,
             listing: None,
             keys: None,
@@ -318,6 +321,7 @@ impl<'a> View<'a> {
             if let Some(start) = suffix.start(self.local) {
                 (self.local, self.suffix) = self.local.split_at(start);
                 self.is_suffix_written = matches!(suffix, Suffix::Exact(_));
+                self.delimiter_bytes = suffix.delimiter_bytes(self.suffix);
                 return true;
             }
         }
@@ -349,6 +353,14 @@ impl Suffix {
             }
         };
         start.filter(|start| *start > 0)
+    }
+
+    /// Returns the length of the fixed text with which a suffix that has matched begins.
+    fn delimiter_bytes(&self, suffix: &str) -> usize {
+        match self {
+            Self::Exact(text) | Self::From(text) => text.len(),
+            Self::Delimited(_) => suffix.chars().next().map_or(0, char::len_utf8),
+        }
     }
 }
 
@@ -392,6 +404,12 @@ impl Facts for View<'_> {
             Placeholder::LocalPart => out.push(self.local, Some(Origin::of_recipient(Role::Local))),
             Placeholder::Prefix if self.is_prefix_written => out.push(self.prefix, None),
             Placeholder::Suffix if self.is_suffix_written => out.push(self.suffix, None),
+            // The delimiter remains a value, so that one such as `%` or `,` is no syntax either.
+            Placeholder::Suffix if !self.suffix.is_empty() => {
+                let (delimiter, rest) = self.suffix.split_at(self.delimiter_bytes);
+                out.push(delimiter, Some(Origin::of_recipient(Role::Delimiter)));
+                field.push_value(rest, out);
+            }
             _ => field.push_value(&self.placeholder(field), out),
         }
     }

@@ -179,6 +179,27 @@ async fn hyphen_is_harmless_where_the_policy_has_written_it() {
 }
 
 #[tokio::test]
+async fn suffix_may_begin_an_argument_with_its_delimiter_but_no_further_hyphen() {
+    let command = "/opt/list {local_part} {suffix}";
+    for (top, router) in [
+        ("", r#"accept "r" transport="p" local-part-suffix="-*""#),
+        (r#"recipient_delimiter "+-""#, r#"accept "r" transport="p" local-part-suffix=#true"#),
+    ] {
+        let site = Site { top, router, command, ..Site::default() };
+        let found = site.routed(SENDER, "club-join@old.example").await;
+        assert_eq!(found, ["/opt/list|club|-join"]);
+        assert_misfits(&site.routed(SENDER, "club--config=x@old.example").await, "an argument");
+    }
+}
+
+#[tokio::test]
+async fn delimiter_of_a_suffix_adds_no_address() {
+    let router = r#"redirect "r" local-part-suffix=",*" to="{local_part}{suffix}@new.example""#;
+    let found = Site { router, ..Site::default() }.routed(SENDER, "\"a,b\"@old.example").await;
+    assert_eq!(found, ["\"a,b\"@new.example at hop:25"]);
+}
+
+#[tokio::test]
 async fn value_stays_below_the_path_in_an_argument() {
     let site = Site { router: PIPE, command: "/opt/lda -m INBOX/{local_part}", ..Site::default() };
     assert_eq!(

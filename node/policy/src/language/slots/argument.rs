@@ -5,7 +5,7 @@
 //! else was *written* by the administrator.
 
 use super::{Meaning, Misfit, OpenName};
-use crate::language::filled::Span;
+use crate::language::filled::{Role, Span};
 
 /// The path of a program. A value fills one name in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,9 @@ pub(crate) struct Argument(pub(crate) String);
 impl Meaning for Argument {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         let leading_hyphens = text.len() - text.shown().trim_start_matches('-').len();
-        if text.values().any(|value| value.start < leading_hyphens && !value.text.is_empty()) {
+        // A program that is given the suffix of `-*` expects its hyphen.
+        let mut chosen = text.values().filter(|value| !value.is(Role::Delimiter));
+        if chosen.any(|value| value.start < leading_hyphens && !value.text.is_empty()) {
             return Err(Misfit::new(text.shown(), "an argument, because it would be an option"));
         }
         Ok(Self(Operand::read(text)?.0))
