@@ -631,8 +631,8 @@ impl Facts for Evaluation<'_> {
         self.acls.definitions.personalities.parameter(self.connection.server.ip(), name)
     }
 
-    fn setting(&self, name: &str) -> Option<&str> {
-        self.transaction.settings.get(name)
+    fn setting(&self, name: &str) -> Option<&Filled> {
+        self.transaction.settings.value(name)
     }
 
     fn tables(&self) -> &Tables {

@@ -309,10 +309,10 @@ impl Facts for ProbeFacts<'_> {
         self.variables.get(name)
     }
 
-    fn setting(&self, name: &str) -> Option<&str> {
-        // Settings do not record which characters the client has chosen. No policy contains
-        // `DOMAIN`, however, so a value that ends with it comes from the probe.
-        self.settings.iter().filter_map(|it| it.get(name)).find(|value| value.ends_with(DOMAIN))
+    fn setting(&self, name: &str) -> Option<&Filled> {
+        // No policy contains `DOMAIN`, so a value that ends with it comes from the probe.
+        let mut values = self.settings.iter().filter_map(|it| it.value(name));
+        values.find(|value| value.shown().ends_with(DOMAIN))
     }
 
     fn parameter(&self, _: &str) -> Option<&str> {

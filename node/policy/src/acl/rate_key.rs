@@ -84,7 +84,8 @@ impl RateKey {
                 Self::of_fact(&format!("param {name}"), facts.parameter(name)?)
             }
             Piece::Setting(name) => {
-                let mut key = Self::of_fact(&format!("setting {name}"), facts.setting(name)?);
+                let mut key =
+                    Self::of_fact(&format!("setting {name}"), facts.setting(name)?.shown());
                 key.untrusted_facts.insert("setting");
                 key
             }

@@ -1,11 +1,11 @@
 //! Personal settings of a recipient, for rules about whole messages.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeMap, fmt, sync::Arc};
 
 use crate::{
     accounts::SpamChoices,
     language::{
-        filled::Span,
+        filled::{Filled, Span},
         slots::{Meaning, Misfit},
     },
 };
@@ -14,11 +14,40 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The values from the policy.
-    pub(crate) by_name: BTreeMap<String, String>,
+    pub(crate) by_name: BTreeMap<String, SettingValue>,
     /// The spam thresholds from `choices`, by setting name. They take precedence over `by_name`.
-    user_thresholds: Vec<(&'static str, String)>,
+    user_thresholds: Vec<(&'static str, SettingValue)>,
     /// The choices on the recipient's own web page, if there are any.
     pub(crate) choices: Option<Arc<SpamChoices>>,
+}
+
+/// The text of a setting, which remembers what a client has put into it.
+#[derive(Clone, Debug, Eq)]
+pub(crate) struct SettingValue(Filled);
+
+/// Recipients whose settings have the same text share a verdict, wherever that text came from.
+impl PartialEq for SettingValue {
+    fn eq(&self, other: &Self) -> bool {
+        self.shown() == other.shown()
+    }
+}
+
+impl Ord for SettingValue {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.shown().cmp(other.shown())
+    }
+}
+
+impl PartialOrd for SettingValue {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl SettingValue {
+    pub(crate) fn shown(&self) -> &str {
+        self.0.shown()
+    }
 }
 
 impl Settings {
@@ -35,14 +64,15 @@ impl Settings {
                 continue;
             };
             let (name, value) = match value {
-                Some(value) => (name, value.shown()),
+                Some(value) => (name, Filled::from(value)),
                 // A placeholder that stands alone may supply one whole `name=value` pair.
                 None if token.is_some_and(Span::has_only_values) => {
-                    name.split_once('=').unwrap_or((name, ""))
+                    let (name, value) = name.split_once('=').unwrap_or((name, ""));
+                    (name, Filled::of_value(value))
                 }
-                None => (name, ""),
+                None => (name, Filled::default()),
             };
-            settings.insert(name.to_ascii_lowercase(), value.to_owned());
+            settings.insert(name.to_ascii_lowercase(), SettingValue(value));
         }
         Self { by_name: settings, ..Self::default() }
     }
@@ -51,7 +81,8 @@ impl Settings {
     pub(crate) fn choose(&mut self, choices: SpamChoices) {
         for (name, score) in choices.thresholds() {
             if let Some(score) = score {
-                self.user_thresholds.push((name, score.to_string()));
+                self.user_thresholds
+                    .push((name, SettingValue(Filled::of_value(&score.to_string()))));
             }
         }
         self.choices = Some(Arc::new(choices));
@@ -68,10 +99,15 @@ impl Settings {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.value(name).map(Filled::shown)
+    }
+
+    /// Like [`Self::get`], for a template, in which written text may act as syntax.
+    pub(crate) fn value(&self, name: &str) -> Option<&Filled> {
         if let Some((_, value)) = self.user_thresholds.iter().find(|(known, _)| *known == name) {
-            return Some(value);
+            return Some(&value.0);
         }
-        self.by_name.get(name).map(String::as_str)
+        self.by_name.get(name).map(|value| &value.0)
     }
 }
 
@@ -84,7 +120,7 @@ impl Meaning for Settings {
 /// Shows the values from the policy.
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let settings = self.by_name.iter().map(|(name, value)| format!("{name}={value}"));
+        let settings = self.by_name.iter().map(|(name, value)| format!("{name}={}", value.shown()));
         f.write_str(&settings.collect::<Vec<_>>().join(" "))
     }
 }

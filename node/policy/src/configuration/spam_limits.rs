@@ -117,7 +117,7 @@ fn threshold(rule: &Rule, settings: &Settings) -> Option<i32> {
         Condition::ScoreOver(ScoreLimit::Fixed(score), _) => Some(*score),
         Condition::ScoreOver(ScoreLimit::Text(text), _) => {
             let points = settings.by_name.get(text.setting()?)?;
-            hundredths(points.parse().ok()?)
+            hundredths(points.shown().parse().ok()?)
         }
         _ => None,
     }

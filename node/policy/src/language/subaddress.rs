@@ -72,7 +72,7 @@ impl Facts for WithoutSuffix<'_> {
         self.facts.variable(name)
     }
 
-    fn setting(&self, name: &str) -> Option<&str> {
+    fn setting(&self, name: &str) -> Option<&Filled> {
         self.facts.setting(name)
     }
 

@@ -166,7 +166,7 @@ pub(crate) trait Facts {
         Span::default()
     }
     /// Returns a personal setting of the recipients.
-    fn setting(&self, _name: &str) -> Option<&str> {
+    fn setting(&self, _name: &str) -> Option<&Filled> {
         None
     }
     /// Returns a parameter of the server address in `addrparams`.
@@ -229,7 +229,10 @@ impl Piece {
                 None => out.push("", Some(Origin::OTHER)),
             },
             Self::Parameter(name) => out.push(facts.parameter(name)?, None),
-            Self::Setting(name) => out.push(facts.setting(name)?, Some(Origin::OTHER)),
+            Self::Setting(name) => match facts.setting(name)?.span() {
+                value if value.is_empty() => out.push("", Some(Origin::OTHER)),
+                value => out.push_span(value),
+            },
             Self::Wildcard(number) => match facts.wildcard(*number) {
                 capture if capture.is_empty() => out.push("", Some(Origin::OTHER)),
                 capture => out.push_span(capture),

@@ -98,6 +98,21 @@ async fn settings_that_the_policy_puts_into_a_variable_stay_settings() {
 }
 
 #[tokio::test]
+async fn setting_names_a_table_only_with_the_slashes_that_the_policy_has_written() {
+    let data = r#"warn add-header="X: found {table:{setting:allow}:anna}""#;
+    for (rcpt, recipient, expected) in [
+        (r#"warn settings="allow=patterns/p""#, ANNA, "found store"),
+        (r#"warn settings="allow=patterns/{local_part}""#, "p@corp.example", "found store"),
+        (r#"warn settings="allow={local_part}""#, "patterns/p@corp.example", "found"),
+    ] {
+        let found = Site { rcpt, data, pattern: "/^anna$/ store", ..Site::default() }
+            .result(EVE, recipient)
+            .await;
+        assert_eq!(found.trim_end(), expected, "{rcpt}");
+    }
+}
+
+#[tokio::test]
 async fn quoted_sender_gives_a_valid_redirection() {
     let data = r#"warn redirect="review+{sender_local_part}@corp.example""#;
     let found = Site { data, ..Site::default() }.result("\"a b\"@home.example", ANNA).await;
