@@ -30,6 +30,9 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     }
     if let Ok(configuration) = &loaded {
         print_warnings(configuration).await;
+        for note in configuration.notes() {
+            note!("note: {note}");
+        }
     }
 
     // Also report the rows that could not be converted, and the faulty entries that still load.

@@ -12,6 +12,7 @@
 //! from the client. A [`Misfit`] is such input that is not allowed where a replacement puts it.
 
 mod maps;
+mod notes;
 mod probed;
 
 use std::{borrow::Cow, fmt};
@@ -769,7 +770,11 @@ fn compile_rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> O
     if flags.places == 0 {
         flags.places = ALL_PLACES;
     }
-    Some(Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags })
+    let rule = Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags };
+    if let Some(note) = notes::of(&rule) {
+        compiler.errors.note(setting.span, note.to_owned());
+    }
+    Some(rule)
 }
 
 /// Compiles the pattern and the replacement of a rule `address`. `to="*"` means no replacement.

@@ -43,6 +43,7 @@ pub(super) struct Compiled {
     pub(super) doubts: Vec<PolicyError>,
     /// Faults that `policy check` mentions without failing.
     pub(super) warnings: Vec<TableError>,
+    pub(super) notes: Vec<TableError>,
     pub(super) table_uses: TableUses,
     pub(super) uses_dns_text: bool,
 }
@@ -236,6 +237,7 @@ fn compile_statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Co
         retry,
         doubts: Vec::new(),
         warnings: compiler.errors.take_warnings(),
+        notes: compiler.errors.take_notes(),
         table_uses: std::mem::take(&mut compiler.table_uses),
         uses_dns_text: compiler.uses_dns_text,
     }

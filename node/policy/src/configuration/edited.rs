@@ -50,6 +50,7 @@ impl Configuration {
             needs: Arc::clone(&self.needs),
             doubts: Arc::clone(&self.doubts),
             warnings: Arc::clone(&self.warnings),
+            notes: Arc::clone(&self.notes),
             table_uses: Arc::clone(&self.table_uses),
         }
     }

@@ -120,6 +120,7 @@ pub struct Configuration {
     doubts: Arc<[PolicyError]>,
     /// Faults that `policy check` mentions without failing.
     warnings: Arc<[TableError]>,
+    notes: Arc<[TableError]>,
     table_uses: Arc<TableUses>,
 }
 
@@ -228,6 +229,7 @@ impl Configuration {
             retry,
             doubts,
             warnings,
+            notes,
             table_uses,
             uses_dns_text,
         } = compiled;
@@ -269,6 +271,7 @@ impl Configuration {
             needs,
             doubts: doubts.into(),
             warnings: warnings.into(),
+            notes: notes.into(),
             table_uses: table_uses.into(),
         };
         let missing = configuration.missing_acls();
@@ -315,6 +318,12 @@ impl Configuration {
         warnings.extend(self.table_uses.wide_wildcards(self.tables()));
         warnings.extend(self.table_uses.unreachable_keys(self.tables()));
         warnings
+    }
+
+    /// Returns the statements that refuse an address because it does not fit where they put it.
+    #[must_use]
+    pub fn notes(&self) -> &[TableError] {
+        &self.notes
     }
 
     /// Runs the rules of the connection's personality for one stage.

@@ -77,7 +77,8 @@ pub struct Place {
 }
 
 /// Collects the faults found during a compilation. An *error* keeps the policy from loading, a
-/// *doubt* only fails `policy check`, and a *warning* is merely shown.
+/// *doubt* only fails `policy check`, and a *warning* is merely shown. A *note* tells of unusual
+/// addresses that a correct statement refuses.
 pub(crate) struct Errors {
     file: String,
     text: Arc<str>,
@@ -87,6 +88,7 @@ pub(crate) struct Errors {
     errors: Vec<PolicyError>,
     doubts: Vec<PolicyError>,
     warnings: Vec<TableError>,
+    notes: Vec<TableError>,
 }
 
 impl Errors {
@@ -98,6 +100,7 @@ impl Errors {
             errors: Vec::new(),
             doubts: Vec::new(),
             warnings: Vec::new(),
+            notes: Vec::new(),
         }
     }
 
@@ -130,6 +133,18 @@ impl Errors {
 
     pub(crate) fn take_warnings(&mut self) -> Vec<TableError> {
         std::mem::take(&mut self.warnings)
+    }
+
+    /// Says which addresses a statement refuses, although it need not be changed.
+    pub(crate) fn note(&mut self, span: SourceSpan, what: String) {
+        if self.notes.len() < limits::CONFIGURATION_ERRORS_MAX {
+            let (line, _) = self.line_and_column(span);
+            self.notes.push(TableError { file: self.file.clone(), line, what });
+        }
+    }
+
+    pub(crate) fn take_notes(&mut self) -> Vec<TableError> {
+        std::mem::take(&mut self.notes)
     }
 
     /// Reports an unknown word and suggests one of `known`.

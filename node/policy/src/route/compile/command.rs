@@ -68,6 +68,9 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
                 command = compile_words(&source, setting.span, compiler);
                 let warning = injection_warning(&command).map(str::to_owned);
                 compiler.warn(setting.span, &source, warning);
+                for note in misfit_notes(&command) {
+                    compiler.errors.note(setting.span, note.to_owned());
+                }
             }
             "user" => compiled.user = owned_text(&setting, "a user, or UID:GID", compiler),
             "via" => compiled.via = owned_text(&setting, "the name of a node", compiler),
@@ -159,10 +162,41 @@ fn injection_warning(command: &[Template]) -> Option<&'static str> {
         _ => return None,
     };
 
-    let mut pieces = executed_argument.pieces().iter();
-    let has_client_input =
-        pieces.any(|piece| matches!(piece, Piece::Placeholder(it) if !it.facts().is_empty()));
-    if has_client_input { Some(warning) } else { None }
+    if executed_argument.pieces().iter().any(is_client_input) { Some(warning) } else { None }
+}
+
+fn is_client_input(piece: &Piece) -> bool {
+    matches!(piece, Piece::Placeholder(it) if !it.facts().is_empty())
+}
+
+/// Describes the addresses that fail because they do not fit into the words of a command.
+fn misfit_notes(command: &[Template]) -> Vec<&'static str> {
+    let mut notes = Vec::new();
+    let mut arguments = command.iter().skip(1).take_while(|word| word.literal() != Some("--"));
+    if arguments.any(may_become_an_option) {
+        notes.push(
+            "mail fails if its address would turn an argument of this command into an option; to \
+             allow such addresses, write \"--\" before the argument if the program accepts that",
+        );
+    }
+    if command.iter().any(is_path_with_client_input) {
+        notes.push("mail fails if its address would lead out of a path in this command");
+    }
+    notes
+}
+
+/// Whether nothing but hyphens is written before the first value of an argument.
+fn may_become_an_option(word: &Template) -> bool {
+    let mut pieces = word.pieces().iter();
+    let first =
+        pieces.find(|it| !matches!(it, Piece::Text(text) if text.bytes().all(|c| c == b'-')));
+    first.is_some_and(is_client_input)
+}
+
+fn is_path_with_client_input(word: &Template) -> bool {
+    let pieces = word.pieces();
+    pieces.iter().any(is_client_input)
+        && pieces.iter().any(|piece| matches!(piece, Piece::Text(text) if text.contains('/')))
 }
 
 /// Whether a word is a shell's `-c`, alone or combined with other options as in `-ec`.
@@ -226,6 +260,23 @@ mod tests {
             let words: Vec<_> =
                 words.iter().map(|word| Template::parse(word, Scope::Router).unwrap()).collect();
             assert_eq!(injection_warning(&words).is_some(), is_noticed, "{source}");
+        }
+    }
+
+    #[test]
+    fn only_words_that_can_refuse_an_address_get_a_note() {
+        for (source, expected) in [
+            ("/opt/ticket {local_part}", vec!["option"]),
+            ("/opt/ticket -{local_part} -- /var/{sender}", vec!["option", "path"]),
+            ("/opt/queues/{local_part}", vec!["path"]),
+            ("/opt/ticket --queue={local_part} /var/{qualify_domain} -- {sender}", vec![]),
+        ] {
+            let words = split_words(source).unwrap();
+            let words: Vec<_> =
+                words.iter().map(|word| Template::parse(word, Scope::Router).unwrap()).collect();
+            let notes = misfit_notes(&words);
+            assert_eq!(notes.len(), expected.len(), "{source}");
+            assert!(notes.iter().zip(expected).all(|(note, word)| note.contains(word)), "{source}");
         }
     }
 
