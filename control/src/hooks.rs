@@ -533,6 +533,10 @@ pub trait Compiled: Any + Send + Sync {
     fn turnover(&self, _after: &dyn Compiled, _edited: &[String], _moment: Moment) -> Vec<Entry> {
         Vec::new()
     }
+    /// Describes the people who have a mailbox but no password if `after` replaces this version.
+    fn removed_passwords(&self, _after: &dyn Compiled) -> Vec<String> {
+        Vec::new()
+    }
     /// Describes each password, right and relay network that a rollback to `earlier` brings back.
     async fn revived_by(&self, _earlier: &dyn Compiled) -> Vec<String> {
         Vec::new()

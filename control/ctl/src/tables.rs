@@ -259,6 +259,9 @@ struct Activated<'a> {
     /// The passwords, rights and relay networks that a rollback has brought back.
     #[serde(skip_serializing_if = "Option::is_none")]
     revived: Option<Revived<'a>>,
+    /// A sentence about each person who keeps a mailbox without a password.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    removed_passwords: &'a [String],
 }
 
 impl<'a> Activated<'a> {
@@ -284,6 +287,7 @@ impl<'a> Activated<'a> {
                 .as_ref()
                 .filter(|access| !access.items.is_empty())
                 .map(Revived::new),
+            removed_passwords: &activated.removed_passwords,
         }
     }
 }
@@ -313,6 +317,9 @@ impl fmt::Display for Activated<'_> {
         }
         for lagging in &self.behind {
             writeln!(f, "node {} does not run it yet: {}", lagging.node, lagging.why)?;
+        }
+        for sentence in self.removed_passwords {
+            writeln!(f, "{sentence}")?;
         }
         if let Some(impact) = &self.impact {
             write!(f, "{impact}")?;

@@ -18,6 +18,7 @@ use crate::{
 pub(super) struct Assessed {
     prepared: members::Prepared,
     impact: pb::PushImpact,
+    removed_passwords: Vec<String>,
     /// When the preparation of the members began.
     begun: Instant,
 }
@@ -30,13 +31,13 @@ impl Assessed {
         state: &State,
         file_set: &FileSet,
         blobs: &[BlobHash],
-        record_people: impl Future<Output = Result<(), VersionError>>,
+        record_people: impl Future<Output = Result<Vec<String>, VersionError>>,
     ) -> Result<Self, VersionError> {
         let begun = context.clock.instant();
         let prepared = members::prepare(context, state, Some(file_set), blobs).await?;
-        record_people.await?;
+        let removed_passwords = record_people.await?;
         let impact = impact::everywhere(context, state, file_set, &prepared).await;
-        Ok(Self { prepared, impact, begun })
+        Ok(Self { prepared, impact, removed_passwords, begun })
     }
 
     /// Activates the version with the grace period that it needs. `to_command` turns the
@@ -49,7 +50,7 @@ impl Assessed {
         credit: &pb::Credit,
         to_command: impl FnOnce(pb::Activate) -> Change,
     ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
-        let Self { prepared, impact, begun } = self;
+        let Self { prepared, impact, removed_passwords, begun } = self;
         let number = match version {
             VersionChoice::Push(_) => state.versions.next(),
             VersionChoice::Rollback(number) => number,
@@ -71,6 +72,11 @@ impl Assessed {
 
         let done = submit(context, state, prepared, begun, command).await?;
         let grace = context.state().grace(context.now()).cloned();
-        Ok(done.map(|done| pb::ActivatedEverywhere { impact: Some(impact), grace, ..done }))
+        Ok(done.map(|done| pb::ActivatedEverywhere {
+            impact: Some(impact),
+            grace,
+            removed_passwords,
+            ..done
+        }))
     }
 }

@@ -340,7 +340,8 @@ async fn try_restore(
     let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
     let blobs: Vec<BlobHash> = hidden.chain([listing_hash]).collect();
     // Unlike a push, a restore does not record which users come and go, so that step is empty.
-    let assessed = Assessed::new(context, state, &file_set, &blobs, async { Ok(()) }).await?;
+    let assessed =
+        Assessed::new(context, state, &file_set, &blobs, async { Ok(Vec::new()) }).await?;
     let done = assessed
         .activate(context, state, version, credit, |activate| {
             Change::Restore(pb::Restore { activate: Some(activate), relist, ..command })

@@ -122,7 +122,8 @@ async fn try_change(
 
     let replaced: Vec<&str> = contents.keys().copied().collect();
     // Record the users who come or go, so that a new user inherits nothing from a former namesake.
-    people::before_files(context, files, &compiled, &replaced, credit, Cause::Change).await?;
+    let removed_passwords =
+        people::before_files(context, files, &compiled, &replaced, credit, Cause::Change).await?;
 
     let paths = path_changes(&replaced, &mut listing, compiled.as_ref());
     let listing_hash = store_listing(context, state, listing).await?;
@@ -138,7 +139,8 @@ async fn try_change(
     let entries = compiled.entries();
     let done =
         activate::everywhere(context, state, &file_set, listing_hash.as_slice(), command).await?;
-    Ok(done.map(|done| ActivationOutcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
+    let done = done.map(|done| pb::ActivatedEverywhere { entries, removed_passwords, ..done });
+    Ok(done.map(ActivationOutcome::Activated))
 }
 
 /// Returns the listing with the replacements and resets of `contents` applied.

@@ -56,6 +56,8 @@ pub(crate) async fn change(
 /// Records the users that `compiled` adds and removes, before it is activated. `replaced` names the
 /// tables that get a whole new content, so the journal's edits are applied only to the others. A
 /// push or a rollback, which may affect any table, leaves `replaced` empty.
+///
+/// Returns what the operator should know about the passwords that are removed.
 pub(super) async fn before_files(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -63,14 +65,19 @@ pub(super) async fn before_files(
     replaced: &[&str],
     credit: &pb::Credit,
     cause: Cause,
-) -> Result<(), VersionError> {
+) -> Result<Vec<String>, VersionError> {
     if !replaced.is_empty() && !replaced.iter().any(|path| names_people(path)) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let edited = files.edited().into_keys();
     let edited: BTreeSet<&str> = edited.filter(|path| !replaced.contains(path)).collect();
     let after = edit::with_tables(context, files, Arc::clone(compiled), edited).await?;
-    record(context, after, Vec::new(), credit, cause).await
+    record(context, Arc::clone(&after), Vec::new(), credit, cause).await?;
+    if context.state().require_level(PEOPLE_LEVEL).is_err() {
+        return Ok(Vec::new());
+    }
+    let running = edit::running(context)?;
+    files::blocking(move || running.removed_passwords(&*after)).await
 }
 
 /// Whether a table can make somebody a user, or give them an address or a right.

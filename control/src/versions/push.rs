@@ -120,7 +120,7 @@ async fn try_push(
     // mail or rights from a former one of the same name. `Assessed::new` awaits it after the
     // members have prepared the files, and before it asks them how the push would affect mail.
     let record_people = async {
-        let Some(files) = previous_files else { return Ok(()) };
+        let Some(files) = previous_files else { return Ok(Vec::new()) };
         people::before_files(context, files, &compiled, &[], &push.credit, Cause::Push).await
     };
     let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;

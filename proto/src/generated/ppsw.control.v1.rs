@@ -4410,6 +4410,9 @@ pub struct ActivatedEverywhere {
     pub grace: ::core::option::Option<StandingRule>,
     #[prost(message, optional, tag = "73")]
     pub revived: ::core::option::Option<RevivedAccess>,
+    /// A sentence about each person who keeps a mailbox without a password. Absent before 0.7.0.
+    #[prost(string, repeated, tag = "74")]
+    pub removed_passwords: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftBehind {

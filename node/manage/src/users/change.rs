@@ -219,6 +219,12 @@ impl Job<'_> {
                 to.address()
             )
         });
+        if person.configuration.rename_leaves_credentials_ended(&from) {
+            self.remaining.push(format!(
+                "The application passwords and API tokens that ended with a removed password still \
+                 do not work. If no thief can have made them, run `ppswctl user restore {new}`."
+            ));
+        }
         Ok(())
     }
 

@@ -12,7 +12,7 @@
 //! - `owner=ID,SINCE,UNTIL,DIGEST,FLAG…` is a [`Period`]. The words `void`, `held`, `moved` and
 //!   `renamed` add to the period before them.
 //! - `alias=ID,TIME` is a [`Handover`].
-//! - `lost=DIGEST,CREDENTIAL…` is a [`LostPassword`].
+//! - `lost=DIGEST,CREDENTIAL…` is a [`LostPassword`]. The word `dormant` adds to the one before it.
 //!
 //! For example, in `owner=kim,0,5,ab,login owner=kim@a.example%2f9,9,0,,mailbox`, the person `kim`
 //! held the address until the time 5. It was then vacant until the time 9, when it went to a new
@@ -239,6 +239,15 @@ pub(crate) struct LostPassword {
     /// The grants of the owner's application passwords and API tokens. A thief may have made them,
     /// so they work only if this very password returns, as after a wrong push.
     pub(crate) credentials: Vec<String>,
+    /// The id of the owner, until a change finds them with a password again. Without one, they are
+    /// *dormant*: they may have left, so they cannot sign on, and their mail is not forwarded.
+    pub(crate) dormant_id: Option<String>,
+}
+
+impl LostPassword {
+    pub(crate) fn is_awaited_by(&self, id: &str) -> bool {
+        self.dormant_id.as_deref() == Some(id)
+    }
 }
 
 /// Identifies an entry of `users/passwd`.
@@ -404,8 +413,10 @@ impl History {
             "alias" => self.handovers.push(Handover::from_values(values)?),
             "lost" => {
                 let digest = values.next()?;
-                self.lost_passwords.push(LostPassword { digest, credentials: values.collect() });
+                let credentials = values.collect();
+                self.lost_passwords.push(LostPassword { digest, credentials, dormant_id: None });
             }
+            "dormant" => self.lost_passwords.last_mut()?.dormant_id = Some(values.next()?),
             _ => return None,
         }
         Some(())
@@ -420,8 +431,9 @@ impl History {
         for handover in &self.handovers {
             handover.push_word(&mut words);
         }
-        for LostPassword { digest, credentials } in &self.lost_passwords {
+        for LostPassword { digest, credentials, dormant_id } in &self.lost_passwords {
             push_word(&mut words, "lost", &[std::slice::from_ref(digest), credentials].concat());
+            push_word(&mut words, "dormant", dormant_id.as_slice());
         }
         let value = if words.is_empty() { None } else { Some(words.join(" ")) };
         Entry { table: NAMES.to_owned(), key: escaped(address), value }
@@ -443,7 +455,7 @@ mod tests {
         let value = "owner=kim,0,5,ab,login,address held=users%2fhelpdesk moved=jo@a.example \
                      renamed=al@a.example,al,used,lists%2fa%2fmembers \
                      owner=kim@a.example%2f9,9,0,,mailbox,firm void=users%2fhelpdesk alias=lee,8 \
-                     lost=cd,ef,01";
+                     lost=cd,ef,01 dormant=kim";
         let history = History::read(value);
         assert_eq!(history.table_line("kim@a.example").value.unwrap(), value);
         let owners = [4, 6, 8, 9].map(|at_ms| history.id_at(at_ms));

@@ -88,10 +88,14 @@ impl Configuration {
         self.routes().has_left(name)
     }
 
-    /// Whether somebody has left, and no entry in `users/passwd` still lets them log in.
+    /// Whether somebody has left or has had their password removed, and no entry in `users/passwd`
+    /// still lets them log in.
     #[must_use]
     pub fn is_shut_out(&self, user: &str) -> bool {
-        self.has_left(user) && self.password_hash(user).is_none()
+        if !self.tables().has(NAMES) || self.password_hash(user).is_some() {
+            return false;
+        }
+        self.has_left(user) || self.account(user).is_some_and(|it| self.routes().is_dormant(&it))
     }
 
     /// Returns a text that changes when a login passes to another person: the id of the current

@@ -38,6 +38,7 @@ mod published;
 mod quarantine;
 mod recipient;
 mod reissued;
+mod removed_passwords;
 pub(crate) mod review;
 mod revived;
 mod senders;

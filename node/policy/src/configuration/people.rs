@@ -23,7 +23,7 @@ use ppsw_mail::canonical_user;
 use super::Configuration;
 use crate::accounts::{
     Account, PriorUse,
-    history::{History, NOBODY, Period, Rename},
+    history::{History, LostPassword, NOBODY, Period, Rename},
 };
 
 impl Configuration {
@@ -204,10 +204,7 @@ impl Configuration {
         }
 
         let mut new_history = self.history_of(new);
-        // Removing a password from `users/passwd` also disables its owner's application passwords
-        // and tokens. That is recorded under the address, so it has to follow the person, or the
-        // rename would make those credentials work again.
-        new_history.inherit_lost_passwords(self.routes().lost_passwords(&old.address));
+        new_history.inherit_lost_passwords(self.losses_that_follow(old));
         let old_history = if self.rename_to_undo(old, new).is_some() {
             prepare_return(&mut new_history, &old.id);
             Some(returned_to_displaced(self.history_of(old), &old.id))
@@ -222,6 +219,23 @@ impl Configuration {
         let mut entries = vec![new_history.table_line(&new.address)];
         entries.extend(old_history.map(|history| history.table_line(&old.address)));
         Ok(entries)
+    }
+
+    /// Returns the removed passwords that follow a person to a new name, so that the credentials
+    /// which ended with them stay ended. If the old name has had no password since its last removal,
+    /// that removal was a step of the rename.
+    fn losses_that_follow(&self, old: &Account) -> Vec<LostPassword> {
+        let mut losses = self.routes().lost_passwords(&old.address);
+        if self.routes().login_entry(&old.address).is_none() {
+            losses.retain(|lost| !lost.is_awaited_by(&old.id));
+        }
+        losses
+    }
+
+    /// Whether some application passwords or tokens of a person will not work after a rename.
+    #[must_use]
+    pub fn rename_leaves_credentials_ended(&self, old: &Account) -> bool {
+        self.losses_that_follow(old).iter().any(|lost| !lost.credentials.is_empty())
     }
 
     /// Erases a person. If the tables still have the name, it passes to a new, empty account.
@@ -254,10 +268,11 @@ impl Configuration {
     }
 
     /// Declares that the holder of a name is the person who has held it before. Choices that were
-    /// made in between are erased.
+    /// made in between are erased. If it has had no other holder, this undoes the effects of the
+    /// last removal of their password instead.
     ///
     /// # Errors
-    /// The tables lack the name, or it has no earlier owner.
+    /// The tables lack the name, or there is nothing to restore.
     pub fn restore_account(&self, name: &str, moment: Moment) -> Result<Vec<Entry>, String> {
         let routes = self.routes();
         let address = self.account(name).map_or_else(|| routes.qualified(name), |it| it.address);
@@ -267,13 +282,20 @@ impl Configuration {
         let mut history = routes.history(&address);
         let holder_id = routes.holder(&mailbox);
         let earlier = predecessor(&history, holder_id.as_deref()).cloned();
-        let earlier = earlier.ok_or_else(|| format!("{name} has no earlier choices to restore"))?;
+        let Some(earlier) = earlier else {
+            let Some(undone) = routes.lost_passwords(&address).pop() else {
+                return Err(format!("{name} has no earlier choices to restore"));
+            };
+            history.lost_passwords.retain(|lost| *lost != undone);
+            return Ok(vec![history.table_line(&address)]);
+        };
         if let Some(new) = self.renamed_to(&earlier) {
             return Err(format!(
                 "{name} was renamed to {new}: undo that with `ppswctl user rename {new} {name}`"
             ));
         }
 
+        history.lost_passwords.iter_mut().for_each(|lost| lost.dormant_id = None);
         let mut entries = Vec::new();
         // If the returning person was taken for a newcomer, the newcomer's periods become theirs.
         // If nobody counts as the holder, they need a new period, which `until_ms: 0` leaves open.

@@ -143,6 +143,10 @@ impl Turnover<'_> {
         if let Some(old) = &old
             && let Some(id) = before.holder(old)
         {
+            // The holder has a password, so every loss that is on record is over.
+            if is_touched && before.login_entry(address).is_some() {
+                history.lost_passwords.iter_mut().for_each(|lost| lost.dormant_id = None);
+            }
             if let Some(new) = new
                 && after.still_has(&new, before.standing(old))
             {
@@ -241,7 +245,11 @@ impl Turnover<'_> {
             .lost_passwords
             .retain(|lost| lost.credentials.iter().any(|it| credentials.contains(it)));
         credentials.retain(|credential| history.lost_with(credential).is_none());
-        history.lost_passwords.push(LostPassword { digest, credentials });
+        history.lost_passwords.push(LostPassword {
+            digest,
+            credentials,
+            dormant_id: Some(id.to_owned()),
+        });
     }
 
     /// Handles a mailbox that exists on both sides. A rollback may still give it an earlier holder.

@@ -209,6 +209,8 @@ impl Site {
 
 #[path = "career_tests.rs"]
 mod careers;
+#[path = "dormant_tests.rs"]
+mod dormant;
 #[path = "history_tests.rs"]
 mod history;
 

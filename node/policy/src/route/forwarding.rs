@@ -75,6 +75,9 @@ impl AddressResolver<'_> {
         if !self.routes.is_routed(&view.address.text()) {
             return declines("the address of this user does not exist any more");
         }
+        if self.routes.is_dormant(&account) {
+            return declines("the password of this user has been removed");
+        }
         let qualify_domain = &self.routes.definitions.options.qualify_domain;
         let Some(target) = Address::new(&forwarding.address, qualify_domain) else {
             return RouterOutcome::Defer(

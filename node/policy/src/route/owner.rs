@@ -168,6 +168,14 @@ impl Routes<'_> {
         passwords.iter().flat_map(|lost| &lost.credentials).any(|it| it == credential)
     }
 
+    /// Whether a person's password was removed, and they have not been given another.
+    pub(crate) fn is_dormant(&self, account: &Account) -> bool {
+        let losses = self.history(&account.address).lost_passwords;
+        losses.iter().any(|lost| lost.is_awaited_by(&account.id))
+            && self.login_entry(&account.address).is_none()
+            && !self.definitions.options.has_login_server()
+    }
+
     /// Returns the passwords that a main address has lost, except one that is now in use again.
     pub(crate) fn lost_passwords(&self, address: &str) -> Vec<LostPassword> {
         let mut passwords = self.history(address).lost_passwords;

@@ -356,6 +356,11 @@ impl Compiled for Prepared {
         after.map(|after| self.configuration.turnover(&after, edited, moment)).unwrap_or_default()
     }
 
+    fn removed_passwords(&self, after: &dyn Compiled) -> Vec<String> {
+        let after = configuration_of(after);
+        after.map(|after| self.configuration.removed_passwords(&after)).unwrap_or_default()
+    }
+
     /// Describes each password, right and relay network that a rollback to `earlier` brings back.
     async fn revived_by(&self, earlier: &dyn Compiled) -> Vec<String> {
         match configuration_of(earlier) {
