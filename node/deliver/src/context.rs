@@ -356,7 +356,7 @@ impl DeliveryContext {
     }
 
     /// Returns the names that mean the same person as `user`.
-    fn synonyms(&self, user: &str) -> Vec<String> {
+    pub(crate) fn synonyms(&self, user: &str) -> Vec<String> {
         let Some(configuration) = self.deps.router.current().configuration() else {
             return Vec::new();
         };

@@ -14,7 +14,7 @@ use std::{
 
 use ppsw_base::{MessageId, PartitionId, Reason, UnixMs};
 use ppsw_client::waiters::Waiters;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::retry::DeliveryError;
 use ppsw_spool::{
     queue::{FinalAddress, MessageState, QueuedMessage, Replica, Schedule},
@@ -50,6 +50,8 @@ struct Search {
     now: UnixMs,
     /// The numbers of the rules that still suspend mail.
     suspending: BTreeSet<u64>,
+    /// All logins of the users whose locks have ended since the last search.
+    unlocked: BTreeSet<String>,
     /// After the clock was corrected: the retry rules that tell what it has planned too late.
     retry_rules: Option<Arc<dyn Routing>>,
     is_new_leader: bool,
@@ -69,23 +71,27 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let context = &dispatcher.context;
     let mut last_searches: BTreeMap<PartitionId, SearchCounters> = BTreeMap::new();
     let mut endings = 0;
+    // The logins whose locks have ended, each with the value of `endings` at that time.
+    let mut unlocked: BTreeMap<String, u64> = BTreeMap::new();
     let mut host_watchers = JoinSet::new();
     loop {
         ticks::pause(POLL).await;
         // Remove the tasks that have finished.
         while host_watchers.try_join_next().is_some() {}
         let now = context.deps.clock.now();
-        let has_lock_ended = refresh_locks(context, now);
+        let unlocked_now = refresh_locks(context, now);
         let has_suspension_ended = refresh_suspensions(context, now);
-        if has_lock_ended || has_suspension_ended {
+        if !unlocked_now.is_empty() || has_suspension_ended {
             endings += 1;
         }
+        unlocked.extend(unlocked_now.into_iter().map(|login| (login, endings)));
         let mut led_replicas = context.deps.queues.partitions();
         led_replicas.retain(|replica| replica.may_deliver());
         context.outages.poll(!led_replicas.is_empty(), now);
 
+        let mut are_all_searched = true;
         for replica in led_replicas.into_iter().filter(|replica| context.may_deliver(replica)) {
-            let never_searched = SearchCounters { term: None, endings, clock: 0 };
+            let never_searched = SearchCounters { term: None, endings: 0, clock: 0 };
             let last = last_searches.get(&replica.id()).copied().unwrap_or(never_searched);
             let clock = (context.deps.confirmed_clock)().unwrap_or(0).max(last.clock);
             let current = SearchCounters { term: replica.leading_term(), endings, clock };
@@ -93,8 +99,9 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
                 continue;
             }
 
-            let search = Search::new(context, last, current);
+            let search = Search::new(context, last, current, &unlocked);
             let Some(unreached) = search_and_wake(dispatcher, &replica, search).await else {
+                are_all_searched = false;
                 continue;
             };
             last_searches.insert(replica.id(), current);
@@ -105,6 +112,9 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
                     unreached,
                 ));
             }
+        }
+        if are_all_searched {
+            unlocked.clear();
         }
     }
 }
@@ -117,13 +127,18 @@ fn suspending(context: &DeliveryContext, now: UnixMs) -> BTreeSet<u64> {
     rules
 }
 
-/// Updates the locks for which mail may be waiting, and returns whether one has ended.
-fn refresh_locks(context: &DeliveryContext, now: UnixMs) -> bool {
+/// Updates the locks for which mail may be waiting, and returns all logins of the users whose locks
+/// have ended.
+fn refresh_locks(context: &DeliveryContext, now: UnixMs) -> Vec<String> {
     let locked = (context.deps.active_rules)().locks.users(now);
     let mut users = context.locked_users();
-    let unlocked_count = users.extract_if(.., |user| context.user_lock(user).is_none()).count();
+    let mut logins = Vec::new();
+    for user in users.extract_if(.., |user| context.user_lock(user).is_none()) {
+        logins.extend(context.synonyms(&user));
+        logins.push(user);
+    }
     users.extend(locked);
-    unlocked_count > 0
+    logins
 }
 
 /// Updates the suspensions for which mail may be waiting, and returns whether one has ended.
@@ -156,12 +171,19 @@ async fn search_and_wake(
 
 impl Search {
     /// Prepares a search of a partition whose counters have changed from `last` to `current`.
-    fn new(context: &Arc<DeliveryContext>, last: SearchCounters, current: SearchCounters) -> Self {
+    fn new(
+        context: &Arc<DeliveryContext>,
+        last: SearchCounters,
+        current: SearchCounters,
+        unlocked: &BTreeMap<String, u64>,
+    ) -> Self {
         let now = context.deps.clock.now();
+        let unlocked = unlocked.iter().filter(|(_, ending)| **ending > last.endings);
         Self {
             context: Arc::clone(context),
             now,
             suspending: suspending(context, now),
+            unlocked: unlocked.map(|(login, _)| login.clone()).collect(),
             retry_rules: if current.clock > last.clock {
                 Some(context.deps.router.current())
             } else {
@@ -212,16 +234,18 @@ impl Search {
     }
 
     fn has_ended(&self, message: &QueuedMessage, schedule: Schedule) -> bool {
+        let user = &message.envelope.origin.authenticated;
         match schedule.reason {
             Reason::Suspended { rule } => !self.suspending.contains(&rule),
-            Reason::Locked => {
-                self.context.user_lock(&message.envelope.origin.authenticated).is_none()
-            }
+            Reason::Locked => self.context.user_lock(user).is_none(),
+            // A lock also prevents `queue retry`, so its end retries what was deferred before it.
             Reason::Other
             | Reason::Reply { .. }
             | Reason::Local { .. }
-            | Reason::Unreached { .. }
-            | Reason::Unanswered => false,
+            | Reason::Unreached { .. } => {
+                !self.unlocked.is_empty() && self.unlocked.contains(&canonical_user(user))
+            }
+            Reason::Unanswered => false,
         }
     }
 

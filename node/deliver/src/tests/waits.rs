@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{Reason, Status};
-use ppsw_control::Verb;
+use ppsw_base::{Envelope, Origin, Reason, Recipient, Status};
+use ppsw_control::{ActiveRules, Locks, Verb};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::route::RouteResult;
-use ppsw_proto::control::QueueVerb;
+use ppsw_proto::control::{QueueVerb, UserLock};
 use ppsw_spool::queue::{
     AddressOutcome, AddressStatus, AttemptOutcome, FinalAddress, MessageState, WAITS_VERSION,
 };
@@ -106,6 +106,30 @@ async fn resume_wakes_only_the_suspended_member_of_an_alias() {
     stand(&site.setting, &[]);
     pass(3.0).await;
     assert_eq!(arrived(&site), ["0@far"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unlock_retries_the_deferred_mail_of_that_user_only() {
+    let site = Site::new(table(&[]), refusing(FULL, 1));
+    let setting = &site.setting;
+    let [of_anna, of_ben] = [(1, "Anna"), (2, "ben")].map(|(number, user)| {
+        let envelope = Envelope {
+            sender: SENDER.to_owned(),
+            recipients: vec![Recipient { address: "0@near".to_owned(), ..Recipient::default() }],
+            received: setting.clock_now(),
+            origin: Origin { authenticated: user.to_owned(), ..Origin::default() },
+            ..Envelope::default()
+        };
+        setting.put_envelope(number, envelope)
+    });
+    pass(5.0).await;
+    let locks = Locks::new(vec![UserLock { user: "anna".to_owned(), ..UserLock::default() }]);
+    *setting.active_rules.lock().unwrap() = Arc::new(ActiveRules::default().with_locks(locks));
+    pass(3.0).await;
+    assert!(arrived(&site).is_empty());
+    stand(setting, &[]);
+    pass(3.0).await;
+    assert!(setting.queue.get(of_anna).is_none() && setting.queue.get(of_ben).is_some());
 }
 
 #[tokio::test(start_paused = true)]
