@@ -37,6 +37,9 @@ use crate::{
     traits::Routing,
 };
 
+/// The tag for mail whose body cannot take a banner, if the transport has no tag of its own.
+const TAG_INSTEAD_OF_BANNER: &str = "[EXTERNAL]";
+
 /// A message on its way to one destination.
 #[derive(Clone, Copy)]
 pub(crate) struct Outgoing<'a> {
@@ -89,7 +92,7 @@ impl Outgoing<'_> {
         if let Some(addition) = addition {
             let is_disclaimer_on_list_post =
                 provenance.kind == SenderKind::ListPost && addition.purpose == Purpose::Disclaimer;
-            let is_added = self.add_to_body(&mut copy, addition).await?;
+            let is_added = self.add_to_body(&mut copy, addition, changes).await?;
             if is_added && is_disclaimer_on_list_post {
                 // The disclaimer has broken what the list signed, and the copy is signed again.
                 copy.edit_header(|header| header.remove("DKIM-Signature", |_| true));
@@ -113,6 +116,7 @@ impl Outgoing<'_> {
         self,
         copy: &mut MessageCopy,
         addition: Addition<'_>,
+        changes: &Changes,
     ) -> Result<bool, LogError> {
         let what = if addition.purpose == Purpose::Banner { "banner" } else { "disclaimer" };
         let added = if self.was_too_large {
@@ -126,6 +130,15 @@ impl Outgoing<'_> {
                 self.log(format_args!("adds no {what} to one alternative: {obstacle}"))
             }
             Err(obstacle) => self.log(format_args!("adds no {what}: {obstacle}")),
+        }
+        // Any sender can make such a body, and must not look like a colleague by doing so.
+        if addition.purpose == Purpose::Banner
+            && changes.external_tag.is_none()
+            && matches!(added, Err(AdditionError::Text(_) | AdditionError::Structure(_)))
+        {
+            let tag = FieldChange::PrefixSubject(TAG_INSTEAD_OF_BANNER.to_owned());
+            copy.edit_header(|header| tag.apply(header));
+            return Ok(true);
         }
         Ok(added.is_ok())
     }

@@ -41,11 +41,13 @@ const POLICY: &str = r#"
         redirect "sales" local-parts="sales" to="anna@bank.example, far@example.org"
         redirect "support" local-parts="support" to="anna@bank.example"
         manualroute "small" local-parts="small" route="SMALL" transport="store"
+        manualroute "untagged" local-parts="untagged" route="SINK" transport="untagged"
         manualroute "inside" domains="bank.example" route="SINK" transport="store"
         manualroute "outside" route="SINK" transport="public"
     }
     transports {
         smtp "store" arc-seal="bank.example" external-tag="[EXT]" external-banner="outside" original-recipient="X-Original-To"
+        smtp "untagged" external-banner="outside"
         smtp "public" disclaimer="disclaimers" forward-from="forwarded@bank.example"
     }
 "#;
@@ -144,6 +146,7 @@ fn each_copy_gets_its_own_changes() {
     let site = Site::start();
     only_outgoing_copies_get_the_disclaimer(&site);
     only_own_mailboxes_get_the_tag(&site);
+    tag_stands_in_for_a_banner_that_the_body_cannot_take(&site);
     author_is_replaced_only_for_dmarc(&site);
     copy_that_the_store_forwards_gets_our_author(&site);
     copy_that_is_too_large_goes_without_its_banner(&site);
@@ -254,6 +257,17 @@ fn take_copy_without_banner(store: &TcpListener, ehlo_reply: &str) -> String {
             stream.write_all(format!("{reply}\r\n").as_bytes()).unwrap();
         }
     }
+}
+
+fn tag_stands_in_for_a_banner_that_the_body_cannot_take(site: &Site) {
+    const UNTAGGED: &str = "untagged@bank.example";
+    site.receive(GENUINE, &[UNTAGGED], &letter("a@none.example", "ordinary"));
+    assert!(site.copy(UNTAGGED, "ordinary").contains("From outside."));
+
+    let named = "Content-Disposition: inline; filename=letter.txt\r\n".to_owned();
+    site.receive(GENUINE, &[UNTAGGED, ANNA], &(named + &letter("a@none.example", "named")));
+    assert!(site.copy(UNTAGGED, "[EXTERNAL] named").ends_with("\r\n\r\nHi\r\n"));
+    assert!(site.copy(ANNA, "[EXT] named").ends_with("\r\n\r\nHi\r\n"));
 }
 
 fn author_is_replaced_only_for_dmarc(site: &Site) {

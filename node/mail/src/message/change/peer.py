@@ -70,16 +70,17 @@ def attachment():
     return random.choice([picture(), text("plain", as_file), text("html", as_file), enclosed, calendar])
 
 
-def follower():
-    """After the body, even a text without a name is no part of it."""
+def follower(body):
+    """After the body, even a text without a name is no part of it, except for a page after an empty text."""
+    is_blank = len(body.partition(b"\r\n\r\n")[2]) <= 2
     more = random.choice(["", "\r\nContent-Disposition: inline", "\r\nContent-Disposition: file", "; name=a.txt"])
-    return random.choice([attachment(), text(random.choice(["plain", "html"]), more + OPAQUE)])
+    return random.choice([attachment(), text(random.choice(["plain"] if is_blank else ["plain", "html"]), more + OPAQUE)])
 
 
 def message():
     rich = random.choice([text("html"), multipart("related", text("html"), picture())])
     body = random.choice([text("plain"), rich, multipart("alternative", text("plain"), rich)])
-    shapes = [body, multipart("mixed", body, follower(), follower()), multipart("mixed", attachment(), body, follower())]
+    shapes = [body, multipart("mixed", body, follower(body), follower(body)), multipart("mixed", attachment(), body, follower(body))]
     return b"From: a@example.org\r\nMIME-Version: 1.0\r\n" + random.choice(shapes * 3 + [picture()]) + b"\r\n"
 
 

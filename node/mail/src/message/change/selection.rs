@@ -184,12 +184,17 @@ impl<'a> Selection<'a> {
 
         // If plain text is followed by a `multipart/alternative`, a program that prefers HTML shows
         // the HTML within that part, so it needs the addition too.
-        if let Some(next) = remaining_parts.next()
+        if let Some(next) = remaining_parts.as_slice().first()
             && !is_file(next.part)
             && next.part.content_type == "multipart/alternative"
             && !found.texts.iter().copied().any(is_html)
         {
             found.add_html_alternatives(parts, *next);
+        } else if found.texts.iter().copied().all(is_blank) {
+            // After an empty text, the reader takes a page for the letter. Further plain text may
+            // well be a file that a script has sent without a name.
+            let letter = remaining_parts.map(|node| node.part).find(|part| is_letter(part));
+            found.texts.extend(letter.filter(|_| found.obstacle.is_none()));
         }
         if !found.texts.is_empty() {
             // A calendar that precedes the text in this same multipart is only an attachment, and
@@ -274,6 +279,16 @@ fn is_attached_alternative(part: &Part) -> bool {
 
 fn is_text(part: &Part) -> bool {
     part.content_type == "text/plain" || is_html(part)
+}
+
+/// Whether a part has at most the length of a line end. Another line end belongs to the boundary after it.
+fn is_blank(part: &Part) -> bool {
+    part.body.end.is_some_and(|end| end <= part.body.start + b"\r\n\r\n".len())
+}
+
+/// Whether a part is a well-formed page that programs show.
+fn is_letter(part: &Part) -> bool {
+    is_html(part) && !is_file(part) && !is_blank(part) && part.body.fault.is_none()
 }
 
 fn is_html(part: &Part) -> bool {

@@ -197,6 +197,18 @@ fn only_the_leading_text_of_a_mixed_part_changes() {
 }
 
 #[test]
+fn letter_after_an_empty_text_gets_the_addition_too() {
+    let file = "Content-Type: text/plain\r\n\r\ndata";
+    let page = "Content-Type: text/html\r\n\r\n<p>letter</p>";
+    let message = multipart("mixed", &["\r\n", file, page, "\r\nrest"]);
+    for purpose in PURPOSES {
+        let copy = String::from_utf8(changed(&message, purpose, "bye").unwrap()).unwrap();
+        let parts = Vec::from_iter(copy.split("--b\r\n").skip(1).map(|part| part.contains("bye")));
+        assert_eq!(parts, [true, false, true, false], "{copy}");
+    }
+}
+
+#[test]
 fn name_or_uuencoded_file_does_not_hide_the_body() {
     let named =
         multipart("alternative", &["\r\nx", "Content-Type: text/html; name=a.html\r\n\r\nx"]);
