@@ -570,8 +570,6 @@ groups:
           sum by (instance) (rate(ppsw_delivery_attempts_total{result="failed"}[10m]))
             / sum by (instance) (rate(ppsw_delivery_attempts_total{result!="deferred"}[10m])) > 0.25
           and sum by (instance) (increase(ppsw_delivery_attempts_total{result="failed"}[10m])) > 5
-          # Junk bounces too. The verdict knows whether good mail is among it.
-          unless on () ppsw:mail_flow_level == 0
         for: 15m
         labels:
           severity: critical

@@ -823,15 +823,15 @@ tests:
         eval_time: 20m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswMailBounces",alertstate="firing",instance="a",severity="critical"}', value: 1 }
-  - name: "PpswMailBounces: only junk bounces for half an hour, and then good mail too"
+  - name: "PpswMailBounces: a green verdict does not silence it"
     interval: 1m
     input_series:
       - { series: 'ppsw_delivery_attempts_total{instance="a",result="failed",transport="smtp"}', values: 0+18x90 }
-      - { series: 'ppsw_leader_flow_level{instance="b"}', values: 0x30 1x60 }
+      - { series: 'ppsw_leader_flow_level{instance="b"}', values: 0x90 }
     promql_expr_test:
-      - { expr: 'ALERTS{alertname="PpswMailBounces",alertstate="firing"}', eval_time: 40m, exp_samples: [] }
+      - { expr: 'ALERTS{alertname="PpswMailBounces",alertstate="firing"}', eval_time: 14m, exp_samples: [] }
       - expr: 'ALERTS{alertname="PpswMailBounces",alertstate="firing"}'
-        eval_time: 50m
+        eval_time: 20m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswMailBounces",alertstate="firing",instance="a",severity="critical"}', value: 1 }
   - name: "PpswMailNotFlowing: c is cut off, and later the leader agrees"
