@@ -12,7 +12,6 @@
 //! from the client. A [`Misfit`] is such input that is not allowed where a replacement puts it.
 
 mod maps;
-mod notes;
 mod probed;
 
 use std::{borrow::Cow, fmt};
@@ -225,9 +224,8 @@ impl Rewrites {
         self.apply_noting_misfit(set, definitions, Draft::new(address), place, &mut None)
     }
 
-    /// Applies a block to a recipient, and fails if any rule results in a [`Misfit`]. The mail must
-    /// not go to the unchanged address then, because the rule may exist to prevent just that.
-    /// A result that merely lacks a part, because a capture is empty, is no such failure.
+    /// Applies a block to a recipient, and fails if a rule makes it too long. The mail must not go
+    /// to the unchanged address then, or length alone would get it past a rule for all addresses.
     pub(crate) fn apply_to_recipient(
         &self,
         set: &RuleSet,
@@ -267,7 +265,7 @@ impl Rewrites {
         Some(rewriting.new)
     }
 
-    /// Applies the rules of a block in order. `misfit` receives the first value that does not fit.
+    /// Applies the rules of a block in order. `misfit` receives the first result that is too long.
     fn apply_noting_misfit(
         &self,
         set: &RuleSet,
@@ -463,12 +461,12 @@ impl<'a> Draft<'a> {
             let new = match replaced {
                 Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
                 Ok(None) => break,
-                // The rule has found nothing to work with, as when `*+*@*` meets `+15550100@`.
-                Err(misfit) if misfit.is_missing() => break,
-                Err(misfit) => {
+                Err(misfit) if misfit.is_too_long() => {
                     first_misfit.get_or_insert(misfit);
                     break;
                 }
+                // The rule is not meant for this address, as when `*+*@*` meets `+15550100@`.
+                Err(_) => break,
             };
             if !may_replace(&new, self.original) || *new == *self.current {
                 break;
@@ -770,11 +768,7 @@ fn compile_rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> O
     if flags.places == 0 {
         flags.places = ALL_PLACES;
     }
-    let rule = Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags };
-    if let Some(note) = notes::of(&rule) {
-        compiler.errors.note(setting.span, note.to_owned());
-    }
-    Some(rule)
+    Some(Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags })
 }
 
 /// Compiles the pattern and the replacement of a rule `address`. `to="*"` means no replacement.

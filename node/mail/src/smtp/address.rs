@@ -14,7 +14,7 @@ const LABEL_BYTES_MAX: usize = 63;
 /// Longest address: a local part of 64 octets and a domain of 255. RFC 5321 §4.5.3.1 requires no
 /// more than that of each, and 256 in total. But schemes such as SRS and VERP create longer local
 /// parts with shorter domains, so only the total is checked.
-const ADDRESS_BYTES_MAX: usize = 64 + "@".len() + DOMAIN_BYTES_MAX;
+pub const ADDRESS_BYTES_MAX: usize = 64 + "@".len() + DOMAIN_BYTES_MAX;
 
 /// A reverse-path or forward-path: the address in MAIL or RCPT.
 #[derive(Clone, Debug, PartialEq, Eq)]

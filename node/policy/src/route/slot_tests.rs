@@ -262,14 +262,17 @@ async fn recipient_that_a_rule_cannot_rewrite_fails() {
 }
 
 #[tokio::test]
-async fn rule_whose_capture_is_empty_leaves_the_recipient_alone() {
+async fn rule_whose_captures_give_no_address_leaves_the_recipient_alone() {
     let subaddress = r#"rewrite { address "*+*@*" to="{1}@{3}" flags="T" }"#;
     let department = r#"rewrite { address "*=*@c.example" to="{1}@{2}.new.example" }"#;
+    let any_domain = r#"rewrite { address "*=*@c.example" to="{1}@{2}" }"#;
     let map = r#"rewrite { map "patterns/p" }"#;
     for (top, recipient, expected) in [
         (subaddress, "+15550100@c.example", "+15550100@c.example"),
         (subaddress, "anna+news@c.example", "anna@c.example"),
         (department, "anna=@c.example", "anna=@c.example"),
+        (department, "anna=a/b@c.example", "anna=a/b@c.example"),
+        (any_domain, "anna=lab.@c.example", "anna=lab.@c.example"),
         (department, "anna=lab@c.example", "anna@lab.new.example"),
         (map, "-old@c.example", "-old@c.example"),
         (map, "anna-old@c.example", "anna@c.example"),
@@ -277,8 +280,6 @@ async fn rule_whose_capture_is_empty_leaves_the_recipient_alone() {
         let site = Site { top, pattern: "/^(.*)-old@(.*)$/ $1@$2", ..Site::default() };
         assert_eq!(site.routed(SENDER, recipient).await, [format!("{expected} at hop:25")]);
     }
-    let site = Site { top: department, ..Site::default() };
-    assert_misfits(&site.routed(SENDER, "anna=a/b@c.example").await, "a domain");
 }
 
 #[tokio::test]

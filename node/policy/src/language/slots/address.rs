@@ -4,7 +4,7 @@
 use ppsw_mail::{
     AddrSpec,
     local_part::{has_specials, quoted, unquoted},
-    smtp::mailbox_fault,
+    smtp::{address::ADDRESS_BYTES_MAX, mailbox_fault},
 };
 
 use super::{Domain, Meaning, Misfit, OpenName};
@@ -92,7 +92,7 @@ impl Meaning for NewAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         let new_address = Self::of_parts(text)?;
         if new_address.local.is_empty() && !text.is_empty() && text.written().is_none() {
-            return Err(Misfit::missing(text.shown(), "an address, because it has no local part"));
+            return Err(Misfit::new(text.shown(), "an address, because it has no local part"));
         }
         Ok(new_address)
     }
@@ -136,7 +136,10 @@ impl Meaning for OneAddress {
         if text.written().is_some() || has_invalid_written_domain(text, end_of_local) {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
-        Err(Misfit::new(&address, "an address, because it is too long"))
+        if address.len() > ADDRESS_BYTES_MAX {
+            return Err(Misfit::of_long_address(&address));
+        }
+        Err(Misfit::new(&address, "an address"))
     }
 }
 

@@ -35,24 +35,23 @@ pub(crate) trait Meaning: Sized {
 pub(crate) struct Misfit {
     value: String,
     slot: &'static str,
-    /// The slot lacks a text, rather than having a forbidden one.
-    is_missing: bool,
+    is_too_long: bool,
 }
 
 impl Misfit {
     /// `slot` describes what was expected, such as "a domain".
     pub(crate) fn new(value: &str, slot: &'static str) -> Self {
         let value = value.chars().take(limits::DOMAIN_TEXT_SHOWN).collect();
-        Self { value, slot, is_missing: false }
+        Self { value, slot, is_too_long: false }
     }
 
-    /// Like [`Self::new`], for a text that is incomplete because a value in it is empty.
-    fn missing(text: &str, slot: &'static str) -> Self {
-        Self { is_missing: true, ..Self::new(text, slot) }
+    fn of_long_address(address: &str) -> Self {
+        Self { is_too_long: true, ..Self::new(address, "an address, because it is too long") }
     }
 
-    pub(crate) const fn is_missing(&self) -> bool {
-        self.is_missing
+    /// Whether each value fits its slot, and only the length of the whole address is at fault.
+    pub(crate) const fn is_too_long(&self) -> bool {
+        self.is_too_long
     }
 
     /// Returns the reason why an address fails, with its status code.

@@ -26,8 +26,6 @@ impl Meaning for Domain {
         let is_valid = is_domain(name) && is_domain(&canonical(name)) || is_literal(&domain);
         if is_valid || text.written().is_some() {
             Ok(Self(domain))
-        } else if text.values().any(|value| value.text.is_empty() && !value.is(Role::Quoting)) {
-            Err(Misfit::missing(&domain, "a domain"))
         } else {
             Err(Misfit::new(&domain, "a domain"))
         }
