@@ -392,8 +392,12 @@ impl Facts for View<'_> {
     /// origin `None` marks text that the administrator has written. An affix that has matched
     /// exactly, such as `-request`, counts as written, because the policy spells it out.
     fn fill_slot(&self, field: Placeholder, out: &mut Filled) {
-        let is_of_local_part =
-            matches!(field, Placeholder::LocalPart | Placeholder::Prefix | Placeholder::Suffix);
+        let is_affix = matches!(field, Placeholder::Prefix | Placeholder::Suffix);
+        // The policy allows an optional affix to be absent, so the text around it stands alone.
+        if is_affix && self.placeholder(field).is_empty() {
+            return;
+        }
+        let is_of_local_part = is_affix || field == Placeholder::LocalPart;
         if is_of_local_part && self.address.local.starts_with('"') {
             // This empty piece marks the local part as quoted, so that an address that is made from
             // it is quoted too, if the standard requires that.
@@ -405,7 +409,7 @@ impl Facts for View<'_> {
             Placeholder::Prefix if self.is_prefix_written => out.push(self.prefix, None),
             Placeholder::Suffix if self.is_suffix_written => out.push(self.suffix, None),
             // The delimiter remains a value, so that one such as `%` or `,` is no syntax either.
-            Placeholder::Suffix if !self.suffix.is_empty() => {
+            Placeholder::Suffix => {
                 let (delimiter, rest) = self.suffix.split_at(self.delimiter_bytes);
                 out.push(delimiter, Some(Origin::of_recipient(Role::Delimiter)));
                 field.push_value(rest, out);

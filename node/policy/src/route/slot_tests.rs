@@ -193,6 +193,14 @@ async fn suffix_may_begin_an_argument_with_its_delimiter_but_no_further_hyphen()
 }
 
 #[tokio::test]
+async fn absent_suffix_leaves_the_written_path_as_it_is() {
+    let site = Site { router: PIPE, command: "/opt/list {suffix}/queue", ..Site::default() };
+    for recipient in ["club@old.example", "\"a club\"@old.example"] {
+        assert_eq!(site.routed(SENDER, recipient).await, ["/opt/list|/queue"]);
+    }
+}
+
+#[tokio::test]
 async fn delimiter_of_a_suffix_adds_no_address() {
     let router = r#"redirect "r" local-part-suffix=",*" to="{local_part}{suffix}@new.example""#;
     let found = Site { router, ..Site::default() }.routed(SENDER, "\"a,b\"@old.example").await;
