@@ -321,7 +321,7 @@ impl Configuration {
         warnings
     }
 
-    /// Returns the statements that refuse an address because it does not fit where they put it.
+    /// Returns the statements that treat some addresses differently from an earlier release.
     #[must_use]
     pub fn notes(&self) -> &[TableError] {
         &self.notes

@@ -329,6 +329,8 @@ impl<'t> Compiler<'t> {
             let (_, without_negation) = negation(word);
             // A final `!` in an address list is valid: it negates the empty sender of a bounce.
             if without_negation.is_empty() && words.peek().is_none() && kind == Kind::Addresses {
+                let note = "a final \"!\" excludes bounces, whereas 0.5.0 ignored it".to_owned();
+                self.errors.note(entry.span(), note);
                 items.push(Item::new(word, Matcher::Glob(NamePattern::new(""))));
                 return;
             }

@@ -77,8 +77,8 @@ pub struct Place {
 }
 
 /// Collects the faults found during a compilation. An *error* keeps the policy from loading, a
-/// *doubt* only fails `policy check`, and a *warning* is merely shown. A *note* tells of unusual
-/// addresses that a correct statement refuses.
+/// *doubt* only fails `policy check`, and a *warning* is merely shown. A *note* says that a
+/// correct statement treats some addresses differently from an earlier release.
 pub(crate) struct Errors {
     file: String,
     text: Arc<str>,
@@ -135,7 +135,7 @@ impl Errors {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Says which addresses a statement refuses, although it need not be changed.
+    /// Says how a correction affects a statement, which need not be changed.
     pub(crate) fn note(&mut self, span: SourceSpan, what: String) {
         if self.notes.len() < limits::CONFIGURATION_ERRORS_MAX {
             let (line, _) = self.line_and_column(span);
