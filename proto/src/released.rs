@@ -67,7 +67,8 @@ fn formats_of_released_versions_stay() {
         include_str!("released/c164cd4.txt"),
         include_str!("released/1d28998.txt"),
         include_str!("released/1e653c0c.txt"),
-        include_str!("released/4775ba52.txt")
+        include_str!("released/4775ba52.txt"),
+        include_str!("released/5cde8d76.txt")
     );
     assert!(released.lines().count() > 500);
     let missing: Vec<&str> = released.lines().filter(|line| !current.contains(*line)).collect();
