@@ -96,6 +96,13 @@ async fn local_part_is_no_file_and_no_pipe() {
 }
 
 #[tokio::test]
+async fn empty_local_part_in_quotes_is_passed_on() {
+    let site = Site { router: r#"redirect "r" to="{sender}""#, ..Site::default() };
+    let found = site.routed("\"\"@home.example", "anna@old.example").await;
+    assert_eq!(found, ["\"\"@home.example at hop:25"]);
+}
+
+#[tokio::test]
 async fn list_in_a_table_stays_a_list() {
     let site =
         Site { router: r#"redirect "r" to="{table:lists:{local_part}}""#, ..Site::default() };

@@ -182,6 +182,11 @@ fn local_part(text: Span<'_>) -> Result<String, Misfit> {
         return Ok(written.to_owned());
     }
 
+    // Unlike a missing local part, an empty one in the client's own quotes is valid.
+    if text.shown() == "\"\"" && text.values().any(|value| value.is(Role::Quoting)) {
+        return Ok(text.shown().to_owned());
+    }
+
     let inside_quotes = text.strip_prefix("\"").and_then(|rest| rest.strip_suffix("\""));
     let mut unquoted_local = String::new();
     for run in inside_quotes.unwrap_or(text).runs().filter(|run| !run.is(Role::Quoting)) {
