@@ -55,6 +55,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
             0 => {
                 say!("{}: good", dir.display());
                 if let Ok(configuration) = &loaded {
+                    print_soft_bounce(configuration);
                     print_signing(configuration).await;
                 }
             }
@@ -145,6 +146,16 @@ pub(crate) fn warn_of_open_relays(findings: &[String]) {
         note!(
             "warning: --force has overridden the open-relay check. If that is intended, say so with \
              --allow-open-relay. Otherwise, go back with `ppswctl tables rollback`."
+        );
+    }
+}
+
+/// Says what the option `soft_bounce` does. This is no warning, because a site may want to keep it.
+fn print_soft_bounce(configuration: &Configuration) {
+    if configuration.options().soft_bounce {
+        note!(
+            "Soft bounce: refusals become deferrals, but waiting and held mail expires as usual. \
+             Only `ppswctl soft-bounce` suspends expiry."
         );
     }
 }

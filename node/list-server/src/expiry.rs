@@ -55,10 +55,9 @@ impl Expiry {
             if waited < period {
                 continue;
             }
-            // Soft bounce turns permanent failures into temporary ones, so no hold may expire.
-            if configuration.options().soft_bounce
-                || self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some()
-            {
+            // No hold expires during a period of soft bounce. The policy's option does not count,
+            // because it never ends.
+            if self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some() {
                 continue;
             }
 

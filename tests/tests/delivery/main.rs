@@ -24,5 +24,6 @@ mod relay;
 mod reputation;
 mod return_paths;
 mod routes;
+mod soft_bounce;
 mod sts;
 mod tables;

@@ -163,7 +163,10 @@ fn soft_bounce_keeps_mail(cluster: &Cluster) {
 fn soft_bounce_of_the_policy_is_not_said_to_end(cluster: &Cluster, dir: &str) {
     let path = format!("{dir}/policy.kdl");
     let policy = fs::read_to_string(&path).unwrap();
+    assert!(!cluster.ctl(&["policy", "check", dir]).1.contains("Soft bounce"));
     fs::write(&path, format!("{policy}\nsoft_bounce #true\n")).unwrap();
+    let (code, text) = cluster.ctl(&["policy", "check", dir]);
+    assert!(code == 0 && text.contains("mail expires as usual"), "{text}");
     cluster.ctl_json(&["policy", "push", dir, "--reason", "a test"]);
     let mut client = stranger(cluster, 3);
     assert_eq!(client.send("a@example.org", &["b@example.com"], CONTENT).unwrap().code, 450);

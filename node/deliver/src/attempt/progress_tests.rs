@@ -230,7 +230,17 @@ async fn program_may_give_its_status() {
 
 #[test]
 fn expiry_follows_the_rules_of_the_policy() {
-    let routing = Always(RouteResult::Fail(String::new()), Options::default());
+    check_expiry(Options::default(), DAY);
+}
+
+#[test]
+fn soft_bounce_in_the_policy_changes_only_the_expiry_of_refused_bounces() {
+    check_expiry(Options { soft_bounce: true, ..Options::default() }, 5 * DAY);
+}
+
+#[track_caller]
+fn check_expiry(options: Options, lifetime_of_refused_bounce: Duration) {
+    let routing = Always(RouteResult::Fail(String::new()), options);
     let expiry = |sender: &str, reason: Reason| {
         let mut message = message("a@y", "");
         sender.clone_into(&mut message.envelope.sender);
@@ -252,7 +262,7 @@ fn expiry_follows_the_rules_of_the_policy() {
     let reply = |text: &str| quoted(Step::Data, text).reason();
     assert_eq!(expiry("s@x", Reason::Other), at(5 * DAY));
     assert_eq!(expiry("s@x", reply("550 no")), at(5 * DAY));
-    assert_eq!(expiry("", reply("550 no")), at(DAY));
+    assert_eq!(expiry("", reply("550 no")), at(lifetime_of_refused_bounce));
     assert_eq!(expiry("", reply("450 later")), at(5 * DAY));
     assert_eq!(expiry("", Reason::Other), None);
 }

@@ -6,7 +6,7 @@
 //! another, for a young bounce, and during the grace period after a change of the policy.
 //! An [`AddressResult`] adds the facts that the queue, the mail log and reports need.
 //!
-//! *Soft bounce* is a setting with which operators turn all failures into deferrals.
+//! *Soft bounce* is a setting with which operators turn refusals into deferrals. See [`SoftBounce`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use ppsw_mail::{
     smtp::ServerReply,
 };
 use ppsw_policy::{
-    retry::{Cause, DeliveryError},
+    retry::{Cause, DeliveryError, RetryRule},
     route::Protocol,
 };
 use ppsw_spool::queue::{AddressStatus, QueuedMessage};
@@ -138,6 +138,16 @@ pub(crate) enum AnswerSource {
     Delivery,
 }
 
+/// Whether soft bounce is on, and for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SoftBounce {
+    Off,
+    /// The policy has the option. Mail expires as usual, or its sender would never hear of it.
+    Permanent,
+    /// A standing rule is in force. It ends by itself, so it may also keep mail from expiring.
+    Until(UnixMs),
+}
+
 /// An attempted message, with everything that judging its answers and writing reports need.
 pub(crate) struct AttemptContext<'a> {
     pub(crate) message: &'a QueuedMessage,
@@ -167,12 +177,31 @@ impl AttemptContext<'_> {
         if self.knows_age { self.age() } else { Duration::ZERO }
     }
 
-    fn is_soft_bounce_on(&self) -> bool {
-        self.routing.options().soft_bounce || self.soft_bounce_until().is_some()
+    fn soft_bounce(&self) -> SoftBounce {
+        match (self.active_rules)().soft_bounce_until(self.now) {
+            Some(end) => SoftBounce::Until(end),
+            None if self.routing.options().soft_bounce => SoftBounce::Permanent,
+            None => SoftBounce::Off,
+        }
     }
 
-    fn soft_bounce_until(&self) -> Option<UnixMs> {
-        (self.active_rules)().soft_bounce_until(self.now)
+    /// Returns the wait before an address is tried again that soft bounce keeps from failing, or
+    /// `None` if soft bounce does not keep it.
+    fn soft_bounce_wait(&self, address: &Address, error: &DeliveryError) -> Option<Duration> {
+        match self.soft_bounce() {
+            SoftBounce::Off => None,
+            SoftBounce::Permanent => {
+                let wait = self.retry_wait(address, error)?;
+                // The longer wait must not delay the last attempt, which returns the message.
+                let lifetime = self.routing.retry(&address.rcpt.address, error).expires_after();
+                let time_left = lifetime.saturating_sub(self.known_age());
+                Some(wait.max(SOFT_BOUNCE_RETRY.min(time_left)))
+            }
+            SoftBounce::Until(_) => {
+                let wait = self.retry_wait(address, error).unwrap_or_default();
+                Some(wait.max(SOFT_BOUNCE_RETRY))
+            }
+        }
     }
 
     /// Whether this node has the message only because the node that accepted it has a fault. A
@@ -320,7 +349,7 @@ impl AttemptContext<'_> {
         if let Some(wait) = self.retry_wait(address, error) {
             return Judgement { verdict: self.retry_after_rounded(address, wait), text, status };
         }
-        if self.is_soft_bounce_on() {
+        if let SoftBounce::Until(_) = self.soft_bounce() {
             let verdict = self.retry_after(SOFT_BOUNCE_RETRY);
             return Judgement { verdict, text, status: status.in_class(4) };
         }
@@ -339,9 +368,8 @@ impl AttemptContext<'_> {
         address: &Address,
         error: &DeliveryError,
     ) -> RetryDecision {
-        if self.is_soft_bounce_on() {
-            let wait = self.retry_wait(address, error).unwrap_or_default();
-            return self.defer_instead_of_failing(failure, wait.max(SOFT_BOUNCE_RETRY));
+        if let Some(wait) = self.soft_bounce_wait(address, error) {
+            return self.defer_instead_of_failing(failure, wait);
         }
         // The host may refuse only this node, and accept the mail from the node that we stand in
         // for once that has recovered. The retry rule limits how long the mail waits for that.
@@ -406,16 +434,15 @@ impl AttemptContext<'_> {
     }
 
     /// Returns when the message will be given up. `None` for a bounce whose last error has no
-    /// status code: permanent and temporary errors end it at different times. Also `None` while the
-    /// policy has `soft_bounce`.
+    /// status code: permanent and temporary errors end it at different times.
     pub(crate) fn expiry(&self) -> Option<UnixMs> {
-        if self.routing.options().soft_bounce {
-            return None;
-        }
         let lifetime = self.longest_open_lifetime()?;
         let earliest_after_outage = self.outage_end.plus(expiry_extension(lifetime));
         let expiry = self.message.envelope.received.plus(lifetime).max(earliest_after_outage);
-        Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
+        match self.soft_bounce() {
+            SoftBounce::Until(end) => Some(expiry.max(end)),
+            SoftBounce::Off | SoftBounce::Permanent => Some(expiry),
+        }
     }
 
     /// Returns the age at which the last open recipient is given up. Returns `None` if there is no
@@ -428,13 +455,23 @@ impl AttemptContext<'_> {
             }
             let rule = self.routing.retry(&entry.recipient.address, &DeliveryError::default());
             let lifetime = if self.is_bounce() && entry.reason.status()?.is_permanent() {
-                self.routing.options().ignore_bounce_errors_after
+                self.lifetime_of_refused_bounce(&rule)
             } else {
                 rule.expires_after()
             };
             longest_lifetime = longest_lifetime.max(Some(lifetime));
         }
         longest_lifetime
+    }
+
+    /// Returns the age at which a bounce is dropped that its next hop refuses permanently.
+    fn lifetime_of_refused_bounce(&self, rule: &RetryRule) -> Duration {
+        let options = self.routing.options();
+        if options.soft_bounce {
+            options.ignore_bounce_errors_after.max(rule.expires_after())
+        } else {
+            options.ignore_bounce_errors_after
+        }
     }
 }
 

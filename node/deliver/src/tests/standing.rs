@@ -188,19 +188,62 @@ async fn standing_rules_hold_redirect_bounce_and_drop() {
     setting.finish().await;
 }
 
+/// Creates a deliverer whose policy has the option `soft_bounce`, and this retry rule.
+fn with_soft_bounce_option(server: &Server, retry: &str) -> Setting {
+    let there = destination(&[server], Protocol::Smtp);
+    let mut table = Table { retry: Some(retry.parse().unwrap()), ..Table::default() };
+    for address in ["a@y", "s@x"] {
+        table.routes.insert(address.to_owned(), vec![deliver_to(address, &there)]);
+    }
+    table.options.soft_bounce = true;
+    Setting::new(table)
+}
+
 #[tokio::test]
 async fn soft_bounce_in_the_policy_needs_no_standing_rule() {
     let rcpt = vec![("a@y", "550 5.1.1 no such user")];
     let server = Server::start(Script { rcpt, ..Script::default() }).await;
-    let there = destination(&[&server], Protocol::Smtp);
-    let mut table = Table::default();
-    table.routes.insert("a@y".to_owned(), vec![deliver_to("a@y", &there)]);
-    table.options.soft_bounce = true;
-    let setting = Setting::new(table);
+    let setting = with_soft_bounce_option(&server, "F,5d,1m");
     let id = setting.put(1, "s@x", &["a@y"]);
     setting.until("tried", || setting.outcomes_of(id) == 1).await;
     let waiting = setting.queue.get(id).unwrap();
     assert_eq!(waiting.recipients[0].state, RecipientState::Deferred);
+    let in_a_quarter_of_an_hour = setting.clock_now().plus(Duration::from_secs(15 * 60));
+    assert_eq!(waiting.recipients[0].schedule_of("a@y").due, in_a_quarter_of_an_hour);
+}
+
+#[tokio::test]
+async fn soft_bounce_in_the_policy_lets_mail_and_bounces_expire_on_time() {
+    const LIFETIME: Duration = Duration::from_secs(10 * 60);
+    for refusal in ["550 5.1.1 no such user", "450 4.2.0 later"] {
+        for (sender, reports) in [("s@x", 1), ("", 0)] {
+            let server =
+                Server::start(Script { rcpt: vec![("a@y", refusal)], ..Script::default() }).await;
+            let setting = with_soft_bounce_option(&server, "F,10m,1m");
+            let id = setting.put(1, sender, &["a@y"]);
+            setting.until("tried", || setting.outcomes_of(id) == 1).await;
+            assert!(setting.queue.get(id).is_some(), "{refusal}");
+
+            // A bounce is also kept for `ignore_bounce_errors_after`.
+            let kept = Table::default().options.ignore_bounce_errors_after;
+            setting.later(if sender.is_empty() { kept } else { LIFETIME });
+            setting.until("expired", || setting.queue.is_empty()).await;
+            assert_eq!(server.complete().len(), reports, "{refusal}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn period_of_soft_bounce_suspends_expiry_even_if_the_policy_has_the_option() {
+    let rcpt = vec![("a@y", "550 5.1.1 no such user")];
+    let server = Server::start(Script { rcpt, ..Script::default() }).await;
+    let setting = with_soft_bounce_option(&server, "F,10m,1m");
+    stand(&setting, &[StandingRule { soft_bounce: true, ..rule(1) }]);
+    let id = setting.put(1, "s@x", &["a@y"]);
+    setting.until("tried", || setting.outcomes_of(id) == 1).await;
+    setting.later(Duration::from_secs(30 * 86_400));
+    setting.until("tried again", || setting.outcomes_of(id) == 2).await;
+    assert_eq!(setting.queue.get(id).unwrap().recipients[0].state, RecipientState::Deferred);
 }
 
 #[tokio::test]

@@ -92,7 +92,8 @@ impl Site<'_> {
         let name = "soft_bounce";
         if self.main.is_yes(name) {
             self.add_option(name, "soft_bounce #true");
-            let what = "with soft_bounce, no mail is refused for good, bounces or expires";
+            let what =
+                "with soft_bounce, no mail is refused for good, and none bounces before it expires";
             let advice = "Remove the option from the policy when your tests are over.";
             self.report.note(&self.main.origin(name), what, advice);
         }
