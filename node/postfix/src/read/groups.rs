@@ -1,5 +1,7 @@
 //! References to the groups of a pattern, such as `$1`, in the values of pattern tables.
 
+use super::{expression::Expression, table::Form};
+
 /// The reason why Postfix cannot fill in a value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadReference {
@@ -7,11 +9,31 @@ pub(crate) enum BadReference {
     NoNumber,
     #[error("its value refers to a group, although its pattern is negated")]
     Negated,
+    #[error("its value refers to group {0}, which its pattern lacks")]
+    Missing(usize),
 }
 
 /// Whether the value of a rule refers to a group of its pattern.
-pub(crate) fn has_references(pattern: &str, value: &str) -> Result<bool, BadReference> {
-    let mut found = false;
+pub(crate) fn has_references(value: &str) -> bool {
+    matches!(highest_reference(value), Ok(Some(_)))
+}
+
+/// Checks that Postfix can fill in the value of a rule. Otherwise it skips the rule.
+pub(crate) fn check_references(pattern: &str, value: &str, form: Form) -> Result<(), BadReference> {
+    let Some(highest) = highest_reference(value)? else { return Ok(()) };
+    if is_negated(pattern) {
+        return Err(BadReference::Negated);
+    }
+    // In `/this/!/but not that/`, only the first expression captures.
+    match Expression::split(pattern) {
+        Some((first, _)) if highest > first.groups(form) => Err(BadReference::Missing(highest)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the highest number of a group to which a value refers.
+fn highest_reference(value: &str) -> Result<Option<usize>, BadReference> {
+    let mut highest = None;
     let mut rest = value;
     while let Some((_, after)) = rest.split_once('$') {
         if let Some(after) = after.strip_prefix('$') {
@@ -23,10 +45,10 @@ pub(crate) fn has_references(pattern: &str, value: &str) -> Result<bool, BadRefe
         if !is_number || name.trim_start_matches('0').is_empty() {
             return Err(BadReference::NoNumber);
         }
-        found = true;
+        highest = highest.max(Some(name.parse().unwrap_or(usize::MAX)));
         rest = after;
     }
-    if found && is_negated(pattern) { Err(BadReference::Negated) } else { Ok(found) }
+    Ok(highest)
 }
 
 /// Splits the text after a `$` into a name and the rest.
@@ -53,19 +75,33 @@ mod tests {
     #[test]
     fn references_have_three_forms() {
         for value in ["$1", "a${1}b", "$(12)", "$$$1"] {
-            assert_eq!(has_references("/(a)/", value), Ok(true), "{value}");
+            assert!(has_references(value), "{value}");
         }
     }
 
     #[test]
     fn doubled_dollar_is_no_reference() {
-        assert_eq!(has_references("!/a/", "costs $$1"), Ok(false));
+        assert_eq!(check_references("!/a/", "costs $$1", Form::Pcre), Ok(()));
     }
 
     #[test]
     fn other_dollars_are_errors() {
         for value in ["$", "$0", "$1a", "$name", "${1", "${}", "$ 1"] {
-            assert_eq!(has_references("/(a)/", value), Err(BadReference::NoNumber), "{value}");
+            assert_eq!(highest_reference(value), Err(BadReference::NoNumber), "{value}");
+        }
+    }
+
+    #[test]
+    fn highest_reference_must_be_a_group_of_the_first_expression() {
+        for (pattern, value, expected) in [
+            ("/(a)(b)/", "$2 $01", Ok(())),
+            ("!!/(a)/", "$1", Ok(())),
+            ("/(a)/!/b/", "$1", Ok(())),
+            ("/(a)/", "$2 $1", Err(BadReference::Missing(2))),
+            ("/a/!/(b)/", "$1", Err(BadReference::Missing(1))),
+            ("/(a)/", "$99999999999999999999", Err(BadReference::Missing(usize::MAX))),
+        ] {
+            assert_eq!(check_references(pattern, value, Form::Posix), expected, "{pattern}");
         }
     }
 }

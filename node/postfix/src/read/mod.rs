@@ -2,6 +2,7 @@
 
 pub(crate) mod cidr;
 mod expand;
+mod expression;
 pub(crate) mod groups;
 pub(crate) mod list;
 pub(crate) mod master;

@@ -10,7 +10,8 @@ use ipnet::IpNet;
 
 use super::{
     cidr,
-    groups::has_references,
+    expression::Expression,
+    groups::check_references,
     source::{self, File, Tree, Unreadable},
     text::{Line, assignment, first_word, logical_lines, unbraced, words},
 };
@@ -187,29 +188,17 @@ fn if_condition(text: &str) -> Option<&str> {
 fn split_pattern(text: &str) -> Option<(&str, &str)> {
     let mut rest = text;
     loop {
-        rest = after_expression(rest)?;
+        (_, rest) = Expression::split(rest)?;
         if !rest.starts_with('!') {
             return Some((&text[..text.len() - rest.len()], rest.trim()));
         }
     }
 }
 
-/// Returns the text after the first expression and its flags.
-fn after_expression(text: &str) -> Option<&str> {
-    let body = text.trim_start_matches(['!', ' ', '\t']);
-    let delimiter = body.chars().next().filter(char::is_ascii_punctuation)?;
-    let mut chars = body[1..].chars();
-    loop {
-        let c = chars.next()?;
-        if c == delimiter {
-            break;
-        }
-        if c == '\\' {
-            // An escaped character cannot end the expression.
-            chars.next();
-        }
-    }
-    Some(chars.as_str().trim_start_matches(|c: char| c != '!' && !c.is_whitespace()))
+/// Whether a pattern of a `regexp:` table has a group such as `(?:…)` or `(?!…)`. Postfix cannot
+/// compile it, whereas a policy would accept it.
+fn has_pcre_group(pattern: &str, form: Form) -> bool {
+    form == Form::Posix && Expression::all(pattern).any(Expression::has_invalid_posix_group)
 }
 
 fn is_endif(text: &str) -> bool {
@@ -300,6 +289,11 @@ impl Reader<'_> {
                 open_ifs -= 1;
                 self.push(Key::EndIf, "", line.number);
             } else if let Some((pattern, _)) = if_condition(&line.text).and_then(split_pattern) {
+                if has_pcre_group(pattern, form) {
+                    // Postfix skips only this line, so the rules of the block apply to all keys.
+                    self.report_malformed(line, "a POSIX expression, which cannot contain `(?`");
+                    continue;
+                }
                 open_ifs += 1;
                 self.push(Key::If(pattern.to_owned()), "", line.number);
             } else if let Some((pattern, value)) = split_pattern(&line.text) {
@@ -315,13 +309,14 @@ impl Reader<'_> {
     }
 
     fn add_rule(&mut self, line: &Line, pattern: &str, value: &str, form: Form) {
-        if form == Form::Pcre && after_expression(pattern) != Some("") {
+        if form == Form::Pcre && Expression::all(pattern).count() > 1 {
             return self.skip_rule(line, "only regexp: tables take a second pattern");
         }
-        // Only the error matters here. Postfix skips a rule whose value has a malformed `$`
-        // reference, or refers to a group although the pattern is negated.
-        match has_references(pattern, value) {
-            Ok(_) => self.push(Key::Pattern(pattern.to_owned()), value, line.number),
+        if has_pcre_group(pattern, form) {
+            return self.skip_rule(line, "only pcre: tables allow `(?` in an expression");
+        }
+        match check_references(pattern, value, form) {
+            Ok(()) => self.push(Key::Pattern(pattern.to_owned()), value, line.number),
             Err(error) => self.skip_rule(line, &error.to_string()),
         }
     }

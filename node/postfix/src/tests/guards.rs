@@ -108,6 +108,46 @@ fn rules_with_bad_references_are_left_out() {
 
 #[test]
 #[ignore = "slow"]
+fn rule_that_names_a_missing_group_is_left_out_of_every_kind_of_table() {
+    for (setting, value) in [
+        ("smtpd_sender_restrictions = check_sender_access regexp", "REJECT no mail from $2"),
+        ("header_checks = pcre", "REJECT $2"),
+        ("body_checks = regexp", "REJECT $2"),
+        ("smtp_header_checks = pcre", "REPLACE X-Old: $2"),
+        ("virtual_alias_maps = pcre", "$2@b.example"),
+        ("canonical_maps = regexp", "$2@b.example"),
+        ("smtp_generic_maps = regexp", "$2@b.example"),
+        ("recipient_bcc_maps = pcre", "$2@b.example"),
+        ("transport_maps = regexp", "smtp:[$2.example]"),
+    ] {
+        let table = format!("/(.)/ {value}\n");
+        let result = complete(&format!("{setting}:/etc/postfix/t"), &[("t", &table)]);
+        assert!(mentions(&result, "t:1", "group 2, which its pattern lacks"), "{setting}");
+        passes(&result, r#"test "t" to="anna@a.example" { deliver "anna@a.example" }"#);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn groups_of_pcre_count_only_in_a_pcre_table() {
+    for (kind, verdict) in [("regexp", "accept"), ("pcre", "reject")] {
+        let lines = format!("smtpd_sender_restrictions = {kind}:/etc/postfix/s");
+        let result = complete(&lines, &[("s", "/^(?:eve)@(.*)/ REJECT $1\n")]);
+        let test = format!(r#"test "t" from="eve@b.example" to="anna@a.example" {{ {verdict} }}"#);
+        passes(&result, &test);
+    }
+}
+
+#[test]
+fn block_whose_condition_postfix_cannot_compile_applies_to_all_keys() {
+    let table = "if /^(?!eve)/\n/@b/ REJECT\nendif\n";
+    let result = imported("smtpd_sender_restrictions = regexp:/etc/postfix/s", &[("s", table)]);
+    assert_eq!(open(&result), ["s:1", "s:3"]);
+    passes(&result, r#"test "t" from="eve@b.example" to="anna@a.example" { reject }"#);
+}
+
+#[test]
+#[ignore = "slow"]
 fn second_pattern_counts_only_in_a_regexp_table() {
     for (kind, verdict) in [("regexp", "reject"), ("pcre", "accept")] {
         let lines = format!("smtpd_sender_restrictions = {kind}:/etc/postfix/s");

@@ -19,7 +19,7 @@ const MESSAGE_ACTIONS: [&str; 6] = ["filter", "hold", "discard", "redirect", "bc
 
 /// Whether a part of the value of an entry comes from the key that is looked up.
 pub(super) fn copies_from_key(entry: &Entry) -> bool {
-    matches!(&entry.key, Key::Pattern(pattern) if has_references(pattern, &entry.value) == Ok(true))
+    matches!(entry.key, Key::Pattern(_)) && has_references(&entry.value)
 }
 
 /// Whether Postfix skips an entry. Tables that route mail must not copy from the key with `$1`,
