@@ -261,7 +261,8 @@ fn words_of_released_versions_stay() {
         include_str!("released/c164cd4.txt"),
         include_str!("released/1d28998.txt"),
         include_str!("released/1e653c0c.txt"),
-        include_str!("released/4775ba52.txt")
+        include_str!("released/4775ba52.txt"),
+        include_str!("released/5cde8d76.txt")
     );
     let released: Vec<&str> = released.split_whitespace().collect();
     let gone: Vec<_> = released.iter().filter(|word| !now.contains(word)).collect();
