@@ -1,6 +1,7 @@
 //! Sends the same envelopes to another mail server and to a node, and records what becomes of them.
 
 pub(crate) mod node;
+mod secure;
 pub(crate) mod world;
 
 use std::{collections::BTreeSet, net::SocketAddr};

@@ -2,13 +2,16 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    io::{self, BufRead, BufReader, Write},
-    net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket},
+    io::{self, BufRead, BufReader, Read, Write},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     sync::{Arc, Mutex},
     thread,
 };
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_tests::client::server::path;
+
+use super::secure::{Tls, wait_for_starttls};
 
 /// The name server. The resolver of the C library can use no other port.
 pub(crate) const RESOLVER: &str = "127.20.0.53:53";
@@ -19,7 +22,14 @@ pub(crate) const ID_FIELD: &str = "X-Test-Id";
 const TRACE_FIELDS: [&str; 3] = ["Received:", "Delivered-To:", "Ppswitch-Passed:"];
 
 /// The ports of each next hop.
-const PORTS: [u16; 4] = [24, 25, 587, 2525];
+const PORTS: [u16; 7] = [24, 25, 587, 2525, SMTPUTF8_PORT, IMPLICIT_TLS_PORT, STARTTLS_PORT];
+const SMTPUTF8_PORT: u16 = 2526;
+const IMPLICIT_TLS_PORT: u16 = 465;
+/// This port requires `STARTTLS`, and then offers `AUTH`.
+const STARTTLS_PORT: u16 = 588;
+
+/// The next hops whose addresses begin like this defer every recipient.
+const BUSY_HOSTS: &str = "127.30.8.";
 
 /// The deliveries of each message, by its id.
 type Deliveries = Arc<Mutex<HashMap<String, BTreeSet<Delivery>>>>;
@@ -27,9 +37,10 @@ type Deliveries = Arc<Mutex<HashMap<String, BTreeSet<Delivery>>>>;
 /// A message as a next hop has received it for one recipient.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Delivery {
-    hop: String,
+    /// The protocol, the address and port, and any login.
+    pub(crate) hop: String,
     pub(crate) sender: String,
-    recipient: String,
+    pub(crate) recipient: String,
     /// The header fields, sorted.
     pub(crate) fields: Vec<String>,
     body: String,
@@ -37,6 +48,7 @@ pub(crate) struct Delivery {
 
 pub(crate) struct World {
     deliveries: Deliveries,
+    tls: Arc<Tls>,
 }
 
 impl World {
@@ -53,12 +65,15 @@ impl World {
             .filter(|host: &Ipv4Addr| matches!(host.octets(), [127, 20 | 30, ..]) && *host != PEER)
             .collect();
         let deliveries = Deliveries::default();
+        let tls = Arc::new(Tls::new());
         for address in hosts.into_iter().flat_map(|host| PORTS.map(|port| (host, port))) {
             let (listener, deliveries) = (TcpListener::bind(address).unwrap(), deliveries.clone());
+            let tls = Arc::clone(&tls);
             thread::spawn(move || {
                 for stream in listener.incoming().flatten() {
                     let deliveries = deliveries.clone();
-                    thread::spawn(move || receive(&stream, &deliveries));
+                    let tls = Arc::clone(&tls);
+                    thread::spawn(move || serve(stream, &tls, &deliveries));
                 }
             });
         }
@@ -69,7 +84,12 @@ impl World {
                 socket.send_to(&answer(&question[..length], &records), client).unwrap();
             }
         });
-        Self { deliveries }
+        Self { deliveries, tls }
+    }
+
+    /// Returns the certificate of the CA that has signed for the next hops, in PEM.
+    pub(crate) fn authority(&self) -> &str {
+        &self.tls.authority
     }
 
     /// Returns the deliveries of a message and of its bounces.
@@ -87,35 +107,77 @@ pub(crate) fn id_in(text: &str) -> Option<String> {
     Some(format!("{name}{}", &rest[..digits + end]))
 }
 
-/// Serves a session by SMTP or LMTP. It offers no TLS, and refuses the local part `gone`.
-fn receive(stream: &TcpStream, deliveries: &Deliveries) -> io::Result<()> {
-    let mut lines = BufReader::new(stream).lines();
-    let say = |text: &str| (&mut &*stream).write_all(format!("{text}\r\n").as_bytes());
+/// Serves a connection, with the kind of TLS that its port has.
+fn serve(mut stream: TcpStream, tls: &Tls, deliveries: &Deliveries) -> io::Result<()> {
+    const GREETING: &[u8] = b"220 hop.example\r\n";
     stream.set_nodelay(true)?;
+    let address = stream.local_addr()?;
+    match address.port() {
+        STARTTLS_PORT => {
+            wait_for_starttls(&stream)?;
+            receive(tls.accept(stream), address, deliveries)
+        }
+        IMPLICIT_TLS_PORT => {
+            let mut stream = tls.accept(stream);
+            stream.write_all(GREETING)?;
+            receive(stream, address, deliveries)
+        }
+        _ => {
+            stream.write_all(GREETING)?;
+            receive(stream, address, deliveries)
+        }
+    }
+}
+
+/// Serves a session by SMTP or LMTP after its greeting. It refuses the local part `gone`.
+fn receive(
+    stream: impl Read + Write,
+    address: SocketAddr,
+    deliveries: &Deliveries,
+) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
     let (mut sender, mut recipients, mut is_lmtp) = (String::new(), Vec::new(), false);
-    say("220 hop.example")?;
-    while let Some(line) = lines.next().transpose()? {
+    let mut login = String::new();
+    while let Some(line) = stream.by_ref().lines().next().transpose()? {
         let (verb, argument) = line.split_once(' ').unwrap_or((&line, ""));
         match verb {
             "EHLO" | "LHLO" => {
                 is_lmtp = verb == "LHLO";
-                say("250-hop.example\r\n250-8BITMIME\r\n250 ENHANCEDSTATUSCODES")?;
+                let more = match address.port() {
+                    STARTTLS_PORT => "250-AUTH PLAIN\r\n",
+                    SMTPUTF8_PORT => "250-SMTPUTF8\r\n",
+                    _ => "",
+                };
+                let offers =
+                    format!("250-hop.example\r\n{more}250-8BITMIME\r\n250 ENHANCEDSTATUSCODES");
+                say(&mut stream, &offers)?;
+            }
+            "AUTH" => {
+                let response = STANDARD.decode(argument.trim_start_matches("PLAIN ")).unwrap();
+                let response = String::from_utf8(response).unwrap();
+                let (_, credentials) = response.split_once('\0').unwrap();
+                login = format!(" as {}", credentials.replace('\0', ":"));
+                say(&mut stream, "235 2.7.0 OK")?;
             }
             "MAIL" => {
                 (sender, recipients) = (mailbox(argument, "FROM:"), Vec::new());
-                say("250 2.1.0 OK")?;
+                say(&mut stream, "250 2.1.0 OK")?;
             }
-            "RCPT" if mailbox(argument, "TO:").starts_with("gone@") => say("550 5.1.1 Gone")?,
+            "RCPT" if mailbox(argument, "TO:").starts_with("gone@") => {
+                say(&mut stream, "550 5.1.1 Gone")?
+            }
+            "RCPT" if address.to_string().starts_with(BUSY_HOSTS) => {
+                say(&mut stream, "450 4.3.0 Busy")?
+            }
             "RCPT" => {
                 recipients.push(mailbox(argument, "TO:"));
-                say("250 2.1.5 OK")?;
+                say(&mut stream, "250 2.1.5 OK")?;
             }
             "DATA" => {
-                say("354 Go on")?;
-                let content: Vec<_> =
-                    lines.by_ref().map_while(Result::ok).take_while(|line| line != ".").collect();
-                let hop =
-                    format!("{} {}", if is_lmtp { "LMTP" } else { "SMTP" }, stream.local_addr()?);
+                say(&mut stream, "354 Go on")?;
+                let lines = stream.by_ref().lines().map_while(Result::ok);
+                let content: Vec<_> = lines.take_while(|line| line != ".").collect();
+                let hop = format!("{} {address}{login}", if is_lmtp { "LMTP" } else { "SMTP" });
                 let id = id_in(&content.join("\n")).unwrap_or_default();
                 let content: Vec<_> = content.iter().map(|line| line.replace(&id, "ID")).collect();
                 let (fields, body) = comparable(&content);
@@ -128,13 +190,18 @@ fn receive(stream: &TcpStream, deliveries: &Deliveries) -> io::Result<()> {
                 });
                 deliveries.lock().unwrap().entry(id).or_default().extend(each);
                 let replies = if is_lmtp { recipients.len() } else { 1 };
-                say(&vec!["250 2.0.0 OK"; replies].join("\r\n"))?;
+                say(&mut stream, &vec!["250 2.0.0 OK"; replies].join("\r\n"))?;
             }
-            "QUIT" => return say("221 2.0.0 Bye"),
-            _ => say("250 2.0.0 OK")?,
+            "QUIT" => return say(&mut stream, "221 2.0.0 Bye"),
+            _ => say(&mut stream, "250 2.0.0 OK")?,
         }
     }
     Ok(())
+}
+
+fn say(stream: &mut BufReader<impl Write>, text: &str) -> io::Result<()> {
+    stream.get_mut().write_all(format!("{text}\r\n").as_bytes())?;
+    stream.get_mut().flush()
 }
 
 /// Returns the address of a command, with its domain in lower case.
@@ -181,6 +248,7 @@ fn answer(question: &[u8], records: &[Vec<String>]) -> Vec<u8> {
     let own: Vec<_> = records.iter().filter(|record| record[0] == name).collect();
     let data = own.iter().filter_map(|record| match (record[1].as_str(), kind) {
         ("A", [0, 1]) => Some(record[2].parse::<Ipv4Addr>().unwrap().octets().to_vec()),
+        ("AAAA", [0, 28]) => Some(record[2].parse::<Ipv6Addr>().unwrap().octets().to_vec()),
         ("PTR", [0, 12]) => Some(encoded(&record[2])),
         ("MX", [0, 15]) => {
             Some([vec![0, record[2].parse().unwrap()], encoded(&record[3])].concat())

@@ -3,6 +3,7 @@
 //! docs/internals/testing.md lists its environment variables.
 
 mod cases;
+mod claims;
 mod replay;
 mod servers;
 
