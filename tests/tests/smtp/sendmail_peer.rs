@@ -25,7 +25,8 @@ const DIALOGUE: &str = "EHLO h\r\nMAIL FROM:<www-data>\r\nRCPT TO:<root>\r\nRCPT
                         From: www-data\r\n\r\nMARK\r\n..\r\n.\r\nQUIT\r\n";
 
 const ALIASES: &str = "# Comment\npostmaster: root\nroot: admin@x.example\nnobody: /dev/null\n\
-                       Staff: anna, b@x.example,\n\tpostmaster\nself: self, c@x.example\n";
+                       Staff: anna, b@x.example,\n\tpostmaster\nself: self, c@x.example\n\
+                       list: d@x.example\nowner-list: anna\n";
 
 /// Arguments, separated by `|`, and standard input. `MARK` identifies the message.
 const CALLS: [(&str, &str); 52] = [
@@ -97,6 +98,25 @@ const CALLS: [(&str, &str); 52] = [
 const WRONG: [(&str, &str); 4] = [("", PLAIN), ("-t", PLAIN), ("-z|anna", PLAIN), ("-f", PLAIN)];
 const WRONG_CODES: [Option<i32>; 2] = [Some(75), Some(64)];
 
+/// Arguments for which the manual lists a difference, with the envelopes from Postfix and from
+/// ppswitch.
+const DIFFERENT: [(&str, [&str; 2]); 5] = [
+    (
+        "a@x.example|-fs@x.example",
+        ["root@host.example > -fs@x.example a@x.example", "s@x.example > a@x.example"],
+    ),
+    ("-XV|a@x.example", ["root+a=x.example@host.example > a@x.example", ""]),
+    ("list", ["owner-list@host.example > d@x.example", "root@host.example > d@x.example"]),
+    (
+        "a%x.example",
+        ["root@host.example > a@x.example", "root@host.example > a%x.example@host.example"],
+    ),
+    (
+        "x.example!a",
+        ["root@host.example > a@x.example", "root@host.example > x.example!a@host.example"],
+    ),
+];
+
 /// The result of a call.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Seen {
@@ -138,6 +158,12 @@ fn sendmail_does_what_that_of_postfix_does() {
         let input = input.replace("MARK", &mark(number));
         codes.push([theirs(), ours()].map(|command| call(command, arguments, &input)));
     }
+    let first_different = codes.len();
+    for (number, (arguments, _)) in (first_different..).zip(DIFFERENT) {
+        for command in [theirs(), ours()] {
+            call(command, arguments, &PLAIN.replace("MARK", &mark(number)));
+        }
+    }
     wait_for("Postfix to empty its queue", PATIENCE, || {
         // In the order in which mail moves. A forwarded message is in `incoming` before the original
         // leaves `active`, so one of two passes finds it.
@@ -164,6 +190,17 @@ fn sendmail_does_what_that_of_postfix_does() {
     assert!(differences.is_empty(), "{log}\n{}", differences.join("\n"));
     // `-bh`, `-bi` and the alias for /dev/null send nothing.
     assert_eq!(arrived, CALLS.len() - 3);
+
+    for (number, (arguments, expected)) in (first_different..).zip(DIFFERENT) {
+        let found = maildirs.each_mut().map(|maildir| envelope(&seen(maildir, number, None)));
+        assert_eq!(found, expected, "{arguments}");
+    }
+}
+
+/// Returns `SENDER > RECIPIENTS`, or nothing if no message has arrived.
+fn envelope(seen: &Seen) -> String {
+    let Some((sender, ..)) = seen.messages.first() else { return String::new() };
+    format!("{sender} > {}", seen.recipients.join(" "))
 }
 
 fn mark(number: usize) -> String {
