@@ -8,6 +8,7 @@ mod commands;
 mod examples;
 mod generated;
 mod links;
+mod postfix;
 mod quotations;
 
 use std::{
