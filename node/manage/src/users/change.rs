@@ -219,6 +219,7 @@ impl Job<'_> {
                 to.address()
             )
         });
+        self.report_missing_password(&person.configuration, &from, &to);
         if person.configuration.rename_leaves_credentials_ended(&from) {
             self.remaining.push(format!(
                 "The application passwords and API tokens that ended with a removed password still \
@@ -228,9 +229,32 @@ impl Job<'_> {
         Ok(())
     }
 
+    /// Reports the application passwords of a person that will not work under the name of `at`.
+    fn report_missing_password(
+        &mut self,
+        configuration: &Configuration,
+        person: &Account,
+        at: &Account,
+    ) {
+        if configuration.lacks_password_for_applications(person, at) {
+            self.remaining.push(format!(
+                "Application passwords that were created beside a main password work only while \
+                 {} has one in users/passwd.",
+                at.name()
+            ));
+        }
+    }
+
     /// Reports the forwarding so that a mistyped new name gets noticed. If that name belongs to a
     /// colleague who has been inactive, nothing else would reveal the mistake.
     fn report_forwarding(&mut self, configuration: &Configuration, from: &Account, to: &Account) {
+        if configuration.is_dormant_at(from, to) {
+            let name = to.name();
+            return self.remaining.push(format!(
+                "The password of {name} was removed, so forwarding and sign-on are paused. Add a \
+                 password, or run `ppswctl user restore {name}`."
+            ));
+        }
         let record = from.record(configuration.tables());
         if let Some(forwarding) = record.and_then(|it| it.forwarding) {
             self.changed.push(format!(
@@ -327,9 +351,13 @@ impl Job<'_> {
 
     async fn restore(&mut self, names: Vec<String>) -> Result<(), PageError> {
         self.commit("restored users", restore_operation(names.clone())).await?;
+        let configuration = self.site.cluster.configuration();
         for name in names {
             self.audit(&name, "restored");
             self.changed.push(format!("{name} has their earlier choices and rights."));
+            if let Some(account) = configuration.account(&name) {
+                self.report_missing_password(&configuration, &account, &account);
+            }
         }
         Ok(())
     }

@@ -110,10 +110,12 @@ fn identity(named: &NamedUser) -> Value {
         Some(_) => "left",
     };
     let latest_period = account.and_then(|account| named.configuration.periods_of(account).pop());
+    let is_dormant = account.is_some_and(|it| named.configuration.is_dormant_at(it, it));
     json!({
         "address": account.map(Account::address),
         "name": named.name,
         "names": named.names,
+        "paused": is_dormant.then_some("forwarding and sign-on, because the password was removed"),
         "since": account.and_then(|account| time(named.configuration.first_day(account))),
         "state": state,
         "until": latest_period.and_then(|period| time(period.until_ms)),

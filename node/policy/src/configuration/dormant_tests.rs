@@ -43,6 +43,17 @@ fn restore_ends_the_pause_without_a_password() {
 }
 
 #[test]
+fn erased_leaver_stays_shut_out() {
+    let mut site = site_with_forwarding();
+    site.unset(PASSWORDS, "kim").push();
+    let moment = site.moment(Cause::Change);
+    site.store(site.running.remove_account(&site.account(KIM), moment).unwrap());
+    assert!(site.running.is_shut_out("kim"));
+    site.set(PASSWORDS, "kim", "$6$c$d").push();
+    assert!(!site.running.is_shut_out("kim"));
+}
+
+#[test]
 fn newcomer_without_a_password_is_not_dormant() {
     let mut site = site_with_forwarding();
     site.unset(PASSWORDS, "kim").push();

@@ -238,6 +238,21 @@ impl Configuration {
         self.losses_that_follow(old).iter().any(|lost| !lost.credentials.is_empty())
     }
 
+    /// Whether a person has application passwords that need an entry in `users/passwd`, which the
+    /// name of `at` lacks.
+    #[must_use]
+    pub fn lacks_password_for_applications(&self, person: &Account, at: &Account) -> bool {
+        let record = person.record(self.tables()).unwrap_or_default();
+        record.application_passwords.iter().any(|it| it.needs_entry) && !self.has_password(at)
+    }
+
+    /// Whether the removal of a password pauses a person's forwarding and sign-on while they have
+    /// the name of `at`. That is their own account, or the one to which a rename takes them.
+    #[must_use]
+    pub fn is_dormant_at(&self, person: &Account, at: &Account) -> bool {
+        self.routes().is_dormant(&Account { id: person.id.clone(), ..at.clone() })
+    }
+
     /// Erases a person. If the tables still have the name, it passes to a new, empty account.
     ///
     /// # Errors
@@ -254,6 +269,7 @@ impl Configuration {
                 let at_address = Account { address: address.clone(), ..account.clone() };
                 let Some(vacated) = self.vacated_history(&at_address, moment) else { continue };
                 history = vacated;
+                pass_on_dormancy(&mut history, &account.id);
             }
             for period in history.periods.iter_mut().filter(|it| it.id == account.id) {
                 period.moved_to = None;
@@ -387,6 +403,14 @@ impl Configuration {
             last.until_ms = moment.now_ms;
         }
         Some(history)
+    }
+}
+
+/// Keeps a name shut out when a dormant person is erased, although it passes to a new account.
+fn pass_on_dormancy(history: &mut History, erased: &str) {
+    let Some(heir) = history.periods.last() else { return };
+    for lost in history.lost_passwords.iter_mut().filter(|lost| lost.is_awaited_by(erased)) {
+        lost.dormant_id = Some(heir.id.clone());
     }
 }
 

@@ -57,7 +57,8 @@ impl Configuration {
 
     fn describe_loss(&self, account: &Account, grants: &Grants) -> String {
         let name = &account.name;
-        let mut text = format!("{name} has no password now, and cannot sign on");
+        let mut text =
+            format!("{name} has no password now, and cannot sign on or use application passwords");
         if let Some(target) = self.forwarding_address(account) {
             text += &format!("; their mail is no longer forwarded to {target}");
         }
@@ -67,7 +68,9 @@ impl Configuration {
         if !rights.is_empty() {
             text += &format!(", and their rights in {}", rights.join(", "));
         }
-        text + &format!("; if only the password was to go, run `ppswctl user restore {name}`")
+        text + &format!(
+            "; to allow sign-on and forwarding again, run `ppswctl user restore {name}`"
+        )
     }
 
     fn forwardings_without_a_password(&self, after: &Self) -> impl Iterator<Item = String> {
