@@ -131,10 +131,11 @@ impl Outgoing<'_> {
             }
             Err(obstacle) => self.log(format_args!("adds no {what}: {obstacle}")),
         }
-        // Any sender can make such a body, and must not look like a colleague by doing so.
+        // Any sender can make such a body or alternative, and must not pass for a colleague by it.
+        let obstacle = added.unwrap_or_else(Some);
         if addition.purpose == Purpose::Banner
             && changes.external_tag.is_none()
-            && matches!(added, Err(AdditionError::Text(_) | AdditionError::Structure(_)))
+            && matches!(obstacle, Some(AdditionError::Text(_) | AdditionError::Structure(_)))
         {
             let tag = FieldChange::PrefixSubject(TAG_INSTEAD_OF_BANNER.to_owned());
             copy.edit_header(|header| tag.apply(header));

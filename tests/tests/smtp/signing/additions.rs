@@ -268,6 +268,12 @@ fn tag_stands_in_for_a_banner_that_the_body_cannot_take(site: &Site) {
     site.receive(GENUINE, &[UNTAGGED, ANNA], &(named + &letter("a@none.example", "named")));
     assert!(site.copy(UNTAGGED, "[EXTERNAL] named").ends_with("\r\n\r\nHi\r\n"));
     assert!(site.copy(ANNA, "[EXT] named").ends_with("\r\n\r\nHi\r\n"));
+
+    let alternatives = "From: a@none.example\r\nSubject: page\r\n\
+        Content-Type: multipart/alternative; boundary=b\r\n\r\n--b\r\n\r\nHi\r\n--b\r\n\
+        Content-Type: text/html\r\nContent-Transfer-Encoding: 8-bit\r\n\r\nHi\r\n--b--\r\n";
+    site.receive(GENUINE, &[UNTAGGED], alternatives);
+    assert!(site.copy(UNTAGGED, "[EXTERNAL] page").contains("From outside."));
 }
 
 fn author_is_replaced_only_for_dmarc(site: &Site) {
