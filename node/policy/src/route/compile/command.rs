@@ -12,7 +12,7 @@ use crate::{
     language::{
         compiler::Compiler,
         source::{Setting, duration, size},
-        template::{Piece, Scope, Template},
+        template::{Piece, Placeholder, Scope, Template},
     },
     route::router::Command,
 };
@@ -173,10 +173,16 @@ fn is_client_input(piece: &Piece) -> bool {
 fn misfit_notes(command: &[Template]) -> Vec<&'static str> {
     let mut notes = Vec::new();
     let mut arguments = command.iter().skip(1).take_while(|word| word.literal() != Some("--"));
-    if arguments.any(may_become_an_option) {
+    if arguments.clone().any(may_become_an_option) {
         notes.push(
             "mail fails if its address would turn an argument of this command into an option; to \
              allow such addresses, write \"--\" before the argument if the program accepts that",
+        );
+    }
+    let suffix = Piece::Placeholder(Placeholder::Suffix);
+    if arguments.any(|word| word.pieces().first() == Some(&suffix)) {
+        notes.push(
+            "a suffix such as \"-x\" is passed on, so the program must not take it for an option",
         );
     }
     if command.iter().any(is_path_with_client_input) {
@@ -268,6 +274,7 @@ mod tests {
         for (source, expected) in [
             ("/opt/ticket {local_part}", vec!["option"]),
             ("/opt/ticket -{local_part} -- /var/{sender}", vec!["option", "path"]),
+            ("/opt/list {suffix}", vec!["option", "suffix"]),
             ("/opt/queues/{local_part}", vec!["path"]),
             ("/opt/ticket --queue={local_part} /var/{qualify_domain} -- {sender}", vec![]),
         ] {
