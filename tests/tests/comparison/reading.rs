@@ -8,12 +8,23 @@ use regex::{Regex, bytes};
 use crate::masks::readable;
 
 /// The fields that only say how the content is written.
-const MIME_FIELDS: [&str; 3] = ["Content-Type", "Content-Transfer-Encoding", "MIME-Version"];
+const MIME_FIELDS: [&str; 4] =
+    ["Content-Disposition", "Content-Type", "Content-Transfer-Encoding", "MIME-Version"];
 
 /// The start of the line that stands for an addition.
 pub(crate) const ADDITION: &str = "addition: ";
 
-/// Returns the commands, the header, the decoded parts without the additions, and a line for each of these.
+/// The additions that a copy has.
+#[derive(Default)]
+struct Found {
+    /// Each addition, and the part that has it.
+    lines: Vec<String>,
+    /// The number of parts so far that have content of their own.
+    parts: usize,
+}
+
+/// Returns the commands, the header, the decoded parts without the additions, and a line for each
+/// addition in each part.
 pub(crate) fn of(copy: &[u8], additions: &[String]) -> String {
     static COMMANDS: LazyLock<bytes::Regex> =
         LazyLock::new(|| bytes::Regex::new(r"(?s-u)\A.*?\r\n(?:DATA|BDAT)\r\n").unwrap());
@@ -24,23 +35,18 @@ pub(crate) fn of(copy: &[u8], additions: &[String]) -> String {
         return readable(copy);
     };
     let mut text = SIZE_AND_BODY.replace_all(&readable(commands), "").into_owned();
-    let mut found = Vec::new();
+    let mut found = Found::default();
     for line in message_lines(&message, additions, &mut found) {
         text += &format!("{line}\r\n");
     }
-    found.sort();
-    found.dedup();
-    for addition in found {
+    found.lines.sort();
+    for addition in found.lines {
         text += &format!("{ADDITION}{addition}\r\n");
     }
     text
 }
 
-fn message_lines(
-    message: &Message<'_>,
-    additions: &[String],
-    found: &mut Vec<String>,
-) -> Vec<String> {
+fn message_lines(message: &Message<'_>, additions: &[String], found: &mut Found) -> Vec<String> {
     let mut lines = Vec::new();
     for field in message.headers() {
         let raw = &message.raw_message[field.offset_field as usize..field.offset_end as usize];
@@ -71,31 +77,27 @@ fn field_line(name: &str, field: &str) -> Option<String> {
 }
 
 /// A part that has nothing but an addition has no lines.
-fn part_lines(
-    part: &MessagePart<'_>,
-    additions: &[String],
-    found: &mut Vec<String>,
-) -> Vec<String> {
+fn part_lines(part: &MessagePart<'_>, additions: &[String], found: &mut Found) -> Vec<String> {
     static OUR_MARKUP: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"<div\s+(?:dir=\w+ )?style="[^"]*">(?s:.*?)</div>"#).unwrap()
     });
     let mut text = readable(part.contents());
-    let is_body = part.attachment_name().is_none();
-    if is_body {
-        text = OUR_MARKUP.replace_all(&text, "").into_owned();
-        for addition in additions {
-            if readable(part.contents()).contains(addition) {
-                found.push(addition.clone());
-            }
-            text = text.replace(addition, "");
-        }
+    let added = Vec::from_iter(additions.iter().filter(|addition| text.contains(*addition)));
+    text = OUR_MARKUP.replace_all(&text, "").into_owned();
+    for addition in &added {
+        text = text.replace(*addition, "");
     }
     let lines = text.lines().map(str::trim_end).filter(|line| !line.is_empty());
     let mut lines: Vec<_> = lines.map(str::to_owned).collect();
+    let subtype = part.content_type().and_then(|kind| kind.subtype()).unwrap_or("plain");
+    let kind = format!("{subtype} {}", part.attachment_name().unwrap_or_default());
+    let mut place = format!("alone in a part ({})", kind.trim_end());
     if !lines.is_empty() {
-        let subtype = part.content_type().and_then(|kind| kind.subtype()).unwrap_or("plain");
-        lines.insert(0, format!("part: {subtype} {}", part.attachment_name().unwrap_or_default()));
+        lines.insert(0, format!("part: {kind}"));
+        found.parts += 1;
+        place = format!("in part {} ({})", found.parts, kind.trim_end());
     }
+    found.lines.extend(added.iter().map(|addition| format!("{place}: {addition}")));
     lines
 }
 
@@ -106,7 +108,17 @@ fn a_reading_hides_the_encoding_but_not_the_letter_or_the_addition() {
         Content-Transfer-Encoding: quoted-printable\r\n\r\nGr=C3=BC=C3=9Fe\r\n\r\nRegards\r\n";
     let latin = b"Subject: a\r\nContent-Type: text/plain; charset=iso-8859-1\r\n\r\n\
         Gr\xfc\xdfe\r\nRegards\r\n";
-    let expected = "Subject: a\r\npart: plain \r\nGrüße\r\naddition: Regards\r\n";
+    let expected =
+        "Subject: a\r\npart: plain \r\nGrüße\r\naddition: in part 1 (plain): Regards\r\n";
     assert_eq!(of(quoted, &additions), expected);
     assert_eq!(of(latin, &additions), expected);
+}
+
+#[test]
+fn a_reading_shows_which_parts_have_an_addition() {
+    let copy = b"Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\nRegards\r\n\
+        --b\r\n\r\nHello\r\n--b\r\nContent-Type: text/html\r\n\r\nHello Regards\r\n--b--\r\n";
+    let reading = of(copy, &["Regards".to_owned()]);
+    let found = Vec::from_iter(reading.lines().filter_map(|line| line.strip_prefix(ADDITION)));
+    assert_eq!(found, ["alone in a part (plain): Regards", "in part 2 (html): Regards"]);
 }
