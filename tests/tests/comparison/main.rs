@@ -11,6 +11,7 @@
 
 mod compare;
 mod differences;
+mod edits;
 mod intended;
 mod masks;
 mod node;
@@ -55,6 +56,12 @@ fn lists() {
 #[ignore = "needs the programs of a release"]
 fn operators_day() {
     compare(&sites::operators_day());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn flawed_mime() {
+    compare(&sites::flawed_mime());
 }
 
 #[test]

@@ -52,6 +52,14 @@ impl Policy {
                 recipes.extend(page.split("\n## ").skip(1).map(str::to_owned));
                 read(&deploy.join("starter"))
             }
+            Source::Edited(edits) => {
+                // Other sites compare the new starter, so these can do without a third run.
+                let mut files = read(&Release::old().files.join("deploy/starter"));
+                for edit in edits.iter().copied().flatten() {
+                    edit.apply(&mut files);
+                }
+                files
+            }
             Source::ListProgram => {
                 let routers = fs::read_to_string(deploy.join("list-program.kdl")).ok()?;
                 let mut files = read(&deploy.join("cambridge"));

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use crate::release::repository;
+use crate::{
+    edits::{self, Edit},
+    release::repository,
+};
 
 /// The origin of a policy.
 #[derive(Clone)]
@@ -11,6 +14,8 @@ pub(crate) enum Source {
     Shipped(String),
     /// The starter, to which the recipes of the manual are applied from top to bottom.
     Recipes,
+    /// The starter of the old release, with these groups of changes.
+    Edited(&'static [&'static [Edit]]),
     /// Cambridge, with the routers of `deploy/list-program.kdl`.
     ListProgram,
     /// A configuration of Postfix, which each release imports.
@@ -53,6 +58,8 @@ pub(crate) enum Part {
     Turnover,
     /// Commands for people and their mail, a push, and its rollback.
     Commands,
+    /// Malformed bodies, inwards and outwards.
+    Flaws,
     /// This comes last, because the node retries some of this mail by itself.
     TroubledHosts,
 }
@@ -72,6 +79,10 @@ fn shipped(folder: &str) -> Site {
         stores: "users/stores",
         parts: &[Part::Ordinary(60), Part::TroubledHosts],
     }
+}
+
+fn edited(name: &str, edits: &'static [&'static [Edit]], parts: &'static [Part]) -> Site {
+    Site { name: name.to_owned(), source: Source::Edited(edits), parts, ..shipped("starter") }
 }
 
 fn university() -> Site {
@@ -96,6 +107,10 @@ pub(crate) fn starter() -> Vec<Site> {
 pub(crate) fn operators_day() -> Vec<Site> {
     let parts = &[Part::Turnover, Part::Commands];
     vec![Site { name: "operators-day".into(), parts, ..shipped("starter") }]
+}
+
+pub(crate) fn flawed_mime() -> Vec<Site> {
+    vec![edited("flawed-mime", &[edits::ADDITIONS], &[Part::Flaws])]
 }
 
 pub(crate) fn recipes() -> Vec<Site> {

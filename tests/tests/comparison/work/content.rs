@@ -99,23 +99,10 @@ impl Generator<'_> {
     }
 
     fn multipart(&mut self, subtype: &str, words: &mut dyn Iterator<Item = &str>) -> Entity {
-        let boundary = format!("=_{subtype}");
-        let field = format!("Content-Type: multipart/{subtype};\r\n boundary=\"{boundary}\"");
         let preamble = self.dice.pick(&["", "This is a message in MIME format.\r\n"]);
-        let mut bytes = format!("{field}\r\n\r\n{preamble}").into_bytes();
-        let mut shapes = Vec::new();
-        while let Some(part) = self.entity(words) {
-            bytes.extend(format!("--{boundary}\r\n").bytes());
-            bytes.extend(part.bytes);
-            bytes.extend(b"\r\n");
-            shapes.push(part.shape);
-        }
-        if self.dice.one_in(20) {
-            shapes.push("no last boundary".to_owned());
-        } else {
-            bytes.extend(format!("--{boundary}--\r\n").bytes());
-        }
-        Entity { bytes, shape: format!("{subtype}({})", shapes.join(" | ")) }
+        let parts = Vec::from_iter(std::iter::from_fn(|| self.entity(words)));
+        let is_closed = !self.dice.one_in(20);
+        multipart_of(subtype, preamble, parts, is_closed)
     }
 
     fn text_part(&mut self, subtype: &str) -> Entity {
@@ -161,8 +148,33 @@ impl Generator<'_> {
     }
 }
 
+/// The boundary is `=_` and the subtype.
+pub(super) fn multipart_of(
+    subtype: &str,
+    preamble: &str,
+    parts: Vec<Entity>,
+    is_closed: bool,
+) -> Entity {
+    let boundary = format!("=_{subtype}");
+    let field = format!("Content-Type: multipart/{subtype};\r\n boundary=\"{boundary}\"");
+    let mut bytes = format!("{field}\r\n\r\n{preamble}").into_bytes();
+    let mut shapes = Vec::new();
+    for part in parts {
+        bytes.extend(format!("--{boundary}\r\n").bytes());
+        bytes.extend(part.bytes);
+        bytes.extend(b"\r\n");
+        shapes.push(part.shape);
+    }
+    if is_closed {
+        bytes.extend(format!("--{boundary}--\r\n").bytes());
+    } else {
+        shapes.push("no last boundary".to_owned());
+    }
+    Entity { bytes, shape: format!("{subtype}({})", shapes.join(" | ")) }
+}
+
 /// Further fields may follow the type. An empty encoding stands for a missing field.
-fn leaf(kind: &str, encoding: &str, content: &[u8]) -> Entity {
+pub(super) fn leaf(kind: &str, encoding: &str, content: &[u8]) -> Entity {
     let mut header = format!("Content-Type: {kind}\r\n");
     if !encoding.is_empty() {
         header += &format!("Content-Transfer-Encoding: {encoding}\r\n");
@@ -178,7 +190,7 @@ fn leaf(kind: &str, encoding: &str, content: &[u8]) -> Entity {
     }
 }
 
-fn base64_lines(content: &[u8]) -> Vec<u8> {
+pub(super) fn base64_lines(content: &[u8]) -> Vec<u8> {
     content.chunks(57).flat_map(|chunk| (STANDARD.encode(chunk) + "\r\n").into_bytes()).collect()
 }
 

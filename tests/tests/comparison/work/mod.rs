@@ -4,6 +4,7 @@ mod addresses;
 mod content;
 mod day;
 mod dice;
+mod flaws;
 mod header;
 mod mail;
 mod step;
@@ -70,6 +71,7 @@ pub(crate) fn generate(site: &Site, policy: &Policy, seed: u64) -> Vec<Step> {
             Part::Samples => generator.send_samples(),
             Part::Turnover => generator.change_tables_twice(),
             Part::Commands => generator.use_commands_and_roll_back(),
+            Part::Flaws => generator.send_flawed_bodies(),
             Part::TroubledHosts => generator.try_troubled_hosts(),
         }
     }

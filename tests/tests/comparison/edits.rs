@@ -1,0 +1,50 @@
+//! The changes by which sites turn on what the starter policy leaves off.
+
+use std::collections::BTreeMap;
+
+/// A change of a policy directory.
+pub(crate) enum Edit {
+    /// Replaces a text in `policy.kdl`. `$0` stands for that text.
+    Replace(&'static str, &'static str),
+    /// Adds lines to a file.
+    Append(&'static str, &'static str),
+}
+
+use Edit::{Append, Replace};
+
+/// Mail from outside gets a banner, and only Ben's also gets a tag. Our mail gets a disclaimer.
+pub(crate) const ADDITIONS: &[Edit] = &[
+    Append("policy.kdl", r#"text "legal" plain="Example University is a registered charity.""#),
+    Append(
+        "policy.kdl",
+        r#"text "outside" plain="This message comes from outside the university.""#,
+    ),
+    Append("tables/disclaimers", "example.edu: legal"),
+    Replace(r#"smtp "smtp""#, r#"$0 disclaimer="disclaimers""#),
+    Replace(
+        r#"lmtp "store""#,
+        r#"lmtp "tagging" port=24 external-banner="outside" external-tag="[EXTERNAL]"
+        $0 external-banner="outside""#,
+    ),
+    Replace(
+        r#"manualroute "mailboxes""#,
+        r#"manualroute "tagged" domains="{qualify_domain}" local-parts="ben" \
+            route="store.example.edu" transport="tagging"
+        $0"#,
+    ),
+];
+
+impl Edit {
+    pub(crate) fn apply(&self, files: &mut BTreeMap<String, String>) {
+        match *self {
+            Replace(old, new) => {
+                let policy = files.get_mut("policy.kdl").unwrap();
+                assert!(policy.contains(old), "expected {old:?} in the starter policy");
+                *policy = policy.replacen(old, &new.replace("$0", old), 1);
+            }
+            Append(file, lines) => {
+                *files.entry(file.to_owned()).or_default() += &format!("{lines}\n");
+            }
+        }
+    }
+}
