@@ -34,6 +34,17 @@ pub(crate) const ADDITIONS: &[Edit] = &[
     ),
 ];
 
+pub(crate) const LISTS: &[Edit] = &[
+    Append("tables/domainlist", "lists.example.edu"),
+    Append("policy.kdl", r#"lists_domain "lists.example.edu""#),
+    Replace("\nrouters {", "$0\nlists \"lists\" domains=\"lists.example.edu\""),
+];
+
+/// These intervals differ so much from each other, and from those for a suspension or a lock, that
+/// the time of a retry shows which one applies.
+pub(crate) const SLOW_RETRIES: &[Edit] =
+    &[Append("policy.kdl", r#"retry { rule "F,14d,8h" domains="+local"; rule "F,5d,2h"; }"#)];
+
 impl Edit {
     pub(crate) fn apply(&self, files: &mut BTreeMap<String, String>) {
         match *self {

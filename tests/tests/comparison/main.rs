@@ -66,6 +66,12 @@ fn flawed_mime() {
 
 #[test]
 #[ignore = "needs the programs of a release"]
+fn retry_times() {
+    compare(&sites::retry_times());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
 fn microsoft365() {
     compare(&sites::microsoft365());
 }

@@ -45,6 +45,12 @@ pub(crate) fn mask(text: &str) -> String {
     text
 }
 
+/// Removes the recipient from an error. An alias shows that of the member who happened to fail last.
+pub(crate) fn without_member(error: &str) -> Cow<'_, str> {
+    static MEMBER: LazyLock<Regex> = LazyLock::new(|| Regex::new("RCPT TO:<[^>]*>").unwrap());
+    MEMBER.replace(error, "RCPT")
+}
+
 /// Turns bytes into text without losing any: those that are not UTF-8 become `\xNN`.
 pub(crate) fn readable(bytes: &[u8]) -> String {
     let mut text = String::new();

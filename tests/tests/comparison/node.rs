@@ -21,6 +21,9 @@ use crate::release::Release;
 /// Each listener has the port of its service plus this number, and expects a PROXY header.
 pub(crate) const PORT_OFFSET: u16 = 3_000;
 
+/// A node looks for the ends of locks and suspensions each second.
+const WAKE_UP_PATIENCE: Duration = Duration::from_secs(10);
+
 const SETTINGS: &str = r#"
 name = "node.ppswitch.example"
 data = "data"
@@ -64,6 +67,8 @@ pub(crate) struct Waiting {
     pub(crate) recipient: String,
     /// The state, and the reason for it.
     pub(crate) why: String,
+    /// Roughly when the next attempt is due.
+    pub(crate) next_retry: &'static str,
 }
 
 impl Node {
@@ -126,6 +131,25 @@ impl Node {
         }
     }
 
+    /// Cancels the rules that have this reason, and returns their number.
+    pub(crate) fn cancel_rules(&self, reason: &str) -> usize {
+        let rules = self.json("queue rules");
+        let mut rules = Vec::from_iter(rules.as_array().unwrap());
+        rules.retain(|rule| rule["reason"] == reason);
+        for rule in &rules {
+            self.json(&format!("queue cancel {}", rule["id"]));
+        }
+        rules.len()
+    }
+
+    /// Waits until no mail waits for a lock or a suspension. If some still does, the next look shows it.
+    pub(crate) fn await_wake_ups(&self) {
+        poll(WAKE_UP_PATIENCE, || {
+            let waiting = self.settle(Duration::ZERO);
+            (!waiting.iter().any(Waiting::is_paused)).then_some(())
+        });
+    }
+
     /// Waits until every message has been tried, and returns the recipients that remain.
     pub(crate) fn settle(&self, next_retry_min: Duration) -> Vec<Waiting> {
         // A listing is no snapshot: it can miss both a message and the bounce that replaces it.
@@ -142,9 +166,16 @@ impl Node {
     }
 }
 
+impl Waiting {
+    fn is_paused(&self) -> bool {
+        self.why.contains("suspended") || self.why.contains("locked")
+    }
+}
+
 /// Returns the open recipients of a listing, or `None` if an attempt is still to come for one.
 fn resting(listing: &Value, next_retry_min: Duration) -> Option<Vec<Waiting>> {
-    let soon = jiff::Timestamp::now() + next_retry_min;
+    let now = jiff::Timestamp::now();
+    let soon = now + next_retry_min;
     let mut waiting = Vec::new();
     for message in listing.as_array().unwrap() {
         let is_held = message["state"] == "held";
@@ -153,12 +184,12 @@ fn resting(listing: &Value, next_retry_min: Duration) -> Option<Vec<Waiting>> {
             if recipient["state"] == "delivered" || recipient["state"] == "failed" {
                 continue;
             }
+            let next_retry: Option<jiff::Timestamp> = text(&recipient["next_retry"]).parse().ok();
             let why = if is_held {
                 format!("held: {}", text(&message["reason"]))
             } else {
-                let next_retry: jiff::Timestamp = text(&recipient["next_retry"]).parse().ok()?;
                 let error = text(&recipient["last_error"]);
-                if error.is_empty() || next_retry < soon {
+                if error.is_empty() || next_retry? < soon {
                     return None;
                 }
                 format!("{}: {error}", text(&recipient["state"]))
@@ -168,6 +199,7 @@ fn resting(listing: &Value, next_retry_min: Duration) -> Option<Vec<Waiting>> {
                 sender: text(&message["sender"]).to_owned(),
                 recipient: text(&recipient["address"]).to_owned(),
                 why,
+                next_retry: roughly(next_retry.filter(|_| !is_held), now),
             });
         }
         if waiting.len() == before {
@@ -175,6 +207,16 @@ fn resting(listing: &Value, next_retry_min: Duration) -> Option<Vec<Waiting>> {
         }
     }
     Some(waiting)
+}
+
+/// The limits are far from all intervals of the policies, so the duration of a run does not matter.
+fn roughly(next_retry: Option<jiff::Timestamp>, now: jiff::Timestamp) -> &'static str {
+    match next_retry.map(|time| time.duration_since(now).as_mins()) {
+        None => "never",
+        Some(..30) => "within half an hour",
+        Some(30..240) => "within four hours",
+        Some(_) => "in more than four hours",
+    }
 }
 
 fn text(value: &Value) -> &str {

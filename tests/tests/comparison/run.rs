@@ -22,7 +22,7 @@ use regex::Regex;
 
 use crate::{
     intended::Intended,
-    masks::{QUEUE_ID, lines, mask, readable},
+    masks::{QUEUE_ID, lines, mask, readable, without_member},
     node::Node,
     policy::{Policy, adapt},
     reading,
@@ -53,6 +53,7 @@ struct Run<'a> {
     accepted: BTreeSet<usize>,
     /// The numbers of the versions that have been pushed.
     versions: Vec<u64>,
+    shows_retry_times: bool,
 }
 
 /// Returns all that could be seen. If the run itself fails, its folder is kept.
@@ -74,6 +75,7 @@ pub(crate) fn run(release: &Release, policy: &Policy, world: &World, work: &[Ste
             origins: HashMap::new(),
             accepted: BTreeSet::new(),
             versions: Vec::new(),
+            shows_retry_times: false,
         };
         for steps in
             work.chunk_by(|one, next| overlapping(one).is_some() && overlapping(next).is_some())
@@ -111,6 +113,12 @@ impl Run<'_> {
             }
             Step::Sign(domain) => self.sign(domain),
             Step::Command(line) => drop(self.command(line)),
+            Step::Cancel(reason) => {
+                let line = format!("{} rules are cancelled", self.node.cancel_rules(reason));
+                self.transcript.lines(self.step, Place::Command, "").push(line);
+            }
+            Step::ShowRetryTimes => self.shows_retry_times = true,
+            Step::AwaitWakeUps => self.node.await_wake_ups(),
             Step::MailboxesFull(are_full) => self.servers.fill_mailboxes(*are_full),
             Step::Look(when) => self.look(when, Duration::ZERO),
             Step::Retry(when) => {
@@ -205,7 +213,11 @@ impl Run<'_> {
         for waiting in self.node.settle(next_retry_min) {
             let step = self.origin(&waiting.id);
             let envelope = format!("<{}> from <{}>", waiting.recipient, waiting.sender);
-            fates.push((step, self.masked(&format!("waits for {envelope}, {}", waiting.why))));
+            let mut fate = format!("waits for {envelope}, {}", waiting.why);
+            if self.shows_retry_times {
+                fate = format!("{}; next retry {}", without_member(&fate), waiting.next_retry);
+            }
+            fates.push((step, self.masked(&fate)));
         }
         let mut arrivals = self.servers.take_arrivals();
         arrivals.extend(self.take_piped());

@@ -60,6 +60,8 @@ pub(crate) enum Part {
     Commands,
     /// Malformed bodies, inwards and outwards.
     Flaws,
+    /// Locks, suspensions, holds and pushes, and the retries that follow them.
+    Pauses,
     /// This comes last, because the node retries some of this mail by itself.
     TroubledHosts,
 }
@@ -111,6 +113,11 @@ pub(crate) fn operators_day() -> Vec<Site> {
 
 pub(crate) fn flawed_mime() -> Vec<Site> {
     vec![edited("flawed-mime", &[edits::ADDITIONS], &[Part::Flaws])]
+}
+
+pub(crate) fn retry_times() -> Vec<Site> {
+    let site = edited("retry-times", &[edits::LISTS, edits::SLOW_RETRIES], &[Part::Pauses]);
+    vec![Site { lists_domain: Some("lists.example.edu"), ..site }]
 }
 
 pub(crate) fn recipes() -> Vec<Site> {

@@ -6,7 +6,7 @@ use super::{Generator, Step, mail::Sender};
 
 /// A change of a person's entries in the tables.
 #[derive(Clone, Copy, Debug)]
-enum Change {
+pub(super) enum Change {
     Nothing,
     RemovePassword,
     NewPassword,
@@ -138,7 +138,7 @@ impl Generator<'_> {
         self.steps.push(Step::Look("at once"));
     }
 
-    fn make_room(&mut self) {
+    pub(super) fn make_room(&mut self) {
         self.circumstances.clear();
         self.steps.extend([
             Step::MailboxesFull(false),
@@ -156,7 +156,7 @@ impl Generator<'_> {
         }
     }
 
-    fn change(&mut self, person: &str, change: Change, push: usize) {
+    pub(super) fn change(&mut self, person: &str, change: Change, push: usize) {
         let stores = self.site.stores;
         match change {
             Change::Nothing => {}

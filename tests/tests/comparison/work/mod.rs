@@ -8,6 +8,7 @@ mod flaws;
 mod header;
 mod mail;
 mod step;
+mod waiting;
 
 use std::{collections::BTreeSet, fs};
 
@@ -72,6 +73,7 @@ pub(crate) fn generate(site: &Site, policy: &Policy, seed: u64) -> Vec<Step> {
             Part::Turnover => generator.change_tables_twice(),
             Part::Commands => generator.use_commands_and_roll_back(),
             Part::Flaws => generator.send_flawed_bodies(),
+            Part::Pauses => generator.pause_and_go_on(),
             Part::TroubledHosts => generator.try_troubled_hosts(),
         }
     }

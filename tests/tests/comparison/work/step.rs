@@ -19,7 +19,13 @@ pub(crate) enum Step {
     Sign(&'static str),
     /// The arguments of `ppswctl`.
     Command(String),
+    /// Cancels the standing rules that have this reason.
+    Cancel(String),
     MailboxesFull(bool),
+    /// From now on, each look also records roughly when a recipient will be tried again.
+    ShowRetryTimes,
+    /// Gives the node time to notice that all locks and suspensions have ended.
+    AwaitWakeUps,
     /// Waits for the queue to rest, and records what has happened. The text names this moment.
     Look(&'static str),
     /// Retries all mail before such a look.
@@ -38,6 +44,9 @@ impl Step {
             Self::RollBack => "roll back the last push".to_owned(),
             Self::Sign(domain) => format!("add a DKIM key for {domain}"),
             Self::Command(line) => format!("ppswctl {line}"),
+            Self::Cancel(reason) => format!("cancel the rules for {reason}"),
+            Self::ShowRetryTimes => "show the times of retries".to_owned(),
+            Self::AwaitWakeUps => "wait for the mail whose pause has ended".to_owned(),
             Self::MailboxesFull(true) => "all mailboxes are full".to_owned(),
             Self::MailboxesFull(false) => "the mailboxes have room again".to_owned(),
             Self::Look(when) => format!("look {when}"),

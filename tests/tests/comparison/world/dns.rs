@@ -10,7 +10,7 @@ use std::{
 use regex::Regex;
 use tokio::net::UdpSocket;
 
-use super::hosts::{LIMITED, TROUBLED};
+use super::hosts::{BRANCHES, LIMITED, TROUBLED, branch};
 use crate::sites::{Site, Source};
 
 const SERVFAIL: u8 = 2;
@@ -40,6 +40,11 @@ impl Zone {
         for name in names {
             if !zone.records.contains_key(name) {
                 zone.add(&format!("{name} HOST"));
+            }
+        }
+        if matches!(site.source, Source::Edited(_)) {
+            for domain in (0..BRANCHES).map(branch) {
+                zone.add(&format!("{domain} MX 10 mx.{domain}\nmx.{domain} HOST"));
             }
         }
         zone

@@ -138,8 +138,8 @@ impl Hop {
 
     fn answer_recipient(&mut self, line: String) -> &'static str {
         self.state.envelopes.lock().unwrap().push(self.envelope(&line));
-        let is_full = self.is_lmtp && self.state.mailboxes_are_full.load(Ordering::SeqCst);
-        if is_full {
+        let can_fill_up = self.is_lmtp || self.name.starts_with("mx.branch");
+        if can_fill_up && self.state.mailboxes_are_full.load(Ordering::SeqCst) {
             return FULL;
         }
         mailbox_fault(&line, "RCPT").unwrap_or_else(|| {

@@ -15,6 +15,15 @@ pub(crate) const LIMITED: [(&str, &str); 5] = [
     ("chunks.example", "PIPELINING,8BITMIME,CHUNKING,BINARYMIME,SMTPUTF8,DSN,STARTTLS"),
 ];
 
+/// The number of foreign domains whose mailboxes are full whenever those of the mail stores are.
+pub(super) const BRANCHES: usize = 20;
+
+/// Returns the name of such a domain. Its host has the prefix `mx.`.
+pub(crate) fn branch(number: usize) -> String {
+    assert!(number < BRANCHES, "expected at most {BRANCHES} branches; raise BRANCHES");
+    format!("branch{number}.example")
+}
+
 /// The answer by which a host closes the connection without a word.
 pub(super) const HANG_UP: &str = "";
 
