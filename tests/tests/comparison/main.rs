@@ -72,6 +72,12 @@ fn retry_times() {
 
 #[test]
 #[ignore = "needs the programs of a release"]
+fn standing_rules() {
+    compare(&sites::standing_rules());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
 fn microsoft365() {
     compare(&sites::microsoft365());
 }

@@ -62,6 +62,7 @@ pub(crate) enum Part {
     Flaws,
     /// Locks, suspensions, holds and pushes, and the retries that follow them.
     Pauses,
+    StandingRules,
     /// This comes last, because the node retries some of this mail by itself.
     TroubledHosts,
 }
@@ -117,6 +118,11 @@ pub(crate) fn flawed_mime() -> Vec<Site> {
 
 pub(crate) fn retry_times() -> Vec<Site> {
     let site = edited("retry-times", &[edits::LISTS, edits::SLOW_RETRIES], &[Part::Pauses]);
+    vec![Site { lists_domain: Some("lists.example.edu"), ..site }]
+}
+
+pub(crate) fn standing_rules() -> Vec<Site> {
+    let site = edited("standing-rules", &[edits::LISTS], &[Part::StandingRules]);
     vec![Site { lists_domain: Some("lists.example.edu"), ..site }]
 }
 

@@ -74,6 +74,7 @@ pub(crate) fn generate(site: &Site, policy: &Policy, seed: u64) -> Vec<Step> {
             Part::Commands => generator.use_commands_and_roll_back(),
             Part::Flaws => generator.send_flawed_bodies(),
             Part::Pauses => generator.pause_and_go_on(),
+            Part::StandingRules => generator.use_standing_rules(),
             Part::TroubledHosts => generator.try_troubled_hosts(),
         }
     }

@@ -32,6 +32,12 @@ const PAUSES: [[&str; 2]; 14] = [
     ["", "destination forget BRANCH"],
 ];
 
+const VERBS: [&str; 4] = ["hold", "bounce", "drop", "redirect --to erik@far.example"];
+
+/// The third one selects the alias and the list themselves, and not their members.
+const SELECTORS: [&str; 4] =
+    ["--domain BRANCH", "--recipient dora@BRANCH", "--recipient 'WHO-*'", "--sender ADDRESS"];
+
 /// A sender, and what the operator does about their mail.
 struct Case {
     who: String,
@@ -53,6 +59,23 @@ impl Generator<'_> {
         self.change(self.site.users[1], Change::MoveMailbox, 0);
         self.steps.push(Step::Push);
         self.look_without_retry("after a push for a recipient");
+        self.make_room();
+    }
+
+    /// Each verb of a standing rule meets each selector.
+    pub(super) fn use_standing_rules(&mut self) {
+        let mut commands = Vec::new();
+        for verb in VERBS {
+            for selector in SELECTORS {
+                let rule = format!("queue {verb} {selector} --standing 1h --reason WHO --yes");
+                commands.push([rule, CANCEL.to_owned()]);
+            }
+        }
+        let cases = self.begin_cases(commands);
+        self.steps.push(Step::Retry("after a retry"));
+        self.end_cases(&cases);
+        self.command("queue release --state held");
+        self.look_without_retry("after the release");
         self.make_room();
     }
 
