@@ -45,6 +45,14 @@ pub(crate) const LISTS: &[Edit] = &[
 pub(crate) const SLOW_RETRIES: &[Edit] =
     &[Append("policy.kdl", r#"retry { rule "F,14d,8h" domains="+local"; rule "F,5d,2h"; }"#)];
 
+pub(crate) const USER_PAGES: &[Edit] = &[
+    Append("policy.kdl", r#"user_pages "spam mail lists passwords""#),
+    Append("policy.kdl", r#"hold_expiry "30d""#),
+    Append("policy.kdl", r#"filters { spamd "spam" server="127.0.0.1:783"; }"#),
+    Replace(r#"/- require passes="virus spam""#, r#"require passes="spam""#),
+    Replace("/- forwarding", "forwarding"),
+];
+
 impl Edit {
     pub(crate) fn apply(&self, files: &mut BTreeMap<String, String>) {
         match *self {

@@ -15,6 +15,7 @@ mod edits;
 mod intended;
 mod masks;
 mod node;
+mod pages;
 mod policy;
 mod reading;
 mod release;
@@ -74,6 +75,12 @@ fn retry_times() {
 #[ignore = "needs the programs of a release"]
 fn standing_rules() {
     compare(&sites::standing_rules());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn users_choices() {
+    compare(&sites::users_choices());
 }
 
 #[test]

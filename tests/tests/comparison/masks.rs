@@ -22,6 +22,7 @@ const MASKS: &[(&str, &str)] = &[
     (r"(-(?:moderate|confirm)\+)[0-9a-z.]+", "$1{signature}"),
     (r"(Ppswitch-Passed: \S+)(?:(?:\r\n)? [A-Za-z0-9_-]{8})+", "$1 {signature}"),
     (r"=_[0-9a-f]{32}", "=_{id}"),
+    (r"(/confirm\?link=)\S+", "$1{signature}"),
     (r"( by rule )[0-9]+", "$1{id}"),
     // The port of a program on the node.
     (r"(\[127\.0\.0\.1\]:)[0-9]{5}", "$1{id}"),

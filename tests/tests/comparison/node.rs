@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Output},
@@ -20,6 +21,8 @@ use crate::release::Release;
 
 /// Each listener has the port of its service plus this number, and expects a PROXY header.
 pub(crate) const PORT_OFFSET: u16 = 3_000;
+
+pub(crate) const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2580);
 
 /// A node looks for the ends of locks and suspensions each second.
 const WAKE_UP_PATIENCE: Duration = Duration::from_secs(10);
@@ -74,8 +77,13 @@ pub(crate) struct Waiting {
 impl Node {
     /// Starts a node in a folder that has `config` and `certs`, and waits until it is ready.
     pub(crate) fn start(release: &Release, dir: &Path) -> Self {
+        Self::start_with(release, dir, "")
+    }
+
+    /// Like [`Self::start`], with more lines for `ppswd.toml`.
+    pub(crate) fn start_with(release: &Release, dir: &Path, settings: &str) -> Self {
         let ppswd = release.programs.join("ppswd");
-        fs::write(dir.join("ppswd.toml"), SETTINGS).unwrap();
+        fs::write(dir.join("ppswd.toml"), [SETTINGS, settings].concat()).unwrap();
         fs::write(dir.join("relay-password"), "secret").unwrap();
         fs::write(dir.join("list-program"), LIST_PROGRAM).unwrap();
         fs::set_permissions(dir.join("list-program"), PermissionsExt::from_mode(0o755)).unwrap();
@@ -95,7 +103,7 @@ impl Node {
         let mut process = Guard::spawn(&mut run, &log);
         watch_for("the node to be ready", PATIENCE, || {
             assert!(process.alive(), "the node has ended: {}", fs::read_to_string(&log).unwrap());
-            (http_status(([127, 0, 0, 1], 2580).into(), "/readyz") == Some(200)).then_some(())
+            (http_status(HTTP, "/readyz") == Some(200)).then_some(())
         });
         // A new node may be ready before it has enabled its features, and `status` does not show that.
         watch_for("the node to enable its features", PATIENCE, || {

@@ -12,6 +12,7 @@ use std::{
 
 use ppsw_tests::{
     campus::Network,
+    client::ClientIdentity,
     cluster::PATIENCE,
     find,
     folders::files_below,
@@ -24,6 +25,7 @@ use crate::{
     intended::Intended,
     masks::{QUEUE_ID, lines, mask, readable, without_member},
     node::Node,
+    pages::Pages,
     policy::{Policy, adapt},
     reading,
     release::Release,
@@ -53,6 +55,7 @@ struct Run<'a> {
     accepted: BTreeSet<usize>,
     /// The numbers of the versions that have been pushed.
     versions: Vec<u64>,
+    pages: Pages,
     shows_retry_times: bool,
 }
 
@@ -68,13 +71,14 @@ pub(crate) fn run(release: &Release, policy: &Policy, world: &World, work: &[Ste
             policy,
             world,
             servers: world.serve(),
-            node: Node::start(release, &dir),
+            node: Node::start_with(release, &dir, &world.node_settings),
             transcript: Transcript::default(),
             additions: Intended::since(&Release::old()).additions(),
             step: 0,
             origins: HashMap::new(),
             accepted: BTreeSet::new(),
             versions: Vec::new(),
+            pages: Pages::default(),
             shows_retry_times: false,
         };
         for steps in
@@ -99,6 +103,19 @@ fn overlapping(step: &Step) -> Option<&Mail> {
     }
 }
 
+/// Sends a message. An application password differs in each run, so the dialogue does not show it.
+fn send_with_secret(mail: &Mail, own: ClientIdentity, pages: &Pages) -> Vec<String> {
+    let Some((user, words)) = &mail.client.login else { return session::send(mail, own) };
+    let Some(secret) = pages.secret(words) else { return session::send(mail, own) };
+    let mut mail = mail.clone();
+    mail.client.login = Some((user.clone(), secret.to_owned()));
+    let mut dialogue = session::send(&mail, own);
+    for line in dialogue.iter_mut().filter(|line| line.starts_with("AUTH PLAIN ")) {
+        *line = format!("AUTH PLAIN {{{words}}}");
+    }
+    dialogue
+}
+
 impl Run<'_> {
     fn carry_out(&mut self, step: &Step) {
         match step {
@@ -116,6 +133,13 @@ impl Run<'_> {
             Step::Cancel(reason) => {
                 let line = format!("{} rules are cancelled", self.node.cancel_rules(reason));
                 self.transcript.lines(self.step, Place::Command, "").push(line);
+            }
+            Step::Choose(choices) => {
+                let answers = self.pages.choose(choices, &self.servers);
+                *self.transcript.lines(self.step, Place::Pages, "") = answers;
+            }
+            Step::Return { user, .. } => {
+                *self.transcript.lines(self.step, Place::Pages, "") = self.pages.return_to(user);
             }
             Step::ShowRetryTimes => self.shows_retry_times = true,
             Step::AwaitWakeUps => self.node.await_wake_ups(),
@@ -135,10 +159,11 @@ impl Run<'_> {
     fn send(&mut self, mails: &[&Mail]) {
         static ID: LazyLock<Regex> = LazyLock::new(|| Regex::new(QUEUE_ID).unwrap());
         let keys = &self.world.keys;
+        let pages = &self.pages;
         let dialogues: Vec<_> = thread::scope(|scope| {
             let mut sessions = Vec::new();
             for mail in mails {
-                sessions.push(scope.spawn(|| session::send(mail, keys.own())));
+                sessions.push(scope.spawn(|| send_with_secret(mail, keys.own(), pages)));
             }
             sessions.into_iter().map(|session| session.join().unwrap().join("\r\n")).collect()
         });

@@ -41,6 +41,8 @@ pub(crate) struct Site {
     pub(crate) lists_domain: Option<&'static str>,
     /// The table that names each user's mail store.
     pub(crate) stores: &'static str,
+    /// Whether the node serves the web pages.
+    pub(crate) has_pages: bool,
     pub(crate) parts: &'static [Part],
 }
 
@@ -63,6 +65,8 @@ pub(crate) enum Part {
     /// Locks, suspensions, holds and pushes, and the retries that follow them.
     Pauses,
     StandingRules,
+    /// Choices on the web pages, followed by pushes and commands for their owners.
+    Choices,
     /// This comes last, because the node retries some of this mail by itself.
     TroubledHosts,
 }
@@ -80,6 +84,7 @@ fn shipped(folder: &str) -> Site {
         has_tenant: false,
         lists_domain: None,
         stores: "users/stores",
+        has_pages: false,
         parts: &[Part::Ordinary(60), Part::TroubledHosts],
     }
 }
@@ -124,6 +129,11 @@ pub(crate) fn retry_times() -> Vec<Site> {
 pub(crate) fn standing_rules() -> Vec<Site> {
     let site = edited("standing-rules", &[edits::LISTS], &[Part::StandingRules]);
     vec![Site { lists_domain: Some("lists.example.edu"), ..site }]
+}
+
+pub(crate) fn users_choices() -> Vec<Site> {
+    let site = edited("users-choices", &[edits::USER_PAGES], &[Part::Choices]);
+    vec![Site { has_pages: true, ..site }]
 }
 
 pub(crate) fn recipes() -> Vec<Site> {

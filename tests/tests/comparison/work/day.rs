@@ -205,11 +205,15 @@ impl Generator<'_> {
     /// Logs in with the password of that number, and writes to a colleague.
     fn write_as(&mut self, Person { name: person, story }: &Person, changes: usize) {
         self.circumstances.clone_from(story);
+        self.write_with(person, password(person, changes));
+    }
+
+    pub(super) fn write_with(&mut self, person: &str, password: String) {
         let colleague = self.site.users[0];
         let from = format!("{person}@{}", self.site.domain);
         let to = format!("{colleague}@{}", self.site.domain);
         let mut mail = self.plain_mail(Sender::User(colleague), &from, &to);
-        mail.client.login = Some((person.to_owned(), password(person, changes)));
+        mail.client.login = Some((person.to_owned(), password));
         // Each wrong password costs a pause. A node limits the sessions of one address.
         mail.may_overlap = true;
         mail.client.address = format!("192.0.2.{}", 100 + self.steps.len() % 100);

@@ -48,6 +48,7 @@ pub(super) enum Sender {
     Tenant,
 }
 
+#[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) address: String,
     pub(crate) server: &'static str,
@@ -59,6 +60,7 @@ pub(crate) struct Client {
     pub(crate) login: Option<(String, String)>,
 }
 
+#[derive(Clone)]
 pub(crate) struct Mail {
     kind: &'static str,
     pub(crate) client: Client,

@@ -1,6 +1,7 @@
 //! The work that both sides get. It depends only on the seed, the site and the old policy.
 
 mod addresses;
+mod choices;
 mod content;
 mod day;
 mod dice;
@@ -75,6 +76,7 @@ pub(crate) fn generate(site: &Site, policy: &Policy, seed: u64) -> Vec<Step> {
             Part::Flaws => generator.send_flawed_bodies(),
             Part::Pauses => generator.pause_and_go_on(),
             Part::StandingRules => generator.use_standing_rules(),
+            Part::Choices => generator.choose_and_change(),
             Part::TroubledHosts => generator.try_troubled_hosts(),
         }
     }

@@ -1,6 +1,7 @@
 //! The steps that the work consists of.
 
 use super::mail::Mail;
+use crate::pages::Choices;
 
 pub(crate) enum Step {
     Send(Box<Mail>),
@@ -21,6 +22,12 @@ pub(crate) enum Step {
     Command(String),
     /// Cancels the standing rules that have this reason.
     Cancel(String),
+    Choose(Choices),
+    /// A user returns to the pages, after all that the story says.
+    Return {
+        user: String,
+        story: String,
+    },
     MailboxesFull(bool),
     /// From now on, each look also records roughly when a recipient will be tried again.
     ShowRetryTimes,
@@ -45,6 +52,10 @@ impl Step {
             Self::Sign(domain) => format!("add a DKIM key for {domain}"),
             Self::Command(line) => format!("ppswctl {line}"),
             Self::Cancel(reason) => format!("cancel the rules for {reason}"),
+            Self::Choose(choices) => format!("{} makes choices on the pages", choices.user),
+            Self::Return { user, story } => {
+                format!("{user} returns to the pages\noperator: {story}")
+            }
             Self::ShowRetryTimes => "show the times of retries".to_owned(),
             Self::AwaitWakeUps => "wait for the mail whose pause has ended".to_owned(),
             Self::MailboxesFull(true) => "all mailboxes are full".to_owned(),

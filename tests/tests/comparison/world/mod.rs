@@ -24,13 +24,15 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use self::{dns::Zone, keys::Keys};
-use crate::{sites::Site, transcript::Place};
+use crate::{pages, sites::Site, transcript::Place};
 
 /// The ports of SMTP and LMTP that the policies use.
 const MAIL_PORTS: [u16; 5] = [24, 25, 587, 2003, 2525];
 
 pub(crate) struct World {
     pub(crate) keys: Keys,
+    /// The lines that the site adds to `ppswd.toml`.
+    pub(crate) node_settings: String,
     zone: Arc<Zone>,
 }
 
@@ -67,7 +69,11 @@ impl World {
         let mut zone = Zone::new(site, policies);
         let keys = Keys::new(zone.host_names());
         zone.add(&format!("test._domainkey.{} TXT {}", site.domain, keys.dkim_record()));
-        Self { keys, zone: Arc::new(zone) }
+        let mut node_settings = String::new();
+        if site.has_pages {
+            node_settings += pages::SETTINGS;
+        }
+        Self { keys, node_settings, zone: Arc::new(zone) }
     }
 
     /// Starts the servers in the network namespace of this thread, where every address is local.
@@ -113,6 +119,14 @@ impl Servers {
     /// Lets the mail stores defer all mail, or accept it again.
     pub(crate) fn fill_mailboxes(&self, are_full: bool) {
         self.state.mailboxes_are_full.store(are_full, Ordering::SeqCst);
+    }
+
+    /// Returns the first copy that an address has got since the arrivals were last taken.
+    pub(crate) fn copy_for(&self, address: &str) -> Option<Vec<u8>> {
+        let arrivals = self.state.arrivals.lock().unwrap();
+        let receiver = format!("<{address}>");
+        let found = arrivals.iter().find(|arrival| arrival.receiver.starts_with(&receiver));
+        found.map(|arrival| arrival.bytes.clone())
     }
 
     pub(crate) fn take_arrivals(&self) -> Vec<Arrival> {
