@@ -53,6 +53,11 @@ pub(crate) const USER_PAGES: &[Edit] = &[
     Replace("/- forwarding", "forwarding"),
 ];
 
+pub(crate) const SRS: &[Edit] = &[
+    Append("policy.kdl", r#"srs_domain "example.edu""#),
+    Append("policy.kdl", r#"own_domains "+local""#),
+];
+
 impl Edit {
     pub(crate) fn apply(&self, files: &mut BTreeMap<String, String>) {
         match *self {

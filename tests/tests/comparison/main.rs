@@ -85,6 +85,12 @@ fn users_choices() {
 
 #[test]
 #[ignore = "needs the programs of a release"]
+fn nat_and_ipv6() {
+    compare(&sites::nat_and_ipv6());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
 fn microsoft365() {
     compare(&sites::microsoft365());
 }

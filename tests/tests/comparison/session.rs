@@ -28,7 +28,8 @@ impl Session {
     fn converse(&mut self, mail: &Mail, own: ClientIdentity) -> io::Result<()> {
         let client = &mail.client;
         let ends = format!("{} {} 40000 {}", client.address, client.server, client.port);
-        self.connection.send(format!("PROXY TCP4 {ends}\r\n").as_bytes())?;
+        let family = if client.address.contains(':') { "TCP6" } else { "TCP4" };
+        self.connection.send(format!("PROXY {family} {ends}\r\n").as_bytes())?;
         if client.port == 465 {
             self.connection.start_tls(None)?;
         }

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 use crate::{
     edits::{self, Edit},
     release::repository,
+    world::machine::{Ipv4, Machine},
 };
 
 /// The origin of a policy.
@@ -43,6 +44,8 @@ pub(crate) struct Site {
     pub(crate) stores: &'static str,
     /// Whether the node serves the web pages.
     pub(crate) has_pages: bool,
+    /// The node's addresses, if they matter.
+    pub(crate) machine: Option<Machine>,
     pub(crate) parts: &'static [Part],
 }
 
@@ -67,6 +70,8 @@ pub(crate) enum Part {
     StandingRules,
     /// Choices on the web pages, followed by pushes and commands for their owners.
     Choices,
+    /// Senders with all kinds of SPF records, over IPv4 and IPv6.
+    Families,
     /// This comes last, because the node retries some of this mail by itself.
     TroubledHosts,
 }
@@ -85,6 +90,7 @@ fn shipped(folder: &str) -> Site {
         lists_domain: None,
         stores: "users/stores",
         has_pages: false,
+        machine: None,
         parts: &[Part::Ordinary(60), Part::TroubledHosts],
     }
 }
@@ -134,6 +140,18 @@ pub(crate) fn standing_rules() -> Vec<Site> {
 pub(crate) fn users_choices() -> Vec<Site> {
     let site = edited("users-choices", &[edits::USER_PAGES], &[Part::Choices]);
     vec![Site { has_pages: true, ..site }]
+}
+
+pub(crate) fn nat_and_ipv6() -> Vec<Site> {
+    let mut sites = Vec::new();
+    for ipv4 in [Ipv4::Public, Ipv4::Nat, Ipv4::NatWithPrivateName, Ipv4::NatInSettings] {
+        for has_ipv6 in [false, true] {
+            let name = format!("machine-{ipv4:?}-{}", if has_ipv6 { "dual" } else { "ipv4" });
+            let site = edited(&name, &[edits::SRS], &[Part::Families]);
+            sites.push(Site { machine: Some(Machine { ipv4, has_ipv6 }), ..site });
+        }
+    }
+    sites
 }
 
 pub(crate) fn recipes() -> Vec<Site> {

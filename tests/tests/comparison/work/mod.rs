@@ -5,6 +5,7 @@ mod choices;
 mod content;
 mod day;
 mod dice;
+mod families;
 mod flaws;
 mod header;
 mod mail;
@@ -77,6 +78,7 @@ pub(crate) fn generate(site: &Site, policy: &Policy, seed: u64) -> Vec<Step> {
             Part::Pauses => generator.pause_and_go_on(),
             Part::StandingRules => generator.use_standing_rules(),
             Part::Choices => generator.choose_and_change(),
+            Part::Families => generator.send_over_both_families(),
             Part::TroubledHosts => generator.try_troubled_hosts(),
         }
     }

@@ -37,6 +37,9 @@ impl Zone {
             let name = Regex::new(r"(?-u)([a-z0-9-]+\.)+(example|edu|com|net|org|uk)\b").unwrap();
             names.extend(name.find_iter(policies).map(|found| found.as_str()));
         }
+        if let Some(machine) = site.machine {
+            zone.add(&machine.records());
+        }
         for name in names {
             if !zone.records.contains_key(name) {
                 zone.add(&format!("{name} HOST"));
@@ -60,7 +63,7 @@ impl Zone {
                 self.add(&format!("{name} A 203.0.113.{number}\n{name} MX 10 {name}"));
                 continue;
             }
-            if kind == "A" {
+            if kind == "A" || kind == "AAAA" {
                 self.hosts.insert(data.parse().unwrap(), name.to_owned());
             }
             let records = self.records.entry(name.trim_end_matches('.').to_owned()).or_default();

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use super::{
     Arrival, State,
     hosts::{FULL, HANG_UP, LIMITED, MAILBOXES, MODERN, STORE, TROUBLED},
-    tls,
+    machine, tls,
 };
 use crate::transcript::Place;
 
@@ -23,6 +23,8 @@ struct Hop {
     state: Arc<State>,
     name: String,
     port: u16,
+    /// The address from which the node seems to come.
+    source: String,
     is_lmtp: bool,
     has_tls: bool,
     /// The commands that apply to the whole session.
@@ -36,9 +38,10 @@ struct Hop {
 pub(super) async fn serve(stream: TcpStream, state: Arc<State>) -> io::Result<()> {
     let address = stream.local_addr()?;
     let mut hop = Hop {
-        name: state.zone.host_name(address.ip()),
+        name: state.zone.host_name(address.ip().to_canonical()),
         state,
         port: address.port(),
+        source: machine::translated(stream.peer_addr()?.ip()),
         is_lmtp: false,
         has_tls: false,
         opening: Vec::new(),
@@ -170,7 +173,10 @@ impl Hop {
             self.state.withdraw_envelope(&self.envelope(line));
             let recipient = path(&line[4..], "TO:").unwrap();
             let outcome = if refusal.is_some() { "offered" } else { "delivered" };
-            let host = format!("{}:{}", self.name, self.port);
+            let mut host = format!("{}:{}", self.name, self.port);
+            if self.state.machine.is_some() {
+                host += &format!(", coming from {}", self.source);
+            }
             let commands = format!("{opening}\r\n{mail}\r\n{line}\r\n{verb}\r\n");
             self.state.record(Arrival {
                 place: Place::Copy,

@@ -5,6 +5,7 @@ mod dns;
 mod hop;
 pub(crate) mod hosts;
 mod keys;
+pub(crate) mod machine;
 mod scanners;
 mod tls;
 
@@ -23,7 +24,7 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-use self::{dns::Zone, keys::Keys};
+use self::{dns::Zone, keys::Keys, machine::Machine};
 use crate::{pages, sites::Site, transcript::Place};
 
 /// The ports of SMTP and LMTP that the policies use.
@@ -34,6 +35,7 @@ pub(crate) struct World {
     /// The lines that the site adds to `ppswd.toml`.
     pub(crate) node_settings: String,
     zone: Arc<Zone>,
+    machine: Option<Machine>,
 }
 
 /// Something that a server has got from the node.
@@ -54,6 +56,7 @@ pub(crate) struct Servers {
 
 struct State {
     zone: Arc<Zone>,
+    machine: Option<Machine>,
     acceptor: TlsAcceptor,
     mailboxes_are_full: AtomicBool,
     arrivals: Mutex<Vec<Arrival>>,
@@ -69,17 +72,21 @@ impl World {
         let mut zone = Zone::new(site, policies);
         let keys = Keys::new(zone.host_names());
         zone.add(&format!("test._domainkey.{} TXT {}", site.domain, keys.dkim_record()));
-        let mut node_settings = String::new();
+        let mut node_settings = site.machine.map(Machine::settings).unwrap_or_default();
         if site.has_pages {
             node_settings += pages::SETTINGS;
         }
-        Self { keys, node_settings, zone: Arc::new(zone) }
+        Self { keys, node_settings, zone: Arc::new(zone), machine: site.machine }
     }
 
     /// Starts the servers in the network namespace of this thread, where every address is local.
     pub(crate) fn serve(&self) -> Servers {
+        if let Some(machine) = self.machine {
+            machine.set_up();
+        }
         let state = Arc::new(State {
             zone: Arc::clone(&self.zone),
+            machine: self.machine,
             acceptor: self.keys.acceptor(),
             mailboxes_are_full: AtomicBool::new(false),
             arrivals: Mutex::default(),
@@ -105,7 +112,9 @@ async fn listen<F>(port: u16, state: &Arc<State>, serve: fn(TcpStream, Arc<State
 where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let listener = TcpListener::bind(("0.0.0.0", port)).await.unwrap();
+    let has_ipv6 = state.machine.is_some_and(|machine| machine.has_ipv6);
+    let listener =
+        TcpListener::bind((if has_ipv6 { "::" } else { "0.0.0.0" }, port)).await.unwrap();
     let state = Arc::clone(state);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
