@@ -56,7 +56,8 @@ struct Run<'a> {
     /// The numbers of the versions that have been pushed.
     versions: Vec<u64>,
     pages: Pages,
-    shows_retry_times: bool,
+    /// Once the times of retries are shown: the lines that waiting recipients have had so far.
+    schedule: Option<BTreeSet<(usize, String)>>,
 }
 
 /// Returns all that could be seen. If the run itself fails, its folder is kept.
@@ -79,7 +80,7 @@ pub(crate) fn run(release: &Release, policy: &Policy, world: &World, work: &[Ste
             accepted: BTreeSet::new(),
             versions: Vec::new(),
             pages: Pages::default(),
-            shows_retry_times: false,
+            schedule: None,
         };
         for steps in
             work.chunk_by(|one, next| overlapping(one).is_some() && overlapping(next).is_some())
@@ -141,7 +142,7 @@ impl Run<'_> {
             Step::Return { user, .. } => {
                 *self.transcript.lines(self.step, Place::Pages, "") = self.pages.return_to(user);
             }
-            Step::ShowRetryTimes => self.shows_retry_times = true,
+            Step::ShowRetryTimes => self.schedule = Some(BTreeSet::new()),
             Step::AwaitWakeUps => self.node.await_wake_ups(),
             Step::MailboxesFull(are_full) => self.servers.fill_mailboxes(*are_full),
             Step::Look(when) => self.look(when, Duration::ZERO),
@@ -234,16 +235,7 @@ impl Run<'_> {
 
     /// Waits until the node has nothing to do, and keeps all that has happened since the last look.
     fn look(&mut self, when: &str, next_retry_min: Duration) {
-        let mut fates = Vec::new();
-        for waiting in self.node.settle(next_retry_min) {
-            let step = self.origin(&waiting.id);
-            let envelope = format!("<{}> from <{}>", waiting.recipient, waiting.sender);
-            let mut fate = format!("waits for {envelope}, {}", waiting.why);
-            if self.shows_retry_times {
-                fate = format!("{}; next retry {}", without_member(&fate), waiting.next_retry);
-            }
-            fates.push((step, self.masked(&fate)));
-        }
+        let mut fates = self.waiting_fates(next_retry_min);
         let mut arrivals = self.servers.take_arrivals();
         arrivals.extend(self.take_piped());
         // The number of attempts depends on time, so only the copies that were accepted are counted.
@@ -283,6 +275,25 @@ impl Run<'_> {
         for (key, text) in readings {
             self.transcript.readings.entry(key).or_default().extend(lines(&text));
         }
+    }
+
+    /// Waits for the queue to rest, and returns a line for each waiting recipient, with its step.
+    fn waiting_fates(&mut self, next_retry_min: Duration) -> Vec<(usize, String)> {
+        let mut fates = Vec::new();
+        for waiting in self.node.settle(next_retry_min) {
+            let step = self.origin(&waiting.id);
+            let envelope = format!("<{}> from <{}>", waiting.recipient, waiting.sender);
+            let mut fate = format!("waits for {envelope}, {}", waiting.why);
+            if self.schedule.is_some() {
+                fate = format!("{}; next retry {}", without_member(&fate), waiting.next_retry);
+            }
+            fates.push((step, self.masked(&fate)));
+        }
+        // If each look repeated these lines, an earlier delivery would have fewer, like a loss.
+        if let Some(schedule) = &mut self.schedule {
+            fates.retain(|fate| schedule.insert(fate.clone()));
+        }
+        fates
     }
 
     /// Returns the step that has caused a queued message, which may be a bounce or a copy for a list.

@@ -29,7 +29,8 @@ pub(crate) enum Step {
         story: String,
     },
     MailboxesFull(bool),
-    /// From now on, each look also records roughly when a recipient will be tried again.
+    /// From now on, a look records roughly when a recipient will be tried again, but does
+    /// not repeat what an earlier look has recorded.
     ShowRetryTimes,
     /// Gives the node time to notice that all locks and suspensions have ended.
     AwaitWakeUps,

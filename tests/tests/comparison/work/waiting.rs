@@ -59,7 +59,7 @@ impl Generator<'_> {
         self.change(self.site.users[1], Change::MoveMailbox, 0);
         self.steps.push(Step::Push);
         self.look_without_retry("after a push for a recipient");
-        self.make_room();
+        self.release_all();
     }
 
     /// Each verb of a standing rule meets each selector.
@@ -74,6 +74,11 @@ impl Generator<'_> {
         let cases = self.begin_cases(commands);
         self.steps.push(Step::Retry("after a retry"));
         self.end_cases(&cases);
+        self.release_all();
+    }
+
+    /// Lets all remaining mail leave, so that it shows if any has vanished.
+    fn release_all(&mut self) {
         self.command("queue release --state held");
         self.look_without_retry("after the release");
         self.make_room();
