@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The seed if `PPSW_SEED` is not set.
-const SEED: u64 = 1;
+pub(crate) const SEED: u64 = 1;
 
 /// The programs and the policy of a run.
 struct Side<'a> {
@@ -35,12 +35,18 @@ struct Comparison<'a> {
     intended: Intended,
 }
 
-/// Fails if any of these sites has a difference that is not intended.
-pub(crate) fn compare(sites: &[Site]) {
+/// Returns the seed of this run, and prints it so that the run can be repeated.
+pub(crate) fn seed() -> u64 {
     let seed = env::var("PPSW_SEED").map_or(SEED, |text| {
         text.parse().unwrap_or_else(|_| panic!("expected a number in PPSW_SEED, found {text:?}"))
     });
     println!("PPSW_SEED={seed}");
+    seed
+}
+
+/// Fails if any of these sites has a difference that is not intended.
+pub(crate) fn compare(sites: &[Site]) {
+    let seed = seed();
     let count: usize = sites.iter().map(|site| compare_site(site, seed)).sum();
     assert!(
         count == 0,

@@ -15,6 +15,7 @@ mod edits;
 mod intended;
 mod masks;
 mod node;
+mod offline;
 mod pages;
 mod policy;
 mod reading;
@@ -112,4 +113,16 @@ fn first_imports_from_postfix() {
 #[ignore = "needs the programs of a release"]
 fn other_imports_from_postfix() {
     compare(&sites::imports()[3..]);
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn generated_policies() {
+    offline::compare(offline::POLICIES);
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn many_generated_policies() {
+    offline::compare(8 * offline::POLICIES);
 }

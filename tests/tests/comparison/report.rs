@@ -51,7 +51,7 @@ fn kind(difference: &Difference) -> (Place, String) {
     (difference.key.place, DETAILS.replace_all(&text, "").into_owned())
 }
 
-fn print_lines<'a>(prefix: &str, lines: impl Iterator<Item = &'a str>) {
+pub(crate) fn print_lines<'a>(prefix: &str, lines: impl Iterator<Item = &'a str>) {
     let lines = Vec::from_iter(lines);
     for line in lines.iter().take(LINES_MAX) {
         println!("{prefix}{}", String::from_iter(line.chars().take(WIDTH_MAX)));

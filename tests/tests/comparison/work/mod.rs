@@ -21,8 +21,8 @@ use ppsw_tests::{
     recipes::{self, Block},
 };
 
-use self::{addresses::Addresses, dice::Dice, mail::Sender};
-pub(crate) use self::{mail::Mail, step::Step};
+use self::{addresses::Addresses, mail::Sender};
+pub(crate) use self::{dice::Dice, mail::Mail, step::Step};
 use crate::{
     policy::Policy,
     sites::{Part, Site, Source},
