@@ -59,7 +59,7 @@ impl Outcome {
     pub(super) fn stops_more_than(&self, old: &Self) -> bool {
         let delivers_less = self.count(Fate::Delivered) < old.count(Fate::Delivered);
         let stops_more = self.count(Fate::Stopped) > old.count(Fate::Stopped);
-        stops_more && (delivers_less || old.is_delivered())
+        delivers_less || stops_more && old.is_delivered()
     }
 
     /// Returns the lines of the facts that the other outcome lacks, or has less often.
@@ -204,9 +204,54 @@ fn effect(text: &str) -> Option<Fact> {
     let action = entry.unwrap_or(text);
     match action.split([' ', ',']).next()?.to_lowercase().as_str() {
         "hold" => Some(Fact::new(Fate::Stopped, "hold", action)),
+        "redirect" if !ends_with_address(action) => Some(Fact::new(Fate::Stopped, action, "")),
         "redirect" | "bcc" | "add" | "prepend" | "prefix" => {
             Some(Fact::new(Fate::None, action, ""))
         }
         _ => None,
+    }
+}
+
+fn ends_with_address(text: &str) -> bool {
+    let parts = text.rsplit_once('@');
+    parts.is_some_and(|(before, domain)| !before.ends_with(' ') && !domain.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Fact, Fate, Outcome, effect, refusal};
+
+    fn outcome(facts: impl IntoIterator<Item = Fact>) -> Outcome {
+        Outcome { facts: Vec::from_iter(facts) }
+    }
+
+    fn accepted_with(effects: &[&str]) -> Outcome {
+        let effects = effects.iter().filter_map(|text| effect(text));
+        outcome(effects.chain([Fact::new(Fate::Delivered, "accept", "")]))
+    }
+
+    fn differ(old: &str, new: &str) -> bool {
+        let [old, new] = [old, new].map(|reply| outcome([refusal("RCPT TO:<a>", reply)]));
+        !new.lines_beyond(&old).is_empty()
+    }
+
+    #[test]
+    fn codes_and_texts_of_the_policy_count_but_wording_does_not() {
+        assert!(!differ("550 5.1.1 Unknown", "550 5.1.1 No such user"));
+        assert!(differ("550 5.1.1 Unknown", "550 5.1.3 Unknown"));
+        assert!(differ("550 5.1.1 Sorry, anna", "550 5.1.1 Sorry, ben"));
+    }
+
+    #[test]
+    fn refusals_deferrals_and_holds_stop_mail() {
+        let accepted = accepted_with(&[]);
+        let deferred = outcome([refusal(".", "451 4.3.0 Later")]);
+        let refused = outcome([refusal(".", "550 5.7.1 No")]);
+        assert!(deferred.stops_more_than(&accepted));
+        assert!(refused.stops_more_than(&accepted));
+        assert!(accepted_with(&["access, line 1: a@b HOLD"]).stops_more_than(&accepted));
+        assert!(!accepted_with(&["redirect to a@b"]).stops_more_than(&accepted));
+        assert!(!refused.stops_more_than(&deferred));
+        assert!(!accepted.stops_more_than(&refused));
     }
 }
