@@ -18,7 +18,7 @@ pub(super) struct Finding<'a> {
     pub(super) policy: &'a Policy,
     pub(super) description: String,
     pub(super) difference: Difference,
-    /// Whether mail that was delivered is now stopped, although `policy check` has no new objection.
+    /// Whether mail that was delivered is now stopped, although `policy check` says nothing new.
     pub(super) is_silent_refusal: bool,
 }
 

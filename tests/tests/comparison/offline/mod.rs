@@ -95,10 +95,11 @@ fn compare_trial<'a>(
     policy.write(folder.path());
     let old = Program { release: old, folder: folder.path() };
     let new = Program { release: new, folder: folder.path() };
-    let mut old_outcomes = vec![old.check(policy)];
-    let mut new_outcomes = vec![new.check(policy)];
-    // An objection that the release has too cannot be about the change.
-    let is_announced = !new_outcomes[0].lines_beyond(&old_outcomes[0]).is_empty();
+    let old_check = old.check(policy);
+    let new_check = new.check(policy);
+    let is_announced = new_check.says_more_than(&old_check);
+    let mut old_outcomes = vec![old_check.objections];
+    let mut new_outcomes = vec![new_check.objections];
     activity.policies += 1;
     activity.objected_to += usize::from(!old_outcomes[0].facts.is_empty());
     if let Some(outcomes) = old.outcomes(trial) {

@@ -1,6 +1,6 @@
 //! What becomes of a policy or an envelope, apart from the words in which a program says so.
 
-use std::{borrow::Cow, sync::LazyLock};
+use std::{borrow::Cow, collections::HashSet, sync::LazyLock};
 
 use regex::Regex;
 use serde::Deserialize;
@@ -174,6 +174,9 @@ pub(super) fn of_transaction(exchanges: &[Exchange]) -> Outcome {
         }
         if exchange.command == "." {
             facts.push(Fact::new(Fate::Delivered, "accept", ""));
+            // A second hold changes nothing.
+            let mut seen = HashSet::new();
+            facts.retain(|fact| seen.insert(fact.text.clone()));
             return Outcome { facts };
         }
     }

@@ -1,7 +1,7 @@
 //! Asks the `ppswctl` of one side about a policy.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     path::Path,
     process::{Command, Output},
@@ -24,6 +24,22 @@ pub(super) struct Program<'a> {
     pub(super) folder: &'a Path,
 }
 
+/// The answer of `policy check`.
+pub(super) struct Check {
+    /// The lines to which it objects, and its exit code unless that is 0.
+    pub(super) objections: Outcome,
+    /// The lines that it mentions although they are correct.
+    notes: BTreeSet<String>,
+}
+
+impl Check {
+    /// Whether the site hears something new. What the release says too cannot be about a change.
+    pub(super) fn says_more_than(&self, old: &Self) -> bool {
+        let objects = !self.objections.lines_beyond(&old.objections).is_empty();
+        objects || !self.notes.is_subset(&old.notes)
+    }
+}
+
 /// An error in the answer of `policy check --json`.
 #[derive(Deserialize)]
 struct Problem {
@@ -33,8 +49,7 @@ struct Problem {
 }
 
 impl Program<'_> {
-    /// Returns the lines to which `policy check` objects, and its exit code unless that is 0.
-    pub(super) fn check(&self, policy: &Policy) -> Outcome {
+    pub(super) fn check(&self, policy: &Policy) -> Check {
         let output = self.command().args(["policy", "check", "."]).output().unwrap();
         let mut objections = BTreeMap::new();
         for Problem { error, file, line } in parse::<Vec<_>>(&output) {
@@ -42,8 +57,8 @@ impl Program<'_> {
             let (subject, wording) = subject(&(place.unwrap_or_default() + &error), policy);
             objections.insert(format!("error in {subject}"), wording);
         }
-        let notes = String::from_utf8_lossy(&output.stderr);
-        for warning in notes.lines().filter_map(|line| line.strip_prefix("warning: ")) {
+        let remarks = String::from_utf8_lossy(&output.stderr);
+        for warning in remarks.lines().filter_map(|line| line.strip_prefix("warning: ")) {
             let (subject, wording) = subject(warning, policy);
             objections.insert(format!("warning about {subject}"), wording);
         }
@@ -51,7 +66,9 @@ impl Program<'_> {
             objections.insert(output.status.to_string(), String::new());
         }
         let facts = objections.iter().map(|(text, wording)| Fact::new(Fate::None, text, wording));
-        Outcome { facts: facts.collect() }
+        let notes = remarks.lines().filter_map(|line| line.strip_prefix("note: "));
+        let notes = notes.map(|note| subject(note, policy).0).collect();
+        Check { objections: Outcome { facts: facts.collect() }, notes }
     }
 
     /// Returns the outcome of each envelope of the routes and then of the sessions, or `None` if the
