@@ -215,9 +215,11 @@ fn effect(text: &str) -> Option<Fact> {
     }
 }
 
+/// A node holds a message whose new recipient is not an address.
 fn ends_with_address(text: &str) -> bool {
-    let parts = text.rsplit_once('@');
-    parts.is_some_and(|(before, domain)| !before.ends_with(' ') && !domain.is_empty())
+    static ADDRESS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r#" (".*"|[^ "@]+)@[^ "@]+$"#).unwrap());
+    ADDRESS.is_match(text)
 }
 
 #[cfg(test)]
