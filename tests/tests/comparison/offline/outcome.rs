@@ -31,10 +31,15 @@ pub(super) enum Fate {
 
 impl Fact {
     pub(super) fn new(fate: Fate, text: &str, wording: &str) -> Self {
-        if wording.contains(OWN_TEXT) && fate == Fate::Stopped {
-            return Self { fate, text: format!("{text}: {wording}"), wording: String::new() };
-        }
         Self { fate, text: text.to_owned(), wording: wording.to_owned() }
+    }
+
+    fn failure(text: &str, reason: &str) -> Self {
+        if reason.contains(OWN_TEXT) {
+            Self::new(Fate::Stopped, &format!("{text}: {reason}"), "")
+        } else {
+            Self::new(Fate::Stopped, text, reason)
+        }
     }
 
     fn line(&self) -> String {
@@ -114,7 +119,7 @@ impl Target {
     fn facts(&self) -> Vec<Fact> {
         let mut text = format!("{} <{}>", self.result, plain(&self.address));
         if self.result != "deliver" || self.transport == "discard" {
-            return vec![Fact::new(Fate::Stopped, &text, &self.reason)];
+            return vec![Fact::failure(&text, &self.reason)];
         }
         text += &format!(" by {}", self.transport);
         if !self.hosts.is_empty() {
@@ -187,7 +192,7 @@ fn refusal(command: &str, reply: &str) -> Fact {
     let verb = command.split(' ').next().filter(|verb| *verb != ".").unwrap_or("DATA");
     let words = Vec::from_iter(reply.splitn(3, [' ', '-']));
     let (codes, wording) = words.split_at(words.len().min(2));
-    Fact::new(Fate::Stopped, &format!("refuse {verb} with {}", codes.join(" ")), &wording.concat())
+    Fact::failure(&format!("refuse {verb} with {}", codes.join(" ")), &wording.concat())
 }
 
 impl Rule {
@@ -207,7 +212,7 @@ fn effect(text: &str) -> Option<Fact> {
     let action = entry.unwrap_or(text);
     match action.split([' ', ',']).next()?.to_lowercase().as_str() {
         "hold" => Some(Fact::new(Fate::Stopped, "hold", action)),
-        "redirect" if !ends_with_address(action) => Some(Fact::new(Fate::Stopped, action, "")),
+        "redirect" if !redirects_to_address(action) => Some(Fact::new(Fate::Stopped, action, "")),
         "redirect" | "bcc" | "add" | "prepend" | "prefix" => {
             Some(Fact::new(Fate::None, action, ""))
         }
@@ -216,9 +221,9 @@ fn effect(text: &str) -> Option<Fact> {
 }
 
 /// A node holds a message whose new recipient is not an address.
-fn ends_with_address(text: &str) -> bool {
+fn redirects_to_address(text: &str) -> bool {
     static ADDRESS: LazyLock<Regex> =
-        LazyLock::new(|| Regex::new(r#" (".*"|[^ "@]+)@[^ "@]+$"#).unwrap());
+        LazyLock::new(|| Regex::new(r#"(?i)^redirect (to )?(".*"|[^ "@]+)@[^ "@]+$"#).unwrap());
     ADDRESS.is_match(text)
 }
 
