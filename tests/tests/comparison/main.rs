@@ -16,6 +16,7 @@ mod intended;
 mod masks;
 mod node;
 mod offline;
+mod outages;
 mod pages;
 mod policy;
 mod reading;
@@ -29,6 +30,7 @@ mod work;
 mod world;
 
 use compare::compare;
+use outages::{Path, Size};
 
 #[test]
 #[ignore = "needs the programs of a release"]
@@ -125,4 +127,46 @@ fn generated_policies() {
 #[ignore = "needs the programs of a release"]
 fn many_generated_policies() {
     offline::compare(8 * offline::POLICIES);
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_the_store_with_one_sender_and_few_mailboxes() {
+    outages::compare(Path::Store, Size { senders: 1, mailboxes: 4 });
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_the_store_with_two_senders_and_many_mailboxes() {
+    outages::compare(Path::Store, Size { senders: 2, mailboxes: 12 });
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_the_store_with_many_senders_and_few_mailboxes() {
+    outages::compare(Path::Store, Size { senders: 8, mailboxes: 4 });
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_the_store_with_many_senders_and_many_mailboxes() {
+    outages::compare(Path::Store, Size { senders: 8, mailboxes: 12 });
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_foreign_domains_with_one_sender() {
+    outages::compare(Path::ForeignDomains, Size { senders: 1, mailboxes: 4 });
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_foreign_domains_with_two_senders() {
+    outages::compare(Path::ForeignDomains, Size { senders: 2, mailboxes: 12 });
+}
+
+#[test]
+#[ignore = "needs the programs of a release, and promtool"]
+fn outages_of_foreign_domains_with_many_senders() {
+    outages::compare(Path::ForeignDomains, Size { senders: 8, mailboxes: 12 });
 }
