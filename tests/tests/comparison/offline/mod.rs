@@ -42,10 +42,11 @@ struct Shares {
     stopped: usize,
 }
 
-/// Fails if the sides differ in a way that is not intended. `PPSW_POLICIES` overrides the count.
+/// Fails if the sides differ in a way that is not intended. `PPSW_COMPARED_POLICIES` overrides the count.
 pub(crate) fn compare(policies: usize) {
-    let count = env::var("PPSW_POLICIES")
-        .map_or(policies, |text| text.parse().expect("expected a number in PPSW_POLICIES"));
+    let count = env::var("PPSW_COMPARED_POLICIES").map_or(policies, |text| {
+        text.parse().expect("expected a number in PPSW_COMPARED_POLICIES")
+    });
     let old = Release::old();
     let new = Release::new();
     let intended = Intended::since(&old);
