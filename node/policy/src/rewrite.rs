@@ -224,8 +224,8 @@ impl Rewrites {
         self.apply_noting_misfit(set, definitions, Draft::new(address), place, &mut None)
     }
 
-    /// Applies a block to a recipient, and fails if a rule makes it too long. The mail must not go
-    /// to the unchanged address then, or length alone would get it past a rule for all addresses.
+    /// Applies a block to a recipient, and fails if a rule results in an evasive [`Misfit`]. The mail
+    /// must not go to the unchanged address then, because the rule may exist to prevent just that.
     pub(crate) fn apply_to_recipient(
         &self,
         set: &RuleSet,
@@ -265,7 +265,7 @@ impl Rewrites {
         Some(rewriting.new)
     }
 
-    /// Applies the rules of a block in order. `misfit` receives the first result that is too long.
+    /// Applies the rules of a block in order. `misfit` receives the first evasive one.
     fn apply_noting_misfit(
         &self,
         set: &RuleSet,
@@ -461,7 +461,7 @@ impl<'a> Draft<'a> {
             let new = match replaced {
                 Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
                 Ok(None) => break,
-                Err(misfit) if misfit.is_too_long() => {
+                Err(misfit) if misfit.is_evasive() => {
                     first_misfit.get_or_insert(misfit);
                     break;
                 }

@@ -274,6 +274,11 @@ async fn recipient_that_a_rule_cannot_rewrite_fails() {
         Site { top: r#"rewrite { address "*@*" to="test+{1}@new.example" }"#, ..Site::default() };
     let long = format!("{}@c.example", "a".repeat(310));
     assert_misfits(&site.routed(SENDER, &long).await, "an address, because it is too long");
+
+    let site = Site { top: r#"rewrite { address "*@*" to="{1}@x-{2}.test" }"#, ..Site::default() };
+    for domain in [format!("{}.example", "a".repeat(63)), "[192.0.2.1]".to_owned()] {
+        assert_misfits(&site.routed(SENDER, &format!("anna@{domain}")).await, "a domain");
+    }
 }
 
 #[tokio::test]

@@ -137,7 +137,7 @@ impl Meaning for OneAddress {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
         if address.len() > ADDRESS_BYTES_MAX {
-            return Err(Misfit::of_long_address(&address));
+            return Err(Misfit::evasive(&address, "an address, because it is too long"));
         }
         Err(Misfit::new(&address, "an address"))
     }

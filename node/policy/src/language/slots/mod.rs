@@ -35,23 +35,25 @@ pub(crate) trait Meaning: Sized {
 pub(crate) struct Misfit {
     value: String,
     slot: &'static str,
-    is_too_long: bool,
+    is_evasive: bool,
 }
 
 impl Misfit {
     /// `slot` describes what was expected, such as "a domain".
     pub(crate) fn new(value: &str, slot: &'static str) -> Self {
         let value = value.chars().take(limits::DOMAIN_TEXT_SHOWN).collect();
-        Self { value, slot, is_too_long: false }
+        Self { value, slot, is_evasive: false }
     }
 
-    fn of_long_address(address: &str) -> Self {
-        Self { is_too_long: true, ..Self::new(address, "an address, because it is too long") }
+    /// Like [`Self::new`], for a misfit that any recipient can be made to cause.
+    fn evasive(value: &str, slot: &'static str) -> Self {
+        Self { is_evasive: true, ..Self::new(value, slot) }
     }
 
-    /// Whether each value fits its slot, and only the length of the whole address is at fault.
-    pub(crate) const fn is_too_long(&self) -> bool {
-        self.is_too_long
+    /// Whether the cause is the length of the address or its domain, and not a piece of its local
+    /// part. Ignoring such a misfit would let mail get past a rule that is meant for all addresses.
+    pub(crate) const fn is_evasive(&self) -> bool {
+        self.is_evasive
     }
 
     /// Returns the reason why an address fails, with its status code.

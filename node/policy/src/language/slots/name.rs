@@ -26,6 +26,8 @@ impl Meaning for Domain {
         let is_valid = is_domain(name) && is_domain(&canonical(name)) || is_literal(&domain);
         if is_valid || text.written().is_some() {
             Ok(Self(domain))
+        } else if text.values().all(|value| value.is(Role::Domain)) {
+            Err(Misfit::evasive(&domain, "a domain"))
         } else {
             Err(Misfit::new(&domain, "a domain"))
         }
