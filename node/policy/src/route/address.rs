@@ -408,8 +408,8 @@ impl Facts for View<'_> {
             Placeholder::LocalPart => out.push(self.local, Some(Origin::of_recipient(Role::Local))),
             Placeholder::Prefix if self.is_prefix_written => out.push(self.prefix, None),
             Placeholder::Suffix if self.is_suffix_written => out.push(self.suffix, None),
-            // The delimiter remains a value, so that one such as `%` or `,` is no syntax either.
-            Placeholder::Suffix => {
+            // A program may be given this hyphen. The delimiter remains a value, and is no syntax.
+            Placeholder::Suffix if self.suffix.starts_with('-') => {
                 let (delimiter, rest) = self.suffix.split_at(self.delimiter_bytes);
                 out.push(delimiter, Some(Origin::of_recipient(Role::Delimiter)));
                 field.push_value(rest, out);

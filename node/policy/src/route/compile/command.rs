@@ -179,8 +179,7 @@ fn misfit_notes(command: &[Template]) -> Vec<&'static str> {
              allow such addresses, write \"--\" before the argument if the program accepts that",
         );
     }
-    let suffix = Piece::Placeholder(Placeholder::Suffix);
-    if arguments.any(|word| word.pieces().first() == Some(&suffix)) {
+    if arguments.any(may_begin_with_suffix) {
         notes.push(
             "a suffix such as \"-x\" is passed on, so the program must not take it for an option",
         );
@@ -193,10 +192,17 @@ fn misfit_notes(command: &[Template]) -> Vec<&'static str> {
 
 /// Whether nothing but hyphens is written before the first value of an argument.
 fn may_become_an_option(word: &Template) -> bool {
-    let mut pieces = word.pieces().iter();
-    let first =
-        pieces.find(|it| !matches!(it, Piece::Text(text) if text.bytes().all(|c| c == b'-')));
-    first.is_some_and(is_client_input)
+    word.pieces().iter().find(|piece| !is_hyphens(piece)).is_some_and(is_client_input)
+}
+
+fn may_begin_with_suffix(word: &Template) -> bool {
+    let prefix = Piece::Placeholder(Placeholder::Prefix);
+    let first = word.pieces().iter().find(|piece| !is_hyphens(piece) && **piece != prefix);
+    first == Some(&Piece::Placeholder(Placeholder::Suffix))
+}
+
+fn is_hyphens(piece: &Piece) -> bool {
+    matches!(piece, Piece::Text(text) if text.bytes().all(|byte| byte == b'-'))
 }
 
 fn is_path_with_client_input(word: &Template) -> bool {
@@ -274,6 +280,7 @@ mod tests {
         for (source, expected) in [
             ("/opt/ticket {local_part}", vec!["option"]),
             ("/opt/ticket -{local_part} -- /var/{sender}", vec!["option", "path"]),
+            ("/opt/list -{prefix}{suffix}", vec!["option", "suffix"]),
             ("/opt/list {suffix}", vec!["option", "suffix"]),
             ("/opt/queues/{local_part}", vec!["path"]),
             ("/opt/ticket --queue={local_part} /var/{qualify_domain} -- {sender}", vec![]),
