@@ -17,7 +17,7 @@ use futures::stream::BoxStream;
 use jiff::tz::TimeZone;
 use ppsw_base::{
     MessageId, PartitionId, Review, UnixMs,
-    people::{Entry, Moment},
+    people::{Cause, Entry, Moment},
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
@@ -534,7 +534,7 @@ pub trait Compiled: Any + Send + Sync {
         Vec::new()
     }
     /// Describes the people who have a mailbox but no password if `after` replaces this version.
-    fn removed_passwords(&self, _after: &dyn Compiled) -> Vec<String> {
+    fn removed_passwords(&self, _after: &dyn Compiled, _cause: Cause) -> Vec<String> {
         Vec::new()
     }
     /// Describes each password, right and relay network that a rollback to `earlier` brings back.

@@ -77,7 +77,12 @@ pub(super) async fn before_files(
         return Ok(Vec::new());
     }
     let running = edit::running(context)?;
-    files::blocking(move || running.removed_passwords(&*after)).await
+    let sentences = files::blocking(move || running.removed_passwords(&*after, cause)).await?;
+    // Nobody reads the answer to the update of a table source.
+    for sentence in &sentences {
+        tracing::warn!("{sentence}");
+    }
+    Ok(sentences)
 }
 
 /// Whether a table can make somebody a user, or give them an address or a right.

@@ -153,6 +153,12 @@ fn restore_operation(names: Vec<String>) -> Operation {
     })
 }
 
+const STILL_ENDED: &str = "Replace the application passwords and API tokens that ended with a \
+    removed password. They still do not work.";
+
+const REVIVED: &str = "If the removed password was stolen, revoke the application passwords and \
+    API tokens that ended with it. This command revives them.";
+
 /// One command while it is carried out, with the sentences for its reply.
 struct Job<'a> {
     site: &'a Site,
@@ -221,10 +227,10 @@ impl Job<'_> {
         });
         self.report_missing_password(&person.configuration, &from, &to);
         if person.configuration.rename_leaves_credentials_ended(&from) {
-            self.remaining.push(format!(
-                "The application passwords and API tokens that ended with a removed password still \
-                 do not work. If no thief can have made them, run `ppswctl user restore {new}`."
-            ));
+            self.remaining.push(STILL_ENDED.to_owned());
+        }
+        if person.configuration.rename_revives_credentials(&from) {
+            self.remaining.push(REVIVED.to_owned());
         }
         Ok(())
     }
@@ -350,8 +356,11 @@ impl Job<'_> {
     }
 
     async fn restore(&mut self, names: Vec<String>) -> Result<(), PageError> {
-        self.commit("restored users", restore_operation(names.clone())).await?;
         let configuration = self.site.cluster.configuration();
+        self.commit("restored users", restore_operation(names.clone())).await?;
+        if names.iter().any(|name| configuration.restoration_revives_credentials(name)) {
+            self.remaining.push(REVIVED.to_owned());
+        }
         for name in names {
             self.audit(&name, "restored");
             self.changed.push(format!("{name} has their earlier choices and rights."));

@@ -12,7 +12,7 @@ fn site_with_forwarding() -> Site {
 }
 
 fn notes_of_push(site: &mut Site) -> Vec<String> {
-    let notes = site.running.removed_passwords(&compiled(&site.draft, &site.stored));
+    let notes = site.running.removed_passwords(&compiled(&site.draft, &site.stored), Cause::Push);
     site.push();
     notes
 }
@@ -40,6 +40,35 @@ fn restore_ends_the_pause_without_a_password() {
     assert_eq!(site.reaches(KIM), HOME);
     assert!(!site.running.is_shut_out("kim"));
     assert_eq!(notes_of_push(&mut site), [""; 0]);
+}
+
+#[test]
+fn restore_gives_a_dormant_person_nothing_of_their_predecessor() {
+    let mut site = site_with_forwarding();
+    site.unset(PASSWORDS, "kim").unset(BOXES, KIM).push();
+    site.set(PASSWORDS, "kim", "$6$c$d").set(BOXES, KIM, "ok").push();
+    site.forward(&site.account(KIM), "second@x.example");
+    site.unset(PASSWORDS, "kim").push();
+    site.restore("kim");
+    assert_eq!(site.reaches(KIM), "second@x.example");
+}
+
+#[test]
+fn rollback_pauses_only_those_who_had_lost_their_password() {
+    let mut site = Site::with(&[KIM]);
+    let without_password = site.push();
+    site.forward(&site.account(KIM), HOME);
+    site.set(PASSWORDS, "kim", "$6$a$b").push();
+    site.roll_back(&without_password);
+    assert_eq!(site.reaches(KIM), HOME);
+
+    for hash in ["$6$a$b", "$6$c$d"] {
+        let mut site = site_with_forwarding();
+        let removed = site.unset(PASSWORDS, "kim").push();
+        site.set(PASSWORDS, "kim", hash).push();
+        site.roll_back(&removed);
+        assert_eq!(site.reaches(KIM), KIM, "{hash}");
+    }
 }
 
 #[test]

@@ -238,6 +238,14 @@ impl Configuration {
         self.losses_that_follow(old).iter().any(|lost| !lost.credentials.is_empty())
     }
 
+    /// Whether a rename revives credentials that ended with a removed password.
+    #[must_use]
+    pub fn rename_revives_credentials(&self, old: &Account) -> bool {
+        let following = self.losses_that_follow(old);
+        let losses = self.routes().lost_passwords(&old.address);
+        losses.iter().any(|lost| !lost.credentials.is_empty() && !following.contains(lost))
+    }
+
     /// Whether a person has application passwords that need an entry in `users/passwd`, which the
     /// name of `at` lacks.
     #[must_use]
@@ -284,8 +292,8 @@ impl Configuration {
     }
 
     /// Declares that the holder of a name is the person who has held it before. Choices that were
-    /// made in between are erased. If it has had no other holder, this undoes the effects of the
-    /// last removal of their password instead.
+    /// made in between are erased. If they are dormant, or the name has had no other holder, this
+    /// undoes the effects of the last removal of their password instead.
     ///
     /// # Errors
     /// The tables lack the name, or there is nothing to restore.
@@ -296,15 +304,13 @@ impl Configuration {
             format!("{name} is not in the user tables: add the user, or roll the tables back")
         })?;
         let mut history = routes.history(&address);
-        let holder_id = routes.holder(&mailbox);
-        let earlier = predecessor(&history, holder_id.as_deref()).cloned();
-        let Some(earlier) = earlier else {
-            let Some(undone) = routes.lost_passwords(&address).pop() else {
-                return Err(format!("{name} has no earlier choices to restore"));
-            };
+        if let Some(undone) = self.loss_to_undo(name) {
             history.lost_passwords.retain(|lost| *lost != undone);
             return Ok(vec![history.table_line(&address)]);
-        };
+        }
+        let holder_id = routes.holder(&mailbox);
+        let earlier = predecessor(&history, holder_id.as_deref()).cloned();
+        let earlier = earlier.ok_or_else(|| format!("{name} has no earlier choices to restore"))?;
         if let Some(new) = self.renamed_to(&earlier) {
             return Err(format!(
                 "{name} was renamed to {new}: undo that with `ppswctl user rename {new} {name}`"
@@ -342,6 +348,25 @@ impl Configuration {
         Ok(entries)
     }
 
+    /// Returns the removal of a password that the restoration of a name undoes, if it does that.
+    fn loss_to_undo(&self, name: &str) -> Option<LostPassword> {
+        let routes = self.routes();
+        let account = self.account(name)?;
+        // A dormant person must get their own choices back, and not those of a predecessor.
+        let has_predecessor =
+            predecessor(&routes.history(&account.address), Some(&account.id)).is_some();
+        if has_predecessor && !routes.is_dormant(&account) {
+            return None;
+        }
+        routes.lost_passwords(&account.address).pop()
+    }
+
+    /// Whether the restoration of a name revives credentials that ended with a removed password.
+    #[must_use]
+    pub fn restoration_revives_credentials(&self, name: &str) -> bool {
+        self.loss_to_undo(name).is_some_and(|lost| !lost.credentials.is_empty())
+    }
+
     /// Returns the names that have disappeared since a time, and are back as new people.
     #[must_use]
     pub fn restorable(&self, since_ms: u64) -> Vec<Account> {
@@ -349,7 +374,7 @@ impl Configuration {
             let account = self.owner_of(&address).filter(|it| it.address == address)?;
             let earlier = predecessor(&history, Some(&account.id))?;
             let has_left = earlier.until_ms >= since_ms && self.renamed_to(earlier).is_none();
-            if has_left { Some(account) } else { None }
+            if has_left && !self.routes().is_dormant(&account) { Some(account) } else { None }
         });
         accounts.collect()
     }

@@ -2,6 +2,8 @@
 
 use std::cell::OnceCell;
 
+use ppsw_base::people::Cause;
+
 use super::{
     Configuration,
     grants::{Grants, is_token},
@@ -15,13 +17,14 @@ impl Configuration {
     /// Describes the people who have a mailbox but no password once `after` is active: those who
     /// lose it now, and those whose mail is still forwarded because 0.6.0 has removed it.
     #[must_use]
-    pub fn removed_passwords(&self, after: &Self) -> Vec<String> {
+    pub fn removed_passwords(&self, after: &Self, cause: Cause) -> Vec<String> {
         if after.options().has_login_server() {
             return Vec::new();
         }
         let grants = OnceCell::new();
         let mut notes = Vec::new();
-        let losers = self.people_who_lose_their_password(after);
+        let mut losers = self.people_who_lose_their_password(after);
+        losers.retain(|account| self.routes().would_become_dormant(&account.address, cause));
         for account in losers.iter().take(NAMED_MAX) {
             let grants = grants.get_or_init(|| Grants::new(after.tables(), after.routes()));
             notes.push(self.describe_loss(account, grants));
@@ -30,7 +33,12 @@ impl Configuration {
             let count = losers.len() - NAMED_MAX;
             notes.push(format!("{count} more users keep their mailbox but lose their password"));
         }
-        notes.extend(self.forwardings_without_a_password(after).take(NAMED_MAX));
+        let mut forwardings = self.forwardings_without_a_password(after);
+        notes.extend(forwardings.by_ref().take(NAMED_MAX));
+        let count = forwardings.count();
+        if count > 0 {
+            notes.push(format!("{count} more users have no password, but are still forwarded"));
+        }
         notes
     }
 
@@ -68,9 +76,7 @@ impl Configuration {
         if !rights.is_empty() {
             text += &format!(", and their rights in {}", rights.join(", "));
         }
-        text + &format!(
-            "; to allow sign-on and forwarding again, run `ppswctl user restore {name}`"
-        )
+        text + &format!("; `ppswctl user restore {name}` ends this pause")
     }
 
     fn forwardings_without_a_password(&self, after: &Self) -> impl Iterator<Item = String> {
@@ -86,8 +92,7 @@ impl Configuration {
             is_forwarded.then(|| {
                 format!(
                     "{name} has no password, but their mail is still forwarded to {target}; run \
-                     `ppswctl user remove {name}` if they have left, or else `ppswctl user restore \
-                     {name}`"
+                     `ppswctl user remove {name}` if they have left, or else give them the hash `*`"
                 )
             })
         })

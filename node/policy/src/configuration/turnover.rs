@@ -245,11 +245,9 @@ impl Turnover<'_> {
             .lost_passwords
             .retain(|lost| lost.credentials.iter().any(|it| credentials.contains(it)));
         credentials.retain(|credential| history.lost_with(credential).is_none());
-        history.lost_passwords.push(LostPassword {
-            digest,
-            credentials,
-            dormant_id: Some(id.to_owned()),
-        });
+        let is_dormant = self.before.routes().would_become_dormant(address, self.moment.cause);
+        let dormant_id = is_dormant.then(|| id.to_owned());
+        history.lost_passwords.push(LostPassword { digest, credentials, dormant_id });
     }
 
     /// Handles a mailbox that exists on both sides. A rollback may still give it an earlier holder.

@@ -7,6 +7,7 @@
 //! history of that mailbox names its *holder*. Most mailboxes have no history, and then the id is
 //! derived from the address. The table [`NAMES`] has all histories, so without it nobody has left.
 
+use ppsw_base::people::Cause;
 use ppsw_mail::AddrSpec;
 
 use super::{mailbox::Mailbox, router::Routes};
@@ -174,6 +175,14 @@ impl Routes<'_> {
         losses.iter().any(|lost| lost.is_awaited_by(&account.id))
             && self.login_entry(&account.address).is_none()
             && !self.definitions.options.has_login_server()
+    }
+
+    /// Whether the holder of a main address becomes dormant if a change takes their password away.
+    /// A rollback merely returns somebody who has never lost one to the time before their first.
+    pub(crate) fn would_become_dormant(&self, address: &str, cause: Cause) -> bool {
+        !matches!(cause, Cause::Rollback { .. })
+            || !self.lost_passwords(address).is_empty()
+            || self.history(address).lost_passwords.iter().any(|lost| lost.dormant_id.is_some())
     }
 
     /// Returns the passwords that a main address has lost, except one that is now in use again.

@@ -22,7 +22,7 @@ use async_trait::async_trait;
 use ppsw_base::{
     MutexExt as _, Review,
     levels::LABEL_LEVEL,
-    people::{Entry, Moment},
+    people::{Cause, Entry, Moment},
 };
 use ppsw_config::TableSourceConfig;
 use ppsw_control::{
@@ -356,9 +356,9 @@ impl Compiled for Prepared {
         after.map(|after| self.configuration.turnover(&after, edited, moment)).unwrap_or_default()
     }
 
-    fn removed_passwords(&self, after: &dyn Compiled) -> Vec<String> {
+    fn removed_passwords(&self, after: &dyn Compiled, cause: Cause) -> Vec<String> {
         let after = configuration_of(after);
-        after.map(|after| self.configuration.removed_passwords(&after)).unwrap_or_default()
+        after.map(|after| self.configuration.removed_passwords(&after, cause)).unwrap_or_default()
     }
 
     /// Describes each password, right and relay network that a rollback to `earlier` brings back.
