@@ -22,6 +22,8 @@ struct Organisation {
     site: Site,
     staff: Staff,
     hired: usize,
+    /// The people whose password has ever been removed.
+    robbed: BTreeSet<usize>,
     versions: Vec<((Lines, u64), Staff)>,
     /// The address, the time and the recipient of each message.
     mail: Vec<(&'static str, u64, usize)>,
@@ -76,13 +78,15 @@ impl Organisation {
                 }
             }
             // A password is issued, stolen and removed, and later issued again.
-            (6, _) => {
+            (6, Some(person)) => {
                 self.site.set(PASSWORDS, address, &format!("$6${}$x", self.site.now_ms));
                 self.push();
                 self.check_queue();
                 self.write_mail();
                 self.site.unset(PASSWORDS, address);
                 self.push();
+                self.robbed.insert(person);
+                assert_eq!(self.site.reaches(address), address, "the forwarding has not paused");
             }
             // A push fails after its preparation.
             (3, _) => {
@@ -108,6 +112,15 @@ impl Organisation {
         }
     }
 
+    /// Whether mail for a person may end at this address. Their forwarding may be paused only if
+    /// their password was removed, and they have none now.
+    fn is_end_for(&self, person: usize, end: &str) -> bool {
+        let has_password = self.site.active.contains_key(&(PASSWORDS.to_owned(), end.to_owned()));
+        let may_be_paused = self.robbed.contains(&person) && !has_password;
+        end == format!("p{person}@x.example")
+            || may_be_paused && self.staff.get(end) == Some(&person)
+    }
+
     fn check_queue(&self) {
         let site = &self.site;
         let accounts: Vec<_> = self.staff.iter().map(|(it, n)| (site.account(it), *n)).collect();
@@ -115,14 +128,13 @@ impl Organisation {
             for (account, person) in &accounts {
                 assert_eq!(site.sees(account, mail), person == owner, "{account:?}: {mail:?}");
             }
-            let own = format!("p{owner}@x.example");
             let main = &mail.owner.account().unwrap().address;
             let is_passed_on = site.active.contains_key(&(ALIASES.to_owned(), main.clone()));
             // A bounce is accepted now, for the owner that its original has recorded.
             for mail in [mail.clone(), Queued { received_ms: site.now_ms, ..mail.clone() }] {
                 let end = site.delivers(&mail);
                 if self.staff.values().any(|person| person == owner) {
-                    assert_eq!(end, own, "{mail:?}");
+                    assert!(self.is_end_for(*owner, &end), "{end}: {mail:?}");
                 } else {
                     assert!([WAITS, FAILS].contains(&&*end) || is_passed_on, "{end}: {mail:?}");
                 }
@@ -135,7 +147,8 @@ impl Organisation {
         for address in ADDRESSES {
             let Some(&person) = self.staff.get(address) else { continue };
             let account = site.account(address);
-            assert_eq!(site.reaches(address), format!("p{person}@x.example"));
+            let end = site.reaches(address);
+            assert!(self.is_end_for(person, &end), "mail for {address} goes to {end}");
             for list in (1..=self.hired).filter(|list| *list != person) {
                 assert!(!site.manages(address, &format!("lists/l{list}/managers")), "list {list}");
             }
@@ -175,6 +188,7 @@ fn random_careers_give_nobody_the_mail_or_the_rights_of_another() {
             site: Site::with(&[]),
             staff: Staff::new(),
             hired: 0,
+            robbed: BTreeSet::new(),
             versions: Vec::new(),
             mail: Vec::new(),
             queue: Vec::new(),
