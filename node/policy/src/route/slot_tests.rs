@@ -279,6 +279,8 @@ async fn recipient_that_a_rule_cannot_rewrite_fails() {
     for domain in [format!("{}.example", "a".repeat(63)), "[192.0.2.1]".to_owned()] {
         assert_misfits(&site.routed(SENDER, &format!("anna@{domain}")).await, "a domain");
     }
+    let long = format!("anna@{}example", "abcd.".repeat(49));
+    assert_misfits(&site.routed(SENDER, &long).await, "an address, because it is too long");
 }
 
 #[tokio::test]

@@ -4,7 +4,10 @@
 use ppsw_mail::{
     AddrSpec,
     local_part::{has_specials, quoted, unquoted},
-    smtp::{address::ADDRESS_BYTES_MAX, mailbox_fault},
+    smtp::{
+        address::{ADDRESS_BYTES_MAX, DOMAIN_BYTES_MAX},
+        mailbox_fault,
+    },
 };
 
 use super::{Domain, Meaning, Misfit, OpenName};
@@ -136,7 +139,8 @@ impl Meaning for OneAddress {
         if text.written().is_some() || has_invalid_written_domain(text, end_of_local) {
             return Ok(Self::Invalid(text.shown().to_owned()));
         }
-        if address.len() > ADDRESS_BYTES_MAX {
+        let has_long_domain = AddrSpec::new(&address).domain().len() > DOMAIN_BYTES_MAX;
+        if address.len() > ADDRESS_BYTES_MAX || has_long_domain {
             return Err(Misfit::evasive(&address, "an address, because it is too long"));
         }
         Err(Misfit::new(&address, "an address"))
