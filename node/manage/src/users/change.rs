@@ -345,7 +345,12 @@ impl Job<'_> {
         let mut names = Vec::new();
         for account in configuration.restorable(since_ms) {
             let address = account.address().to_owned();
-            if account.record(configuration.tables()).is_none() {
+            if configuration.restoration_undoes_removal(&address) {
+                self.remaining.push(format!(
+                    "{address} is paused, because their password was removed. Run `ppswctl user \
+                     restore {address}` to end the pause, and again to restore their choices."
+                ));
+            } else if account.record(configuration.tables()).is_none() {
                 names.push(address);
             } else {
                 self.remaining.push(format!("{address} has made new choices. `ppswctl user restore {address}` replaces them."));
@@ -363,7 +368,11 @@ impl Job<'_> {
         }
         for name in names {
             self.audit(&name, "restored");
-            self.changed.push(format!("{name} has their earlier choices and rights."));
+            self.changed.push(if configuration.restoration_undoes_removal(&name) {
+                format!("The effects of removing the password of {name} are undone.")
+            } else {
+                format!("{name} has their earlier choices and rights.")
+            });
             if let Some(account) = configuration.account(&name) {
                 self.report_missing_password(&configuration, &account, &account);
             }

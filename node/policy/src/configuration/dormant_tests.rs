@@ -58,9 +58,11 @@ fn rollback_pauses_only_those_who_had_lost_their_password() {
     let mut site = Site::with(&[KIM]);
     let without_password = site.push();
     site.forward(&site.account(KIM), HOME);
-    site.set(PASSWORDS, "kim", "$6$a$b").push();
-    site.roll_back(&without_password);
-    assert_eq!(site.reaches(KIM), HOME);
+    for hash in ["$6$a$b", "$6$c$d"] {
+        site.set(PASSWORDS, "kim", hash).push();
+        site.roll_back(&without_password);
+        assert_eq!(site.reaches(KIM), HOME, "{hash}");
+    }
 
     for hash in ["$6$a$b", "$6$c$d"] {
         let mut site = site_with_forwarding();

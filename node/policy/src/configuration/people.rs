@@ -361,6 +361,12 @@ impl Configuration {
         routes.lost_passwords(&account.address).pop()
     }
 
+    /// Whether the restoration of a name undoes the removal of a password, and not a departure.
+    #[must_use]
+    pub fn restoration_undoes_removal(&self, name: &str) -> bool {
+        self.loss_to_undo(name).is_some()
+    }
+
     /// Whether the restoration of a name revives credentials that ended with a removed password.
     #[must_use]
     pub fn restoration_revives_credentials(&self, name: &str) -> bool {
@@ -374,7 +380,7 @@ impl Configuration {
             let account = self.owner_of(&address).filter(|it| it.address == address)?;
             let earlier = predecessor(&history, Some(&account.id))?;
             let has_left = earlier.until_ms >= since_ms && self.renamed_to(earlier).is_none();
-            if has_left && !self.routes().is_dormant(&account) { Some(account) } else { None }
+            if has_left { Some(account) } else { None }
         });
         accounts.collect()
     }
@@ -436,6 +442,7 @@ fn pass_on_dormancy(history: &mut History, erased: &str) {
     let Some(heir) = history.periods.last() else { return };
     for lost in history.lost_passwords.iter_mut().filter(|lost| lost.is_awaited_by(erased)) {
         lost.dormant_id = Some(heir.id.clone());
+        lost.credentials.clear();
     }
 }
 

@@ -178,10 +178,9 @@ impl Routes<'_> {
     }
 
     /// Whether the holder of a main address becomes dormant if a change takes their password away.
-    /// A rollback merely returns somebody who has never lost one to the time before their first.
+    /// A rollback only brings back a pause that the change before it has ended.
     pub(crate) fn would_become_dormant(&self, address: &str, cause: Cause) -> bool {
         !matches!(cause, Cause::Rollback { .. })
-            || !self.lost_passwords(address).is_empty()
             || self.history(address).lost_passwords.iter().any(|lost| lost.dormant_id.is_some())
     }
 
