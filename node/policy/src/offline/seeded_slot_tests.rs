@@ -1,7 +1,7 @@
 //! Fills every placeholder and capture, in every place that takes a template, with random values.
 //!
 //! A session with a random value must end like one with a plain word, except that the value stands where
-//! the word did. Otherwise its address must fail, or its message be held.
+//! the word did. Otherwise its address must fail, its message be held, or a rewriting rule not apply.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -346,9 +346,13 @@ fn seen_in(target: &Target) -> Vec<Seen> {
     seen
 }
 
+fn address_with(case: &Case, value: &str, label: &str) -> String {
+    format!("{}@{label}.old.example", quoted(&case.layout.replace('V', value)))
+}
+
 /// Runs a session that has the value in every text that a client can choose.
 async fn session(case: &Case, value: &str, label: &str) -> Vec<Seen> {
-    let address = format!("{}@{label}.old.example", quoted(&case.layout.replace('V', value)));
+    let address = address_with(case, value, label);
     let client = SocketAddr::from(([10, 0, 0, 1], 40_000));
     let mut connection =
         Connection::new(client, SocketAddr::from(([10, 0, 0, 2], 25)), Service::Smtp);
@@ -414,6 +418,11 @@ fn random_value(rng: &mut TestRng) -> String {
 async fn fault(case: &Case, plain: &[Seen], value: &str, label: &str) -> (Option<String>, bool) {
     let seen = session(case, value, label).await;
     if seen.contains(&Seen::Misfit) && (!case.always_fits || plain.contains(&Seen::Misfit)) {
+        return (None, false);
+    }
+    let is_rewriting = case.text.trim().starts_with("address ");
+    let is_unchanged = seen.first() == Some(&Seen::address(&address_with(case, value, label)));
+    if is_rewriting && is_unchanged && !case.always_fits {
         return (None, false);
     }
     let expected: Vec<Seen> = plain.iter().map(|it| it.with(value, label).comparable()).collect();
