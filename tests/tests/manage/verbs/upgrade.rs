@@ -57,7 +57,9 @@ fn released_ppswctl_goes_past_a_node_that_waits_to_rejoin() {
     let mut command = Command::new(released().join("ppswctl"));
     command.arg("--cluster").arg(cluster.dir().join("cluster.json")).args(["queue", "list"]);
     let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    assert!(said.contains("no node answered"), "{said}");
+    // Since 0.6.0, it turns to the waiting node after it has tried all others.
+    let expected = if predates_0_6() { "no node answered" } else { "waits to rejoin" };
+    assert!(said.contains(expected), "{said}");
 }
 
 /// Each version writes the entries that no verb causes, and the other one applies them: expansions,
@@ -173,14 +175,22 @@ fn labels_wait_for_the_last_node() {
     let labelled = policy + "\nacl \"labelled\" { accept label=\"large\" }\n";
     std::fs::write(dir.join("policy.kdl"), labelled).unwrap();
     let push = ["tables", "push", dir.to_str().unwrap(), "--reason", "test", "--force"];
-    wait_for("the refusal of the push", PATIENCE, || {
+    wait_for("the answer to the push", PATIENCE, || {
         let (code, text) = cluster.ctl(&push);
+        // 0.6.0 knows labels, so nothing has to wait for it.
+        if !predates_0_6() {
+            return (code == 0).then_some(());
+        }
         assert_ne!(code, 0, "{text}");
         text.contains("expected a newer ppswd on every node").then_some(())
     });
     cluster.restart(3);
     cluster.wait_ready(3);
     cluster.apply_config();
+}
+
+fn predates_0_6() -> bool {
+    Stage::lacks(&released(), &["policy", "pull"])
 }
 
 fn wait_until_away(cluster: &Cluster, node: u64) {
