@@ -1,5 +1,7 @@
 //! The forms in which an entry describes the differences that it covers.
 
+use std::sync::OnceLock;
+
 use regex::Regex;
 use serde::Deserialize;
 
@@ -44,18 +46,32 @@ pub(super) struct Change {
 /// A whole line, in which `…` stands for any text.
 #[derive(Deserialize)]
 #[serde(from = "String")]
-pub(super) struct Pattern(Regex);
+pub(super) struct Pattern {
+    text: String,
+    /// Compiling all patterns takes seconds, and a comparison needs few of them.
+    regex: OnceLock<Regex>,
+}
 
 impl From<String> for Pattern {
     fn from(text: String) -> Self {
-        Self(Regex::new(&format!("(?mi)^{}$", regex::escape(&text).replace('…', ".*"))).unwrap())
+        Self { text, regex: OnceLock::new() }
+    }
+}
+
+impl Pattern {
+    fn matches(&self, lines: &str) -> bool {
+        let regex = self.regex.get_or_init(|| {
+            let expression = regex::escape(&self.text).replace('…', ".*");
+            Regex::new(&format!("(?mi)^{expression}$")).unwrap()
+        });
+        regex.is_match(lines)
     }
 }
 
 impl Field {
     pub(super) fn covers(&self, difference: &Difference, causes: &[String]) -> bool {
         let is_selected =
-            causes.iter().any(|step| self.work.iter().all(|pattern| pattern.0.is_match(step)));
+            causes.iter().any(|step| self.work.iter().all(|pattern| pattern.matches(step)));
         let mut first_lines =
             difference.new.iter().filter(|line| !line.starts_with('\t')).peekable();
         is_selected
@@ -69,10 +85,10 @@ impl Field {
 
 impl Change {
     pub(super) fn selects(&self, step: &str) -> bool {
-        self.work.iter().all(|pattern| pattern.0.is_match(step))
+        self.work.iter().all(|pattern| pattern.matches(step))
     }
 }
 
 pub(super) fn all_match(lines: &[String], patterns: &[&Pattern]) -> bool {
-    lines.iter().all(|line| patterns.iter().any(|pattern| pattern.0.is_match(line)))
+    lines.iter().all(|line| patterns.iter().any(|pattern| pattern.matches(line)))
 }
