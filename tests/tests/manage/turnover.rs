@@ -49,3 +49,22 @@ fn choices_and_locks_follow_the_person() {
         assert_eq!(led_to(&cluster, 1, MAILBOX, &format!("version {version}")), expected);
     }
 }
+
+#[test]
+fn push_says_that_a_removed_password_pauses_the_forwarding() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    push(&cluster, &[("accounts/89/records", &format!("spqr1: forward={HOME},no\n"))]);
+    assert_eq!(led_to(&cluster, 1, MAILBOX, "with a password"), HOME);
+
+    let dir = cluster.dir().join("config");
+    fs::write(dir.join("users/passwd"), "").unwrap();
+    let push = ["tables", "push", dir.to_str().unwrap(), "--reason", "leaver", "--force"];
+    let (code, said) = cluster.ctl(&push);
+    assert!(code == 0 && said.contains(&format!("no longer forwarded to {HOME}")), "{said}");
+    assert_eq!(led_to(&cluster, 1, MAILBOX, "paused"), MAILBOX);
+    let (_, shown) = cluster.ctl(&["user", "show", "spqr1"]);
+    assert!(shown.contains("paused: forwarding"), "{shown}");
+
+    cluster.ctl_json(&["user", "restore", "spqr1"]);
+    assert_eq!(led_to(&cluster, 1, MAILBOX, "restored"), HOME);
+}
