@@ -88,7 +88,9 @@ fn released_package_is_upgraded() {
         machine.run(&recipe("programs", "useradd"));
         machine.run("chown ppswd /var/spool/tickets");
         // Since 0.6.0, the administrator has to start the runner.
-        machine.run("systemctl is-active ppswd-runner.socket || systemctl enable --now ppswd-runner.socket");
+        machine.run(
+            "systemctl is-active ppswd-runner.socket || systemctl enable --now ppswd-runner.socket",
+        );
     }
     allow_relaying(first);
     // Without a user, only the pushed policy shows that the nodes run a program.
