@@ -26,7 +26,7 @@ pub(super) enum Reason {
 pub(super) struct Correction {
     pub(super) changelog: String,
     pub(super) harm: Harm,
-    /// Who was harmed, and how.
+    /// A sentence that says who was harmed, and how.
     pub(super) why: String,
     /// The test in which the nearest correct behaviour stays as it was, as `FILE::FUNCTION`.
     pub(super) keeps: String,

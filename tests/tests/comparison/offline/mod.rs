@@ -26,7 +26,7 @@ pub(crate) const POLICIES: usize = 126;
 /// The breadth of the entries is judged by one in this many cases, because matching is slow.
 const BREADTH_SAMPLE: usize = 29;
 
-/// What the release has made of the work. Otherwise the sides might agree only because nothing works.
+/// Counts of the results of the release. Without them, the sides might agree because nothing works.
 #[derive(Debug, Default)]
 struct Activity {
     policies: usize,

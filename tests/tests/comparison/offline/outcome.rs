@@ -1,4 +1,4 @@
-//! What becomes of a policy or an envelope, apart from the words in which a program says so.
+//! The outcome for a policy or an envelope, without the words in which a program reports it.
 
 use std::{borrow::Cow, collections::HashSet, sync::LazyLock};
 

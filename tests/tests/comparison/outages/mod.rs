@@ -42,7 +42,7 @@ struct Surroundings {
     folder: PathBuf,
 }
 
-/// What one side has said during a scenario.
+/// The observations of one side during a scenario.
 struct Outcome {
     transcript: Transcript,
     /// The transcript with the sentences of the verdict, which are not compared.

@@ -1,4 +1,4 @@
-//! What people have chosen on the web pages, and what becomes of it when their accounts change.
+//! The choices that people make on the web pages, and their fate when the accounts change.
 
 use ppsw_tests::filters::GTUBE;
 
