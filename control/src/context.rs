@@ -364,6 +364,7 @@ impl Context {
             kept: self.kept.locked().clone(),
             damaged: damage::report(self.groups.damage()),
             confirmed_revision: self.confirmed_revision(),
+            entrance: self.hooks.entrance(),
         }
     }
 

@@ -59,6 +59,10 @@ pub trait DrainHooks: Send + Sync + 'static {
     fn set_draining(&self, draining: bool);
     /// Returns the number of SMTP sessions with an open transaction.
     fn open_transactions(&self) -> usize;
+    /// Whether clients wait for this node to withdraw an anycast address. A stop would refuse them.
+    fn awaits_withdrawal(&self) -> bool {
+        false
+    }
     /// Returns the number of delivery attempts that are running for a partition.
     fn attempts_in_flight(&self, partition: PartitionId) -> usize;
     /// Returns the number of those attempts that another leader of the partition might repeat.
@@ -147,6 +151,10 @@ pub trait StatusHooks: Send + Sync + 'static {
     /// Returns what the running configuration lacks for the listeners of the node.
     fn unconfigured(&self) -> Unconfigured {
         Unconfigured::default()
+    }
+    /// Describes how clients reach the node. Returns `None` while the node starts.
+    fn entrance(&self) -> Option<pb::EntranceReport> {
+        None
     }
     /// Returns the ways in which the running policy is an open relay.
     fn open_relays(&self) -> Vec<String> {

@@ -6,7 +6,10 @@ use ppsw_base::{MutexExt as _, UnixMs};
 use ppsw_proto::control as pb;
 
 use super::Context;
-use crate::flow::{self, Facts};
+use crate::{
+    flow::{self, Facts},
+    state::Balancer,
+};
 
 impl Context {
     /// Returns the standing rules that have not expired.
@@ -23,6 +26,7 @@ impl Context {
             asked: self.node,
             push_grace: self.last_state().grace(now).cloned(),
             certificates: self.shared_certificates(),
+            balancer: self.last_state().balancer().as_ref().map(Balancer::to_proto),
             ..survey
         };
         let silences = self.dialer.silences().into_iter();

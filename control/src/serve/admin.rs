@@ -12,7 +12,7 @@ use ppsw_proto::control::{self as pb, admin_server::Admin, command::Change};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    browse, certificates, credentials, destination, dkim, domains, explain, log,
+    balancer, browse, certificates, credentials, destination, dkim, domains, explain, log,
     membership::{self, unknown},
     operate, pages, queue, search, standing, tables, users, view, watch,
 };
@@ -326,6 +326,13 @@ impl Admin for Service {
         // The reply only describes the secret. It omits the value, even in its encrypted form.
         secret.sealed.clear();
         Ok(Response::new(pb::RotateSecretReply { secret: Some(secret) }))
+    }
+
+    async fn configure_balancer(
+        &self,
+        request: Request<pb::SetBalancer>,
+    ) -> Result<Response<pb::SetBalancerReply>, Status> {
+        balancer::configure(&self.0, peer(&request)?, request.get_ref()).await.map(Response::new)
     }
 
     async fn drain(

@@ -5,6 +5,7 @@
 
 mod admin;
 mod admission;
+mod balancer;
 mod browse;
 mod certificates;
 mod credentials;

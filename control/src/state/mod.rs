@@ -15,6 +15,7 @@
 
 pub(crate) mod alone;
 mod backup;
+mod balancer;
 mod blob;
 pub(crate) mod busy;
 pub mod certificates;
@@ -55,6 +56,7 @@ use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::group::Reply;
 use prost::Message;
 
+pub use balancer::{Balancer, BalancerError};
 pub use blob::BlobHash;
 pub(crate) use credentials::MADE_ON_A_NODE;
 pub use file_set::{FileSet, is_bookkeeping, is_path, is_table_path};
@@ -137,6 +139,8 @@ pub struct State {
     pub(crate) grants: Arc<grants::Grants>,
     /// TLS certificates that all nodes present to clients.
     pub certificates: Arc<certificates::ServerCertificates>,
+    /// The service address and its balancer, if the cluster has been told them.
+    balancer: Option<Arc<pb::Balancer>>,
     /// When the last backup was stored, or 0 if there has been none.
     pub backup_ms: u64,
     /// Number of changes. The state with the higher revision is newer.
@@ -266,6 +270,7 @@ impl State {
             Some(Change::EditTables(edit)) => return self.edit_tables(edit),
             Some(Change::Restore(restore)) => return self.restore(restore),
             Some(Change::RecordBackup(record)) => self.record_backup(record),
+            Some(Change::SetBalancer(set)) => self.set_balancer(set),
             Some(Change::FoldEdits(fold)) => self.fold_edits(fold),
             Some(Change::EndLogin(end)) => self.end_login(end),
             Some(Change::StartRemoval(removal)) => self.start_removal(removal),
@@ -347,6 +352,7 @@ impl State {
             path_secrets: self.path_secrets.to_vec(),
             grants: self.grants.values().cloned().collect(),
             certificates: self.certificates.values().cloned().collect(),
+            balancer: self.balancer.as_deref().cloned(),
             backup_ms: self.backup_ms,
         }
     }
@@ -393,6 +399,7 @@ impl State {
             path_secrets: Arc::new(state.path_secrets),
             grants: Arc::new(state.grants.into_iter().map(|g| (g.id.clone(), g)).collect()),
             certificates: certificates::from_proto(state.certificates),
+            balancer: state.balancer.map(Arc::new),
             backup_ms: state.backup_ms,
             revision: state.revision,
         })

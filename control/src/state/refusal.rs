@@ -5,6 +5,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use ppsw_base::{NodeId, PartitionId};
 use ppsw_spool::group::Reply;
 
+use super::BalancerError;
 use crate::limits;
 
 /// Why a command cannot be applied to the state. The text is shown to the operator.
@@ -53,6 +54,9 @@ pub(crate) enum Refusal {
     InvalidVoterCount { allowed: [u32; 2], given: u32 },
     #[error("expected a time of {allowed:?}, not {given:?}")]
     TimeOutOfRange { allowed: RangeInclusive<Duration>, given: Duration },
+
+    #[error(transparent)]
+    Balancer(#[from] BalancerError),
 
     // Join tokens.
     #[error("{max} tokens are valid at this time and no more are allowed: revoke some")]

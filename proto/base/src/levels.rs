@@ -4,7 +4,7 @@
 //! Each constant after [`FEATURE_LEVEL`] is the level that introduced the features in its comment.
 
 /// The highest level that this program supports.
-pub const FEATURE_LEVEL: u32 = 9;
+pub const FEATURE_LEVEL: u32 = 10;
 
 /// Imports of messages into partitions.
 pub const IMPORT_LEVEL: u32 = 1;
@@ -96,3 +96,6 @@ pub const NO_USER_LEVEL: u32 = 9;
 pub const WAITS_LEVEL: u32 = 9;
 /// Keeping the revocation of an unknown certificate when the list of credentials is full.
 pub const KEPT_REVOCATION_LEVEL: u32 = 9;
+
+/// The service address and the kind of its balancer.
+pub const BALANCER_LEVEL: u32 = 10;

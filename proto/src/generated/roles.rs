@@ -30,6 +30,7 @@
     ("Browse", NeededRole::Viewer),
     ("Traffic", NeededRole::Viewer),
     ("Operate", NeededRole::Operator),
+    ("ConfigureBalancer", NeededRole::Admin),
     ("Drain", NeededRole::Operator),
     ("Undrain", NeededRole::Operator),
     ("MakeToken", NeededRole::Admin),
