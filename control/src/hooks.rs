@@ -59,10 +59,12 @@ pub trait DrainHooks: Send + Sync + 'static {
     fn set_draining(&self, draining: bool);
     /// Returns the number of SMTP sessions with an open transaction.
     fn open_transactions(&self) -> usize;
-    /// Whether clients wait for this node to withdraw an anycast address. A stop would refuse them.
-    fn awaits_withdrawal(&self) -> bool {
+    /// Whether routers send clients to this node because it announces an anycast address.
+    fn is_announced(&self) -> bool {
         false
     }
+    /// Says how the node should treat its anycast addresses.
+    fn set_announcement(&self, _announcement: Announcement) {}
     /// Returns the number of delivery attempts that are running for a partition.
     fn attempts_in_flight(&self, partition: PartitionId) -> usize;
     /// Returns the number of those attempts that another leader of the partition might repeat.
@@ -77,6 +79,18 @@ pub trait DrainHooks: Send + Sync + 'static {
     fn unanswered(&self, _only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
         Vec::new()
     }
+}
+
+/// The steps by which a draining node gives up its anycast addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Announcement {
+    /// The addresses are announced, and new clients are let in.
+    #[default]
+    Open,
+    /// The addresses are announced for the sake of open sessions, and new clients have to wait.
+    Held,
+    /// The addresses are no longer announced.
+    Withdrawn,
 }
 
 /// A delivery that has sent its final dot or started its program, and waits for the answer.

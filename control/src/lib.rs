@@ -63,9 +63,9 @@ pub use error::PlaneError;
 pub use files::{write_public_file, write_secret_file};
 pub use flow::census::Census;
 pub use hooks::{
-    Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction, DiagnosticHooks,
-    DrainHooks, DryRun, HealingHooks, HookError, NodeHooks, QueueHooks, SharedStateHooks,
-    StatusHooks, Unanswered, Unconfigured,
+    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
+    DiagnosticHooks, DrainHooks, DryRun, HealingHooks, HookError, NodeHooks, QueueHooks,
+    SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};

@@ -26,6 +26,10 @@ pub(crate) fn describe() {
         "ppsw_leader_flow_level",
         "The same as ppsw_mail_flow_level on the control group's leader, while that has a majority. NaN on other nodes."
     );
+    describe_gauge!(
+        "ppsw_refused_balancers",
+        "Load balancers whose PROXY headers this node refuses, up to three."
+    );
     describe_gauge!("ppsw_witness", "1 if this node is a witness.");
     describe_gauge!(
         "ppsw_clock_offset_seconds",

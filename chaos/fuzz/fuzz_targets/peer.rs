@@ -2,7 +2,7 @@
 #![no_main]
 #![allow(dead_code, reason = "only the parsers are needed")]
 
-#[path = "../../../node/smtp/src/proxy.rs"]
+#[path = "../../../node/sys/src/proxy/header.rs"]
 mod proxy;
 #[path = "../../../node/client/src/reply.rs"]
 mod reply;

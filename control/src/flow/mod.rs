@@ -8,6 +8,7 @@
 pub(crate) mod census;
 mod cluster;
 mod deliveries;
+pub(crate) mod entrances;
 pub mod evidence;
 mod facts;
 mod records;
@@ -24,12 +25,15 @@ use std::cmp::Reverse;
 pub use jiff::tz::TimeZone;
 use ppsw_proto::control::{FlowVerdict, flow_verdict::Level};
 
-pub use self::{facts::Facts, records::FlowRecords, rules::certificate_warnings};
+pub use self::{
+    entrances::entrance_notes, facts::Facts, records::FlowRecords, rules::certificate_warnings,
+};
 
 /// Judges a cluster.
 #[must_use]
 pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
     let mut problems = cluster::problems(facts);
+    problems.extend(entrances::problems(facts));
     let steps = steps::collect(facts);
     problems.extend(services::problems(facts, &steps));
     problems.extend(deliveries::problems(facts, &steps));

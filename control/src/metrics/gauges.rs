@@ -15,7 +15,7 @@ use ppsw_spool::{
 };
 use tokio::task::spawn_blocking;
 
-use crate::{context::Context, state::CONTROL_GROUP};
+use crate::{context::Context, flow::entrances::refused_balancers, state::CONTROL_GROUP};
 
 /// The pause between two rounds. Each round updates the gauges that are cheap to compute.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +36,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         update_leaderless(&context);
         update_soft_bounce(&context);
         update_push_grace(&context);
+        update_refused_balancers(&context);
         gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
         if round % ROUNDS_PER_FULL_UPDATE == 0 {
             update_lags(&context, &mut published_lags);
@@ -72,6 +73,11 @@ fn update_push_grace(context: &Context) {
     });
     let left_ms = grace_rule.map_or(0, |rule| rule.until_ms.saturating_sub(now.0));
     gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
+}
+
+fn update_refused_balancers(context: &Context) {
+    let entrance = context.hooks.entrance().unwrap_or_default();
+    gauge!("ppsw_refused_balancers").set(refused_balancers(&entrance).count() as f64);
 }
 
 /// Sets the earliest expiry for each kind of certificate, or infinity if none needs replacing.

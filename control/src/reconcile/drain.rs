@@ -2,7 +2,8 @@
 //!
 //! A drain has three phases:
 //!
-//! 1. `Sessions`: the node stops taking new sessions, and waits for open transactions.
+//! 1. `Sessions`: the node stops taking new sessions, and waits for open transactions. It then
+//!    gives up its anycast addresses, if it has any.
 //! 2. `Partitions`: it pauses deliveries, and transfers the leadership of each group.
 //! 3. `Safe`: it leads nothing, and no delivery attempt is running.
 //!
@@ -26,7 +27,7 @@ use ppsw_spool::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{context::Context, limits, state::CONTROL_GROUP};
+use crate::{context::Context, hooks::Announcement, limits, state::CONTROL_GROUP};
 
 /// Time for one transfer of leadership, including a second try at another voter.
 pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +38,13 @@ const GIVE_AWAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a drain waits for SMTP transactions. RFC 5321 section 4.5.3.2 allows 10 minutes, but a
 /// client that gets no answer tries again, so no mail is lost.
 const TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long new clients of an anycast address are held back, and then let in, in turn. A client
+/// repeats its request to connect after one, three and seven seconds, so one of these gets through.
+const HOLD_TIME: Duration = Duration::from_secs(4);
+
+/// How long a drain waits for the withdrawal of anycast addresses, which another program makes.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a handover waits for each delivery attempt to end, or to tell the next leader to leave
 /// its addresses alone. Attempts that do neither are counted as possible duplicates.
@@ -66,10 +74,58 @@ enum HandoverError {
 pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
     context.drain_progress.send_replace(progress(Phase::Sessions));
     sleep(notice).await;
-    context.hooks.set_draining(true);
     tracing::info!("drain: waiting for SMTP transactions");
-    wait_for_transactions(&context).await;
-    lead_nothing(context).await;
+    let _reopen = ReopenOnDrop(&context);
+    let have_ended = if context.hooks.is_announced() {
+        wait_for_quiet_moment(&context).await
+    } else {
+        context.hooks.set_draining(true);
+        wait_for_transactions(&context, TRANSACTIONS_TIMEOUT).await
+    };
+    if !have_ended {
+        tracing::warn!(
+            open = context.hooks.open_transactions(),
+            "drain: some SMTP transactions did not end in time, continuing"
+        );
+    }
+
+    // If the process stopped while it is still announced, the waiting clients would be refused.
+    context.hooks.set_announcement(Announcement::Withdrawn);
+    poll_until(WITHDRAWAL_TIMEOUT, || !context.hooks.is_announced()).await;
+    lead_nothing(Arc::clone(&context)).await;
+}
+
+/// Waits a limited time for a moment at which a node with an anycast address has no transaction.
+///
+/// The route must stay until then, because its withdrawal would break open connections. So new
+/// clients keep coming, and are held back for a few seconds at a time. If a slow transaction outlasts
+/// that, they are served after all, and the node tries again.
+async fn wait_for_quiet_moment(context: &Context) -> bool {
+    let begun = context.clock.instant();
+    loop {
+        context.hooks.set_announcement(Announcement::Held);
+        // Clients that have just connected get time to begin their transactions.
+        sleep(HOLD_TIME / 2).await;
+        context.hooks.set_draining(true);
+        if wait_for_transactions(context, HOLD_TIME / 2).await {
+            return true;
+        }
+        if context.elapsed(begun) >= TRANSACTIONS_TIMEOUT {
+            return false;
+        }
+        context.hooks.set_draining(false);
+        context.hooks.set_announcement(Announcement::Open);
+        sleep(HOLD_TIME).await;
+    }
+}
+
+/// Lets the clients of anycast addresses in again when the drain ends.
+struct ReopenOnDrop<'a>(&'a Context);
+
+impl Drop for ReopenOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.hooks.set_announcement(Announcement::Open);
+    }
 }
 
 /// Hands over every group that this node leads, now or later, until the task is aborted.
@@ -193,9 +249,9 @@ impl Drop for ResumeOnDrop<'_> {
     }
 }
 
-/// Waits a limited time for SMTP transactions to end, and publishes how many are left.
-async fn wait_for_transactions(context: &Context) {
-    let ended = poll_until(TRANSACTIONS_TIMEOUT, || {
+/// Waits for SMTP transactions to end, and publishes how many are left. Returns whether all did.
+async fn wait_for_transactions(context: &Context, max_wait: Duration) -> bool {
+    let ended = poll_until(max_wait, || {
         // A tunnel carries another node's delivery through this one, and cutting it off after the
         // final dot would cause a duplicate. Each tunnel holds a clone of the counter, besides the
         // one in the context.
@@ -209,12 +265,7 @@ async fn wait_for_transactions(context: &Context) {
         });
         open_transactions == 0
     });
-    if !ended.await {
-        tracing::warn!(
-            open = context.hooks.open_transactions(),
-            "drain: some SMTP transactions did not end in time, continuing"
-        );
-    }
+    ended.await
 }
 
 /// Hands over partitions, and the control group if this node leads it. Publishes the progress.

@@ -5,7 +5,6 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    str::FromStr,
     sync::Arc,
 };
 
@@ -41,8 +40,10 @@ pub enum BalancerError {
     AddressCount(usize),
     #[error("expected at most {NETWORKS_MAX} networks in --proxy-from, found {0}")]
     NetworkCount(usize),
-    #[error("expected an IP address or a network, found {0:?}")]
-    Syntax(String),
+    #[error("expected an IP address such as 192.0.2.10, found {0:?}")]
+    Address(String),
+    #[error("expected an IP address, or a network such as 10.0.0.0/28, found {0:?}")]
+    Network(String),
     #[error("expected an address that clients can connect to, found {0}")]
     NotUnicast(IpAddr),
     #[error(
@@ -62,6 +63,20 @@ pub enum BalancerError {
 }
 
 impl Balancer {
+    /// The words for the kinds, as `--balancer` takes them.
+    pub const KIND_NAMES: [&str; 3] = ["proxy", "ipvs", "anycast"];
+
+    /// Returns the kind that one of [`Self::KIND_NAMES`] stands for.
+    #[must_use]
+    pub fn kind_named(name: &str) -> BalancerKind {
+        match name {
+            "proxy" => BalancerKind::Proxy,
+            "ipvs" => BalancerKind::Ipvs,
+            "anycast" => BalancerKind::Anycast,
+            _ => BalancerKind::None,
+        }
+    }
+
     /// Reads and checks a description.
     ///
     /// # Errors
@@ -76,9 +91,9 @@ impl Balancer {
         }
         let parsed = Self {
             kind: balancer.kind(),
-            addresses: parse_distinct(&balancer.addresses)?,
-            proxy_from: parse_distinct(&balancer.proxy_from)?,
-            public_addresses: parse_distinct(&balancer.public_addresses)?,
+            addresses: parse_distinct(&balancer.addresses, parse_address)?,
+            proxy_from: parse_distinct(&balancer.proxy_from, parse_network)?,
+            public_addresses: parse_distinct(&balancer.public_addresses, parse_address)?,
         };
         parsed.check()?;
         Ok(parsed)
@@ -171,15 +186,28 @@ fn is_unicast(address: IpAddr) -> bool {
 }
 
 /// Parses a list, and keeps the first of equal values.
-fn parse_distinct<T: FromStr + PartialEq>(texts: &[String]) -> Result<Vec<T>, BalancerError> {
+fn parse_distinct<T: PartialEq>(
+    texts: &[String],
+    parse: fn(&str) -> Result<T, BalancerError>,
+) -> Result<Vec<T>, BalancerError> {
     let mut values = Vec::new();
     for text in texts {
-        let value = text.parse().map_err(|_| BalancerError::Syntax(text.clone()))?;
+        let value = parse(text.trim())?;
         if !values.contains(&value) {
             values.push(value);
         }
     }
     Ok(values)
+}
+
+fn parse_address(text: &str) -> Result<IpAddr, BalancerError> {
+    text.parse().map_err(|_| BalancerError::Address(text.to_owned()))
+}
+
+/// Parses a network or a single address.
+fn parse_network(text: &str) -> Result<IpNet, BalancerError> {
+    let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    network.map(|network| network.trunc()).map_err(|_| BalancerError::Network(text.to_owned()))
 }
 
 #[cfg(test)]

@@ -116,6 +116,12 @@ impl ManageConfig {
         self.parse_host().map_err(|error| error.to_string())
     }
 
+    /// Returns the port in `url`, unless it is the usual one.
+    #[must_use]
+    pub fn public_port(&self) -> Option<u16> {
+        Url::parse(self.url.as_deref()?).ok()?.port()
+    }
+
     fn parse_host(&self) -> Result<String, ManageError> {
         let text = self.url.as_deref().unwrap_or_default();
         let url = Url::parse(text).map_err(|_| ManageError::Url(text.to_owned()))?;

@@ -18,7 +18,7 @@ use ppsw_sys::{
 };
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::Semaphore, time::timeout};
 
-use crate::http::Readiness;
+use crate::readiness::{Question, Readiness};
 
 /// Maximum number of checks at the same time. Balancers ask each node about once a second.
 const AGENT_CHECKS_MAX: usize = 32;
@@ -41,14 +41,14 @@ pub async fn serve(address: SocketAddr, ready: Readiness) -> Result<(), BindErro
     let socket = net::listen(address)?;
     let permits = Arc::new(Semaphore::new(AGENT_CHECKS_MAX));
     loop {
-        let Ok((stream, _)) = descriptors::accept(&socket).await else {
+        let Ok((stream, balancer)) = descriptors::accept(&socket).await else {
             tokio::time::sleep(ACCEPT_BACK_OFF).await;
             continue;
         };
         // Too many checks: close the connection without an answer, which changes nothing at the
         // balancer.
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let line = answer_line(&ready(), load_per_core());
+        let line = answer_line(&ready(Question::Balancer(balancer.ip())), load_per_core());
         tokio::spawn(async move {
             // A failure is ignored, because the balancer soon asks again.
             let _ = timeout(ANSWER_TIMEOUT, send_line(stream, &line)).await;

@@ -7,6 +7,8 @@ pub mod http;
 pub mod maillog;
 pub mod metrics;
 pub mod otlp;
+pub mod proxies;
+pub mod readiness;
 pub mod search;
 pub mod trace;
 pub mod traffic;

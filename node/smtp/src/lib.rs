@@ -21,7 +21,6 @@ mod listener;
 mod log;
 mod new_body;
 mod pressure;
-mod proxy;
 mod rules;
 mod senders;
 mod session;

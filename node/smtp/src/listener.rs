@@ -4,24 +4,21 @@
 //! A connection is turned away while the node drains, is overloaded, or has reached its limits for
 //! sessions. An admitted one holds a [`Ticket`] for its place until its task ends.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use ipnet::IpNet;
+use ppsw_observe::proxies::contains;
 use ppsw_policy::{Endpoints, Personality, Service};
+use ppsw_proto::control::refused_proxy::Refusal as ProxyRefusal;
 use ppsw_spool::env::descriptors;
 use ppsw_sys::{
     contain::{Scope, Task},
+    gate::Gate,
     limits::ACCEPT_BACK_OFF,
     net::{self, BindError},
+    proxy::{self, ProxyError},
 };
 use tokio::{
-    io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
 };
@@ -29,15 +26,22 @@ use tokio::{
 use super::{
     admission::{Refusal, Ticket},
     front_end::FrontEnd,
-    proxy::{self, ProxyError},
     session,
 };
 
-/// Time for the PROXY header of a balancer (HAProxy's specification asks for at least 3 s).
-const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an untrusted client waits for its refusal if it sends nothing. A balancer sends its header
+/// at once.
+const UNTRUSTED_HEADER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Room for any PROXY header of version 1, and for the usual ones of version 2.
-const PROXY_PEEK_BYTES: usize = 128;
+/// The balancers whose PROXY header a listener expects.
+#[derive(Debug)]
+enum Balancers {
+    /// Clients connect directly.
+    None,
+    Networks(Vec<IpNet>),
+    /// The networks are those that the cluster names at the time of each connection.
+    OfCluster,
+}
 
 /// One address that accepts connections.
 #[derive(Debug)]
@@ -46,14 +50,18 @@ pub struct Listener {
     service: Service,
     /// The node's own programs use this listener.
     is_local_smtp: bool,
-    /// Networks of the balancers whose PROXY header is expected here.
-    balancers: Option<Vec<IpNet>>,
+    balancers: Balancers,
 }
 
 impl Listener {
     /// Opens the address. [`Service::Submissions`] speaks TLS from the first byte.
     pub fn open(address: SocketAddr, service: Service) -> Result<Self, BindError> {
-        Ok(Self { socket: net::listen(address)?, service, is_local_smtp: false, balancers: None })
+        Ok(Self::new(net::listen(address)?, service))
+    }
+
+    /// Serves a socket that already listens.
+    pub const fn new(socket: TcpListener, service: Service) -> Self {
+        Self { socket, service, is_local_smtp: false, balancers: Balancers::None }
     }
 
     /// Says whether this is the listener for the node's own programs (`local_smtp`).
@@ -66,7 +74,18 @@ impl Listener {
     /// addresses in the header then replace those of the socket.
     #[must_use]
     pub fn behind(self, balancers: Vec<IpNet>) -> Self {
-        Self { balancers: Some(balancers), ..self }
+        Self { balancers: Balancers::Networks(balancers), ..self }
+    }
+
+    /// Like [`Self::behind`], with the networks of the cluster's balancer.
+    #[must_use]
+    pub fn behind_balancer_of_cluster(self) -> Self {
+        Self { balancers: Balancers::OfCluster, ..self }
+    }
+
+    /// Returns a gate with which new clients can be held back.
+    pub fn gate(&self) -> io::Result<Gate> {
+        Gate::of(&self.socket)
     }
 
     /// Returns the address, with the real port if 0 was requested.
@@ -107,39 +126,23 @@ impl Listener {
             is_at_local_smtp: self.is_local_smtp,
             is_health_check: false,
         };
-        match &self.balancers {
-            None => connection.admit_or_refuse(front),
-            Some(balancers) if contains(balancers, client.ip()) => {
-                connection.admit_after_proxy_header(front).await;
+        let proxies = &front.activity.proxies;
+        let (is_trusted, refusal) = match &self.balancers {
+            Balancers::None => return connection.admit_or_refuse(front),
+            Balancers::Networks(networks) => {
+                (contains(networks, client.ip()), ProxyRefusal::NotInSettings)
             }
-            Some(_) => {
-                connection.turn_away(front, "bad_proxy", "421 4.7.0 Connect to the balancer\r\n");
+            Balancers::OfCluster => {
+                (proxies.is_of_cluster(client.ip()), ProxyRefusal::NotInCluster)
             }
+        };
+        if is_trusted {
+            proxies.note_trusted(front.clock.instant());
+            connection.admit_after_proxy_header(front).await;
+        } else {
+            connection.refuse_untrusted(front, refusal);
         }
     }
-}
-
-/// Reads the PROXY header. Returns `None` if it is valid but names no client.
-///
-/// The bytes after the header belong to SMTP or TLS, and must stay in the socket. A header of
-/// version 1 does not announce its length, so it would have to be read byte by byte. It usually
-/// arrives in one piece, however, and then we can peek at it and consume it with a single read.
-async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<proxy::Addresses>, ProxyError> {
-    let mut buffer = [0; PROXY_PEEK_BYTES];
-    let Ok(peeked_bytes) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
-    let mut rest = &buffer[..peeked_bytes];
-    let Ok(addresses) = proxy::read_header(&mut rest).await else {
-        // The header may be incomplete so far. Peeking has consumed nothing, so start again.
-        return proxy::read_header(stream).await;
-    };
-    let header_length = peeked_bytes - rest.len();
-    stream.read_exact(&mut buffer[..header_length]).await?;
-    Ok(addresses)
-}
-
-fn contains(nets: &[IpNet], address: IpAddr) -> bool {
-    let address = address.to_canonical();
-    nets.iter().any(|net| net.contains(&address))
 }
 
 /// Whether only one connection failed, because its client gave up early. Then there is no reason to
@@ -188,7 +191,7 @@ impl PendingConnection {
         let front = Arc::clone(front);
         front.activity.tasks.clone().spawn(async move {
             let read_or_panic = {
-                let read = pin!(timeout(PROXY_HEADER_TIMEOUT, read_proxy_header(&mut self.stream)));
+                let read = pin!(timeout(proxy::HEADER_TIMEOUT, proxy::read(&mut self.stream)));
                 Scope::of(Task::Session).catch(read).await
             };
             drop(permit);
@@ -199,6 +202,29 @@ impl PendingConnection {
                 Ok(header) => self.handle_proxy_header(&front, header),
                 Err(_timed_out) => self.refuse_without_proxy_header(&front),
             }
+        });
+    }
+
+    /// Turns away a connection from an untrusted address. If it begins with a PROXY header, its sender
+    /// is remembered, because it may be a balancer whose address was mistyped.
+    fn refuse_untrusted(mut self, front: &Arc<FrontEnd>, refusal: ProxyRefusal) {
+        const REPLY: &str = "421 4.7.0 Connect to the balancer\r\n";
+        let Ok(permit) = Arc::clone(&front.activity.pending_untrusted_headers).try_acquire_owned()
+        else {
+            return self.turn_away(front, "bad_proxy", REPLY);
+        };
+        let front = Arc::clone(front);
+        front.activity.tasks.clone().spawn(async move {
+            let header = {
+                let read = pin!(timeout(UNTRUSTED_HEADER_TIMEOUT, proxy::read(&mut self.stream)));
+                Scope::of(Task::Session).catch(read).await
+            };
+            drop(permit);
+            if matches!(header, Ok(Ok(Ok(_)))) {
+                let now = front.clock.instant();
+                front.activity.proxies.note_refusal(self.client.ip(), self.server, refusal, now);
+            }
+            self.turn_away(&front, "bad_proxy", REPLY);
         });
     }
 
@@ -327,7 +353,7 @@ mod tests {
     use std::time::Duration;
 
     use ppsw_policy::{Stage, Verdict};
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
     use crate::session::testing::{Bench, decision};
@@ -430,18 +456,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn proxy_header_may_arrive_in_pieces_or_with_a_command() {
-        let socket = net::listen("127.0.0.1:0".parse().unwrap()).unwrap();
-        let sent = b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\nEHLO";
-        for cut in 1..=sent.len() {
-            let mut client = connect(socket.local_addr().unwrap()).await;
-            let (mut server, _) = socket.accept().await.unwrap();
-            client.write_all(&sent[..cut]).await.unwrap();
-            server.readable().await.unwrap();
-            let rest = async move { client.write_all(&sent[cut..]).await.unwrap() };
-            let (header, ()) = tokio::join!(read_proxy_header(&mut server), rest);
-            assert_eq!(header.unwrap().unwrap().client.to_string(), "192.0.2.9:4000");
-            assert_eq!(heard(&mut server).await, "EHLO", "{cut}");
+    async fn refused_headers_are_remembered() {
+        let bench = Bench::with("mx", |_, _, _| {
+            // The header must have arrived when the session looks for it.
+            let mut decision = decision(Verdict::Accept);
+            decision.delay = Duration::from_millis(100);
+            decision
+        });
+        let proxies = &bench.front.activity.proxies;
+        for (balancers, reply, refusal) in [
+            (None, "421 4.7.0 This port takes no PROXY", ProxyRefusal::NoHeaderExpected),
+            (
+                Some(vec!["10.0.0.0/8".parse().unwrap()]),
+                "421 4.7.0 Connect",
+                ProxyRefusal::NotInSettings,
+            ),
+        ] {
+            let mut stream = connect_as_stranger(start(&bench, balancers).await).await;
+            stream.write_all(b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\n").await.unwrap();
+            let heard = heard(&mut stream).await;
+            assert!(heard.starts_with(reply), "{heard}");
+            let refused = &proxies.report(bench.front.clock.instant())[0];
+            assert_eq!((refused.address.as_str(), refused.refusal()), ("127.200.1.1", refusal));
         }
     }
 

@@ -70,6 +70,11 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
         false
     }
 
+    /// Whether those bytes are the beginning of a PROXY header.
+    fn has_proxy_header(&self) -> bool {
+        false
+    }
+
     /// Whether TLS begins without a handshake, because the connection and its client are simulated.
     fn assumes_tls(&self) -> bool {
         false
@@ -79,6 +84,10 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
 impl Transport for tokio::net::TcpStream {
     fn has_input(&self) -> bool {
         ppsw_sys::net::has_input(self)
+    }
+
+    fn has_proxy_header(&self) -> bool {
+        ppsw_sys::proxy::is_next(self)
     }
 }
 
@@ -141,6 +150,11 @@ impl Wire {
     /// means that the client has not waited for it.
     pub(super) fn has_early_input(&self) -> bool {
         !self.input.is_empty() || self.stream.has_input()
+    }
+
+    /// Whether the client has begun with a PROXY header. Call this before anything is read.
+    pub(super) fn has_proxy_header(&self) -> bool {
+        self.stream.has_proxy_header()
     }
 
     /// Puts a reply into the buffer. It is sent when no further command waits (RFC 2920 §3.2), or

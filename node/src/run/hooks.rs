@@ -28,8 +28,8 @@ use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock, UnixMs};
 use ppsw_client::callout::CalloutClient;
 use ppsw_config::Sources;
 use ppsw_control::{
-    Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction, DiagnosticHooks,
-    DrainHooks, DryRun,
+    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
+    DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
     QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Suspension, Unanswered, Unconfigured,
     flow::{evidence::ByStep, usual::Hours},
@@ -52,6 +52,7 @@ use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage
 use ppsw_sys::{blocking, contain::Suspects};
 
 use super::{
+    entrance::Entrance,
     impact::Assessment,
     live::{self, Live},
 };
@@ -60,6 +61,7 @@ use crate::run::explain::Explainer;
 /// The parts of a node that need the control plane, and so start after it.
 pub(super) struct Services {
     pub(super) front: Arc<FrontEnd>,
+    pub(super) entrance: Arc<Entrance>,
     pub(super) deliverer: Deliverer,
     pub(super) dns: Arc<Resolver>,
     pub(super) dialer: Arc<dyn Dialer>,
@@ -165,6 +167,16 @@ impl DrainHooks for Hooks {
         self.services.get().map_or(0, |services| services.front.activity.open_transactions())
     }
 
+    fn is_announced(&self) -> bool {
+        self.services.get().is_some_and(|services| services.entrance.is_announced())
+    }
+
+    fn set_announcement(&self, announcement: Announcement) {
+        if let Some(Services { entrance, .. }) = self.services.get() {
+            entrance.set_announcement(announcement);
+        }
+    }
+
     fn attempts_in_flight(&self, partition: PartitionId) -> usize {
         self.services.get().map_or(0, |services| services.deliverer.attempts_in_flight(partition))
     }
@@ -214,6 +226,10 @@ impl StatusHooks for Hooks {
 
     fn unconfigured(&self) -> Unconfigured {
         self.live.unconfigured()
+    }
+
+    fn entrance(&self) -> Option<pb::EntranceReport> {
+        self.services.get().map(|services| services.entrance.report())
     }
 
     fn open_relays(&self) -> Vec<String> {

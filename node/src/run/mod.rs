@@ -12,6 +12,7 @@ use tokio::runtime::Builder;
 
 mod certificate_files;
 mod configuration;
+mod entrance;
 pub mod explain;
 mod healing;
 mod hooks;
@@ -26,6 +27,7 @@ mod plane;
 mod serve;
 mod start;
 mod stop;
+mod web;
 
 pub use configuration::{programs, service_warnings};
 pub use https::{HttpsSettingsError, check_https};

@@ -7,7 +7,7 @@
 //! 2. It attaches them to the [`Hooks`], through which the control plane calls them.
 //! 3. It opens the listeners, and starts the periodic work on certificates and the queue.
 
-use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use ppsw_base::SystemClock;
@@ -35,7 +35,6 @@ use ppsw_dns::Resolver;
 use ppsw_filter::Filters;
 use ppsw_list_server::{ListDeps, expiry::Expiry};
 use ppsw_observe::{
-    agent_check,
     history::HistoryWriter,
     http,
     maillog::MailLog,
@@ -60,7 +59,7 @@ use ppsw_shared::{
     traffic::Traffic,
 };
 use ppsw_signing::{secrets, sign};
-use ppsw_smtp::{Activity, Certificates, FrontEnd, Listener};
+use ppsw_smtp::{Activity, Certificates, FrontEnd};
 use ppsw_spool::queue::Spool;
 use ppsw_sys::{contain, load::Load};
 use tokio::{sync::watch, task::JoinSet};
@@ -68,6 +67,7 @@ use tokio::{sync::watch, task::JoinSet};
 use super::{
     Failure,
     configuration::{CurrentRules, warn_of_certificates},
+    entrance::Entrance,
     explain::Explainer,
     hooks::{Hooks, Services},
     https,
@@ -104,7 +104,7 @@ impl Tasks {
     }
 
     /// Starts a server, whose failure stops the node.
-    fn serve<E: Into<Failure>>(
+    pub(super) fn serve<E: Into<Failure>>(
         &mut self,
         server: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
@@ -201,8 +201,13 @@ impl Node<'_> {
         let explainer =
             Explainer::new(front.clone(), self.configuration.clone(), Some(outgoing.sts.clone()));
 
+        let servers = self.servers(&front, has_certificates, &pages.router)?;
+        let entrance =
+            Entrance::new(self.config, self.plane, self.configuration.clone(), servers.clone());
+
         self.hooks.attach(Services {
             front: front.clone(),
+            entrance: Arc::clone(&entrance),
             deliverer: deliverer.clone(),
             dns: self.dns.clone(),
             dialer: self.dialer.clone(),
@@ -222,10 +227,12 @@ impl Node<'_> {
         self.plane.spool().reset_outage();
         tasks.spawn(check_daily(self.plane.clone()));
         self.start_certificate_tasks(&front.certificates, loaded_sender, &outgoing.web, tasks);
-        self.start_smtp(&front, &has_certificates, tasks)?;
+        entrance.start(tasks)?;
+        let states = self.plane.watch_state();
+        tasks.spawn(end_revoked_sessions(front.clone(), states, self.configuration.clone()));
         self.start_reports(&front, &outgoing, tasks);
         self.start_queue_upkeep(&front, &deliverer, tasks);
-        self.start_http(pages.router, &front.certificates, tasks)?;
+        self.start_http(servers, pages.router, &entrance, tasks);
         Ok(Running { front, deliverer, cache, rate_file, traffic })
     }
 
@@ -479,49 +486,6 @@ impl Node<'_> {
         tasks.spawn(certificates::follow_suggestions(plane.clone(), web.clone()));
         tasks.spawn(certificates::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
         tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), presented.clone()));
-
-        if let Some(address) = self.config.acme_http {
-            let router = certificates::challenges(plane);
-            tasks.serve(http::serve_setting("acme_http", address, None, router));
-        }
-        // If the pages for managers have the same address, `serve_pages` serves MTA-STS with them.
-        if let Some(address) = self.config.mta_sts_https
-            && Some(address) != self.config.manage.address
-        {
-            let presented = presented.clone();
-            let router = certificates::mta_sts(self.configuration.clone());
-            let tls: http::Tls = Arc::new(move || presented.web_by_name());
-            tasks.serve(http::serve_setting("mta_sts_https", address, Some(tls), router));
-        }
-    }
-
-    /// Opens the SMTP listeners. They serve clients once the cluster's certificates are loaded.
-    fn start_smtp(
-        &self,
-        front: &Arc<FrontEnd>,
-        has_certificates: &watch::Receiver<bool>,
-        tasks: &mut Tasks,
-    ) -> Result<(), Failure> {
-        for listener in self.config.open_listeners() {
-            let socket = Listener::open(listener.address, listener.service)?
-                .for_programs(self.config.local_smtp == Some(listener.address));
-            let listener = match listener.proxy_from.as_slice() {
-                [] => socket,
-                balancers => socket.behind(balancers.to_vec()),
-            };
-            let front = front.clone();
-            let mut has_certificates = has_certificates.clone();
-            tasks.spawn(async move {
-                // The first clients must not get an outdated certificate from a local file. This
-                // fails only if the node stops.
-                let _ = has_certificates.wait_for(|is_loaded| *is_loaded).await;
-                listener.run(front).await;
-            });
-        }
-
-        let states = self.plane.watch_state();
-        tasks.spawn(end_revoked_sessions(front.clone(), states, self.configuration.clone()));
-        Ok(())
     }
 
     /// Loads the state cache, and then exchanges with the other nodes the state that Raft does not
@@ -690,67 +654,6 @@ impl Node<'_> {
             log: self.log.clone(),
         });
         Ok(pages)
-    }
-
-    /// Starts the servers for balancers and monitoring, and that with the pages for managers.
-    fn start_http(
-        &self,
-        pages: axum::Router,
-        certificates: &Certificates,
-        tasks: &mut Tasks,
-    ) -> Result<(), Failure> {
-        let config = self.config;
-        let plane = self.plane.clone();
-        let ready: http::Readiness = Arc::new(move || plane.not_ready());
-        if let Some(address) = config.agent {
-            tasks.serve(agent_check::serve(address, ready.clone()));
-        }
-
-        let plane = self.plane.clone();
-        let views: http::Views = Arc::new(move || {
-            let plane = plane.clone();
-            Box::pin(async move { plane.view().await })
-        });
-        let mut router = http::router(self.metrics.clone(), ready, views)
-            .merge(certificates::challenges(self.plane));
-        match config.manage.address {
-            Some(address) if address == config.http => router = router.merge(pages),
-            Some(address) => self.serve_pages(address, pages, certificates.clone(), tasks)?,
-            None => {}
-        }
-        tasks.serve(http::serve(config.http, None, router));
-        tasks.spawn(http::upkeep(self.metrics.clone()));
-        Ok(())
-    }
-
-    /// Serves the pages for managers over HTTPS, at an address of their own.
-    fn serve_pages(
-        &self,
-        address: SocketAddr,
-        pages: axum::Router,
-        certificates: Certificates,
-        tasks: &mut Tasks,
-    ) -> Result<(), Failure> {
-        let name = self.config.manage.host()?;
-        let cluster_has_certificate = self
-            .plane
-            .certificates()
-            .all()
-            .values()
-            .any(|it| it.active.as_ref().is_some_and(|active| active.names.contains(&name)));
-        if !cluster_has_certificate && certificates.web(&name).is_none() {
-            tracing::warn!(
-                "nobody can open the pages for managers: `certificates` has no {name}.pem with its {name}.key"
-            );
-        }
-        let tls: http::Tls = Arc::new(move || certificates.web(&name));
-        let pages = if self.config.mta_sts_https == Some(address) {
-            pages.merge(certificates::mta_sts(self.configuration.clone()))
-        } else {
-            pages
-        };
-        tasks.serve(http::serve(address, Some(tls), pages));
-        Ok(())
     }
 
     fn own_mail(&self) -> OwnMail {

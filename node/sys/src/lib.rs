@@ -4,12 +4,14 @@
 pub mod blocking;
 pub mod contain;
 pub mod files;
+pub mod gate;
 pub mod journal;
 pub mod limits;
 pub mod load;
 pub mod net;
 pub mod owner;
 pub mod program;
+pub mod proxy;
 pub mod sandbox;
 pub mod systemd;
 pub mod tls;

@@ -54,11 +54,20 @@ fn advice(error: &io::Error) -> &'static str {
 
 /// Listens on `address`, even right after a previous process had connections there (SO_REUSEADDR).
 pub fn listen(address: SocketAddr) -> Result<TcpListener, BindError> {
-    open(address).map_err(|source| BindError { address, source })
+    open(address, /* may_be_absent */ false).map_err(|source| BindError { address, source })
 }
 
-fn open(address: SocketAddr) -> io::Result<TcpListener> {
+/// Listens like [`listen`], but on an address that the machine may get only later.
+pub fn listen_in_advance(address: SocketAddr) -> Result<TcpListener, BindError> {
+    open(address, /* may_be_absent */ true).map_err(|source| BindError { address, source })
+}
+
+fn open(address: SocketAddr, may_be_absent: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if may_be_absent {
+        // Despite its name, this option also applies to IPv6.
+        socket.set_freebind_v4(true)?;
+    }
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     if address.is_ipv6() {

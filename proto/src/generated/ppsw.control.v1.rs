@@ -42,9 +42,9 @@ pub struct RefusedProxy {
     pub listener: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub connections: u64,
-    /// It also asks whether the node is ready, as a balancer does, and a stranger has no reason to.
+    /// The cluster names it as its balancer, or it also asks whether the node is ready.
     #[prost(bool, tag = "4")]
-    pub checks_health: bool,
+    pub is_balancer: bool,
     #[prost(enumeration = "refused_proxy::Refusal", tag = "5")]
     pub refusal: i32,
     /// Since the first of these connections, the node has also heard from a balancer that it trusts.
@@ -96,6 +96,16 @@ pub mod refused_proxy {
         }
     }
 }
+/// A reason why clients of the service address do not reach a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EntranceObstacle {
+    /// This continues a sentence that begins with the node's name, and includes the remedy.
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    /// It keeps out all mail from other servers, and not only the clients of one port or address.
+    #[prost(bool, tag = "2")]
+    pub stops_mail: bool,
+}
 /// How clients reach one node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EntranceReport {
@@ -105,13 +115,12 @@ pub struct EntranceReport {
     /// The address of the agent check, if there is one.
     #[prost(string, tag = "2")]
     pub agent: ::prost::alloc::string::String,
-    /// Why the balancer cannot bring clients to this node, each with its remedy.
-    #[prost(string, repeated, tag = "3")]
-    pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub obstacles: ::prost::alloc::vec::Vec<EntranceObstacle>,
     /// The node has no SMTP listener, and is not a witness.
     #[prost(bool, tag = "4")]
     pub has_no_listener: bool,
-    /// The first few, those that check the node's health first.
+    /// The first few, the balancers first.
     #[prost(message, repeated, tag = "5")]
     pub refused: ::prost::alloc::vec::Vec<RefusedProxy>,
 }

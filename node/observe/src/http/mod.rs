@@ -3,7 +3,7 @@
 //! * `/livez` answers 200 as long as the process can answer at all.
 //! * `/readyz` answers 200 when the node accepts new connections, else 503 with one reason per
 //!   line. Load balancers and the agent check follow it: it changes when the node is drained, or
-//!   when a majority is lost.
+//!   when a majority is lost. Its query can select another [`Question`].
 //! * `/metrics` is the Prometheus text format; its recorder is installed by [`install_metrics`].
 
 mod listen;
@@ -16,7 +16,7 @@ mod serve;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::State,
     http::{StatusCode, Uri, header},
     response::{Html, IntoResponse, Response},
@@ -25,9 +25,11 @@ use axum::{
 use futures::future::BoxFuture;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use ppsw_control::ClusterView;
+use ppsw_manage::Client;
 
 pub(crate) use self::process::describe as describe_process;
-pub use self::serve::Tls;
+pub use self::serve::{ProxyHeader, Tls, serve as serve_socket};
+use crate::readiness::{Question, Readiness};
 
 /// Histogram buckets for times in seconds: from one sync of a fast disk to the longest command
 /// timeout.
@@ -51,9 +53,6 @@ const HISTOGRAM_BYTES: &[f64] = &[
 
 /// How often histogram samples are moved into their buckets: they wait in memory until then.
 const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Returns the reasons why the node should get no new connections; empty if it is ready.
-pub type Readiness = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 
 /// Returns the node's view of the cluster, or `None` while the node shuts down. Views are cached,
 /// so frequent calls are cheap.
@@ -88,25 +87,20 @@ pub fn router(handle: PrometheusHandle, ready: Readiness, views: Views) -> Route
         .with_state(Endpoints { handle, ready, views })
 }
 
-/// Serves HTTP, over TLS if `tls` is given. Returns only with an error.
+/// Serves HTTP, over TLS if `tls` is given. `setting` is the key in `ppswd.toml` that names the
+/// address. Returns only with an error.
 ///
 /// # Errors
 /// The address cannot be bound.
-pub async fn serve(address: SocketAddr, tls: Option<Tls>, router: Router) -> io::Result<()> {
-    let setting = if tls.is_some() { "manage.address" } else { "http" };
-    serve_setting(setting, address, tls, router).await
-}
-
-/// Serves HTTP like [`serve`]. `setting` is the key in `ppswd.toml` that the error message names if
-/// `address` cannot be bound.
 pub async fn serve_setting(
     setting: &str,
     address: SocketAddr,
+    header: ProxyHeader,
     tls: Option<Tls>,
     router: Router,
 ) -> io::Result<()> {
     let listener = listen::bind(address, setting).await?;
-    serve::serve(listener, tls, router).await;
+    serve_socket(listener, header, tls, router).await;
     Ok(())
 }
 
@@ -133,8 +127,15 @@ fn prometheus_builder() -> Result<PrometheusBuilder, BuildError> {
         .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), HISTOGRAM_BYTES)
 }
 
-async fn readyz(State(endpoints): State<Endpoints>) -> impl IntoResponse {
-    let reasons = (endpoints.ready)();
+async fn readyz(
+    State(endpoints): State<Endpoints>,
+    Extension(Client(asker)): Extension<Client>,
+    uri: Uri,
+) -> impl IntoResponse {
+    let reasons = match Question::of_query(uri.query().unwrap_or_default(), asker) {
+        Ok(question) => (endpoints.ready)(question),
+        Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")),
+    };
     if reasons.is_empty() {
         return (StatusCode::OK, "ok\n".to_owned());
     }
@@ -165,7 +166,7 @@ async fn status_page(State(endpoints): State<Endpoints>, uri: Uri) -> Response {
         None
     };
 
-    let reasons = (endpoints.ready)();
+    let reasons = (endpoints.ready)(Question::Node);
     let body = Html(page::render(&reasons, &view, refreshes));
     (headers, refresh_header, body).into_response()
 }
@@ -179,12 +180,17 @@ mod tests {
     use super::*;
 
     async fn get(address: SocketAddr, path: &str) -> String {
+        get_after("", address, path).await
+    }
+
+    async fn get_after(header: &str, address: SocketAddr, path: &str) -> String {
         let socket =
             socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
         socket.connect(&address.into()).unwrap();
         socket.set_nonblocking(true).unwrap();
         let mut stream = tokio::net::TcpStream::from_std(socket.into()).unwrap();
-        let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+        let request =
+            format!("{header}GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
@@ -203,7 +209,7 @@ mod tests {
         });
         let up = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&up);
-        let ready: Readiness = Arc::new(move || {
+        let ready: Readiness = Arc::new(move |_| {
             if seen.load(Ordering::Relaxed) {
                 vec![]
             } else {
@@ -214,7 +220,12 @@ mod tests {
             Arc::new(|| Box::pin(async { Some(Arc::new(ClusterView::default())) }) as _);
         let listener = listen::bind("127.0.0.1:0".parse().unwrap(), "http").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let server = tokio::spawn(serve::serve(listener, None, router(handle, ready, views)));
+        let server = tokio::spawn(serve_socket(
+            listener,
+            ProxyHeader::Skipped,
+            None,
+            router(handle, ready, views),
+        ));
 
         assert!(get(address, "/livez").await.starts_with("HTTP/1.1 200 "));
         let answer = get(address, "/readyz").await;
@@ -226,6 +237,11 @@ mod tests {
         assert!(policy.unwrap().contains("default-src 'none'; style-src 'sha256-"), "{answer}");
         up.store(true, Ordering::Relaxed);
         assert!(get(address, "/readyz").await.starts_with("HTTP/1.1 200 "));
+        for header in
+            ["PROXY TCP4 192.0.2.9 192.0.2.1 4000 80\r\n", "\r\n\r\n\0\r\nQUIT\n\x20\0\0\0"]
+        {
+            assert!(get_after(header, address, "/readyz").await.starts_with("HTTP/1.1 200 "));
+        }
         let answer = get(address, "/metrics").await;
         assert!(answer.contains("ppsw_test_messages_total 3"), "{answer}");
         assert!(answer.contains("ppsw_test_commit_seconds_bucket{le=\"0.005\"} 1"), "{answer}");

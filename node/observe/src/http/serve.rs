@@ -10,15 +10,18 @@ use ppsw_spool::env::descriptors;
 use ppsw_sys::{
     contain::{Panicked, Scope, Task, faults},
     limits::ACCEPT_BACK_OFF,
+    proxy,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     sync::Semaphore,
     time::{sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt as _;
+
+use crate::proxies::Proxies;
 
 /// The most open connections to one address. Further clients wait until others have finished.
 const CONNECTIONS_MAX: usize = 1_000;
@@ -39,13 +42,45 @@ const WRITE_TIMEOUT_MS: u32 = 60_000;
 /// Returns the TLS acceptor for new connections, or `None` while there is no certificate.
 pub type Tls = Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>;
 
+/// How a server treats a PROXY header.
+#[derive(Clone, Debug)]
+pub enum ProxyHeader {
+    Never,
+    /// A connection may begin with one, as the health checks of some balancers do. Anybody can send
+    /// it, so its addresses are not believed.
+    Skipped,
+    /// Each connection must come from the cluster's balancer, which names the client.
+    Required(Proxies),
+}
+
+impl ProxyHeader {
+    /// Reads the header, if any. Returns the client, or `None` if the connection must be closed.
+    async fn read(&self, stream: &mut TcpStream, peer: SocketAddr) -> Option<SocketAddr> {
+        match self {
+            Self::Never => Some(peer),
+            Self::Skipped => {
+                stream.peek(&mut [0]).await.ok()?;
+                if proxy::is_next(stream) {
+                    proxy::read(stream).await.ok()?;
+                }
+                Some(peer)
+            }
+            Self::Required(proxies) if proxies.is_of_cluster(peer.ip()) => {
+                let addresses = proxy::read(stream).await.ok()?;
+                Some(addresses.map_or(peer, |addresses| addresses.client))
+            }
+            Self::Required(_) => None,
+        }
+    }
+}
+
 /// Accepts connections. Never returns.
-pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Router) {
+pub async fn serve(listener: TcpListener, header: ProxyHeader, tls: Option<Tls>, router: Router) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         // Fails only if the semaphore is closed, and nobody does that.
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
-        let (stream, client) = match descriptors::accept(&listener).await {
+        let (mut stream, peer) = match descriptors::accept(&listener).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "cannot accept an HTTP connection");
@@ -59,9 +94,12 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Route
 
         let router = router.clone();
         let tls = tls.clone();
+        let header = header.clone();
         tokio::spawn(async move {
             let _permit = permit;
             let connection = pin!(async {
+                let client = timeout(HEADER_TIMEOUT, header.read(&mut stream, peer));
+                let Ok(Some(client)) = client.await else { return };
                 let Some(tls) = tls else { return serve_connection(stream, client, router).await };
                 let Some(acceptor) = tls() else { return };
                 // A failure is the client's: it does not trust the certificate, or speaks no TLS.

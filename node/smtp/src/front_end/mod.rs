@@ -18,7 +18,7 @@ use std::{
 use ppsw_base::Clock;
 use ppsw_filter::Filters;
 use ppsw_observe::FlowRecords;
-use ppsw_observe::trace::Tracer;
+use ppsw_observe::{proxies::Proxies, trace::Tracer};
 use ppsw_policy::{EvaluationContext, Options, Personality};
 use ppsw_proto::control as pb;
 use ppsw_shared::{
@@ -50,6 +50,9 @@ const AUTH_CONCURRENT_MAX: usize = 4;
 
 /// Connections whose PROXY header may be outstanding at the same time.
 const PROXY_HEADERS_PENDING_MAX: usize = 256;
+
+/// Connections from untrusted addresses that may be examined for a PROXY header at the same time.
+const UNTRUSTED_HEADERS_PENDING_MAX: usize = 64;
 
 /// Whether operators have locked a user.
 pub type IsLocked = Arc<dyn Fn(&str) -> bool + Send + Sync>;
@@ -141,6 +144,10 @@ pub struct Activity {
     pub flow: FlowRecords,
     /// Limits the connections of balancers that have not sent their PROXY header yet.
     pub(super) pending_proxy_headers: Arc<Semaphore>,
+    /// Limits the same for untrusted addresses, which must not use up the places of the balancers.
+    pub(super) pending_untrusted_headers: Arc<Semaphore>,
+    /// The balancers that are trusted, and those that were turned away.
+    pub proxies: Proxies,
     pub(super) admission: Arc<Admission>,
     /// How far this node is overloaded.
     pub(super) pressure: Pressure,
@@ -162,6 +169,8 @@ impl Default for Activity {
             senders: Senders::default(),
             flow: FlowRecords::default(),
             pending_proxy_headers: Arc::new(Semaphore::new(PROXY_HEADERS_PENDING_MAX)),
+            pending_untrusted_headers: Arc::new(Semaphore::new(UNTRUSTED_HEADERS_PENDING_MAX)),
+            proxies: Proxies::default(),
             admission: Arc::default(),
             pressure: Pressure::default(),
             replies: ReplyCounts::default(),

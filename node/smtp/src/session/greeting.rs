@@ -20,6 +20,7 @@ use ppsw_policy::{
     Extension, Service, Stage, Transaction,
     transaction::{Dialogue, Driver as _},
 };
+use ppsw_proto::control::refused_proxy::Refusal;
 use tokio::time::sleep;
 
 use super::{Session, State, names};
@@ -87,13 +88,31 @@ impl Session {
         // A client that talks before the banner does not listen, like the "pump-and-dump" programs
         // of spammers.
         let is_plaintext = self.dialogue.connection.tls.is_none();
-        if is_plaintext && self.wire.has_early_input() && !self.tolerates_early_input().await {
+        let is_early = is_plaintext && self.wire.has_early_input();
+        if is_early && self.wire.has_proxy_header() {
+            return self.refuse_proxy_header().await;
+        }
+        if is_early && !self.tolerates_early_input().await {
             let text = "SMTP synchronization error: wait for the greeting";
             let reply = Reply::new(554, reply::PROTOCOL, text).closing();
             return self.protocol_error(reply, State::Closed).await;
         }
 
         self.send_banner(banner_addition.as_deref()).await
+    }
+
+    /// Turns away a balancer that has connected to the wrong port. Its client is not at fault, so the
+    /// reply is temporary. The client must not be served either, because it has the balancer's address.
+    async fn refuse_proxy_header(&mut self) -> Result<State, Lost> {
+        let connection = &self.dialogue.connection;
+        self.front.activity.proxies.note_refusal(
+            connection.client.ip(),
+            connection.server,
+            Refusal::NoHeaderExpected,
+            self.front.clock.instant(),
+        );
+        let reply = Reply::new(421, reply::POLICY_LATER, "This port takes no PROXY header");
+        self.protocol_error(reply.closing(), State::Closed).await
     }
 
     /// Records the client's verified host name for the rules, or that the lookup has failed.

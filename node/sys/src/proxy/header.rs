@@ -15,14 +15,14 @@ const PROXY_HEADER_BYTES_MAX: usize = 1_024;
 
 /// Addresses of the connection that a balancer forwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Addresses {
-    pub(super) client: SocketAddr,
-    pub(super) server: SocketAddr,
+pub struct Addresses {
+    pub client: SocketAddr,
+    pub server: SocketAddr,
 }
 
 /// Why there is no valid header.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ProxyError {
+pub enum ProxyError {
     /// The balancer only checked whether it can connect.
     #[error("no PROXY header in time")]
     Silent,
@@ -33,7 +33,7 @@ pub(super) enum ProxyError {
 }
 
 /// The first bytes of a version 2 header (§2.2).
-const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
+pub(super) const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
 // The commands of version 2. With LOCAL, the balancer itself is the client.
 const V2_LOCAL: u8 = 0x20;
