@@ -151,7 +151,9 @@ impl DnsChecker {
 
     fn site(&self, nodes: Appearances) -> Site {
         let configuration = Arc::clone(&self.configuration.borrow());
-        Site::new(&configuration, self.plane.state().dkim_keys.values().cloned().collect(), nodes)
+        let state = self.plane.state();
+        let keys = state.dkim_keys.values().cloned().collect();
+        Site::new(&configuration, keys, state.balancer().as_ref(), nodes)
     }
 }
 

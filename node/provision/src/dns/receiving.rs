@@ -122,8 +122,13 @@ fn address_warning(site: &Site, Host { name, addresses, .. }: &Host) -> Option<F
     if addresses.iter().any(|address| node_addresses.contains(address)) {
         return None;
     }
+    if !site.service_addresses.is_empty() {
+        return Some(Finding::warning(format!(
+            "{name} does not lead to the service address, so its clients bypass the load balancer."
+        )));
+    }
     Some(Finding::warning(format!(
-        "{name} has no address of a node. That is right only if a load balancer has it. \
+        "{name} has no address of a node. If a load balancer has it, say so with `ppswctl balancer set`. \
          Behind NAT, set public_address in ppswd.toml."
     )))
 }

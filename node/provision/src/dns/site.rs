@@ -8,7 +8,7 @@ use std::{
     net::IpAddr,
 };
 
-use ppsw_control::Appearances;
+use ppsw_control::{Appearances, state::Balancer};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use rustls::pki_types::CertificateDer;
@@ -31,6 +31,8 @@ pub(super) struct Site {
     pub(super) listeners: BTreeMap<u64, BTreeSet<IpAddr>>,
     /// The names for MX records, with their addresses on both sides of NAT.
     pub(super) exchangers: BTreeMap<String, BTreeSet<IpAddr>>,
+    /// The service addresses on both sides of NAT. Empty if the cluster has no balancer.
+    pub(super) service_addresses: BTreeSet<IpAddr>,
     pub(super) certificates: Vec<NodeCertificate>,
     pub(super) keys: Vec<pb::DkimKey>,
     pub(super) blocklists: BTreeSet<String>,
@@ -79,6 +81,7 @@ impl Site {
     pub(super) fn new(
         configuration: &Configuration,
         keys: Vec<pb::DkimKey>,
+        balancer: Option<&Balancer>,
         nodes: Appearances,
     ) -> Self {
         let mut site = Self {
@@ -89,8 +92,27 @@ impl Site {
             keys,
             ..Self::default()
         };
+        if let Some(balancer) = balancer {
+            site.add_balancer(balancer);
+        }
         site.add_nodes(nodes);
         site
+    }
+
+    /// Gives the service addresses to the exchangers for which the policy names none. Call this
+    /// before the nodes are added, whose addresses would otherwise take that place.
+    pub(super) fn add_balancer(&mut self, balancer: &Balancer) {
+        let published = balancer.published_addresses();
+        // An inner address that looks public does not lead to the balancer from outside.
+        let inner = balancer.addresses.iter().filter(|address| is_private(**address));
+        self.service_addresses = published.iter().chain(inner).copied().collect();
+        for addresses in self.exchangers.values_mut() {
+            let is_only_service_address =
+                balancer.addresses.len() == 1 && addresses.iter().eq(&balancer.addresses);
+            if addresses.is_empty() || is_only_service_address {
+                addresses.clone_from(&self.service_addresses);
+            }
+        }
     }
 
     /// Adds the addresses and certificates that the nodes have reported.
@@ -208,6 +230,7 @@ impl Site {
     /// Whether the nodes are known to receive or send at an address.
     pub(super) fn has_address(&self, address: IpAddr) -> bool {
         self.exchangers.values().any(|own| own.contains(&address))
+            || self.service_addresses.contains(&address)
             || self
                 .sources
                 .iter()

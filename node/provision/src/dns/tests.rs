@@ -268,3 +268,30 @@ async fn policy_must_be_available_outside() {
         );
     }
 }
+
+#[test]
+fn mx_host_has_the_service_address_and_spf_has_the_nodes() {
+    for (inner, public) in [("203.0.113.10", None), ("10.0.0.10", Some(ip("203.0.113.10")))] {
+        let mut site = Site::default();
+        site.exchangers.insert(MX.to_owned(), [].into());
+        site.add_balancer(&ppsw_control::state::Balancer {
+            kind: pb::BalancerKind::Ipvs,
+            addresses: vec![ip(inner)],
+            proxy_from: Vec::new(),
+            public_addresses: public.into_iter().collect(),
+        });
+        let [address, local_address, helo_name] =
+            [PUBLIC, PUBLIC, "a.college.example"].map(str::to_owned);
+        let node = pb::NodeAppearance {
+            listeners: vec![PUBLIC.to_owned()],
+            sources: vec![pb::SourceAddress { address, helo_name, local_address }],
+            ..<_>::default()
+        };
+        site.add_nodes([(1, Some(node))].into_iter().collect());
+
+        let records = zone::all(&site, DOMAIN, &PresentRecords::default());
+        let of_mx = Vec::from_iter(records.lines().filter(|line| line.starts_with(MX)));
+        assert_eq!(of_mx, ["mx.college.example. IN A 203.0.113.10"]);
+        assert!(records.contains("\"v=spf1 ip4:203.0.113.25 ~all"), "{records}");
+    }
+}

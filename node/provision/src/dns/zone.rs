@@ -40,10 +40,7 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
             comment_out(migration_warnings(site, domain, present)),
         ),
         ("Incoming mail", mx(site, domain)),
-        (
-            "Addresses of the nodes. Behind a load balancer, the MX host has its address instead.",
-            own_zone,
-        ),
+        (addresses_title(site), own_zone),
         spf_section(site, domain, present),
         ("DKIM", dkim_records(site, domain)),
         dmarc_section(domain, present),
@@ -64,6 +61,14 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
     ];
     let filled = sections.into_iter().filter(|(_, records)| !records.is_empty());
     join_lines(filled.map(|(title, records)| format!("; {title}\n{records}\n")))
+}
+
+fn addresses_title(site: &Site) -> &'static str {
+    if site.service_addresses.is_empty() {
+        "Addresses of the nodes. If a load balancer has the MX host's, run `ppswctl balancer set` first."
+    } else {
+        "The service address, and the addresses from which the nodes send"
+    }
 }
 
 /// The A and AAAA records of our hosts, divided by whether their names are within the domain.
