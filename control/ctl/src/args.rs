@@ -10,6 +10,7 @@ use ppsw_control::Pattern;
 use crate::age;
 
 mod backup;
+mod balancer;
 mod certificates;
 mod clients;
 mod credentials;
@@ -28,6 +29,7 @@ mod trace;
 mod user;
 
 pub(crate) use backup::{BackupFile, Restore};
+pub(crate) use balancer::{BalancerCommand, BalancerTest, SetBalancer};
 pub(crate) use certificates::{CertificateOrder, CertificatesCommand, Challenge};
 pub(crate) use clients::{ClientFilter, ClientsCommand, Period};
 pub(crate) use credentials::{CaCommand, CredentialsCommand};
@@ -120,6 +122,11 @@ pub(crate) enum Command {
     Placement {
         #[command(subcommand)]
         command: PlacementCommand,
+    },
+    /// Set and test the service address, at which clients reach the nodes through a load balancer.
+    Balancer {
+        #[command(subcommand)]
+        command: BalancerCommand,
     },
     /// Take a node out of service, and wait until it is safe to stop.
     ///

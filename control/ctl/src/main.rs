@@ -31,6 +31,7 @@ mod address;
 mod age;
 mod args;
 mod backup;
+mod balancer;
 mod certificates;
 mod clients;
 mod credentials;
@@ -285,6 +286,7 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         }
         Command::Node { command } => run_node(&target, command, json).await?,
         Command::Placement { command } => run_placement(&target, command, json).await?,
+        Command::Balancer { command } => balancer::run(&target, command, json).await?,
         Command::Drain { node, timeout, force } => {
             drain::drain(&address::find(&target)?, &node, timeout, force, json).await?;
         }

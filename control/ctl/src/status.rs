@@ -15,7 +15,9 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 use comfy_table::{Table, presets};
 use ppsw_base::{Clock as _, SystemClock, units::format_duration};
 use ppsw_control::{
-    expiry, kept, no_leader,
+    expiry,
+    flow::entrance_notes,
+    kept, no_leader,
     report::{Flow, Time, Traffic},
     state::Survival,
     unknown_partitions,
@@ -370,6 +372,8 @@ struct Node<'a> {
     http: String,
     version: Option<&'a str>,
     not_ready: Option<&'a [String]>,
+    /// The reasons why clients or a balancer do not reach the node.
+    entrance: Option<Vec<String>>,
     shedding: Option<Shedding<'a>>,
     certificates: Option<Vec<Certificate<'a>>>,
     clock_offset_seconds: Option<f64>,
@@ -411,6 +415,7 @@ impl<'a> Node<'a> {
             http: member.http,
             version: report.map(|report| report.version.as_str()),
             not_ready: report.map(|report| report.not_ready.as_slice()),
+            entrance: report.and_then(|report| report.entrance.as_ref()).map(entrance_notes),
             shedding: report.and_then(|report| report.shedding.as_ref()).map(Shedding::new),
             certificates: report
                 .map(|report| report.certificates.iter().map(Certificate::new).collect()),
@@ -594,6 +599,7 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
 fn reported_problems(report: &pb::NodeReport) -> Vec<String> {
     let mut notes: Vec<String> = report.kept.iter().map(kept::describe).collect();
     notes.extend(report.not_ready.iter().cloned());
+    notes.extend(report.entrance.iter().flat_map(entrance_notes));
     if let Some(ms) = report.clock_offset_ms
         && ms.unsigned_abs() > CLOCK_OFFSET_SHOWN_MS
     {

@@ -14,7 +14,16 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Set up DNS, signing and TLS", &["dns", "dkim", "certificates", "secrets"]),
     (
         "Maintain the cluster",
-        &["node", "drain", "undrain", "rolling-restart", "placement", "backup", "restore"],
+        &[
+            "node",
+            "balancer",
+            "drain",
+            "undrain",
+            "rolling-restart",
+            "placement",
+            "backup",
+            "restore",
+        ],
     ),
     ("Control access to the cluster", &["credentials", "token", "ca"]),
     ("Get help", &["help", "man", "completions"]),

@@ -3,6 +3,7 @@
 use std::{net::IpAddr, path::PathBuf};
 
 use clap::Args;
+use ppsw_control::state::Balancer;
 
 /// Arguments of `ppswd init`.
 #[derive(Debug, Args)]
@@ -16,9 +17,11 @@ pub struct InitArgs {
     #[command(flatten)]
     pub(super) policy: PolicyArgs,
     #[command(flatten)]
+    pub(super) balancer: BalancerArgs,
+    #[command(flatten)]
     pub(super) machine: MachineArgs,
     /// Use this ppswd.toml, and only create the node's identity and the credentials.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["domain", "hostname", "MachineArgs", "PolicyArgs"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["domain", "hostname", "MachineArgs", "PolicyArgs", "BalancerArgs"])]
     pub(super) config: Option<PathBuf>,
     /// With --config: directory to write the administrator's credentials to.
     #[arg(long, value_name = "DIR", default_value = "admin", conflicts_with = "domain")]
@@ -91,4 +94,21 @@ pub(super) struct PolicyArgs {
     /// Log in there with this name, and with the password in /etc/ppswd/relay-password.
     #[arg(long, value_name = "NAME", requires = "provider")]
     pub(super) provider_user: Option<String>,
+}
+
+/// The service address and its load balancer, as `ppswctl balancer set` takes them.
+#[derive(Debug, Args)]
+pub(super) struct BalancerArgs {
+    /// The addresses at which clients reach the cluster through a load balancer, separated by commas.
+    #[arg(long, value_name = "IP", value_delimiter = ',', requires = "balancer")]
+    pub(super) service_address: Vec<String>,
+    /// The kind of load balancer. A proxy sends PROXY headers, like HAProxy, nginx or a cloud's balancer.
+    #[arg(long, value_name = "KIND", value_parser = Balancer::KIND_NAMES, requires = "service_address")]
+    pub(super) balancer: Option<String>,
+    /// For a proxy: the addresses or networks from which it connects to the nodes.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "balancer")]
+    pub(super) proxy_from: Vec<String>,
+    /// Behind NAT: the addresses that the world sees instead of the service addresses.
+    #[arg(long, value_name = "IP", value_delimiter = ',', requires = "balancer")]
+    pub(super) public_service_address: Vec<String>,
 }

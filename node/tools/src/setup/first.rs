@@ -14,8 +14,8 @@ use ppsw_sys::{Failure, files, owner::for_owner};
 use serde_json::Value;
 
 use super::{
-    args::{MachineArgs, PolicyArgs},
-    local_mail,
+    args::{BalancerArgs, MachineArgs, PolicyArgs},
+    balancer, local_mail,
     operator::{self, ADMIN_DIR, run_ppswctl},
     policy::{self, POLICY_DIR, PROVIDER_PASSWORD_FILE, RequestedPolicy},
     service,
@@ -33,9 +33,11 @@ pub(super) async fn set_up(
     hostname: &str,
     args: PolicyArgs,
     machine: &MachineArgs,
+    balancer: &BalancerArgs,
 ) -> Result<(), Failure> {
     let settings = Settings::plan(machine, None)?;
     let config = &settings.config;
+    let balancer = balancer::check(balancer, config)?;
     let identity = settings.identity()?;
     let is_member = identity.is_some();
     if identity.is_some_and(|identity| !identity.founder) && !policy::exists() {
@@ -71,6 +73,8 @@ pub(super) async fn set_up(
     let domain = &policy.options().qualify_domain;
     retry_during_start(|| activate_policy(config)).await?;
     retry_during_start(|| ensure_dkim_key(config, domain)).await?;
+    retry_during_start(|| balancer::record(config, balancer.as_ref())).await?;
+    balancer::acquire_addresses(config);
     local_mail::connect_sendmail(config, domain)?;
     if policy::only_relays(&policy) {
         check_route(config, domain);

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     args::JoinArgs,
-    local_mail, operator, policy, service,
+    balancer, local_mail, operator, policy, service,
     settings::Settings,
     shell::{retry_during_start, say},
     survey,
@@ -55,6 +55,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     }
     operator::create_credential(config, node);
     operator::write_settings(config)?;
+    balancer::acquire_addresses(config);
     say(&settings.firewall_advice());
 
     let verdict = match verdict {

@@ -4,6 +4,7 @@
 //! Each step first checks whether it has been done, so that a command can be repeated.
 
 mod args;
+mod balancer;
 mod first;
 mod further;
 mod host;
@@ -26,11 +27,11 @@ use self::shell::say;
 /// # Errors
 /// The step that has failed, and what to do.
 pub async fn init(args: InitArgs) -> Result<(), Failure> {
-    let InitArgs { domain, hostname, policy, machine, config, admin, viewer } = args;
+    let InitArgs { domain, hostname, policy, balancer, machine, config, admin, viewer } = args;
     let Some(config) = config else {
         service::check_machine()?;
         let (domain, hostname) = domain.zip(hostname).ok_or("expected --domain and --hostname")?;
-        return first::set_up(&domain, &hostname, policy, &machine).await;
+        return first::set_up(&domain, &hostname, policy, &machine, &balancer).await;
     };
     let config = NodeConfig::read(&config)?;
     let init = ppsw_control::init(&config.data, config.control, &admin, &viewer);
