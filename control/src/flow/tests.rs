@@ -368,3 +368,34 @@ fn all_advice_leads_to_an_entry_of_the_runbook() {
         assert!(runbook.contains(&format!("## {}\n", entry.replace('-', " "))), "{entry}");
     }
 }
+
+#[test]
+fn refused_proxy_is_an_outage_only_if_it_is_the_balancer_of_all_nodes() {
+    let refused = |is_balancer, is_beside_trusted| {
+        let refused = pb::RefusedProxy {
+            address: "192.0.2.101".to_owned(),
+            listener: "192.0.2.1:3525".to_owned(),
+            is_balancer,
+            is_beside_trusted,
+            ..Default::default()
+        };
+        Some(pb::EntranceReport { refused: vec![refused], ..Default::default() })
+    };
+    let problem = "ppsw-1 (node 1) refuses the PROXY headers that 192.0.2.101 sends to \
+                   192.0.2.1:3525, because its `proxy_from` lacks that address.";
+    let yellow = format!("Mail is flowing, but {problem}");
+    let red = format!("Clients cannot reach any node: {problem}");
+    for (nodes, entrance, level, sentence) in [
+        (3, refused(false, true), Level::Flowing, "Mail is flowing."),
+        (3, refused(false, false), Level::Warning, &yellow),
+        (3, refused(true, true), Level::Warning, &yellow),
+        (2, refused(true, false), Level::Warning, &yellow),
+        (3, refused(true, false), Level::Critical, &red),
+    ] {
+        let mut cluster = Cluster::new();
+        for node in 1..=nodes {
+            cluster.report(node).entrance.clone_from(&entrance);
+        }
+        cluster.says(level, sentence);
+    }
+}

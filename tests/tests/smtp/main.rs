@@ -29,6 +29,7 @@ mod senders;
 mod sendmail;
 mod sendmail_peer;
 mod sendmail_runner;
+mod service_address;
 mod signing;
 mod submitters;
 mod trust;
