@@ -449,6 +449,15 @@ groups:
           summary: "{{ $labels.instance }} turns {{ $value | humanizePercentage }} of its connections away"
           description: "Limits per host or in all, load, or connections without PROXY header: the label `result` tells."
           runbook_url: file:///usr/share/doc/ppswitch/runbook.md#ppswconnectionsrefused
+      - alert: PpswBalancerRefused
+        expr: ppsw_refused_balancers > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses the connections of a load balancer"
+          description: "`ppswctl status` names the balancer's address, which is probably missing from proxy_from."
+          runbook_url: file:///usr/share/doc/ppswitch/runbook.md#ppswbalancerrefused
       - alert: PpswTlsFailing
         # Port scanners and old clients fail on any day.
         expr: |

@@ -427,6 +427,17 @@ tests:
         eval_time: 20m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswConnectionsRefused",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswBalancerRefused: a refuses its balancer, and b is corrected at once"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_refused_balancers{instance="a"}', values: 0x4 1x20 }
+      - { series: 'ppsw_refused_balancers{instance="b"}', values: 0x4 1 0x19 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswBalancerRefused",alertstate="firing"}', eval_time: 5m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswBalancerRefused",alertstate="firing"}'
+        eval_time: 7m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswBalancerRefused",alertstate="firing",instance="a",severity="warning"}', value: 1 }
   - name: "PpswAcceptErrors: the first one counts"
     interval: 1m
     input_series:
