@@ -62,7 +62,19 @@ pub fn listen_in_advance(address: SocketAddr) -> Result<TcpListener, BindError> 
     open(address, /* may_be_absent */ true).map_err(|source| BindError { address, source })
 }
 
+/// Whether some process listens on an address, which the machine need not have. Sends nothing.
+pub fn has_listener(address: SocketAddr) -> bool {
+    let bound = bind(address, /* may_be_absent */ true);
+    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
 fn open(address: SocketAddr, may_be_absent: bool) -> io::Result<TcpListener> {
+    let socket = bind(address, may_be_absent)?;
+    socket.listen(LISTEN_BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+fn bind(address: SocketAddr, may_be_absent: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if may_be_absent {
         // Despite its name, this option also applies to IPv6.
@@ -74,8 +86,7 @@ fn open(address: SocketAddr, may_be_absent: bool) -> io::Result<TcpListener> {
         socket.set_only_v6(true)?;
     }
     socket.bind(&address.into())?;
-    socket.listen(LISTEN_BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    Ok(socket)
 }
 
 /// Fails if the kernel refuses `address` because no interface has it yet.
@@ -146,6 +157,15 @@ pub fn source_towards(to: IpAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn listener_on_an_absent_address_is_found() {
+        let listener = listen_in_advance("203.0.113.77:0".parse().unwrap()).unwrap();
+        let address = listener.local_addr().unwrap();
+        assert!(has_listener(address));
+        drop(listener);
+        assert!(!has_listener(address));
+    }
 
     #[test]
     fn addresses_of_this_machine_are_known() {

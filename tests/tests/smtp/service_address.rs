@@ -57,13 +57,18 @@ fn set_balancer(cluster: &Cluster, flags: &str) {
     wait_for(flags, PATIENCE, || (cluster.ctl(&arguments).0 == 0).then_some(()));
 }
 
-/// Restarts node 1 with only those listeners whose sections pass a test.
+/// Restarts node 1 with only those listeners whose sections pass a test, 1,000 ports higher.
 fn keep_listeners(cluster: &mut Cluster, is_kept: fn(&str) -> bool) {
     cluster.terminate(1);
     let path = cluster.node_dir(1).join("ppswd.toml");
     let text = std::fs::read_to_string(&path).unwrap();
     let sections = text.split("\n\n").filter(|it| !it.starts_with("[[listener]]") || is_kept(it));
-    let text = Vec::from_iter(sections).join("\n\n");
+    // The ports of a test's cluster happen to be those that a node opens for PROXY headers.
+    let moved = sections.map(|it| match it.starts_with("[[listener]]") {
+        true => it.replace(":3", ":4"),
+        false => it.to_owned(),
+    });
+    let text = Vec::from_iter(moved).join("\n\n");
     let lines = text.lines().filter(|line| !line.starts_with("local_smtp"));
     std::fs::write(&path, Vec::from_iter(lines).join("\n")).unwrap();
     cluster.restart(1);
@@ -119,7 +124,7 @@ fn listeners_follow_the_balancer_of_the_cluster() {
     assert!(cluster.ctl(&["balancer", "show"]).1.contains(&proxied.to_string()));
 
     // Another process has the port at first.
-    let direct = SocketAddr::new(service, node.mx.port());
+    let direct = SocketAddr::new(service, node.mx.port() + 1000);
     let other_process = TcpListener::bind(direct).unwrap();
     set_balancer(&cluster, &format!("--balancer ipvs --service-address {service}"));
     wait_for_status(&cluster, &format!("cannot listen on {direct}"));
@@ -147,7 +152,7 @@ fn listeners_follow_the_balancer_of_the_cluster() {
         &port,
     ]);
     assert!(code == 1 && text.contains("3 connections failed"), "{text}");
-    Client::connect(node.mx).unwrap().quit();
+    Client::connect(SocketAddr::new(node.mx.ip(), direct.port())).unwrap().quit();
 }
 
 #[test]

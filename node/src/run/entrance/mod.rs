@@ -8,7 +8,7 @@ mod plan;
 mod sockets;
 
 use std::{
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -17,7 +17,7 @@ use ppsw_base::MutexExt as _;
 use ppsw_config::NodeConfig;
 use ppsw_control::{Announcement, Plane, state::Balancer};
 use ppsw_observe::readiness::Question;
-use ppsw_policy::Configuration;
+use ppsw_policy::{Configuration, Service};
 use ppsw_proto::control::{self as pb, BalancerKind};
 use ppsw_sys::net::{self, BindError};
 use tokio::{
@@ -183,19 +183,12 @@ impl Entrance {
 
     /// Returns the reason if clients of an address would be refused.
     fn why_unanswered(&self, ip: IpAddr) -> Option<String> {
-        // A proxy on this machine may have the address, and pass its clients on. A cluster that has
-        // named its service address listens there itself.
-        let is_service_address =
-            self.balancer().is_some_and(|it| it.addresses_on_nodes().contains(&ip));
-        let has_proxy = self.config.open_listeners().iter().any(|it| !it.proxy_from.is_empty());
-        if has_proxy && !is_service_address || self.anycast.locked().listens_on(ip) {
+        // A proxy on this machine may listen there instead, and pass its clients on.
+        let smtp = SocketAddr::new(ip, Server::Mail(Service::Smtp).standard_port());
+        if self.anycast.locked().listens_on(ip) || net::has_listener(smtp) {
             return None;
         }
         Some(format!("no listener takes mail at {ip}; name it with `ppswctl balancer set`"))
-    }
-
-    fn balancer(&self) -> Option<Balancer> {
-        self.followed.locked().balancer.clone()
     }
 
     fn has_no_listener(&self) -> bool {
@@ -252,7 +245,7 @@ impl Entrance {
 
         let mut obstacles = Vec::new();
         for (socket, error) in &followed.failed {
-            let stops_mail = socket.server == Server::Mail(ppsw_policy::Service::Smtp);
+            let stops_mail = socket.server == Server::Mail(Service::Smtp);
             obstacles.push(pb::EntranceObstacle { text: error.to_string(), stops_mail });
         }
         let texts = balancer

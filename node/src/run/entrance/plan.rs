@@ -22,7 +22,7 @@ pub(super) enum Server {
 }
 
 impl Server {
-    const fn standard_port(self) -> u16 {
+    pub(super) const fn standard_port(self) -> u16 {
         match self {
             Self::Mail(Service::Smtp) => 25,
             Self::Mail(Service::Submission) => 587,
