@@ -174,6 +174,10 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn open_relays(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Whether the running policy defers recipients because it has no user yet.
+    fn awaits_users(&self) -> bool {
+        false
+    }
     /// Whether the running policy keeps soft bounce on, whatever the standing rules say.
     fn has_soft_bounce_option(&self) -> bool {
         false

@@ -38,6 +38,7 @@ impl Context {
             standing: &self.standing_rules(),
             last_heard: &last_heard.collect(),
             hours: &self.hooks.traffic_hours(),
+            awaits_users: self.hooks.awaits_users(),
             now,
             zone: &self.hooks.time_zone(),
         });

@@ -24,6 +24,8 @@ pub struct Facts<'a> {
     pub last_heard: &'a BTreeMap<NodeId, UnixMs>,
     /// The traffic of the last week.
     pub hours: &'a Hours,
+    /// Whether the policy defers recipients because it has no user yet.
+    pub awaits_users: bool,
     pub now: UnixMs,
     pub zone: &'a TimeZone,
 }

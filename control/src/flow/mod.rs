@@ -34,6 +34,7 @@ pub use self::{
 pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
     let mut problems = cluster::problems(facts);
     problems.extend(entrances::problems(facts));
+    problems.extend(rules::missing_users(facts));
     let steps = steps::collect(facts);
     problems.extend(services::problems(facts, &steps));
     problems.extend(deliveries::problems(facts, &steps));

@@ -28,6 +28,10 @@ const PUSH: Advice = Advice {
     next_step: "If the push was a mistake, undo it with `ppswctl tables rollback`.",
     runbook: "PpswPushRefusesMail",
 };
+const NO_USERS: Advice = Advice {
+    next_step: "Add your users and aliases to the policy, and run `ppswctl policy push`. The senders try again for a few days.",
+    runbook: "The-policy-has-no-users",
+};
 const CERTIFICATE: Advice =
     Advice { next_step: "Renew or replace it.", runbook: "PpswCertificateExpires" };
 
@@ -40,6 +44,15 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
         problems.push(CERTIFICATE.warning(text));
     }
     problems
+}
+
+/// Reports a new site whose users have not been entered yet.
+pub(super) fn missing_users(facts: &Facts<'_>) -> Option<Problem> {
+    if !facts.awaits_users {
+        return None;
+    }
+    let text = "mail for your own domains is deferred, because the policy has no users yet";
+    Some(NO_USERS.warning(text.to_owned()))
 }
 
 /// Describes how a standing rule affects mail, if it does.

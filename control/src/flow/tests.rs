@@ -109,6 +109,7 @@ impl Cluster {
             standing: &self.standing,
             last_heard: &BTreeMap::from([(3, UnixMs(NOW - 5 * MINUTE))]),
             hours: &self.hours,
+            awaits_users: false,
             now: UnixMs(NOW),
             zone: &TimeZone::UTC,
         });

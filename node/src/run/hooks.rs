@@ -236,6 +236,10 @@ impl StatusHooks for Hooks {
         self.live.open_relays()
     }
 
+    fn awaits_users(&self) -> bool {
+        self.live.running().is_some_and(|configuration| configuration.awaits_users())
+    }
+
     fn has_soft_bounce_option(&self) -> bool {
         self.live.running().is_some_and(|configuration| configuration.options().soft_bounce)
     }

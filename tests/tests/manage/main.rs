@@ -15,6 +15,7 @@ mod explain;
 mod grace;
 mod mail_log;
 mod manager_pages;
+mod new_site;
 mod operators;
 mod owners;
 mod people;

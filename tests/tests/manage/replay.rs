@@ -61,7 +61,7 @@ routers {
 transports { smtp "smtp" }
 "#;
 
-fn ctl(arguments: &[&str], dir: &Path, more: &[&Path]) -> (i32, String) {
+pub(crate) fn ctl(arguments: &[&str], dir: &Path, more: &[&Path]) -> (i32, String) {
     let output =
         Command::new(program("ppswctl")).args(arguments).arg(dir).args(more).output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -110,7 +110,7 @@ fn compile(policy: &str, table: &Regex, searched: &Regex) -> Result<String, Stri
 /// Returns a function that checks a block. Its error is the output of the compiler.
 fn checker() -> impl Fn(&str) -> Result<(), String> {
     let table = Regex::new(r#"(?:\btable "|\{table:)([\w./-]+)[":]"#).unwrap();
-    let searched = r#"(?:(?:tables|disclaimer|-access|-logins|-checks)="|people_tables "|table-set "\w+" "|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
+    let searched = r#"(?:(?:tables|disclaimer|-access|-logins|-checks)="|people_tables "|await_users "|table-set "\w+" "|sender-(?:relayhosts|transports)="|\bmap "|\{search:[\w-]+:)([\w./ -]+)"#;
     let searched = Regex::new(searched).unwrap();
     move |block| {
         let mut errors = String::new();

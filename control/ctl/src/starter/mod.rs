@@ -56,6 +56,12 @@ const RELAY_FILES: [(&str, &str); 4] = [
 const EXAMPLE_FILES: [&str; 4] =
     ["domains/example.edu/aliases", INSIDE_TABLE, "users/passwd", "users/stores"];
 
+/// Ends a policy that has no users. Its domain may already get mail, which must not bounce.
+const AWAIT_USERS: &str = r#"
+// Until there is a user or an alias, mail for our domains is deferred instead of refused.
+await_users "users/stores"
+"#;
+
 pub(crate) fn write(options: &NewPolicy, as_json: bool) -> Result<ExitCode, Failure> {
     let files = generate_files(options);
     write_directory(&options.dir, &files)?;
@@ -75,6 +81,8 @@ fn generate_files(options: &NewPolicy) -> BTreeMap<String, Vec<u8>> {
         }
         if *path == POLICY && options.relay_only {
             text += &routing(options);
+        } else if *path == POLICY && options.no_examples {
+            text += AWAIT_USERS;
         }
         files.insert(replace_example_names(path, options), text.into_bytes());
     }

@@ -317,6 +317,7 @@ impl Day {
             standing: &[],
             last_heard: &BTreeMap::new(),
             hours: &self.hours,
+            awaits_users: false,
             now,
             zone: &flow::TimeZone::UTC,
         })

@@ -252,6 +252,7 @@ impl Configuration {
             lists: lists.into(),
             return_paths,
             awaited_tables: OnceLock::new(),
+            awaits_users: OnceLock::new(),
             has_records: OnceLock::new(),
             takes_scram: OnceLock::new(),
             local_is_private,

@@ -31,6 +31,12 @@ impl Configuration {
         !self.defines_local && self.acls.len() == 1 && self.routing.routers.is_empty()
     }
 
+    /// Whether recipients are deferred because the policy has no user yet (`await_users`).
+    #[must_use]
+    pub fn awaits_users(&self) -> bool {
+        self.definitions.awaits_users()
+    }
+
     /// Whether the policy has its own ACL for addresses without a personality.
     #[must_use]
     pub fn defines_local(&self) -> bool {

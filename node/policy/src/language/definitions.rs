@@ -31,6 +31,8 @@ pub(crate) struct Definitions {
     pub(crate) return_paths: OnceLock<ReturnPaths>,
     /// The tables that their sources have not filled yet.
     pub(crate) awaited_tables: OnceLock<Vec<String>>,
+    /// Caches whether the policy is still waiting for its first user.
+    pub(crate) awaits_users: OnceLock<bool>,
     /// Caches whether users can log in with SCRAM-SHA-256.
     pub(crate) takes_scram: OnceLock<bool>,
     /// Caches whether anything is stored about users.
@@ -56,6 +58,7 @@ impl Definitions {
             lists: Arc::clone(&self.lists),
             return_paths: self.return_paths.clone(),
             awaited_tables: self.awaited_tables.clone(),
+            awaits_users: OnceLock::new(),
             takes_scram: self.takes_scram.clone(),
             has_records: OnceLock::new(),
             local_is_private: self.local_is_private,
@@ -67,6 +70,20 @@ impl Definitions {
     /// Whether anything is stored about users. If not, mail need not look for their accounts.
     pub(crate) fn has_records(&self) -> bool {
         *self.has_records.get_or_init(|| self.tables.names().any(|it| it.starts_with("accounts/")))
+    }
+
+    /// Whether the option `await_users` is set, and no table has a user or an alias yet.
+    pub(crate) fn awaits_users(&self) -> bool {
+        *self.awaits_users.get_or_init(|| {
+            let mut user_tables = self.tables.sizes().filter(|(name, _)| self.lists_users(name));
+            !self.options.await_users.is_empty() && user_tables.all(|(_, entries)| entries == 0)
+        })
+    }
+
+    /// Whether `await_users` covers a table: it names that table, or it is the aliases of a domain.
+    pub(crate) fn lists_users(&self, table: &str) -> bool {
+        let is_of_aliases = table.starts_with("domains/") && table.ends_with("/aliases");
+        is_of_aliases || self.options.await_users.iter().any(|name| name == table)
     }
 
     /// Returns the personality of a connection.

@@ -115,6 +115,8 @@ pub struct Options {
     /// Whether users get a daily digest of their quarantine unless they turn it off.
     pub quarantine_digest: bool,
     pub people_tables: PeopleTables,
+    /// The tables of users that the option `await_users` names, or none if it is not set.
+    pub await_users: Vec<String>,
     /// The longest lifetime of an application password, if there is a limit.
     pub application_password_expiry: Option<Duration>,
     /// The longest lifetime of an API token, if there is a limit.
@@ -159,7 +161,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 61] = [
+pub(crate) const NAMES: [&str; 62] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -177,6 +179,7 @@ pub(crate) const NAMES: [&str; 61] = [
     "user_domains",
     "user_pages",
     "people_tables",
+    "await_users",
     "quarantine_digest",
     "application_password_expiry",
     "api_token_expiry",
@@ -285,6 +288,7 @@ impl Default for Options {
             user_pages: Vec::new(),
             quarantine_digest: false,
             people_tables: PeopleTables::default(),
+            await_users: Vec::new(),
             application_password_expiry: None,
             api_token_expiry: None,
             own_user_domains: Vec::new(),
@@ -409,6 +413,14 @@ fn compile_names(setting: &Setting<'_>, options: &mut Options, compiler: &mut Co
             options.user_pages = words(setting, expected, &mut compiler.errors, user_page);
         }
         "people_tables" => options.people_tables.read_option(setting, compiler),
+        "await_users" => {
+            let expected = "the name of a table";
+            options.await_users =
+                words(setting, expected, &mut compiler.errors, |word| Some(word.to_owned()));
+            for name in &options.await_users {
+                compiler.table(name, setting.span);
+            }
+        }
         _ => compile_single_value(setting, options, &mut compiler.errors),
     }
 }

@@ -60,6 +60,9 @@ const NO_ROUTERS: &str = "the policy has no routers yet";
 /// Reason for an address that a table source may still provide.
 const TABLE_AWAITED: &str = "the table of addresses has not been loaded from its source yet";
 
+/// Reason for an address while the policy waits for its first user.
+const USERS_AWAITED: &str = "the policy has no users yet";
+
 /// The resolver, with the state that the recipients of one message share.
 pub(super) struct AddressResolver<'a> {
     pub(super) routes: Routes<'a>,
@@ -438,24 +441,39 @@ impl<'a> AddressResolver<'a> {
     }
 
     /// Turns failures into deferrals if the routers have looked for the address in a table that has
-    /// not been loaded yet.
-    ///
-    /// A table can be filled by a *source*, such as a command that queries LDAP. Until that has run
-    /// for the first time, a missing entry does not mean that the user is unknown, and a failure
-    /// would bounce valid mail.
+    /// not been filled yet. A missing entry then does not mean that the user is unknown, and a
+    /// failure would bounce valid mail.
     fn defer_if_table_awaited(&self, address: &Address, results: &mut [StepResult]) {
-        let Some(awaited) = self.routes.definitions.awaited_tables.get() else { return };
-        if awaited.is_empty() {
-            return;
-        }
         for result in results {
             if matches!(result.output, RouterOutput::Final(RouteResult::Fail(_)))
-                && self.searches_any_table(address, awaited)
+                && let Some(why) = self.reason_to_await(address)
             {
-                result.output = RouterOutput::Final(RouteResult::Defer(TABLE_AWAITED.to_owned()));
+                result.output = RouterOutput::Final(RouteResult::Defer(why.to_owned()));
                 result.status = Status::CONFIGURATION;
             }
         }
+    }
+
+    /// Says why an address may still appear in one of the tables that are searched for it.
+    ///
+    /// Either a *source*, such as a command that queries LDAP, has yet to fill the table for the
+    /// first time, or the administrator of a new site has yet to enter the users.
+    fn reason_to_await(&self, address: &Address) -> Option<&'static str> {
+        let definitions = self.routes.definitions;
+        let unfilled = definitions.awaited_tables.get().map_or(&[][..], Vec::as_slice);
+        let awaits_users = definitions.awaits_users();
+        if unfilled.is_empty() && !awaits_users {
+            return None;
+        }
+
+        let searched = self.searched_tables(address);
+        if searched.iter().any(|table| unfilled.contains(table)) {
+            return Some(TABLE_AWAITED);
+        }
+        if awaits_users && searched.iter().any(|table| definitions.lists_users(table)) {
+            return Some(USERS_AWAITED);
+        }
+        None
     }
 
     /// Asks the routers about an address, in order. Returns a result for each copy, and last the

@@ -40,8 +40,8 @@ pub(super) struct Trail {
 }
 
 impl AddressResolver<'_> {
-    /// Whether a router looks for an address in one of `tables`, up to the router that decides.
-    pub(super) fn searches_any_table(&self, address: &Address, tables: &[String]) -> bool {
+    /// Returns the tables in which routers look for an address, up to the router that decides.
+    pub(super) fn searched_tables(&self, address: &Address) -> Vec<String> {
         let keys = Keys::with_tables();
         for (index, router) in self.routes.routing.routers.iter().enumerate() {
             let whole = View { keys: Some(&keys), listing: None, ..self.unaltered(address, None) };
@@ -60,7 +60,7 @@ impl AddressResolver<'_> {
                 break;
             }
         }
-        keys.tables().iter().any(|table| tables.contains(table))
+        keys.tables()
     }
 }
 

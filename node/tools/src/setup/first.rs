@@ -160,6 +160,11 @@ fn print_next_steps(
             "   domains/{domain}/aliases: postmaster, which is required, and other aliases"
         ));
     }
+    if policy.awaits_users() {
+        say(&format!(
+            "\n   Mail for {domain} is deferred for now. Push all users and aliases together, because the first one ends that."
+        ));
+    }
     say(&format!(
         "\nppswctl policy test {POLICY_DIR} && ppswctl policy push {POLICY_DIR} --reason \"our users\"\n\n\
          3. Publish these DNS records. Once the other machines have joined, `ppswctl dns records {domain}` includes them."

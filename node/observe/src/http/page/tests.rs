@@ -19,6 +19,7 @@ fn render(reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
         standing: &view.standing,
         hours: &<_>::default(),
         last_heard: &<_>::default(),
+        awaits_users: false,
         now: view.taken,
         zone: &jiff::tz::TimeZone::UTC,
     }));
