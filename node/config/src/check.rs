@@ -1,6 +1,6 @@
 //! Checks that the values in `ppswd.toml` are within their limits, and fit together.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
 use ppsw_base::units::format_duration;
 use ppsw_observe::otlp;
@@ -9,6 +9,7 @@ use super::{
     NodeConfig, SourceConfig, TableSourceConfig,
     https::HttpsError,
     manage::ManageError,
+    sockets::Overlaps,
     source::{HOST_NAME_BYTES_MAX, SourceError},
     table_source::TableSourceError,
 };
@@ -80,10 +81,8 @@ pub(super) enum InvalidSetting {
     LogFloor { found: u64, minimum: u64 },
     #[error("acme_dns_command: expected the full path of a program")]
     AcmeDnsCommand,
-    #[error(
-        "{0} is used twice; each listener, control, http and agent need their own address and port"
-    )]
-    DuplicateAddress(SocketAddr),
+    #[error(transparent)]
+    Overlaps(#[from] Overlaps),
     #[error(transparent)]
     Otlp(#[from] otlp::AddressError),
     #[error(transparent)]
@@ -122,7 +121,7 @@ impl NodeConfig {
         self.https_domains.check()?;
         self.manage.check(self.http)?;
         self.table_source.iter().try_for_each(TableSourceConfig::check)?;
-        self.check_distinct_addresses()
+        Ok(self.check_overlaps()?)
     }
 
     fn check_limits(&self) -> Result<(), InvalidSetting> {
@@ -173,19 +172,6 @@ impl NodeConfig {
         let minimum = self.segment_bytes.saturating_mul(4);
         if self.log_floor < minimum {
             return Err(InvalidSetting::LogFloor { found: self.log_floor, minimum });
-        }
-        Ok(())
-    }
-
-    fn check_distinct_addresses(&self) -> Result<(), InvalidSetting> {
-        let listeners = self.listener.iter().map(|listener| listener.address);
-        let optional = [self.agent, self.acme_http, self.mta_sts_https].into_iter().flatten();
-
-        let mut seen = BTreeSet::new();
-        for address in listeners.chain([self.control, self.http]).chain(optional) {
-            if !seen.insert(address) {
-                return Err(InvalidSetting::DuplicateAddress(address));
-            }
         }
         Ok(())
     }

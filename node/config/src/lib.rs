@@ -8,6 +8,7 @@ mod check;
 mod https;
 mod manage;
 mod site;
+mod sockets;
 mod source;
 mod table_source;
 mod values;
@@ -341,7 +342,7 @@ impl NodeConfig {
     /// All addresses that the node listens on.
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         let optional = [self.agent, self.acme_http, self.mta_sts_https, self.manage.address];
-        let listeners = self.open_listeners().iter().map(|listener| listener.address);
+        let listeners = self.used_listeners().iter().map(|listener| listener.address);
         [self.control, self.http].into_iter().chain(optional.into_iter().flatten()).chain(listeners)
     }
 

@@ -4,7 +4,7 @@
 use ppsw_proto::control::Location;
 use serde::{Deserialize, Serialize};
 
-use super::{ListenerConfig, NodeConfig};
+use super::NodeConfig;
 
 /// Longest name of a site. The names appear in tables and in one line of `ppswctl status`.
 const SITE_BYTES_MAX: usize = 63;
@@ -39,12 +39,6 @@ impl NodeConfig {
         let default = if self.witness { WITNESS_SITE } else { "" };
         let site = self.site.as_ref().map_or(default, |site| site.0.as_str());
         Location { site: site.to_owned(), witness: self.witness }
-    }
-
-    /// Returns the listeners that the node opens.
-    #[must_use]
-    pub fn open_listeners(&self) -> &[ListenerConfig] {
-        if self.witness { &[] } else { &self.listener }
     }
 
     /// Returns a warning if a witness has listeners.

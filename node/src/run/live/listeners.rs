@@ -85,7 +85,7 @@ enum Purpose {
 impl Listeners {
     pub(in crate::run) fn of(config: &NodeConfig) -> Self {
         let localhost = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-        let listeners = config.open_listeners().iter().map(|listener| {
+        let listeners = config.used_listeners().iter().map(|listener| {
             let address = listener.address;
             let is_behind_balancer = !listener.proxy_from.is_empty();
             let purpose = if address.ip().is_unspecified() || is_behind_balancer {

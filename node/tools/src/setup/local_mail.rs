@@ -62,7 +62,7 @@ pub(super) fn mention_import() {
 /// Makes `ppswitch-sendmail` send from `domain`, because mail from the machine's own name could get
 /// no replies.
 pub(super) fn connect_sendmail(config: &NodeConfig, domain: &str) -> Result<(), Failure> {
-    if !config.addresses().any(|address| address == LOCALHOST) {
+    if !config.takes_mail_at(LOCALHOST) {
         return Ok(());
     }
     if !files::exists(Path::new(SENDMAIL)) {
