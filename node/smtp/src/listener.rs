@@ -48,8 +48,8 @@ enum Balancers {
 pub struct Listener {
     socket: TcpListener,
     service: Service,
-    /// The node's own programs use this listener.
-    is_local_smtp: bool,
+    /// The address at which the node's own programs use this listener.
+    local_smtp: Option<SocketAddr>,
     balancers: Balancers,
 }
 
@@ -61,13 +61,13 @@ impl Listener {
 
     /// Serves a socket that already listens.
     pub const fn new(socket: TcpListener, service: Service) -> Self {
-        Self { socket, service, is_local_smtp: false, balancers: Balancers::None }
+        Self { socket, service, local_smtp: None, balancers: Balancers::None }
     }
 
-    /// Says whether this is the listener for the node's own programs (`local_smtp`).
+    /// Sets the address for the node's own programs. A wildcard listener has others besides it.
     #[must_use]
-    pub fn for_programs(self, is_local_smtp: bool) -> Self {
-        Self { is_local_smtp, ..self }
+    pub fn for_programs(self, local_smtp: Option<SocketAddr>) -> Self {
+        Self { local_smtp, ..self }
     }
 
     /// Requires that every connection comes from `balancers` and begins with a PROXY header. The
@@ -118,12 +118,14 @@ impl Listener {
     ) {
         // This fails if the client has already gone.
         let Ok(server) = stream.local_addr() else { return };
+        let is_at_local_smtp =
+            self.local_smtp.is_some_and(|it| it == server || it.ip().is_unspecified());
         let connection = PendingConnection {
             stream,
             client,
             server,
             service: self.service,
-            is_at_local_smtp: self.is_local_smtp,
+            is_at_local_smtp,
             is_health_check: false,
         };
         let proxies = &front.activity.proxies;

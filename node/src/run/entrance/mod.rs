@@ -61,7 +61,7 @@ impl Entrance {
         configuration: watch::Receiver<Arc<Configuration>>,
         servers: Servers,
     ) -> Arc<Self> {
-        let networks = config.open_listeners().iter().flat_map(|it| it.proxy_from.clone());
+        let networks = config.used_listeners().iter().flat_map(|it| it.proxy_from.clone());
         servers.front.activity.proxies.set_networks_of_settings(networks.collect());
         Arc::new(Self {
             config: config.clone(),
@@ -76,7 +76,8 @@ impl Entrance {
     /// Opens the listeners of `ppswd.toml`, and begins to follow the cluster's balancer.
     pub(super) fn start(self: &Arc<Self>, tasks: &mut Tasks) -> Result<(), BindError> {
         for listener in self.config.open_listeners() {
-            let opened = self.servers.open_listener(listener, self.config.local_smtp)?;
+            let opened =
+                self.servers.open_listener(listener, self.config.local_smtp_at(listener))?;
             if let Some(gate) = opened.gate {
                 self.anycast.locked().add_gate(listener.address, gate);
             }
@@ -234,7 +235,7 @@ impl Entrance {
     /// Finds out why clients of the service address do not reach this node.
     fn obstacles(&self, followed: &Followed) -> Vec<pb::EntranceObstacle> {
         let Some(balancer) = &followed.balancer else { return Vec::new() };
-        if self.config.open_listeners().is_empty() {
+        if self.config.used_listeners().is_empty() {
             return Vec::new();
         }
         if followed.plan.backends.is_empty() {

@@ -168,7 +168,7 @@ fn offers(config: &NodeConfig, balancer: &Balancer) -> Vec<Offer> {
 /// Chooses the listener of a service that the balancer should use.
 fn mail_offer(config: &NodeConfig, balancer: &Balancer, service: Service) -> Option<Offer> {
     let server = Server::Mail(service);
-    let listeners = config.open_listeners().iter().filter(|it| it.service == service);
+    let listeners = config.open_listeners().into_iter().filter(|it| it.service == service);
     let (proxied, plain): (Vec<&ListenerConfig>, _) =
         listeners.partition(|listener| !listener.proxy_from.is_empty());
     let public = plain

@@ -50,8 +50,7 @@ impl Servers {
         local_smtp: Option<SocketAddr>,
     ) -> Result<Opened, BindError> {
         let address = config.address;
-        let listener =
-            Listener::open(address, config.service)?.for_programs(local_smtp == Some(address));
+        let listener = Listener::open(address, config.service)?.for_programs(local_smtp);
         match config.proxy_from.as_slice() {
             [] => self.with_gate(listener, address),
             balancers => Ok(self.without_gate(listener.behind(balancers.to_vec()))),
