@@ -17,6 +17,7 @@ use super::{
     args::{BalancerArgs, MachineArgs, PolicyArgs},
     balancer, local_mail,
     operator::{self, ADMIN_DIR, run_ppswctl},
+    other_servers,
     policy::{self, POLICY_DIR, PROVIDER_PASSWORD_FILE, RequestedPolicy},
     service,
     settings::Settings,
@@ -59,7 +60,7 @@ pub(super) async fn set_up(
     settings.save()?;
 
     if !is_member {
-        local_mail::disable_stopped_servers();
+        other_servers::disable_stopped();
         create_cluster(config).await?;
     }
     install_credentials()?;

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{
     args::JoinArgs,
-    balancer, local_mail, operator, policy, service,
+    balancer, local_mail, operator, other_servers, policy, service,
     settings::Settings,
     shell::{retry_during_start, say},
     survey,
@@ -36,7 +36,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
         None => {
             survey::check_sending_addresses(config).await;
             let node = enrol_with_checks(config, args).await?;
-            local_mail::disable_stopped_servers();
+            other_servers::disable_stopped();
             node
         }
     };

@@ -1,4 +1,4 @@
-//! Deals with other mail servers on this machine, and sends local programs' mail through the node.
+//! Takes over from a local mail server: points to the import, and sends programs' mail to the node.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -8,46 +8,13 @@ use std::{
 use ppsw_config::{NODE_CONFIG_BYTES_MAX, NodeConfig};
 use ppsw_sys::{Failure, files};
 
-use super::shell::{say, systemctl};
+use super::shell::say;
 
 /// The address at which programs expect a mail server.
 pub(super) const LOCALHOST: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 25);
 
-/// The units of other mail servers.
-const MAIL_SERVER_UNITS: [&str; 7] =
-    ["postfix", "exim4", "exim", "sendmail", "opensmtpd", "maddy", "stalwart"];
-
 const SENDMAIL: &str = "/usr/lib/ppswitch-sendmail/sendmail";
 const SENDMAIL_SETTINGS: &str = "/etc/ppswd/sendmail.toml";
-
-/// Returns the other mail servers that are running.
-pub(super) fn running_servers() -> Vec<&'static str> {
-    MAIL_SERVER_UNITS.into_iter().filter(|unit| systemctl(&["is-active", unit]).is_ok()).collect()
-}
-
-/// Disables the mail servers that are stopped but still enabled. Otherwise they would race the node
-/// for port 25 at each boot.
-pub(super) fn disable_stopped_servers() {
-    let running = running_servers();
-    for unit in MAIL_SERVER_UNITS {
-        if running.contains(&unit) {
-            say(&format!("{unit} is active too, and stays as it is."));
-        } else if systemctl(&["is-enabled", unit]).is_ok_and(|state| state == "enabled") {
-            disable(unit);
-        }
-    }
-}
-
-fn disable(unit: &str) {
-    match systemctl(&["disable", unit]) {
-        Ok(_) => say(&format!(
-            "Disabled {unit}, so that it cannot take port 25 at the next boot. Any mail in its queue stays there."
-        )),
-        Err(error) => say(&format!(
-            "Warning: {unit} may take port 25 at the next boot, so disable it. {error}"
-        )),
-    }
-}
 
 /// Tells the operator how to import the configuration of Postfix, if there is one.
 pub(super) fn mention_import() {

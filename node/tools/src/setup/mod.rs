@@ -10,6 +10,7 @@ mod further;
 mod host;
 mod local_mail;
 mod operator;
+mod other_servers;
 mod policy;
 mod service;
 mod settings;

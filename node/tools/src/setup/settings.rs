@@ -15,6 +15,7 @@ use super::{
     args::MachineArgs,
     host,
     local_mail::{self, LOCALHOST},
+    other_servers,
     shell::say,
 };
 
@@ -105,14 +106,16 @@ fn read_edited_file() -> Result<Option<Vec<u8>>, Failure> {
 
 fn check_port_free(address: SocketAddr) -> Result<(), Failure> {
     let Err(error) = net::listen(address) else { return Ok(()) };
-    let advice = match (error.source.kind(), local_mail::running_servers().first()) {
+    let advice = match (error.source.kind(), other_servers::running().first()) {
         (io::ErrorKind::AddrNotAvailable, _) => {
             "Behind NAT, give the router's address with --public-address".to_owned()
         }
-        (io::ErrorKind::AddrInUse, Some(unit)) => {
+        (io::ErrorKind::AddrInUse, Some(server)) => {
             local_mail::mention_import();
             format!(
-                "{unit} is running. When `mailq` shows that its queue is empty, run `systemctl stop {unit}`, and repeat this command"
+                "{} is running. When `mailq` shows that its queue is empty, {}, and repeat this command",
+                server.unit,
+                server.how_to_stop()
             )
         }
         _ => return Err(error.into()),

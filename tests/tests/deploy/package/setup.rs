@@ -22,6 +22,15 @@ ExecStartPost=/bin/sh -c 'until ss -ltn | grep -q :25; do sleep 0.2; done'
 WantedBy=multi-user.target
 "#;
 
+/// The unit of Debian's Postfix, which has no process, and stays active after `postfix stop`.
+const UNIT_WITHOUT_PROCESS: &str = "[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/true
+[Install]
+WantedBy=multi-user.target
+";
+
 fn installed(network: &Network, dir: &Path, number: u8, packages: &[PathBuf]) -> Machine {
     let machine = Machine::new(network, dir, number);
     for (index, package) in packages.iter().enumerate() {
@@ -91,7 +100,17 @@ fn first_machine_is_replaced_with_the_help_of_the_others() {
     let network = Network::new(dir.path());
     let [first, second, third] =
         [1, 2, 3].map(|number| installed(&network, dir.path(), number, packages));
+    for machine in [&first, &second, &third] {
+        machine.write("/etc/systemd/system/postfix.service", UNIT_WITHOUT_PROCESS);
+        machine.run("systemctl enable --now postfix");
+    }
+    // This stands for a daemon from `postfix start`, which uses none of the node's ports.
+    third.run(
+        "install -D /bin/sleep /usr/lib/postfix/sbin/master
+         systemd-run /usr/lib/postfix/sbin/master infinity",
+    );
     first.run(INIT);
+    first.refuse("systemctl is-enabled postfix", "disabled");
     let policy = first.read("/etc/ppswd/policy/policy.kdl");
     let join = join_command(&first);
 
@@ -104,7 +123,9 @@ fn first_machine_is_replaced_with_the_help_of_the_others() {
     assert!(second.run(&join).contains("The cluster has reached node 2."));
     third.refuse(&format!("{join} --name PPSW-2.example.edu --replace"), "is running");
     third.run("mkdir /etc/ppswd/admin; echo stale > /etc/ppswd/admin/key.pem");
-    third.run(&join);
+    second.refuse("systemctl is-enabled postfix", "disabled");
+    assert!(third.run(&join).contains("both servers start at boot"));
+    third.run("systemctl is-enabled postfix");
     third.until("ppswctl status | grep -i 'survives the loss of any'");
 
     drop(first);
@@ -119,6 +140,7 @@ fn first_machine_is_replaced_with_the_help_of_the_others() {
     third.run(&recipe("backup", "policy pull /etc"));
     assert_eq!(third.read("/etc/ppswd/policy/policy.kdl"), policy);
     third.write("/etc/ppswd/policy/policy.kdl", policy.replace("No such user", "Nobody here"));
+    third.run("echo 'anna store.example.edu' >> /etc/ppswd/policy/users/stores");
     third.run("ppswctl policy push /etc/ppswd/policy --reason test");
     first.until("ppswctl route nobody@example.edu | grep 'Nobody here'");
 }
