@@ -137,14 +137,7 @@ async fn restart_node(
     let old_start_ms = start_time_ms(node_status);
     let command = restart_command(&options.exec, node_status);
 
-    // A cluster with too few nodes can never spare one. It must still be upgraded, so the drain is
-    // forced.
-    let force = matches!(Survival::of(&status).may_stop(node), Err(UnsafeStop::TooFew(_)));
-    match drain::drain_and_wait(cluster, node, options.step_timeout, force, &printer).await? {
-        Some(UnsafeStop::OnlyWay(why)) => note!("ppswctl: {why}"),
-        Some(why) => note!("ppswctl: mail stops while {name} restarts: {why}"),
-        None => {}
-    }
+    let is_drained = drain_if_possible(cluster, &status, node, options, &printer).await?;
 
     printer.print(&command);
     run_shell(&command, options.step_timeout).await?;
@@ -154,10 +147,38 @@ async fn restart_node(
     })?;
     printer.print("restarted");
 
-    drain::undrain_and_wait(cluster, node, options.step_timeout).await?;
+    if is_drained {
+        drain::undrain_and_wait(cluster, node, options.step_timeout).await?;
+    }
     wait_until_healthy(cluster, already_unconfigured, options.step_timeout, as_json).await?;
     printer.print("back in service");
     Ok(())
+}
+
+/// Drains a node, unless no other one could take over its mail. Returns whether it is drained.
+async fn drain_if_possible(
+    cluster: &Cluster,
+    status: &StatusReply,
+    node: u64,
+    options: &Options,
+    printer: &StepPrinter<'_>,
+) -> Result<bool, Failure> {
+    let name = printer.node_name;
+    let obstacle = Survival::of(status).may_stop(node);
+    if let Err(UnsafeStop::NoSuccessor(_)) = obstacle {
+        note!("ppswctl: mail stops while {name} restarts: no other node can take over");
+        return Ok(false);
+    }
+
+    // A cluster with too few nodes can never spare one. It must still be upgraded, so the drain is
+    // forced.
+    let force = matches!(obstacle, Err(UnsafeStop::TooFew(_)));
+    match drain::drain_and_wait(cluster, node, options.step_timeout, force, printer).await? {
+        Some(UnsafeStop::OnlyWay(why)) => note!("ppswctl: {why}"),
+        Some(why) => note!("ppswctl: mail stops while {name} restarts: {why}"),
+        None => {}
+    }
+    Ok(true)
 }
 
 async fn run_shell(command: &str, time_limit: Duration) -> Result<(), Failure> {

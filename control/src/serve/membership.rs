@@ -52,7 +52,7 @@ pub(super) async fn drain(
     }
     if !force && !state.drained(node) {
         let checked = check_with_retries(context, |_, status| drain_is_safe(node, status)).await;
-        checked.map_err(|why| Status::failed_precondition(format!("{why}, or use --force")))?;
+        checked.map_err(|why| drain_refusal(node, &why))?;
     }
 
     tracing::info!(node, by, force, "drain requested");
@@ -63,6 +63,14 @@ pub(super) async fn drain(
     let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
     context.command_and_wait(Change::StartDrain(drain)).await?;
     Ok(pb::DrainReply {})
+}
+
+/// Names the whole command that overrules the refusal, because other commands drain nodes too.
+fn drain_refusal(node: NodeId, why: &UnsafeStop) -> Status {
+    Status::failed_precondition(match why {
+        UnsafeStop::NoSuccessor(_) => format!("{why}, or stop it without a drain"),
+        _ => format!("{why}, or use --force with `ppswctl drain {node}`"),
+    })
 }
 
 /// Ends a drain. A node may only end one that it has started itself.

@@ -77,7 +77,7 @@ pub struct SiteLoss {
 /// forces the drain after `TooFew`, because such a cluster could otherwise never be upgraded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsafeStop {
-    /// Other nodes are down, drained or leaving, or none could lead in its place.
+    /// Other nodes are down, drained or leaving.
     #[error("{0}")]
     Needed(String),
     /// A voter has failed its probe, or an election is under way. This may be over in a moment.
@@ -86,6 +86,9 @@ pub enum UnsafeStop {
     /// The cluster has too few nodes to do without this one, however healthy they are.
     #[error("{0}")]
     TooFew(String),
+    /// No other node could lead a partition, so not even a forced drain can finish.
+    #[error("{0}")]
+    NoSuccessor(String),
     /// Some destination takes mail only from this node's address. A stranger's server can cause
     /// this, so it is only a warning.
     #[error("{0}")]
@@ -229,7 +232,7 @@ impl Survival {
     pub(super) fn check_groups_survive_stop(&self, node: NodeId) -> Result<(), UnsafeStop> {
         let mut partitions = self.groups_of(node).filter(|group| group.id != CONTROL_GROUP);
         if let Some(group) = partitions.find(|group| !self.has_successor(group, node)) {
-            return Err(UnsafeStop::Needed(format!(
+            return Err(UnsafeStop::NoSuccessor(format!(
                 "no other node can take partition {}: node {node} is its only voter that can lead. Join another node",
                 group.id
             )));

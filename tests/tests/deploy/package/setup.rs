@@ -76,6 +76,10 @@ fn machine_with_a_mail_server_becomes_a_relay() {
     machine.run(&recipe("relay", "/etc/aliases"));
     machine.until(r#"ppswctl --json status | grep '"level":"healthy"'"#);
 
+    let restart = recipe("upgrades", "systemctl restart ppswd'").replace("ssh root@{host} ", "");
+    let told = machine.run(&restart);
+    assert!(told.contains("mail stops while") && told.contains("1 node restarted"), "{told}");
+
     machine.cut_power();
     machine.boot(&network);
     machine.connect();
