@@ -19,6 +19,7 @@ mod mailboxes;
 mod microsoft365;
 mod monitoring;
 mod package;
+mod preset;
 mod service;
 
 use std::{

@@ -141,7 +141,9 @@ fn install(machines: &[Machine; 3], package: &Path) {
         install_package(machine, package);
     }
     // The first boot of an image does this. The service must wait for its settings.
-    second.run("systemctl preset ppswd.service ppswd-runner.socket; systemctl start ppswd");
+    second.run("cd /usr/lib/systemd/system; systemctl preset $(grep -lxF '[Install]' ppsw*)");
+    assert_eq!(second.run("find /etc/systemd -name 'ppsw*' -printf %f"), "ppswd.service");
+    second.run("systemctl start ppswd");
     second.refuse("systemctl is-active ppswd", "inactive");
 
     let init = recipe("install", "ppswd init --domain");
