@@ -163,6 +163,11 @@ impl Machine {
         said(&output)
     }
 
+    /// Runs commands from the manual, which must work with the strictest umask.
+    pub(super) fn follow(&self, script: &str) -> String {
+        self.run(&format!("umask 077\n{script}"))
+    }
+
     /// Runs commands that must fail with this text.
     pub(super) fn refuse(&self, script: &str, text: &str) {
         let output = self.attempt(script);

@@ -18,9 +18,14 @@ const HAS_NO_RUNNER: &str = "test ! -e /run/ppswd-runner/socket";
 
 /// Returns the first block of a guide that contains a text.
 pub(super) fn recipe(guide: &str, containing: &str) -> String {
-    let page = text(&format!("docs/guides/{guide}.md"));
+    block_of(&format!("guides/{guide}"), containing)
+}
+
+/// Returns the first block with a text in any page of the manual.
+pub(super) fn block_of(name: &str, containing: &str) -> String {
+    let page = text(&format!("docs/{name}.md"));
     let block = page.split("```").skip(1).step_by(2).find(|block| block.contains(containing));
-    let block = block.unwrap_or_else(|| panic!("{guide}.md has no block with {containing}"));
+    let block = block.unwrap_or_else(|| panic!("{name}.md has no block with {containing}"));
     let indent = block.rsplit('\n').next().unwrap();
     let lines = block.lines().skip(1).map(|line| line.strip_prefix(indent).unwrap_or(line));
     Vec::from_iter(lines).join("\n")
@@ -46,7 +51,7 @@ fn guides_work_under_systemd() {
     first.until("journalctl --unit ppswd | grep 'certificates reloaded'");
     deliver_to_dovecot(&machines, &network, dir.path());
     lap("stored");
-    first.run(&recipe("backup", "backup.passphrase"));
+    first.follow(&recipe("backup", "backup.passphrase"));
     first.run("ls /var/lib/ppswitch-backup/day-*.age");
     pipes_run_as_permitted_users(&machines);
     programs_of_the_node_are_kept_from_its_secrets(&machines);
@@ -85,7 +90,7 @@ fn released_package_is_upgraded() {
     third.run(join);
     wait_until_up(first);
     for machine in &machines {
-        machine.run(&recipe("programs", "useradd"));
+        machine.follow(&recipe("programs", "useradd"));
         machine.run("chown ppswd /var/spool/tickets");
         // Since 0.6.0, the administrator has to start the runner.
         machine.run(
@@ -132,7 +137,7 @@ fn copy_package(machine: &Machine, package: &Path) {
 
 pub(super) fn install_package(machine: &Machine, package: &Path) {
     copy_package(machine, package);
-    machine.run(&recipe("install", "apt install"));
+    machine.follow(&recipe("install", "apt install"));
 }
 
 fn install(machines: &[Machine; 3], package: &Path) {
@@ -147,7 +152,7 @@ fn install(machines: &[Machine; 3], package: &Path) {
     second.refuse("systemctl is-active ppswd", "inactive");
 
     let init = recipe("install", "ppswd init --domain");
-    let told = first.run(&format!("umask 077; {init}"));
+    let told = first.follow(&init);
     assert!(told.contains("._domainkey") && told.contains("tables/inside"), "{told}");
     let join = told.lines().find(|line| line.starts_with("ppswd join --token")).expect(&told);
     second.run(join);
@@ -208,8 +213,8 @@ fn relay_signed_mail(first: &Machine, network: &mut Network) {
     first.run("ip address delete 10.1.1.1/8 dev host0");
 
     allow_relaying(first);
-    first.run(&recipe("install", "policy push"));
-    let records = first.run(&recipe("install", "dns records"));
+    first.follow(&recipe("install", "policy push"));
+    let records = first.follow(&recipe("install", "dns records"));
     assert!(records.contains("192.0.2.3"), "{records}");
     network.publish(&records);
     first.until("ppswctl dkim list | grep signing");
@@ -247,8 +252,8 @@ fn deliver_to_dovecot(machines: &[Machine; 3], network: &Network, dir: &Path) {
         "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=mx.example.edu -days 90 \
              -addext subjectAltName=DNS:mx.example.edu -out fullchain.pem -keyout privkey.pem",
     );
-    first.run(&recipe("tls", "/etc/ppswd/certs/mx"));
-    first.run(&recipe("dovecot", "policy push"));
+    first.follow(&recipe("tls", "/etc/ppswd/certs/mx"));
+    first.follow(&recipe("dovecot", "policy push"));
 
     let proof = recipe("dovecot", "ppswctl log");
     let (send, look_up) = proof.trim().split_once('\n').unwrap();
@@ -293,7 +298,7 @@ fn owner_of_ticket(machines: &[Machine; 3], text: &str) -> String {
 fn pipes_run_as_permitted_users(machines: &[Machine; 3]) {
     let [first, second, _] = machines;
     for machine in machines {
-        machine.run(&recipe("programs", "useradd"));
+        machine.follow(&recipe("programs", "useradd"));
     }
     add_to_policy(first, &recipe("programs", "routers {"), "tickets.example.edu");
     let enable = recipe("programs", "systemctl enable");
@@ -385,8 +390,8 @@ transports {
 }
 
 fn move_the_queue(machine: &Machine) {
-    machine.run("mkdir /srv/spool");
-    machine.run(&recipe("install", "/srv/spool"));
+    machine.run("mkdir -m 700 /srv/spool");
+    machine.follow(&recipe("install", "/srv/spool"));
     machine.run("find /var/lib/ppswd -mindepth 1 -delete");
 
     // The drop-in that the check prints is all that a forbidden directory needs.

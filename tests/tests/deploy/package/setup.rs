@@ -7,8 +7,9 @@ use std::{
 
 use super::{
     machine::{Machine, Network, OUTSIDE},
-    machines::recipe,
+    machines::{block_of, recipe},
 };
+use crate::good;
 
 const INIT: &str = "ppswd init --domain example.edu --hostname mx.example.edu";
 
@@ -73,7 +74,7 @@ fn machine_with_a_mail_server_becomes_a_relay() {
     }
     assert!(!told.contains(" IN MX ") && !told.contains("cannot be routed"), "{told}");
     machine.run("ppswctl policy test /etc/ppswd/policy; ss -ltn | grep 10.1.1.1:2580");
-    machine.run(&recipe("relay", "/etc/aliases"));
+    machine.follow(&recipe("relay", "/etc/aliases"));
     machine.until(r#"ppswctl --json status | grep '"level":"healthy"'"#);
 
     let restart = recipe("upgrades", "systemctl restart ppswd'").replace("ssh root@{host} ", "");
@@ -90,10 +91,58 @@ fn machine_with_a_mail_server_becomes_a_relay() {
     let message = network.receive("a-scan");
     assert!(message.contains("X-Client-Addr: 192.0.2.11"), "{message}");
     machine.refuse(&format!("{scan} --local-interface 192.0.2.1"), "Relaying is not permitted");
-    machine.run("echo from-cron | sendmail root");
+    machine.run("echo from-cron | runuser -u nobody -- /usr/sbin/sendmail -f root root");
     let message = network.receive("from-cron");
     assert!(message.contains("<root@example.edu>"), "{message}");
     assert!(message.contains("<admins@example.edu>"), "{message}");
+}
+
+#[test]
+#[ignore = "needs root, cargo-deb and systemd-nspawn"]
+fn tarball_takes_over_a_live_mx_without_a_bounce() {
+    let dir = tempfile::tempdir().unwrap();
+    super::build(dir.path());
+    let mut network = Network::new(dir.path());
+    network.publish("example.edu. MX 10 mx.example.edu.\nmx.example.edu. A 192.0.2.1\n");
+    let machine = Machine::new(&network, dir.path(), 1);
+    let (dist, home) = (dir.path().join("dist"), machine.path("/root"));
+    good("sh", &["-c", &format!("cp {}/*.tar.gz {}", dist.display(), home.display())]);
+    machine.follow(&block_of("reference/deployment", "tar -xf"));
+    machine.follow(INIT);
+    assert_eq!(machine.run("find /usr /etc/logrotate.d -path '*ppsw*' ! -perm -o=r"), "");
+
+    // The listener on 127.0.0.1:25 stays, and is the one for programs.
+    machine.run(
+        r#"sed -i -E -e 's/"192.0.2.1:(25|465|587)"/"0.0.0.0:\1"/' \
+               -e '1a local_smtp = "127.0.0.1:25"' /etc/ppswd/ppswd.toml
+           systemctl restart ppswd"#,
+    );
+    let send = "swaks --server 192.0.2.1 --from you@example.net --to";
+    for user in ["anna", "postmaster"] {
+        machine.until(&format!("{send} {user}@example.edu | grep '451 .*no users yet'"));
+    }
+    let status =
+        machine.until("ppswctl status | grep -A 1 '^Mail is flowing, but .* no users yet'");
+    assert!(status.contains("ppswctl policy push"), "{status}");
+    let cron = "swaks --server 127.0.0.1 --from root@example.edu --to postmaster@example.edu";
+    machine.refuse(cron, "no users yet");
+    // Mail in the queue is routed in the same way.
+    machine.run("ppswctl route anna@example.edu | grep '^== .*no users yet'");
+
+    machine.run(
+        r#"cd /etc/ppswd/policy; echo 'postmaster: admin@example.net' >> domains/example.edu/aliases
+           sed -i '/^personality "local"/d' policy.kdl"#,
+    );
+    machine.follow(&recipe("install", "policy push"));
+    machine.until(&format!("{cron} --body from-cron"));
+    network.receive("from-cron");
+    machine.refuse(&format!("{send} nobody@example.edu"), "550 5.1.1");
+    machine.run(&format!("{send} postmaster@example.edu"));
+    machine.until(r#"ppswctl --json status | grep '"level":"healthy"'"#);
+
+    // No statement gives programs the ACL `local` any more, so only `local_smtp` lets them relay.
+    machine.run("swaks --server 127.0.0.1 --from root@example.edu --to you@example.net");
+    machine.refuse(&format!("{send} you@example.net"), "Relaying is not permitted");
 }
 
 #[test]
@@ -141,7 +190,7 @@ fn first_machine_is_replaced_with_the_help_of_the_others() {
     first.run(&format!("{join} --replace"));
     first.until("ppswctl status | grep -i 'survives the loss of any'");
 
-    third.run(&recipe("backup", "policy pull /etc"));
+    third.follow(&recipe("backup", "policy pull /etc"));
     assert_eq!(third.read("/etc/ppswd/policy/policy.kdl"), policy);
     third.write("/etc/ppswd/policy/policy.kdl", policy.replace("No such user", "Nobody here"));
     third.run("echo 'anna store.example.edu' >> /etc/ppswd/policy/users/stores");
