@@ -5,7 +5,8 @@
 //! certificate. An operator's streaming response is cut off if that happens while it lasts.
 //!
 //! Two refusals carry a mark in their metadata, because the calling node acts on them: that it was
-//! removed, and that the called node cannot start yet.
+//! removed, and that the called node cannot start yet. Nodes whose programs are too old are refused
+//! too, as [`crate::levels`] describes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,9 +29,13 @@ use tonic::{
 };
 
 use crate::{
+    levels::{Levels, StatedLevel},
     pki::{self, Peer, Role},
     state::{State, operate::QueueAction},
 };
+
+/// The service for operators.
+const ADMIN: &str = "ppsw.control.v1.Admin";
 
 /// Metadata key that marks the refusal of a removed node.
 const REMOVED_MARK: &str = "ppsw-removed";
@@ -56,15 +61,19 @@ pub(crate) struct Guard {
     pub(crate) revoked: BTreeMap<String, u64>,
     /// Receives operators whose credentials the control group does not know.
     pub(crate) strangers: mpsc::Sender<Peer>,
+    pub(crate) levels: Arc<Levels>,
 }
 
-/// Passes a request on with its [`Peer`], if any, in the extensions, or refuses it.
+/// Passes a request on with its [`StatedLevel`] and its [`Peer`], if any, in the extensions, or
+/// refuses it.
 pub(crate) async fn check(
     Shared(guard): Shared<Arc<Guard>>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let caller = caller(&request);
+    let stated = StatedLevel::of(request.headers());
+    request.extensions_mut().insert(stated);
     let mut path = request.uri().path().trim_start_matches('/').split('/');
     let service = path.next().unwrap_or_default();
     let method = path.next().unwrap_or_default();
@@ -75,6 +84,10 @@ pub(crate) async fn check(
 
     match admitted {
         Ok(Some(caller)) => {
+            // An outdated node repeats its requests all the time, so they are not logged.
+            if let Err(status) = guard.check_level(service, method, &caller, stated) {
+                return status.into_http();
+            }
             // Only responses to operators are watched for a revocation.
             let may_outlive_credential =
                 caller.role == Role::Node || SELF_REVOKING_METHODS.contains(&method);
@@ -162,6 +175,21 @@ impl Guard {
         Ok(())
     }
 
+    /// Refuses a node whose program is too old. It still gets reports, or it would take the others
+    /// for down and advise a recovery. `ppswctl` may be old even if it uses a node's certificate.
+    fn check_level(
+        &self,
+        service: &str,
+        method: &str,
+        caller: &Peer,
+        stated: StatedLevel,
+    ) -> Result<(), Status> {
+        match caller.node {
+            Some(node) if service != ADMIN && method != "Report" => self.levels.check(node, stated),
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses removed nodes, revoked credentials and retired CAs, which TLS would still accept.
     fn check_still_valid(&self, caller: &Peer, state: &State) -> Result<(), Status> {
         if !state.trusts(&caller.issuer) {
@@ -197,7 +225,7 @@ impl Guard {
 /// Checks that a role allows a method. All services but `Admin` are only for nodes.
 fn check_role(service: &str, method: &str, role: Role) -> Result<(), Status> {
     let allowed: &[Role] = match service {
-        "ppsw.control.v1.Admin" => roles_for(method),
+        ADMIN => roles_for(method),
         _ => &[Role::Node],
     };
     let is_own_drain = role == Role::Node && SELF_DRAIN_METHODS.contains(&method);
@@ -289,7 +317,6 @@ mod tests {
     use super::*;
     use crate::state::tests::cluster;
 
-    const ADMIN: &str = "ppsw.control.v1.Admin";
     const NODE: &str = "ppsw.control.v1.Node";
 
     fn peer(role: Role, node: Option<u64>) -> Peer {
@@ -307,8 +334,8 @@ mod tests {
     fn guard(state: State) -> (watch::Sender<Arc<State>>, Guard) {
         let (change, state) = watch::channel(Arc::new(state));
         let (replica, strangers) = (watch::channel(Arc::default()).1, mpsc::channel(1).0);
-        let revoked = BTreeMap::new();
-        (change, Guard { cluster: "c0ffee".to_owned(), state, replica, revoked, strangers })
+        let (cluster, revoked, levels) = ("c0ffee".to_owned(), BTreeMap::new(), Arc::default());
+        (change, Guard { cluster, state, replica, revoked, strangers, levels })
     }
 
     fn revoked(role: &str, revoked_ms: u64) -> pb::Credential {

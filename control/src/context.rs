@@ -20,7 +20,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -45,7 +45,7 @@ use crate::{
     events::EventLog,
     hooks::{NodeHooks, Unconfigured},
     identity::Identity,
-    limits,
+    levels, limits,
     pki::{self, PkiError},
     secrets::vault::{Vault, VaultError},
     state::{
@@ -147,6 +147,8 @@ pub(crate) struct Context {
     pub(crate) kept_changed: Notify,
     /// Why the node was removed from the cluster.
     pub(crate) removed: watch::Sender<Option<String>>,
+    /// Whether this node has erased the CA's key, once it has decided that during its removal.
+    pub(crate) has_erased_ca_key: OnceLock<bool>,
     /// When the process started.
     pub(crate) started: UnixMs,
     /// Standing rules, compiled.
@@ -246,6 +248,7 @@ impl Context {
         if self.draining() {
             reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
+        reasons.extend(levels::own_shortfall(self.dialer.levels.needed()).map(NotReady::Other));
         // A node *stands aside* when it has found a fault in itself, and leaves its work to others.
         reasons.extend(self.why_aside().map(NotReady::Other));
         reasons.extend(self.wrong_clock().map(NotReady::Other));
@@ -364,7 +367,17 @@ impl Context {
             kept: self.kept.locked().clone(),
             damaged: damage::report(self.groups.damage()),
             confirmed_revision: self.confirmed_revision(),
+            ca_key_erasure: self.ca_key_erasure().into(),
             entrance: self.hooks.entrance(),
+        }
+    }
+
+    fn ca_key_erasure(&self) -> pb::CaKeyErasure {
+        match self.has_erased_ca_key.get() {
+            Some(true) => pb::CaKeyErasure::Done,
+            Some(false) => pb::CaKeyErasure::None,
+            // This does not depend on the state, because the node may learn late of its removal.
+            None => pb::CaKeyErasure::Pending,
         }
     }
 
@@ -395,7 +408,8 @@ impl Context {
         progress
     }
 
-    /// Requests the report of a node, which may be this one. `None` if it does not answer in time.
+    /// Requests the report of a node, which may be this one. `None` if it does not answer in time,
+    /// or if its program is below the cluster's feature level.
     pub(crate) async fn report_of(&self, node: NodeId) -> Option<pb::NodeReport> {
         if node == self.node {
             return Some(self.report());
@@ -405,8 +419,24 @@ impl Context {
         });
         let answer = call.await;
 
+        let shortfall = answer.as_ref().ok().and_then(|report| self.shortfall(report));
+        self.dialer.levels.set_outdated(node, shortfall.is_some());
+        if let Some(why) = shortfall {
+            self.obstacles.locked().insert(node, why);
+            return None;
+        }
         self.note_refusal(node, answer.as_ref().err());
         answer.ok()
+    }
+
+    /// Explains that the program of another node is too old for the cluster, if it is.
+    fn shortfall(&self, report: &pb::NodeReport) -> Option<String> {
+        let needed = self.dialer.levels.needed();
+        if report.feature_level >= needed {
+            return None;
+        }
+        let who = format!("node {}", report.node);
+        Some(levels::shortfall(&who, &report.version, report.feature_level, needed))
     }
 
     /// Remembers what a refusal says: why `node` cannot start, or that this node has been removed.
@@ -490,6 +520,11 @@ impl Context {
 
         let mut certificates = vec![ca];
         certificates.extend(state.expiring_credentials());
+        let last_admin = state.last_admin();
+        let can_end = last_admin.expires_ms > 0 || !last_admin.problem.is_empty();
+        if can_end && !certificates.contains(&last_admin) {
+            certificates.push(last_admin);
+        }
         for domain in state.https_domains.values().filter(|domain| !domain.ca_pem.is_empty()) {
             certificates.push(certificate_info("domain", &domain.domain, &domain.ca_pem));
         }

@@ -33,6 +33,7 @@ use tower::service_fn;
 
 use crate::{
     identity::Identity,
+    levels::{self, Levels},
     limits::{self, KeepAlive},
     pki::{self, PkiError},
     sockets::{self, Packets},
@@ -44,6 +45,8 @@ pub(crate) type Client = NodeClient<Channel>;
 /// Opens channels to members by their number.
 pub(crate) struct PeerDialer {
     cluster: String,
+    /// The members that get no Raft messages because their programs are too old.
+    pub(crate) levels: Arc<Levels>,
     book: Mutex<PeerAddresses>,
     /// When each node last answered a call.
     last_answer_at: Mutex<BTreeMap<NodeId, Instant>>,
@@ -88,6 +91,7 @@ impl PeerDialer {
         };
         Self {
             cluster: identity.cluster.clone(),
+            levels: Arc::default(),
             book: Mutex::new(book),
             last_answer_at: Mutex::default(),
         }
@@ -152,7 +156,7 @@ impl PeerDialer {
         let Ok(reply) = tokio::time::timeout(limit, call(client)).await else {
             return Err(Status::deadline_exceeded(format!("it has not answered within {limit:?}")));
         };
-        let reply = reply?.into_inner();
+        let reply = reply.inspect_err(|status| self.levels.note_refusal(status))?.into_inner();
         self.last_answer_at.locked().insert(node, Instant::now());
         Ok(reply)
     }
@@ -165,7 +169,7 @@ impl PeerDialer {
     /// Returns a client that uses the shared channel of the given kind.
     #[must_use]
     pub(crate) fn node_by(&self, node: NodeId, kind: PeerChannel) -> Option<NodeClient<Channel>> {
-        self.channel(node, kind).map(client_for_large_messages)
+        self.shared_channel(node, ChannelUse::Cluster(kind)).map(client_for_large_messages)
     }
 
     /// Returns a client for DNS lookups. Outside senders determine how many lookups there are, so
@@ -257,6 +261,9 @@ impl Dial for PeerDialer {
     }
 
     fn channel(&self, node: NodeId, kind: PeerChannel) -> Option<Channel> {
+        if self.levels.is_outdated(node) {
+            return None;
+        }
         self.shared_channel(node, ChannelUse::Cluster(kind))
     }
 }
@@ -281,6 +288,7 @@ fn http2_endpoint(
     keep_alive: KeepAlive,
 ) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("https://{address}"))?
+        .user_agent(levels::user_agent())?
         .http2_keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout)
         .keep_alive_while_idle(true)

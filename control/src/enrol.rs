@@ -17,19 +17,26 @@ use crate::{
     error::PlaneError,
     files,
     identity::{self, Address, AddressBook, Identity},
-    limits,
+    limits::{self, FIRST_NODE},
     pki::{self, AnyNode, Authority, Role},
+    state,
     token::Token,
 };
-
-/// Number of the first node.
-const FIRST_NODE: NodeId = 1;
 
 /// Name of the file with the key of an unfinished join.
 const PENDING_KEY_FILE: &str = "joining-key.pem";
 
 /// Time between two tries while the cluster elects a leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A machine that asks to join.
+#[derive(Clone, Debug)]
+pub enum Applicant {
+    /// It gives only its name, which no running member may have.
+    Named(String),
+    /// It listens at its control address, so that the cluster can also connect back to it.
+    Listening(NewMachine),
+}
 
 /// Creates a cluster with one node in `data`, with its CA and the node's certificate. Writes a
 /// credential (`ca.pem`, `cert.pem`, `key.pem`) into each of the folders `admin` and `viewer`.
@@ -71,8 +78,8 @@ pub async fn init(
 /// Joins a cluster: checks its CA against the token, then requests a certificate and a node number.
 /// After a failure, the next join gets the same number, as long as `data` is kept.
 ///
-/// Without `peer`, it asks the node that the token names. With `machine`, that node first compares
-/// the machine with the members and connects back to it, so the caller must be listening.
+/// Without `peer`, it asks the node that the token names. With `applicant`, that node first
+/// compares the machine with the members.
 ///
 /// # Errors
 /// If there is an identity already, the token is not valid for this cluster, or no node answers.
@@ -81,7 +88,7 @@ pub async fn join(
     listen: SocketAddr,
     token: &str,
     peer: Option<&str>,
-    machine: Option<NewMachine>,
+    applicant: Option<Applicant>,
 ) -> Result<NodeId, PlaneError> {
     ensure_no_identity(data)?;
     let token = Token::parse(token).map_err(|error| PlaneError::Refused(error.to_string()))?;
@@ -93,11 +100,17 @@ pub async fn join(
 
     files::make_private_dir(data)?;
     let key = identity::pending_key(&data.join(PENDING_KEY_FILE))?;
+    let (host_name, machine) = match applicant {
+        Some(Applicant::Named(host_name)) => (host_name, None),
+        Some(Applicant::Listening(machine)) => (String::new(), Some(machine)),
+        None => (String::new(), None),
+    };
     let request = EnrolRequest {
         secret: token.secret.clone(),
         csr: pki::request(&key)?,
         control: listen.to_string(),
         machine,
+        host_name,
     };
 
     let mut reason = "it has not replied".to_owned();
@@ -115,6 +128,8 @@ pub async fn join(
         )));
     }
 
+    warn_of_namesakes(&request.host_name, &reply);
+
     let members = reply
         .members
         .into_iter()
@@ -129,9 +144,22 @@ pub async fn join(
         key,
         ca_key: Some(reply.ca_key).filter(|key| !key.is_empty()),
     };
-    identity.store(data, &AddressBook::new(members))?;
+    identity.store(data, &AddressBook::new(members).at_level(reply.feature_level))?;
     files::remove(&data.join(PENDING_KEY_FILE))?;
     Ok(reply.node)
+}
+
+/// Names the silent members whose name this machine has taken.
+fn warn_of_namesakes(host_name: &str, reply: &EnrolReply) {
+    for member in reply.members.iter().filter(|member| member.id != reply.node) {
+        if state::has_name(member, host_name) {
+            let node = member.id;
+            tracing::warn!(
+                "node {node} is named {host_name} too. If it is gone for good, run `ppswctl node \
+                 remove {node} --force --reason TEXT`. Otherwise, rename one of the two"
+            );
+        }
+    }
 }
 
 /// Fails if the data directory already belongs to a node.

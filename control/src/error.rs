@@ -26,6 +26,9 @@ pub enum PlaneError {
     /// This machine has a copy of the data of a node that is running.
     #[error("{0}")]
     Copy(String),
+    /// The node was removed from the cluster while it waited to start.
+    #[error("{0}")]
+    Removed(String),
     /// The gRPC server cannot use its address.
     #[error("cannot serve the control plane at {address}: {why}")]
     Listen { address: SocketAddr, why: String },

@@ -9,18 +9,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_base::NodeId;
+use ppsw_base::{NodeId, levels::ADMISSION_LEVEL};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     error::PlaneError,
     files::{self, Access},
+    levels,
     pki::{self, Authority, PkiError},
     state::State,
 };
 
 /// Format of `identity.json` and `members.json`.
 const VERSION: u32 = 1;
+
+/// Format of `members.json` from [`ADMISSION_LEVEL`] on, whose reader must check the feature level
+/// in it. Older programs do not know it, and so stop before they open the log. Otherwise a majority
+/// of them could elect each other, which no newer node can prevent.
+const VERSION_WITH_LEVEL: u32 = 2;
+
+/// Suffix of the data that a rejoin has quarantined, before the old number.
+pub(crate) const ASIDE: &str = ".aside-";
+
+/// The file with the CA's key.
+const CA_KEY_FILE: &str = "ca-key.pem";
 
 /// The identity of a node.
 #[derive(Clone)]
@@ -58,6 +70,9 @@ pub struct AddressBook {
     /// The time of revocation in Unix milliseconds, by the name of the credential.
     #[serde(default)]
     pub revoked: BTreeMap<String, u64>,
+    /// The feature level of the cluster.
+    #[serde(default)]
+    pub(crate) feature_level: u32,
 }
 
 /// The control address of a member.
@@ -109,7 +124,7 @@ impl Identity {
             ca: files::read(&dir.join("ca.pem"))?,
             certificate: files::read(&dir.join("cert.pem"))?,
             key: files::read(&dir.join("key.pem"))?,
-            ca_key: files::read_optional(&dir.join("ca-key.pem"))?,
+            ca_key: files::read_optional(&dir.join(CA_KEY_FILE))?,
         })
     }
 
@@ -133,7 +148,7 @@ impl Identity {
         if self.ca != before.ca {
             files::write(&dir.join("ca.pem"), &self.ca, Access::Public)?;
         }
-        let ca_key = dir.join("ca-key.pem");
+        let ca_key = dir.join(CA_KEY_FILE);
         // An administrator may have deleted the key since the start.
         if self.ca_key != before.ca_key
             && let Some(key) = &self.ca_key
@@ -169,7 +184,7 @@ impl Identity {
         files::write(&staging.join("cert.pem"), &self.certificate, Access::Public)?;
         files::write(&staging.join("key.pem"), &self.key, Access::Secret)?;
         if let Some(ca_key) = &self.ca_key {
-            files::write(&staging.join("ca-key.pem"), ca_key, Access::Secret)?;
+            files::write(&staging.join(CA_KEY_FILE), ca_key, Access::Secret)?;
         }
 
         let record = Record {
@@ -206,8 +221,15 @@ impl AddressBook {
             started: true,
             revision: state.revision,
             revoked: state.revocations(),
-            ..Self::new(members)
+            ..Self::new(members).at_level(state.settings.feature_level)
         }
+    }
+
+    /// Records the cluster's feature level, so that no program below it can use this book.
+    #[must_use]
+    pub(crate) fn at_level(self, feature_level: u32) -> Self {
+        let version = if feature_level >= ADMISSION_LEVEL { VERSION_WITH_LEVEL } else { VERSION };
+        Self { version, feature_level, ..self }
     }
 
     /// Creates the address book of a node that has not started yet.
@@ -221,20 +243,26 @@ impl AddressBook {
             home_made: false,
             revision: 0,
             revoked: BTreeMap::new(),
+            feature_level: 0,
         }
     }
 
     /// Reads the address book. It is empty if there is none.
     ///
     /// # Errors
-    /// If it is damaged or was written by a newer version.
+    /// If it is damaged, or if this program is too old for it or for the cluster.
     pub fn load(data: &Path) -> io::Result<Self> {
         let path = dir(data).join("members.json");
         let Some(text) = files::read_optional(&path)? else {
             return Ok(Self::default());
         };
         let book: Self = parse(&path, &text)?;
-        check_version(&path, book.version)?;
+        if let Some(why) = levels::own_shortfall(book.feature_level) {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+        }
+        if book.version != VERSION_WITH_LEVEL {
+            check_version(&path, book.version)?;
+        }
         Ok(book)
     }
 
@@ -245,6 +273,31 @@ impl AddressBook {
     pub fn store(&self, data: &Path) -> io::Result<()> {
         files::write(&dir(data).join("members.json"), &json(self)?, Access::Public)
     }
+}
+
+/// Whether the CA's key is on the disk. A running node still knows a key that was deleted.
+pub(crate) fn stores_ca_key(data: &Path) -> bool {
+    files::exists(&dir(data).join(CA_KEY_FILE))
+}
+
+/// Deletes the CA's key from the identity, and from those that rejoins have quarantined.
+pub(crate) fn erase_ca_key(data: &Path) -> io::Result<()> {
+    for dir in quarantined(data, "identity")?.into_iter().chain([dir(data)]) {
+        files::remove(&dir.join(CA_KEY_FILE))?;
+        files::sync_dir(&dir)?;
+    }
+    Ok(())
+}
+
+/// Lists the copies that rejoins have quarantined of the directory `name` in `data`.
+pub(crate) fn quarantined(data: &Path, name: &str) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    // If the directory is a mount point or a link, its old content was moved into a subdirectory.
+    for dir in [data.to_owned(), data.join(name)] {
+        let names = files::names(&dir, &format!("{name}{ASIDE}"))?;
+        found.extend(names.into_iter().map(|name| dir.join(name)));
+    }
+    Ok(found)
 }
 
 /// Returns the key of an unfinished join, or creates one. The cluster recognises the machine by its
@@ -306,6 +359,20 @@ mod tests {
     }
 
     #[test]
+    fn book_keeps_out_programs_below_the_level_of_the_cluster() {
+        let data = tempfile::tempdir().unwrap();
+        files::make_private_dir(&dir(data.path())).unwrap();
+        let reload = |level| {
+            AddressBook::new(Vec::new()).at_level(level).store(data.path()).unwrap();
+            AddressBook::load(data.path())
+        };
+        assert_eq!(reload(ADMISSION_LEVEL - 1).unwrap().version, VERSION);
+        assert_eq!(reload(ADMISSION_LEVEL).unwrap().version, VERSION_WITH_LEVEL);
+        let refusal = reload(ppsw_base::levels::FEATURE_LEVEL + 1).unwrap_err().to_string();
+        assert!(refusal.contains("upgrade it, and keep its data"), "{refusal}");
+    }
+
+    #[test]
     fn certificates_are_replaced_and_a_deleted_key_stays_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
@@ -329,7 +396,7 @@ mod tests {
         let loaded = Identity::load(&data).unwrap();
         assert_eq!((loaded.ca.as_str(), loaded.ca_key.as_deref()), ("new ca", Some("new key")));
         assert_eq!((loaded.certificate.as_str(), loaded.key.as_str()), ("new certificate", "c"));
-        files::remove(&super::dir(&data).join("ca-key.pem")).unwrap();
+        files::remove(&super::dir(&data).join(CA_KEY_FILE)).unwrap();
         change("newer").replace(&loaded, &data).unwrap();
         let loaded = Identity::load(&data).unwrap();
         assert_eq!((loaded.ca.as_str(), loaded.ca_key), ("newer ca", None));

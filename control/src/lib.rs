@@ -7,8 +7,8 @@
 //! * [`state`]: the state machine of the control group, and what follows from it, without I/O;
 //! * [`flow`], [`report`]: the verdict on the flow of mail, and the results of commands, also
 //!   without I/O;
-//! * [`identity`], `credential`, [`kept`], `dial`, `reach`: the files of nodes and operators, and
-//!   connections to other nodes;
+//! * [`identity`], `credential`, [`kept`], `levels`, `dial`, `reach`: the files of nodes and
+//!   operators, and connections to other nodes;
 //! * `context`: data that all parts of a running node share, with its version store and event log.
 //!   It starts nothing;
 //! * `reconcile`, [`versions`], `events`, `serve`: the parts that run;
@@ -32,6 +32,7 @@ pub mod https;
 pub mod identity;
 mod import;
 pub mod kept;
+mod levels;
 pub mod limits;
 pub mod listing;
 mod metrics;
@@ -58,7 +59,7 @@ pub mod versions;
 pub use context::PlaneOptions;
 pub use context::condition::Lenders;
 pub use credential::{NewCredential, make_credential};
-pub use enrol::{init, join};
+pub use enrol::{Applicant, init, join};
 pub use error::PlaneError;
 pub use files::{write_public_file, write_secret_file};
 pub use flow::census::Census;

@@ -14,6 +14,9 @@ pub const PARTITION_VOTERS: usize = 3;
 /// which is not worth copying replicas, and too short for a second failure to be likely.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10 * 60);
 
+/// Number of the first node.
+pub(crate) const FIRST_NODE: ppsw_base::NodeId = 1;
+
 /// Highest number of a node: it has two base-62 digits in a message id.
 pub const NODE_ID_MAX: u64 = 62 * 62 - 1;
 

@@ -13,8 +13,7 @@ mod substitutes;
 use std::{
     io,
     net::SocketAddr,
-    pin::pin,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -28,8 +27,7 @@ use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
     Opaque,
     env::Disk,
-    group::{Group, Groups},
-    limits::REPAIR_PAUSE,
+    group::Groups,
     log::{Log, LogError, Options, SpaceLimits},
     queue::{self, Checkpoints, DERIVE_VERSION, EntryVersion, Spool, SpoolOptions, WAITS_VERSION},
 };
@@ -37,10 +35,9 @@ use tokio::{
     io::DuplexStream,
     sync::{Notify, mpsc, watch},
     task::JoinHandle,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::transport::server::TcpIncoming;
 
 use crate::{
     access::Guard,
@@ -58,7 +55,8 @@ use crate::{
     pki::Peer,
     reach,
     reconcile::{
-        agent::Agent, census, certificates, checkup, clocks, drain, health, rescue, search, witness,
+        agent::Agent, census, certificates, checkup, clocks, departure, drain, health, outdated,
+        rescue, search, witness,
     },
     secrets::{self, Secrets, vault::Purpose},
     serve::{
@@ -84,9 +82,6 @@ const UNKNOWN_OPERATORS_MAX: usize = 16;
 
 /// Time for each part to finish its running work while the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// If the control group needs longer than this to start, a temporary server answers meanwhile.
-const TEMPORARY_SERVER_DELAY: Duration = Duration::from_secs(2);
 
 /// The control plane of a node. Clones share it.
 #[derive(Clone)]
@@ -115,6 +110,7 @@ impl Plane {
         let server_tls = dial::server_tls(&identity)?;
         let dialer = Arc::new(PeerDialer::new(&identity));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
+        dialer.levels.raise(book.feature_level);
         refuse_copy(identity.node, &options, &book, &dialer).await?;
 
         let disk_of_checkpoints = Arc::clone(&disk);
@@ -143,11 +139,12 @@ impl Plane {
             replica: machine.watch(),
             revoked: book.revoked.clone(),
             strangers: unknown_operator_sender,
+            levels: Arc::clone(&dialer.levels),
         };
         let guard = Arc::new(guard);
         let waiting =
             Waiting::new(node, Arc::clone(&guard), Arc::clone(&server_tls), Arc::clone(&dialer));
-        let control = open_control(&groups, &machine, &waiting, &mut listener).await?;
+        let control = start::open_control(&groups, &machine, &waiting, &mut listener).await?;
 
         // The address book may be older than the log, and former members must not be contacted.
         let replica_state = machine.watch().borrow().clone();
@@ -213,6 +210,7 @@ impl Plane {
             kept: Mutex::default(),
             kept_changed: Notify::new(),
             removed: watch::Sender::default(),
+            has_erased_ca_key: OnceLock::new(),
             stop: CancellationToken::new(),
             closed: CancellationToken::new(),
         });
@@ -715,6 +713,8 @@ fn spawn_tasks(
         tokio::spawn(witness::run(Arc::clone(context))),
         tokio::spawn(rescue::run(Arc::clone(context))),
         tokio::spawn(search::run(Arc::clone(context))),
+        tokio::spawn(outdated::run(Arc::clone(context))),
+        tokio::spawn(departure::run(Arc::clone(context))),
     ]
 }
 
@@ -731,31 +731,6 @@ async fn refuse_copy(
         return Err(PlaneError::Copy(copy_of_running(node, &own.control)));
     }
     Ok(())
-}
-
-/// Starts the local replica of the control group.
-///
-/// If an entry is damaged, this waits for a copy from another node. Meanwhile, `waiting` serves
-/// this node's intact entries, or two damaged nodes could wait for each other forever.
-async fn open_control(
-    groups: &Groups,
-    machine: &Arc<ControlMachine>,
-    waiting: &Waiting,
-    listener: &mut TcpIncoming,
-) -> Result<Group, LogError> {
-    let mut opening = pin!(async {
-        loop {
-            match groups.open(CONTROL_GROUP, Arc::clone(machine) as _).await {
-                Err(LogError::AwaitsEntry(obstacle)) => waiting.tell(obstacle),
-                opened => return opened,
-            }
-            sleep(REPAIR_PAUSE).await;
-        }
-    });
-    match timeout(TEMPORARY_SERVER_DELAY, &mut opening).await {
-        Ok(opened) => opened,
-        Err(_) => waiting.during(listener, Some(groups), opening).await,
-    }
 }
 
 /// Opens the local checkpoints. Without them, the node only starts more slowly.

@@ -37,7 +37,7 @@ use crate::{
     dial::{self, PeerDialer},
     error::PlaneError,
     files,
-    identity::{self, Address, AddressBook, Identity},
+    identity::{self, ASIDE, Address, AddressBook, Identity},
     limits, pki,
     serve::{self, waiting::Waiting},
 };
@@ -59,9 +59,6 @@ const PENDING_KEY_FILE: &str = "rejoining-key.pem";
 /// Name of the new identity, until the old data is renamed.
 const NEXT_IDENTITY_DIR: &str = "identity.next";
 
-/// Suffix of quarantined data, before the old number.
-const ASIDE: &str = ".aside-";
-
 /// Data that is renamed, in this order. The identity is last, because the others belong to it.
 const QUARANTINED_DIRS: [&str; 3] = ["log", "sled", "identity"];
 
@@ -74,13 +71,7 @@ pub struct QuarantinedLogs(pub Vec<PathBuf>);
 /// # Errors
 /// If the directory cannot be read.
 pub fn set_aside(data: &Path) -> Result<QuarantinedLogs, PlaneError> {
-    let mut found = Vec::new();
-    // If `log` is a mount point or a link, `move_aside` has put the old logs inside it.
-    for dir in [data.to_owned(), data.join("log")] {
-        let names = files::names(&dir, &format!("log{ASIDE}"))?;
-        found.extend(names.into_iter().map(|name| dir.join(name)));
-    }
-    Ok(QuarantinedLogs(found))
+    Ok(QuarantinedLogs(identity::quarantined(data, "log")?))
 }
 
 /// Checks that the node in `data` has a cluster to rejoin.
@@ -140,6 +131,7 @@ pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<Nod
         replica: watch::channel(Arc::default()).1,
         revoked: book.revoked.clone(),
         strangers: mpsc::channel(1).0,
+        levels: Arc::clone(&dialer.levels),
     };
     let waiting =
         Waiting::new(old.node, Arc::new(guard), dial::server_tls(old)?, Arc::clone(dialer));
@@ -179,7 +171,8 @@ fn replace_identity(
         // A node that has the CA's key keeps it. In the reply, an empty text means no key.
         ca_key: old.ca_key.or(Some(reply.ca_key)).filter(|key| !key.is_empty()),
     };
-    identity.store_as(&data.join(NEXT_IDENTITY_DIR), data, &AddressBook::new(members))?;
+    let book = AddressBook::new(members).at_level(reply.feature_level);
+    identity.store_as(&data.join(NEXT_IDENTITY_DIR), data, &book)?;
     finish_rejoin(data)?;
     Ok(reply.node)
 }

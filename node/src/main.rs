@@ -303,6 +303,7 @@ fn comma_separated(numbers: &[impl ToString]) -> String {
 /// …
 /// - in partitions 1, 2, 3: messages that only lost nodes had on disk
 /// `ppswd salvage DATA… --into` adds what is left on other disks.
+/// Those disks have the CA's key. If others can read them, run `ppswctl ca rotate`.
 /// ```
 fn describe_recovery(recovered: &Recovered) -> String {
     let Recovered { node, cluster, lost, answering, kept, missing, outdated, can_admit } =
@@ -329,6 +330,7 @@ fn describe_recovery(recovered: &Recovered) -> String {
         text += &format!("- partitions {}: this node has no copy\n", comma_separated(missing));
     }
     text += "`ppswd salvage DATA… --into` adds what is left on other disks.\n";
+    text += "Those disks have the CA's key. If others can read them, run `ppswctl ca rotate`.\n";
     if !answering.is_empty() {
         text += &format!(
             "The nodes {} still answer: stop them first, and save their mail.\n",

@@ -263,21 +263,32 @@ impl Cluster {
 
     /// Like [`Self::join`], with more lines at the beginning of the node's configuration.
     pub fn join_with(&mut self, place: u64, lines: &str) -> u64 {
+        let id = self.enrol(place, lines, &program("ppswd")).unwrap();
+        self.restart(id);
+        id
+    }
+
+    /// Runs `join` with any build of `ppswd`, and does not start the node. Returns its number, or
+    /// the program's complaint. The `lines` may give it another name.
+    pub fn enrol(&mut self, place: u64, lines: &str, ppswd: &Path) -> Result<u64, String> {
         let config = self.machine(place);
         let model = std::fs::read_to_string(&config).unwrap();
         let model = model.lines().filter(|line| !line.starts_with("site ="));
+        let model = model.filter(|line| !(line.starts_with("name =") && lines.contains("name =")));
         let text: Vec<&str> = lines.lines().chain(model).chain([""]).collect();
         std::fs::write(&config, text.join("\n")).unwrap();
         self.apply_config();
         let token = self.ctl_json(&["token", "create"])["token"].as_str().unwrap().to_owned();
         let peer = self.file.nodes[0].control.to_string();
-        let output = Command::new(program("ppswd"))
+        let output = Command::new(ppswd)
             .args(["join", "--config"])
             .arg(&config)
             .args(["--token", &token, "--peer", &peer])
             .output()
             .unwrap();
-        assert!(output.status.success(), "{output:?}");
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
         let said = String::from_utf8_lossy(&output.stdout);
         let id = said.trim().rsplit(' ').next().unwrap().parse().unwrap();
         let at = |text: SocketAddr| at_place(place, &text.to_string()).parse().unwrap();
@@ -300,8 +311,7 @@ impl Cluster {
         };
         self.places.insert(id, place);
         self.file.nodes.push(node);
-        self.restart(id);
-        id
+        Ok(id)
     }
 
     /// Returns the directory of a node.

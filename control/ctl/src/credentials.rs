@@ -71,9 +71,18 @@ async fn revoke(
     force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
-    admin.revoke_credential(RevokeCredentialRequest { name: name.clone(), force }).await?;
+    let request = RevokeCredentialRequest { name: name.clone(), force };
+    let reply = admin.revoke_credential(request).await?.into_inner();
     crate::print(&Revoked { name, revoked: true }, as_json);
+    warn_of_admins(&reply.admin_warning);
     Ok(())
+}
+
+/// Prints the cluster's warning that it has no administrator or will soon have none, if any.
+pub(crate) fn warn_of_admins(warning: &str) {
+    if !warning.is_empty() {
+        note!("ppswctl: warning: {warning}");
+    }
 }
 
 pub(crate) async fn run_ca(
@@ -87,8 +96,9 @@ pub(crate) async fn run_ca(
             crate::print(&CaReplaced { ca, replaced: true }, as_json);
         }
         CaCommand::Retire { force } => {
-            let ca = admin.retire_ca(RetireCaRequest { force }).await?.into_inner().authority;
-            crate::print(&CaRetired { ca, retired: true }, as_json);
+            let reply = admin.retire_ca(RetireCaRequest { force }).await?.into_inner();
+            crate::print(&CaRetired { ca: reply.authority, retired: true }, as_json);
+            warn_of_admins(&reply.admin_warning);
         }
     }
     Ok(())

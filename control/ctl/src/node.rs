@@ -5,7 +5,8 @@ use std::{fmt, time::Duration};
 use ppsw_base::units::counted;
 use ppsw_control::{state::node_names, unknown_partitions};
 use ppsw_proto::control::{
-    RebuiltPartition, RemoveNodeReply, RemoveNodeRequest, SetPlacementRequest, StatusReply,
+    KeptCredential, RebuiltPartition, RemoveNodeReply, RemoveNodeRequest, RevokeCredentialRequest,
+    SetPlacementRequest, StatusReply, drain_progress::Phase, kept_credential::Reason,
 };
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
@@ -14,6 +15,7 @@ use crate::{
     Failure,
     address::{self, Admin, Cluster},
     age::millis,
+    credentials::warn_of_admins,
     drain::{POLL, poll_status},
     names, status,
 };
@@ -46,7 +48,8 @@ pub(crate) async fn remove(
         force: removal.force,
         give_up_entries: removal.give_up_entries,
     };
-    let RemoveNodeReply { rebuilt, given_up } = admin.remove_node(request).await?.into_inner();
+    let RemoveNodeReply { rebuilt, given_up, mut revoked, kept, admin_warning } =
+        admin.remove_node(request).await?.into_inner();
     if !given_up.is_empty() {
         note!("ppswctl: warning: nobody waits for these entries any longer:\n{given_up}");
     }
@@ -56,7 +59,20 @@ pub(crate) async fn remove(
         if as_json { note!("ppswctl: {text}") } else { say!("{text}") }
     }
 
-    let status = wait_until_removed(cluster, node, &name, time_limit, as_json).await?;
+    for credential in &kept {
+        note!("ppswctl: warning: {}", describe_kept(credential));
+    }
+    warn_of_admins(&admin_warning);
+
+    let finished = wait_until_removed(cluster, node, &name, time_limit, as_json).await;
+    let ca_key_erased = finished.as_ref().is_ok_and(|status| has_erased_ca_key(status, node));
+    if !ca_key_erased {
+        note!("ppswctl: warning: {}", describe_ca_key(node, finished.is_ok() || removal.force));
+    }
+    let status = finished?;
+    if let Some(own) = kept.into_iter().find(|credential| credential.reason() == Reason::InUse) {
+        revoked.extend(revoke_own_credential(cluster, own.name).await);
+    }
 
     // The node's home partition has the node's number, and lives on until it is empty.
     let partition = status.partitions.iter().find(|partition| u64::from(partition.id) == node);
@@ -66,11 +82,69 @@ pub(crate) async fn remove(
         state: "removed",
         messages,
         rebuilt: rebuilt.iter().map(Rebuilt::new).collect(),
+        revoked,
+        ca_key_erased,
         name: &name,
         leader: partition.map(|partition| partition.leader),
     };
     crate::print(&report, as_json);
     Ok(())
+}
+
+/// Explains why a credential on the node's machine stays valid.
+fn describe_kept(credential: &KeptCredential) -> String {
+    let KeptCredential { name, error, .. } = credential;
+    match credential.reason() {
+        Reason::InUse => format!(
+            "you are using {name}, a credential of this node. It is revoked when the node has left. \
+             If this command ends before that, run `ppswctl credentials revoke {name}`"
+        ),
+        Reason::Initial => format!(
+            "the credential {name}, which `ppswd init` wrote on the first node, stays valid. Move it \
+             off that machine, or create another one and run `ppswctl credentials revoke {name}`"
+        ),
+        Reason::Failed => format!("the credential {name} of this node stays valid: {error}"),
+    }
+}
+
+fn has_erased_ca_key(status: &StatusReply, node: u64) -> bool {
+    status.removed.iter().any(|removal| removal.node == node && removal.ca_key_erased)
+}
+
+/// Explains what to do about a key that the node has not erased. Unless that `is_final`, it still
+/// may.
+fn describe_ca_key(node: u64, is_final: bool) -> String {
+    if !is_final {
+        return format!(
+            "node {node} may still have the CA's key. When it has left, check `ca_key_erased` in \
+             `ppswctl --json status`"
+        );
+    }
+    format!(
+        "node {node} has not confirmed that it erased the CA's key, with which anybody can make an \
+         admin credential. Unless you destroy its disk, replace the CA: begin with `ppswctl ca rotate`"
+    )
+}
+
+/// Revokes the credential with which this command runs, and returns its name if that has worked.
+/// The cluster refuses if it is the last administrator's.
+async fn revoke_own_credential(cluster: &Cluster, name: String) -> Option<String> {
+    let request = RevokeCredentialRequest { name: name.clone(), force: false };
+    let revocation = async {
+        let mut admin = address::connect(cluster).await?;
+        Ok::<_, Failure>(admin.revoke_credential(request).await?.into_inner())
+    };
+    match revocation.await {
+        Ok(reply) => {
+            note!("ppswctl: your credential {name} no longer works: continue on another node");
+            warn_of_admins(&reply.admin_warning);
+            Some(name)
+        }
+        Err(why) => {
+            note!("ppswctl: warning: your credential {name} stays valid: {why}");
+            None
+        }
+    }
 }
 
 /// Polls until the node is no longer a member, and returns the cluster's status at that time.
@@ -128,6 +202,9 @@ struct Removed<'a> {
     /// The number of messages left in the removed node's home partition.
     messages: u64,
     rebuilt: Vec<Rebuilt<'a>>,
+    /// The names of the machine's credentials that were revoked.
+    revoked: Vec<String>,
+    ca_key_erased: bool,
     #[serde(skip)]
     name: &'a str,
     /// The leader of the home partition, if that partition still exists.
@@ -139,6 +216,12 @@ impl fmt::Display for Removed<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { node, messages, name, .. } = self;
         writeln!(f, "{name}: removed from the cluster; its number will not be reused")?;
+        if !self.revoked.is_empty() {
+            writeln!(f, "revoked credentials: {}", self.revoked.join(", "))?;
+        }
+        if self.ca_key_erased {
+            writeln!(f, "the node has erased its copy of the CA's key")?;
+        }
         if let Some(leader) = self.leader {
             writeln!(
                 f,
@@ -199,10 +282,17 @@ pub(crate) async fn set_placement(
 fn describe_remaining_work(status: &StatusReply, node: u64) -> Option<String> {
     let node_status = names::node_status(status, node)?;
     let mut text = status::remaining_replicas(&node_status.groups);
-    if let Some(progress) = node_status.report.as_ref().and_then(|report| report.drain.as_ref())
-        && !progress.trouble.is_empty()
-    {
-        text.push_str(&format!("; problem: {}", progress.trouble));
+    if let Some(progress) = node_status.report.as_ref().and_then(|report| report.drain.as_ref()) {
+        if progress.phase() == Phase::Sessions {
+            text.push_str("; waiting for its SMTP sessions");
+        }
+        if progress.unanswered_count > 0 {
+            let messages = counted(progress.unanswered_count, "message");
+            text.push_str(&format!("; waiting for the replies to {messages} that it has sent"));
+        }
+        if !progress.trouble.is_empty() {
+            text.push_str(&format!("; problem: {}", progress.trouble));
+        }
     }
     // Only a partition's leader knows for sure who has a replica. So even a node that seems to have
     // none left must wait while a partition has no leader.

@@ -256,6 +256,7 @@ struct Removed<'a> {
     since: u64,
     by: &'a str,
     reason: &'a str,
+    ca_key_erased: bool,
 }
 
 impl<'a> Removed<'a> {
@@ -266,6 +267,7 @@ impl<'a> Removed<'a> {
             since: removal.since_ms,
             by: &removal.by,
             reason: &removal.reason,
+            ca_key_erased: removal.ca_key_erased,
         }
     }
 }

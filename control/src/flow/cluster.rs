@@ -69,6 +69,10 @@ const OLDER_VERSION: Advice = Advice {
     next_step: "Finish the upgrade. Until then, test that node with a message.",
     runbook: "PpswNoMail",
 };
+const OUTDATED: Advice = Advice {
+    next_step: "Install the version of the other nodes there, and restart it. Delete no data.",
+    runbook: "PpswNodeDown",
+};
 
 /// Finds the nodes that take no mail, and the groups that cannot work.
 pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
@@ -106,6 +110,10 @@ fn leaderless_groups(facts: &Facts<'_>) -> Vec<Problem> {
 fn silent_nodes(facts: &Facts<'_>, has_no_spare: bool) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (member, node) in facts.members() {
+        if node.is_outdated {
+            problems.push(OUTDATED.warning(node.obstacle.clone()));
+            continue;
+        }
         if node.report.is_some() || node.removal.is_some() || !member.started {
             continue;
         }

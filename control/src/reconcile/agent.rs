@@ -230,6 +230,7 @@ impl Agent {
             return;
         }
 
+        self.context.dialer.levels.raise(new_state.settings.feature_level);
         if self.context.state().revision != new_state.revision {
             self.context.state.send_replace(Arc::clone(&new_state));
         }
@@ -522,6 +523,8 @@ impl Agent {
             let state = Arc::clone(state);
             let wanted_voters = state.partitions.get(&id).cloned().unwrap_or_default();
             let is_unwanted_here = !wanted_voters.is_empty() && !wanted_voters.contains(&node);
+            // A drain sees only the attempts of replicas that are still there.
+            let has_attempts = self.context.hooks.attempts_in_flight(id) > 0;
             let task = if state.is_retired(id) {
                 tokio::spawn(async move {
                     remove_replica(&context, id, "the partition is retired").await
@@ -536,7 +539,7 @@ impl Agent {
                     continue;
                 }
                 tokio::spawn(reconcile(context, partition, state, wanted_voters, self.round))
-            } else if is_unwanted_here && !state.away.contains_key(&node) {
+            } else if is_unwanted_here && !has_attempts && !state.away.contains_key(&node) {
                 // A node that is away keeps its replicas for when it gets its votes back.
                 tokio::spawn(retire_replica(context, id, wanted_voters))
             } else {
@@ -587,6 +590,7 @@ async fn found_cluster(context: &Context) {
         control: options.listen.to_string(),
         http: options.http.map(|address| address.to_string()).unwrap_or_default(),
         joined_ms: context.now().0,
+        host_name: options.name.clone(),
         ..pb::Member::default()
     };
     let found = pb::Found { cluster: context.identity().cluster.clone(), first: Some(first) };

@@ -14,7 +14,7 @@ use std::{
 };
 
 use ppsw_base::{NodeId, UnixMs};
-use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_proto::control::{self as pb, command::Change, drain_progress::Phase};
 use ppsw_spool::ticks;
 
 use crate::{
@@ -47,6 +47,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Missed answers in a row after which a node is reported as unreachable: a single one may be lost.
 const UNREACHABLE_MISSES: u32 = 2;
+
+/// Missed answers in a row after which a removal no longer waits for the node's drain. A node that
+/// is merely busy for a moment must not be cut off from its deliveries.
+const LEAVING_MISSES: u32 = 10;
 
 /// Runs until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
@@ -96,7 +100,8 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
         context.emit(event);
     }
 
-    changes.extend(housekeeping_changes(state, &reports, now));
+    changes.extend(monitor.finished_removals(state, &reports, now));
+    changes.extend(housekeeping_changes(state, &reports));
     for change in changes {
         if let Err(error) = context.command(change).await {
             tracing::warn!(%error, "cannot update the members");
@@ -112,13 +117,9 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
     }
 }
 
-/// Returns the commands that complete removals, retire partitions and enable newer features.
-fn housekeeping_changes(state: &State, reports: &Reports, now: UnixMs) -> Vec<Change> {
+/// Returns the commands that retire partitions and enable newer features.
+fn housekeeping_changes(state: &State, reports: &Reports) -> Vec<Change> {
     let mut changes = Vec::new();
-    for node in overview::removable_nodes(state, reports) {
-        tracing::info!(node, "node has no replicas left, completing its removal");
-        changes.push(Change::FinishRemoval(pb::FinishRemoval { node, at_ms: now.0 }));
-    }
     for partition in overview::removable_partitions(state, reports) {
         tracing::info!(partition, "partition is empty and has no home, retiring it");
         changes.push(Change::RetirePartition(pb::RetirePartition { partition }));
@@ -237,6 +238,33 @@ impl HealthMonitor {
         changes
     }
 
+    /// Returns the commands that complete the removals of nodes that have nothing left to do.
+    fn finished_removals(&self, state: &State, reports: &Reports, now: UnixMs) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for node in overview::removable_nodes(state, reports) {
+            let report = reports.get(&node);
+            if !state.is_lost(node) && self.is_still_leaving(node, report) {
+                continue;
+            }
+            tracing::info!(node, "node has no replicas left, completing its removal");
+            let ca_key_erased =
+                report.is_some_and(|report| report.ca_key_erasure() == pb::CaKeyErasure::Done);
+            let finish = pb::FinishRemoval { node, at_ms: now.0, ca_key_erased };
+            changes.push(Change::FinishRemoval(finish));
+        }
+        changes
+    }
+
+    /// Whether a node still drains or has yet to erase the CA's key. Once it has left, it could not
+    /// record the replies to its deliveries any more. A node that has died is not waited for.
+    fn is_still_leaving(&self, node: NodeId, report: Option<&pb::NodeReport>) -> bool {
+        let Some(report) = report else {
+            return self.members.get(&node).is_some_and(|it| it.misses < LEAVING_MISSES);
+        };
+        let is_drained = report.drain.as_ref().is_some_and(|drain| drain.phase() == Phase::Safe);
+        !is_drained || report.ca_key_erasure() == pb::CaKeyErasure::Pending
+    }
+
     /// Returns events for nodes that stopped or started to answer, and marks them as reported.
     fn take_events(&mut self, state: &State) -> Vec<pb::Event> {
         let mut events = Vec::new();
@@ -313,6 +341,27 @@ mod tests {
             assert_eq!(look(&state, limit + 4 * second, &[1, 2, 3]), []);
         }
         assert_eq!(look(&state, limit + 5 * second, &[1, 2, 3]), [(3, false)]);
+    }
+
+    #[test]
+    fn removal_waits_for_the_drain_and_the_key_of_a_node_that_lives() {
+        let state = cluster(3);
+        let (mut monitor, now) = (HealthMonitor::default(), SystemClock.instant());
+        for (phase, erasure, waits) in [
+            (Phase::Partitions, pb::CaKeyErasure::None, true),
+            (Phase::Safe, pb::CaKeyErasure::Pending, true),
+            (Phase::Safe, pb::CaKeyErasure::Done, false),
+            (Phase::Safe, pb::CaKeyErasure::None, false),
+        ] {
+            let drain = Some(pb::DrainProgress { phase: phase.into(), ..Default::default() });
+            let ca_key_erasure = erasure.into();
+            let report = pb::NodeReport { drain, ca_key_erasure, ..Default::default() };
+            assert_eq!(monitor.is_still_leaving(3, Some(&report)), waits, "{phase:?} {erasure:?}");
+        }
+        for misses in 1..=LEAVING_MISSES {
+            monitor.update(now, WALL, &state, &reports(&[1, 2], None));
+            assert_eq!(monitor.is_still_leaving(3, None), misses < LEAVING_MISSES);
+        }
     }
 
     #[test]

@@ -685,8 +685,7 @@ impl Admin for Service {
         request: Request<pb::RevokeCredentialRequest>,
     ) -> Result<Response<pb::RevokeCredentialReply>, Status> {
         let by = caller_name(&request);
-        credentials::revoke(&self.0, by, request.into_inner()).await?;
-        Ok(Response::new(pb::RevokeCredentialReply {}))
+        credentials::revoke(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 
     async fn rotate_ca(
@@ -702,8 +701,7 @@ impl Admin for Service {
         request: Request<pb::RetireCaRequest>,
     ) -> Result<Response<pb::RetireCaReply>, Status> {
         let by = caller_name(&request);
-        let authority = credentials::retire_ca(&self.0, &by, request.into_inner().force).await?;
-        Ok(Response::new(pb::RetireCaReply { authority }))
+        credentials::retire_ca(&self.0, &by, request.into_inner().force).await.map(Response::new)
     }
 }
 

@@ -2,15 +2,17 @@
 
 use std::net::SocketAddr;
 
-use ppsw_mail::canonical;
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
 use super::membership;
 use crate::{
     context::Context,
+    levels::StatedLevel,
     reach,
     sockets::{self, Packets},
+    state::{Refusal, has_name},
 };
 
 /// Fails if the machine cannot be reached at `control`, or if a member has its name or address. The
@@ -28,7 +30,7 @@ pub(super) async fn check(
     for member in state.members.values() {
         // A member with this key is the machine itself, after a join that was interrupted.
         let is_other_node = member.key_hash != key_hash && !state.is_lost(member.id);
-        let has_same_name = canonical(&member.host_name) == canonical(&machine.host_name);
+        let has_same_name = has_name(member, &machine.host_name);
         if is_other_node && (has_same_name || member.control == control) {
             duplicates.push(member);
         }
@@ -44,6 +46,48 @@ pub(super) async fn check(
             describe(second)
         ))),
     }
+}
+
+/// Checks the name of a machine that is not listening, and returns the silent members that have it.
+///
+/// They do not keep the machine out, because a container that has lost its volume joins again under
+/// its name. The exception is a member at another address that has yet to start.
+pub(super) async fn check_name(
+    context: &Context,
+    host_name: &str,
+    control: &str,
+    key_hash: &[u8],
+) -> Result<Vec<NodeId>, Status> {
+    let state = context.state();
+    let mut silent = Vec::new();
+    for member in state.namesakes(host_name, key_hash) {
+        let is_starting = !member.started && member.control != control;
+        if is_starting || is_running(context, member.id).await {
+            let name = member.host_name.clone();
+            return Err(Status::already_exists(Refusal::NameTaken { name, node: member.id }));
+        }
+        silent.push(member.id);
+    }
+    Ok(silent)
+}
+
+/// Refuses the announcement of a node whose program is too old, which would give it a partition.
+/// A released program cannot tell its level when it joins, but by now it answers with a report.
+pub(super) async fn check_announcement(
+    context: &Context,
+    node: NodeId,
+    level: StatedLevel,
+) -> Result<(), Status> {
+    if level.0.is_some() {
+        return Ok(());
+    }
+    // This notes whether the node is outdated.
+    context.report_of(node).await;
+    context.dialer.levels.check(node, level)
+}
+
+async fn is_running(context: &Context, node: NodeId) -> bool {
+    node == context.node || reach::is_running(&context.dialer, node).await
 }
 
 /// Checks that this node can connect to the control address of the joining machine.
@@ -71,7 +115,7 @@ async fn replace(
     duplicate: &pb::Member,
 ) -> Result<(), Status> {
     let node = duplicate.id;
-    if node == context.node || reach::is_running(&context.dialer, node).await {
+    if is_running(context, node).await {
         return Err(Status::already_exists(format!(
             "{} is running with the same name or address as this machine. Choose another with --name or --address",
             describe(duplicate)

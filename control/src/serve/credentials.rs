@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use ppsw_base::levels::CREDENTIAL_LEVEL;
-use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_base::{NodeId, levels::CREDENTIAL_LEVEL};
+use ppsw_proto::control::{self as pb, command::Change, kept_credential::Reason};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -80,13 +80,59 @@ pub(super) async fn revoke(
     context: &Context,
     by: String,
     request: pb::RevokeCredentialRequest,
-) -> Result<(), Status> {
+) -> Result<pb::RevokeCredentialReply, Status> {
     let pb::RevokeCredentialRequest { name, force } = request;
     context.state().require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
     tracing::warn!(name, by, force, "revocation of a credential requested");
     let revoke = pb::RevokeCredential { name, by, at_ms: context.now().0, force };
     context.command_and_wait(Change::RevokeCredential(revoke)).await?;
-    Ok(())
+    Ok(pb::RevokeCredentialReply { admin_warning: admin_warning(context) })
+}
+
+/// The fate of the credentials on the machine of a node that is being removed.
+#[derive(Default)]
+pub(super) struct OfMachine {
+    pub(super) revoked: Vec<String>,
+    pub(super) kept: Vec<pb::KeptCredential>,
+}
+
+/// Revokes the credentials that belong to a node's machine, except that of the caller `by` and the
+/// last administrator's.
+pub(super) async fn revoke_those_of_machine(
+    context: &Context,
+    by: &str,
+    node: NodeId,
+) -> OfMachine {
+    let state = context.state();
+    let now_ms = context.now().0;
+    let listed = state.list_credentials(now_ms);
+    let mut fate = OfMachine::default();
+    for name in state.credentials_of_machine(node) {
+        if name == by {
+            fate.kept.push(kept(name, Reason::InUse, String::new()));
+            continue;
+        }
+        // Only force revokes a credential that was never used, but it would also end the last one.
+        let force = listed.iter().all(|credential| credential.name != name);
+        let request = pb::RevokeCredentialRequest { name: name.clone(), force };
+        match revoke(context, by.to_owned(), request).await {
+            Ok(_) => fate.revoked.push(name),
+            Err(status) => fate.kept.push(kept(name, Reason::Failed, status.message().to_owned())),
+        }
+    }
+    for name in state.initial_credentials_on(node, now_ms) {
+        fate.kept.push(kept(name, Reason::Initial, String::new()));
+    }
+    fate
+}
+
+fn kept(name: String, reason: Reason, error: String) -> pb::KeptCredential {
+    pb::KeptCredential { name, reason: reason.into(), error }
+}
+
+/// Says so if the cluster has no administrator, or will soon have none. Otherwise it is empty.
+pub(super) fn admin_warning(context: &Context) -> String {
+    context.state().admin_warning(context.now()).unwrap_or_default()
 }
 
 /// Creates a new CA and returns its name. Each node then takes its key and a new certificate.
@@ -134,8 +180,12 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
     Ok(next.name)
 }
 
-/// Stops trusting the CA that was replaced, and returns its name.
-pub(super) async fn retire_ca(context: &Context, by: &str, force: bool) -> Result<String, Status> {
+/// Stops trusting the CA that was replaced.
+pub(super) async fn retire_ca(
+    context: &Context,
+    by: &str,
+    force: bool,
+) -> Result<pb::RetireCaReply, Status> {
     let state = context.state();
     let [old, _] = state.authorities.as_slice() else {
         return Err(Status::failed_precondition(
@@ -148,7 +198,7 @@ pub(super) async fn retire_ca(context: &Context, by: &str, force: bool) -> Resul
         pb::RetireAuthority { authority: authority.clone(), at_ms: context.now().0, force };
     state.check_retirement(&retire).map_err(Status::failed_precondition)?;
     context.command_and_wait(Change::RetireAuthority(retire)).await?;
-    Ok(authority)
+    Ok(pb::RetireCaReply { authority, admin_warning: admin_warning(context) })
 }
 
 fn internal(error: pki::PkiError) -> Status {

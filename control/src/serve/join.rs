@@ -19,10 +19,11 @@ use crate::{
     access,
     context::Context,
     error::copy_of_running,
+    levels::{self, StatedLevel},
     limits,
     pki::{self, issue},
     reach,
-    state::{State, overview, safety},
+    state::{Refusal, State, overview, safety},
     token,
 };
 
@@ -39,7 +40,8 @@ impl Join for Service {
         request: Request<pb::EnrolRequest>,
     ) -> Result<Response<pb::EnrolReply>, Status> {
         let context = &self.0;
-        let pb::EnrolRequest { secret, csr, control, machine } = request.into_inner();
+        let level = stated_level(&request);
+        let pb::EnrolRequest { secret, csr, control, machine, host_name } = request.into_inner();
         let now_ms = context.now().0;
         let token_hash = token::hash(&secret);
         let state = context.state();
@@ -51,21 +53,41 @@ impl Join for Service {
         // The control group checks the token again. This check keeps strangers out of its log.
         if !knows_token(context, &state, &token_hash, now_ms).await {
             metrics::counter!("ppsw_control_refused_joins_total").increment(1);
-            return Err(Status::permission_denied(
-                "the token is unknown, revoked or expired: get a new one with `ppswctl token create`",
-            ));
+            return Err(Status::permission_denied(Refusal::InvalidToken));
+        }
+
+        // This comes first, because the checks below may remove a node to make room for this one.
+        if level.is_below(state.settings.feature_level) {
+            return Err(levels::refusal(state.settings.feature_level));
         }
 
         let key_hash: Bytes = pki::request_key_hash(&csr).map_err(invalid_csr)?.into();
+        let mut silent_namesakes = Vec::new();
         if let Some(machine) = &machine {
             admission::check(context, machine, &control, &key_hash).await?;
+        } else {
+            silent_namesakes =
+                admission::check_name(context, &host_name, &control, &key_hash).await?;
         }
-        let admit = pb::Admit { token_hash: token_hash.into(), now_ms, key_hash, control };
+        let admit = pb::Admit {
+            token_hash: token_hash.into(),
+            now_ms,
+            key_hash,
+            control,
+            feature_level: level.0.unwrap_or(0),
+            host_name: machine.map_or(host_name, |machine| machine.host_name),
+            silent_namesakes,
+        };
         let admitted = context.command(Change::Admit(admit)).await?;
         let reply = complete_enrolment(context, admitted, csr).await?;
         tracing::info!(node = reply.node, "a node joined");
         Ok(Response::new(reply))
     }
+}
+
+/// Returns the level that the access check has read from a request.
+pub(super) fn stated_level<T>(request: &Request<T>) -> StatedLevel {
+    request.extensions().get().copied().unwrap_or(StatedLevel(None))
 }
 
 /// Whether this node knows a valid token with this hash, or learns of one in a moment.
@@ -91,9 +113,10 @@ async fn knows_token(context: &Context, state: &State, hash: &[u8], now_ms: u64)
 pub(crate) async fn readmit(
     context: &Context,
     old: NodeId,
-    csr: String,
-    control: String,
+    level: StatedLevel,
+    request: pb::RejoinRequest,
 ) -> Result<pb::EnrolReply, Status> {
+    let pb::RejoinRequest { csr, control } = request;
     let key_hash: Bytes = pki::request_key_hash(&csr).map_err(invalid_csr)?.into();
     let state = context.state();
     if !state.known() {
@@ -116,7 +139,8 @@ pub(crate) async fn readmit(
             .map_err(|why| Status::failed_precondition(why.to_string()))?;
     }
 
-    let readmit = pb::Readmit { old, now_ms: context.now().0, key_hash, control };
+    let feature_level = level.0.unwrap_or(0);
+    let readmit = pb::Readmit { old, now_ms: context.now().0, key_hash, control, feature_level };
     let admitted = context.command(Change::Readmit(readmit)).await?;
     let reply = complete_enrolment(context, admitted, csr).await?;
     tracing::warn!(old, new = reply.node, "a node without its log rejoined");
@@ -143,6 +167,7 @@ async fn complete_enrolment(
         ca_key: signed.ca_key,
         ca: identity.ca.clone(),
         members: context.state().members.values().cloned().collect(),
+        feature_level: context.dialer.levels.needed(),
     })
 }
 

@@ -16,6 +16,7 @@ use ppsw_spool::group::dormant::{self, Continuation};
 use tokio::time::sleep;
 use tonic::Status;
 
+use super::credentials;
 use crate::{
     context::Context,
     limits,
@@ -134,7 +135,8 @@ fn authorise_drain(caller: &Peer, node: NodeId) -> Result<String, Status> {
     }
 }
 
-/// Starts to remove a node. Repeating a forced removal completes the rebuilds that have failed.
+/// Starts to remove a node, and revokes the credentials of its machine. Repeating the request
+/// completes the revocations and the rebuilds that have failed.
 pub(super) async fn remove(
     context: &Context,
     by: String,
@@ -171,10 +173,14 @@ pub(super) async fn remove(
     }
 
     tracing::warn!(node, by, force, reason, "node removal requested");
-    let removal = pb::StartRemoval { node, by, reason, at_ms: context.now().0, forced: force };
+    let removal =
+        pb::StartRemoval { node, by: by.clone(), reason, at_ms: context.now().0, forced: force };
     context.command_and_wait(Change::StartRemoval(removal)).await?;
+    let credentials::OfMachine { revoked, kept } =
+        credentials::revoke_those_of_machine(context, &by, node).await;
     let rebuilt = if force { rebuild_all(context, node).await? } else { Vec::new() };
-    Ok(pb::RemoveNodeReply { rebuilt, given_up })
+    let admin_warning = credentials::admin_warning(context);
+    Ok(pb::RemoveNodeReply { rebuilt, given_up, revoked, kept, admin_warning })
 }
 
 /// Checks that the cluster can do without a node, and with `force` also that it is really gone.

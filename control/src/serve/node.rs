@@ -10,14 +10,17 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::BoxStream};
-use ppsw_proto::control::{self as pb, node_server::Node};
+use ppsw_proto::control::{self as pb, command::Change, node_server::Node};
+use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{destination, join, log, membership, operate, quarantine, queue, standing, watch};
+use super::{
+    admission, destination, join, log, membership, operate, quarantine, queue, standing, watch,
+};
 use crate::{
     context::{Context, ask::Question as _},
     hooks::DestinationAction,
-    import, limits, outcome,
+    identity, import, limits, outcome,
     pki::{
         self, Peer,
         issue::{self, Caller},
@@ -37,8 +40,12 @@ impl Node for Service {
         &self,
         request: Request<pb::ProposeRequest>,
     ) -> Result<Response<pb::ProposeReply>, Status> {
+        let level = join::stated_level(&request);
         let request = request.into_inner();
         let command = request.command.ok_or_else(|| Status::invalid_argument("no command"))?;
+        if let Some(Change::Announce(announce)) = &command.change {
+            admission::check_announcement(&self.0, announce.node, level).await?;
+        }
         let deadline = deadline(request.deadline_ms);
         Ok(Response::new(self.0.propose_if_leader(command, deadline).await))
     }
@@ -255,8 +262,17 @@ impl Node for Service {
     ) -> Result<Response<pb::EnrolReply>, Status> {
         let caller = calling_node(&request);
         let old_number = caller.ok_or_else(|| Status::unauthenticated("only a node can rejoin"))?;
-        let pb::RejoinRequest { csr, control } = request.into_inner();
-        join::readmit(&self.0, old_number, csr, control).await.map(Response::new)
+        let level = join::stated_level(&request);
+        join::readmit(&self.0, old_number, level, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn stores_ca_key(
+        &self,
+        _: Request<pb::StoresCaKeyRequest>,
+    ) -> Result<Response<pb::StoresCaKeyReply>, Status> {
+        let data = self.0.options.data.clone();
+        let is_stored = spawn_blocking(move || identity::stores_ca_key(&data)).await;
+        Ok(Response::new(pb::StoresCaKeyReply { is_stored: is_stored.unwrap_or(false) }))
     }
 
     async fn state(

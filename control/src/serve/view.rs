@@ -118,6 +118,7 @@ async fn status_and_leaderless(context: &Context) -> (pb::StatusReply, Vec<pb::Q
         let id = node.member.as_ref().map_or(0, |member| member.id);
         // The obstacle is the reason that a node has given for being unable to start.
         node.obstacle = context.obstacles.locked().get(&id).cloned().unwrap_or_default();
+        node.is_outdated = !node.obstacle.is_empty() && context.dialer.levels.is_outdated(id);
     }
     for (id, summary) in &summaries {
         // The report counts only the messages in entries that the replica knows to be committed.

@@ -18,13 +18,14 @@ use axum::{
 };
 use futures::future::join_all;
 use ppsw_base::NodeId;
+use ppsw_proto::control as pb;
 use ppsw_spool::group::{Dial as _, Groups, PeerChannel};
 use rustls::{
     ServerConfig,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 use tonic::{
     Status,
     codegen::Service as _,
@@ -35,6 +36,7 @@ use super::{accept, encrypt};
 use crate::{
     access::{self, Guard},
     dial::{ANY_NODE, PeerDialer},
+    limits,
     pki::Peer,
     reach,
 };
@@ -122,6 +124,22 @@ impl Waiting {
                 tracing::warn!(?ended, "cannot answer other nodes during the start");
                 work.await
             }
+        }
+    }
+
+    /// Waits until a member answers that this node was removed, and returns the reason.
+    pub(crate) async fn until_removed(&self) -> String {
+        loop {
+            for node in self.dialer.known().into_iter().filter(|node| *node != self.node) {
+                let call =
+                    self.dialer.call(node, limits::REPORT_TIMEOUT, |mut client| async move {
+                        client.time(pb::TimeRequest::default()).await
+                    });
+                if let Some(why) = call.await.err().as_ref().and_then(access::removed) {
+                    return why;
+                }
+            }
+            sleep(limits::RECONCILE_INTERVAL).await;
         }
     }
 

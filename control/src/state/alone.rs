@@ -40,6 +40,7 @@ impl State {
                 reason: format!("it was lost, and node {node} went on alone"),
                 forced: true,
                 host_name: lost.host_name.clone(),
+                ca_key_erased: false,
             };
             state.removed.insert(lost.id, removal);
         }

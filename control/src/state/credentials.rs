@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-use ppsw_base::levels::KEPT_REVOCATION_LEVEL;
+use ppsw_base::{NodeId, levels::KEPT_REVOCATION_LEVEL};
 use ppsw_proto::control as pb;
 
 use super::{Refusal, State, check_text};
@@ -108,6 +108,30 @@ impl State {
         placeholders
     }
 
+    /// Returns the names of the credentials that belong to a node's machine. They end in `@node-N`,
+    /// and include the one that `ppswd join` makes for root, even if it was never used.
+    pub(crate) fn credentials_of_machine(&self, node: NodeId) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for number in self.with_predecessors(node) {
+            let suffix = format!("@node-{number}");
+            let recorded = self.credentials.keys().map(|(name, _)| name);
+            names.extend(recorded.filter(|name| name.ends_with(&suffix)).cloned());
+            names.insert(format!("root{suffix}"));
+        }
+        names
+    }
+
+    /// Returns the names of the valid credentials that `ppswd init` has written on a node's machine.
+    pub(crate) fn initial_credentials_on(&self, node: NodeId, now_ms: u64) -> BTreeSet<String> {
+        if !self.with_predecessors(node).contains(&limits::FIRST_NODE) {
+            return BTreeSet::new();
+        }
+        let mut initial = self.list_credentials(now_ms);
+        initial.retain(|credential| credential.state == "valid" && credential.by == MADE_ON_A_NODE);
+        initial.retain(|it| INITIAL_CREDENTIALS.iter().any(|(name, _)| *name == it.name));
+        initial.into_iter().map(|credential| credential.name).collect()
+    }
+
     fn credential_state(&self, credential: &pb::Credential, now_ms: u64) -> &'static str {
         if credential.revoked_ms > 0 {
             "revoked"
@@ -151,8 +175,7 @@ impl State {
         now_ms: u64,
         is_invalidated: impl Fn(&pb::Credential) -> bool,
     ) -> Result<(), Refusal> {
-        let mut admins = self.list_credentials(now_ms);
-        admins.retain(|credential| credential.role == "admin" && credential.state == "valid");
+        let admins = self.valid_admins(now_ms);
         match admins.last() {
             Some(last) if admins.iter().all(is_invalidated) => {
                 Err(Refusal::LastAdmin(last.name.clone()))

@@ -1,4 +1,4 @@
-//! Members of the cluster that leave, are silent, or rejoin under a new number.
+//! Members of the cluster that leave or are silent.
 //!
 //! A member goes through these stages:
 //!
@@ -9,11 +9,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use ppsw_base::{NodeId, PartitionId};
+use ppsw_base::{NodeId, PartitionId, levels::ADMISSION_LEVEL};
 use ppsw_proto::control as pb;
-use ppsw_spool::group::Reply;
 
-use super::{Layout, Refusal, State, check_text, value_reply};
+use super::{Layout, Refusal, State, check_text};
 use crate::limits;
 
 /// The numbers of voters that an operator may choose. An even number survives no more losses than
@@ -161,6 +160,7 @@ impl State {
             reason: removal.reason,
             forced: removal.forced,
             host_name: member.host_name.clone(),
+            ca_key_erased: false,
         };
         self.removals.insert(node, entry);
         if !started {
@@ -178,6 +178,11 @@ impl State {
         let placed = self.partitions.iter().find(|(_, voters)| voters.contains(&finish.node));
         if let Some((partition, _)) = placed {
             return Err(Refusal::StillPlaced { partition: *partition, node: finish.node });
+        }
+        if self.require_level(ADMISSION_LEVEL).is_ok()
+            && let Some(removal) = self.removals.get_mut(&finish.node)
+        {
+            removal.ca_key_erased = finish.ca_key_erased;
         }
         self.leave(finish.node, finish.at_ms);
         Ok(())
@@ -230,41 +235,6 @@ impl State {
         }
         self.settings.feature_level = self.settings.feature_level.max(change.feature_level);
         Ok(())
-    }
-
-    /// Gives a new number to a member that has lost its log, and removes the old one.
-    pub(super) fn readmit(&mut self, readmit: pb::Readmit) -> Reply {
-        match self.renumber(readmit) {
-            Ok(node) => value_reply(&pb::Admitted { node }),
-            Err(refusal) => refusal.into(),
-        }
-    }
-
-    /// Returns the new number. A repeated request is recognised by its key, and gets the same one.
-    fn renumber(&mut self, readmit: pb::Readmit) -> Result<NodeId, Refusal> {
-        let already_assigned =
-            self.members.values().find(|m| m.key_hash == readmit.key_hash).map(|m| m.id);
-        let new = match already_assigned {
-            Some(new) => new,
-            None if self.members.contains_key(&readmit.old) => self.new_member(pb::Member {
-                control: readmit.control,
-                joined_ms: readmit.now_ms,
-                key_hash: readmit.key_hash,
-                ..pb::Member::default()
-            })?,
-            None => return Err(Refusal::UnknownNode(readmit.old)),
-        };
-        if self.members.contains_key(&readmit.old) {
-            self.start_removal(pb::StartRemoval {
-                node: readmit.old,
-                by: format!("node-{new}"),
-                // This text is part of the state, so all versions have to write the same one.
-                reason: format!("its log was lost; it came back as node {new}"),
-                at_ms: readmit.now_ms,
-                forced: true,
-            })?;
-        }
-        Ok(new)
     }
 
     /// Forgets a member, and keeps only the record of its removal.

@@ -13,6 +13,8 @@
 //! *home* node. A node is *drained* to hand its work over before it stops. A *standing rule* is an
 //! operator's instruction that also applies to mail that arrives later.
 
+mod administrators;
+mod admission;
 pub(crate) mod alone;
 mod backup;
 mod balancer;
@@ -56,6 +58,7 @@ use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::group::Reply;
 use prost::Message;
 
+pub(crate) use admission::has_name;
 pub use balancer::{Balancer, BalancerError};
 pub use blob::BlobHash;
 pub(crate) use credentials::MADE_ON_A_NODE;
@@ -420,42 +423,6 @@ impl State {
         let first = pb::Member { started: true, signs: true, ..first };
         self.members.insert(first.id, first);
         Ok(())
-    }
-
-    /// Admits a machine that has a valid token. If it asks again, it gets the same number.
-    fn admit(&mut self, admit: pb::Admit) -> Reply {
-        if self.token(&admit.token_hash, admit.now_ms).is_none() {
-            return Reply::Refused(
-                "the token is unknown, revoked or expired: get a new one with `ppswctl token create`"
-                    .to_owned(),
-            );
-        }
-        if let Some(member) = self.members.values_mut().find(|m| m.key_hash == admit.key_hash) {
-            member.control = admit.control;
-            return value_reply(&pb::Admitted { node: member.id });
-        }
-        let member = pb::Member {
-            control: admit.control,
-            joined_ms: admit.now_ms,
-            key_hash: admit.key_hash,
-            ..pb::Member::default()
-        };
-        match self.new_member(member) {
-            Ok(node) => value_reply(&pb::Admitted { node }),
-            Err(refusal) => refusal.into(),
-        }
-    }
-
-    /// Adds a member with the next free number.
-    fn new_member(&mut self, member: pb::Member) -> Result<NodeId, Refusal> {
-        check_text("address", &member.control)?;
-        let id = self.next_node;
-        if id > limits::NODE_ID_MAX {
-            return Err(Refusal::NodeNumbersExhausted);
-        }
-        self.next_node += 1;
-        self.members.insert(id, pb::Member { id, name: format!("node-{id}"), ..member });
-        Ok(id)
     }
 
     /// Sets the wanted voters of a partition, and creates the partition if it is new.

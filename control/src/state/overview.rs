@@ -157,6 +157,7 @@ fn node_status(
         groups: groups_on(member.id, state, reports),
         probe: probes.get(&member.id).cloned(),
         obstacle: String::new(),
+        is_outdated: false,
     }
 }
 
@@ -231,11 +232,13 @@ fn stays_empty(id: PartitionId, state: &State, reports: &Reports) -> bool {
 }
 
 /// Returns the highest feature level that all members support, if it is higher than the cluster's.
-/// Every member that is not lost for good must answer, because it may run an older program.
+/// Every member that is not lost for good must answer, because it may run an older program. One
+/// that has never started may never do so, and counts only if it answers.
 pub(crate) fn common_level(state: &State, reports: &Reports) -> Option<u32> {
     let mut levels = Vec::new();
     for member in state.members.values() {
-        if member.started && !state.is_lost(member.id) {
+        let is_awaited = member.started || reports.contains_key(&member.id);
+        if is_awaited && !state.is_lost(member.id) {
             let report = reports.get(&member.id)?;
             levels.push(report.feature_level);
         }

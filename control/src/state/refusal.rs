@@ -31,6 +31,16 @@ pub(crate) enum Refusal {
     ClusterExists(String),
     #[error("there is no node {0}: `ppswctl node list` shows all")]
     UnknownNode(NodeId),
+    #[error(
+        "the ppswd of this machine is too old for the cluster, which has feature level {0}: \
+         install the version that the other nodes run"
+    )]
+    ProgramTooOld(u32),
+    #[error(
+        "node {node} already has the name {name}: choose another `name` in ppswd.toml, or remove \
+         that node with `ppswctl node remove {node}`"
+    )]
+    NameTaken { name: String, node: NodeId },
     #[error("all {} node numbers have been used", limits::NODE_ID_MAX)]
     NodeNumbersExhausted,
     #[error("node {0} is the last one: stop it, if you want to shut the cluster down")]
@@ -59,6 +69,8 @@ pub(crate) enum Refusal {
     Balancer(#[from] BalancerError),
 
     // Join tokens.
+    #[error("the token is unknown, revoked or expired: get a new one with `ppswctl token create`")]
+    InvalidToken,
     #[error("{max} tokens are valid at this time and no more are allowed: revoke some")]
     TooManyTokens { max: usize },
     #[error("this token cannot be used; make another")]

@@ -39,6 +39,8 @@ fn admit(state: &mut State, token: u8, key: &[u8], now_ms: u64) -> Result<u64, S
             now_ms,
             key_hash: key.to_vec().into(),
             control: "127.0.0.1:1".to_owned(),
+            feature_level: ppsw_base::levels::FEATURE_LEVEL,
+            ..pb::Admit::default()
         }),
     );
     match reply {
@@ -136,7 +138,7 @@ fn removal(node: u64) -> Change {
 }
 
 fn finish(node: u64) -> Change {
-    Change::FinishRemoval(pb::FinishRemoval { node, at_ms: 7 })
+    Change::FinishRemoval(pb::FinishRemoval { node, at_ms: 7, ca_key_erased: false })
 }
 
 #[test]
@@ -180,6 +182,7 @@ fn rejoining_node_gets_one_new_number() {
             now_ms: 5,
             key_hash: key.into(),
             control: "127.0.0.1:1".to_owned(),
+            ..pb::Readmit::default()
         };
         match apply(state, Change::Readmit(readmit)) {
             Reply::Value(bytes) => Ok(pb::Admitted::decode(bytes).unwrap().node),
@@ -235,7 +238,7 @@ proptest! {
                     if let Change::StartRemoval(leave) = &mut leave { leave.forced = flag; }
                     apply(&mut state, leave);
                 }
-                6 => { apply(&mut state, Change::FinishRemoval(pb::FinishRemoval { node, at_ms: 9 })); }
+                6 => { apply(&mut state, Change::FinishRemoval(pb::FinishRemoval { node, at_ms: 9, ca_key_erased: false })); }
                 7 => { apply(&mut state, Change::SetAway(pb::SetAway { node, away: flag, at_ms: 3 })); }
                 8 => { apply(&mut state, Change::Configure(pb::Configure { voters: 5, replace_after_ms: 0, feature_level: 0 })); }
                 9 => {

@@ -118,6 +118,7 @@ impl Stop {
                 Self::OldCopy { why: error.to_string() }.into()
             }
             PlaneError::Copy(why) => Self::Copy(why).into(),
+            PlaneError::Removed(why) => Self::Removed(why).into(),
             error => error.into(),
         }
     }

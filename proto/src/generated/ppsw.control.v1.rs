@@ -513,8 +513,12 @@ pub struct RevokeCredentialRequest {
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RevokeCredentialReply {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeCredentialReply {
+    /// Says so if no admin credential is left, or if the last one expires soon.
+    #[prost(string, tag = "1")]
+    pub admin_warning: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateCaRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -533,6 +537,9 @@ pub struct RetireCaReply {
     /// Name of the CA that was retired.
     #[prost(string, tag = "1")]
     pub authority: ::prost::alloc::string::String,
+    /// As in `RevokeCredentialReply`.
+    #[prost(string, tag = "2")]
+    pub admin_warning: ::prost::alloc::string::String,
 }
 /// The results of a step on one node. The times are ages, because the node's clock may be wrong. A step can have two reports: one
 /// for the mail that waits in the queue, and one for other failures.
@@ -1868,6 +1875,16 @@ pub struct Admit {
     pub key_hash: ::prost::bytes::Bytes,
     #[prost(string, tag = "4")]
     pub control: ::prost::alloc::string::String,
+    /// The fields below are ignored until the cluster has feature level 10.
+    /// The level of the machine's program, or 0 if it has stated none.
+    #[prost(uint32, tag = "5")]
+    pub feature_level: u32,
+    /// The machine's name. Empty if it has given none.
+    #[prost(string, tag = "6")]
+    pub host_name: ::prost::alloc::string::String,
+    /// Members with that name that were found not to run. They do not keep the machine out.
+    #[prost(uint64, repeated, tag = "7")]
+    pub silent_namesakes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Admitted {
@@ -1956,6 +1973,9 @@ pub struct FinishRemoval {
     pub node: u64,
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
+    /// As in `Removal`. It is ignored until the cluster has feature level 10.
+    #[prost(bool, tag = "3")]
+    pub ca_key_erased: bool,
 }
 /// The partition of a node that is gone is empty: its replicas may be forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1995,6 +2015,9 @@ pub struct Readmit {
     pub key_hash: ::prost::bytes::Bytes,
     #[prost(string, tag = "4")]
     pub control: ::prost::alloc::string::String,
+    /// As in `Admit`.
+    #[prost(uint32, tag = "5")]
+    pub feature_level: u32,
 }
 /// The state of the control group: what its checkpoint holds.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2126,6 +2149,9 @@ pub struct Removal {
     /// As in `Member`.
     #[prost(string, tag = "30")]
     pub host_name: ::prost::alloc::string::String,
+    /// The node has confirmed that its disk no longer has the CA's key.
+    #[prost(bool, tag = "31")]
+    pub ca_key_erased: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Away {
@@ -2569,6 +2595,9 @@ pub struct EnrolRequest {
     /// If this is present, the machine already listens at `control`, and is checked before it is admitted. Older nodes ignore it.
     #[prost(message, optional, tag = "4")]
     pub machine: ::core::option::Option<NewMachine>,
+    /// `name` of its ppswd.toml, for a machine that does not listen yet and so sends no `machine`. Older nodes ignore it.
+    #[prost(string, tag = "5")]
+    pub host_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewMachine {
@@ -2593,6 +2622,9 @@ pub struct EnrolReply {
     /// The CA's key: each member can let others in.
     #[prost(string, tag = "6")]
     pub ca_key: ::prost::alloc::string::String,
+    /// The feature level of the cluster. Version 0.6.0 and older ones send 0.
+    #[prost(uint32, tag = "7")]
+    pub feature_level: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReachPiece {
@@ -3315,6 +3347,13 @@ pub struct Origin {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoresCaKeyRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoresCaKeyReply {
+    #[prost(bool, tag = "1")]
+    pub is_stored: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeReport {
     #[prost(uint64, tag = "1")]
@@ -3390,6 +3429,9 @@ pub struct NodeReport {
     /// Absent from version 0.6.0 and older ones, and while the node starts.
     #[prost(message, optional, tag = "110")]
     pub entrance: ::core::option::Option<EntranceReport>,
+    /// This matters only while it is being removed.
+    #[prost(enumeration = "CaKeyErasure", tag = "104")]
+    pub ca_key_erasure: i32,
 }
 /// An entry of a node's log that is not repaired yet.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5091,6 +5133,61 @@ pub struct RemoveNodeRequest {
     #[prost(bool, tag = "4")]
     pub give_up_entries: bool,
 }
+/// A credential that the removal of its node has not revoked.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptCredential {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "kept_credential::Reason", tag = "2")]
+    pub reason: i32,
+    #[prost(string, tag = "3")]
+    pub error: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `KeptCredential`.
+pub mod kept_credential {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Reason {
+        /// The revocation was refused or has failed, as `error` explains.
+        Failed = 0,
+        /// It has asked for the removal, and is needed to follow it.
+        InUse = 1,
+        /// `ppswd init` has made it for the whole cluster, so copies may be in use elsewhere.
+        Initial = 2,
+    }
+    impl Reason {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Failed => "REASON_FAILED",
+                Self::InUse => "REASON_IN_USE",
+                Self::Initial => "REASON_INITIAL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "REASON_FAILED" => Some(Self::Failed),
+                "REASON_IN_USE" => Some(Self::InUse),
+                "REASON_INITIAL" => Some(Self::Initial),
+                _ => None,
+            }
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemoveNodeReply {
     #[prost(message, repeated, tag = "1")]
@@ -5098,6 +5195,15 @@ pub struct RemoveNodeReply {
     /// Describes the entries that were given up, if there are any.
     #[prost(string, tag = "2")]
     pub given_up: ::prost::alloc::string::String,
+    /// The names of the machine's credentials that are revoked now.
+    #[prost(string, repeated, tag = "3")]
+    pub revoked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The credentials on the machine that stay valid.
+    #[prost(message, repeated, tag = "4")]
+    pub kept: ::prost::alloc::vec::Vec<KeptCredential>,
+    /// As in `RevokeCredentialReply`.
+    #[prost(string, tag = "5")]
+    pub admin_warning: ::prost::alloc::string::String,
 }
 /// A partition that had lost its quorum, and goes on with one replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5191,6 +5297,9 @@ pub struct NodeStatus {
     /// Why it cannot start yet, if its process runs and has said so.
     #[prost(string, tag = "24")]
     pub obstacle: ::prost::alloc::string::String,
+    /// Its program is below the cluster's feature level, so it counts as not answering. `obstacle` has the details.
+    #[prost(bool, tag = "25")]
+    pub is_outdated: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupStatus {
@@ -5815,6 +5924,37 @@ impl Source {
             "SOURCE_UNSPECIFIED" => Some(Self::Unspecified),
             "SOURCE_EDIT" => Some(Self::Edit),
             "SOURCE_HTTPS" => Some(Self::Https),
+            _ => None,
+        }
+    }
+}
+/// How far a node that is being removed has got with deleting its copies of the CA's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CaKeyErasure {
+    /// It keeps the key, as version 0.6.0 and older ones always do.
+    None = 0,
+    Pending = 1,
+    Done = 2,
+}
+impl CaKeyErasure {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::None => "CA_KEY_ERASURE_NONE",
+            Self::Pending => "CA_KEY_ERASURE_PENDING",
+            Self::Done => "CA_KEY_ERASURE_DONE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CA_KEY_ERASURE_NONE" => Some(Self::None),
+            "CA_KEY_ERASURE_PENDING" => Some(Self::Pending),
+            "CA_KEY_ERASURE_DONE" => Some(Self::Done),
             _ => None,
         }
     }
@@ -6935,6 +7075,31 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Rejoin"));
             self.inner.unary(req, path, codec).await
         }
+        /// Whether the CA's key is on this node's disk. From feature level 10 on.
+        pub async fn stores_ca_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::StoresCaKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StoresCaKeyReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/StoresCaKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "StoresCaKey"));
+            self.inner.unary(req, path, codec).await
+        }
         /// How long this node's log is, and what keeps it.
         pub async fn log(
             &mut self,
@@ -7564,6 +7729,14 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::RejoinRequest>,
         ) -> std::result::Result<tonic::Response<super::EnrolReply>, tonic::Status>;
+        /// Whether the CA's key is on this node's disk. From feature level 10 on.
+        async fn stores_ca_key(
+            &self,
+            request: tonic::Request<super::StoresCaKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::StoresCaKeyReply>,
+            tonic::Status,
+        >;
         /// How long this node's log is, and what keeps it.
         async fn log(
             &self,
@@ -8647,6 +8820,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RejoinSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/StoresCaKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct StoresCaKeySvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::StoresCaKeyRequest>
+                    for StoresCaKeySvc<T> {
+                        type Response = super::StoresCaKeyReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::StoresCaKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::stores_ca_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StoresCaKeySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -147,7 +147,7 @@ fn credentials_are_created_used_and_revoked() {
     assert!(code == Some(1) && text.contains("was revoked"), "{text}");
     let own = ["credentials", "revoke", "rescue", "--force"];
     let (code, text) = run(&cluster, &path("rescue"), &own);
-    assert_eq!(code, Some(0), "{text}");
+    assert!(code == Some(0) && text.contains("knows no valid admin credential"), "{text}");
 }
 
 #[test]

@@ -126,6 +126,22 @@ fn nodes_that_all_wait_for_an_entry_repair_each_other() {
     }
 }
 
+/// No member sends entries to a removed node, so its wait would never end.
+#[test]
+fn removed_node_does_not_wait_for_an_entry() {
+    let mut cluster = Cluster::start();
+    let_logs_confirm();
+    cluster.kill(3);
+    damage_control_entry(&cluster.node_dir(3).join("data/log"), 10);
+    let text = wait_for("the removal", PATIENCE, || {
+        let (code, text) = cluster.ctl(&["node", "remove", "3", "--force", "--reason", "damaged"]);
+        (code == 0).then_some(text)
+    });
+    assert!(text.contains("ppswctl ca rotate"), "{text}");
+    cluster.restart(3);
+    assert_eq!(cluster.wait_end(3), Some(77));
+}
+
 /// Node 1 was down when the message arrived, so node 2 has its only intact copy.
 #[test]
 fn node_with_the_last_copy_is_removed_only_on_an_explicit_order() {

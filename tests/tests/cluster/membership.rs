@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ppsw_tests::{cluster::Cluster, load::Load, wait_for};
+use ppsw_tests::{cluster::Cluster, load::Load, process::program, wait_for};
 use serde_json::Value;
 
 const RECIPIENTS: &[&str] = &["one@example.org", "spqr1@hermes.cam.ac.uk"];
@@ -223,9 +223,17 @@ fn replacement_takes_over_the_name_of_a_dead_machine() {
     assert!(code == 0 && text.contains("node 3 (ppsw-3.example.edu): drained"), "{code} {text}");
     assert_eq!(cluster.ctl(&["undrain", "ppsw-3"]).0, 0);
 
+    let (named, ppswd) = (format!("name = \"{NAME}\""), program("ppswd"));
+    let refusal = cluster.enrol(4, &named, &ppswd).unwrap_err();
+    assert!(refusal.contains("node 3 already has the name"), "{refusal}");
+
     cluster.kill(3);
-    assert_eq!(cluster.join(4), 4);
-    rename(&mut cluster, 4, NAME);
+    assert_eq!(cluster.enrol(4, &named, &ppswd), Ok(4));
+    // The name is taken from the admission on, even before the node starts.
+    let refusal = cluster.enrol(5, &named, &ppswd).unwrap_err();
+    assert!(refusal.contains("node 4 already has the name"), "{refusal}");
+    cluster.restart(4);
+    cluster.wait_ready(4);
     let list = ["queue", "list", "--node", "ppsw-3"];
     let text = wait_for("a leader for the new partition", PATIENCE, || {
         let (code, text) = cluster.ctl(&list);

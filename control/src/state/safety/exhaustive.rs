@@ -225,7 +225,14 @@ impl World {
             return;
         }
         for node in overview::removable_nodes(&self.state, &self.reports()) {
-            if self.command(Change::FinishRemoval(pb::FinishRemoval { node, at_ms: 1 })).is_some() {
+            if self
+                .command(Change::FinishRemoval(pb::FinishRemoval {
+                    node,
+                    at_ms: 1,
+                    ca_key_erased: false,
+                }))
+                .is_some()
+            {
                 self.up.remove(&node);
             }
         }

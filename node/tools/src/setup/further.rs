@@ -5,6 +5,7 @@ use std::path::Path;
 use ppsw_base::NodeId;
 use ppsw_config::NodeConfig;
 use ppsw_control::{
+    Applicant,
     identity::{self, Identity},
     token::Token,
 };
@@ -36,6 +37,11 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
         None => {
             survey::check_sending_addresses(config).await;
             let node = enrol_with_checks(config, args).await?;
+            if args.replace {
+                say(
+                    "The disk of a replaced node has the CA's key. Unless it was wiped, replace the CA with `ppswctl ca rotate`.",
+                );
+            }
             other_servers::disable_stopped();
             node
         }
@@ -76,14 +82,16 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Obtains the node's identity.
+/// Obtains the node's identity. Without `machine`, the cluster checks only the node's name.
 pub(super) async fn enrol(
     config: &NodeConfig,
     args: &JoinArgs,
     machine: Option<NewMachine>,
 ) -> Result<NodeId, Failure> {
     let peer = args.peer.as_deref();
-    let join = ppsw_control::join(&config.data, config.control, &args.token, peer, machine);
+    let applicant =
+        machine.map_or_else(|| Applicant::Named(config.name.clone()), Applicant::Listening);
+    let join = ppsw_control::join(&config.data, config.control, &args.token, peer, Some(applicant));
     let node = for_owner(&config.data, join).await?;
     say(&format!("joined the cluster as node {node}"));
     Ok(node)
