@@ -15,7 +15,7 @@ use std::{
 
 use ppsw_tests::{
     client::{Client, tcp},
-    cluster::{Cluster, PATIENCE},
+    cluster::{Cluster, PATIENCE, http_status},
     load::Load,
     patient,
     process::Guard,
@@ -24,6 +24,9 @@ use ppsw_tests::{
 };
 
 use super::{good, text};
+
+/// Replaces port 80, which only root can use.
+const ACME_PORT: u16 = 8080;
 
 #[test]
 #[ignore = "needs root, HAProxy, BIRD, keepalived and Python"]
@@ -36,8 +39,8 @@ fn configuration_files_are_valid() {
     // keepalived looks for the interface that the file names.
     let check = "ip link add eth0 type veth && keepalived -t -f deploy/ipvs/keepalived.conf";
     good("unshare", &["--net", "sh", "-c", check]);
+    good("bash", &["-n", "deploy/anycast/ppsw-anycast"]);
     for script in [
-        "deploy/anycast/ppsw-anycast",
         "deploy/systemd/ppswd-drain",
         "deploy/container/ppswd-entry",
         "deploy/container/ppswd-settings",
@@ -68,6 +71,8 @@ fn haproxy_for(cluster: &Cluster, dir: &Path) -> String {
     let mut config = text("deploy/haproxy/haproxy.cfg")
         .replace("192.0.2.10:25", &service.mx.to_string())
         .replace("192.0.2.11:25", &service.smart.to_string())
+        .replace("192.0.2.10:80", &SocketAddr::new(service.mx.ip(), ACME_PORT).to_string())
+        .replace("    bind 192.0.2.11:80\n    bind 192.0.2.12:80\n", "")
         .replace("192.0.2.12:587", &service.submission.to_string())
         .replace("check port 2580", &format!("check port {}", cluster.node(1).http.port()))
         .replace("agent-port 2570", &format!("agent-port {}", cluster.node(1).agent.port()))
@@ -78,6 +83,7 @@ fn haproxy_for(cluster: &Cluster, dir: &Path) -> String {
     for node in &cluster.file.nodes {
         config = config
             .replace(&format!("10.0.0.{}:3525", node.id), &node.proxy.mx.to_string())
+            .replace(&format!("10.0.0.{}:2580", node.id), &node.http.to_string())
             .replace(&format!("10.0.0.{}:3587", node.id), &node.proxy.submission.to_string());
     }
     let mut lines: Vec<&str> = Vec::new();
@@ -128,6 +134,13 @@ fn haproxy_avoids_nodes_that_drain_or_restart() {
         assert!(balancer.alive(), "{}", std::fs::read_to_string(&log).unwrap());
         greeting([127, 0, 0, 1], service.smart).starts_with("220 ").then_some(())
     });
+
+    // A node knows no such challenge. Its other pages are not public.
+    let acme = SocketAddr::new(service.mx.ip(), ACME_PORT);
+    assert_eq!(http_status(acme, "/.well-known/acme-challenge/token"), Some(404));
+    for path in ["/", "/metrics", "/.well-known/acme-challenge/../../metrics"] {
+        assert_eq!(http_status(acme, path), Some(403), "{path}");
+    }
 
     // Rules and logs see the address of the real client.
     let mut stranger = Client::connect_from([127, 200, 1, 1].into(), service.mx).unwrap();
