@@ -75,10 +75,14 @@ impl Network {
     /// Waits for a message with this text at the outside mail server.
     pub(super) fn receive(&self, text: &str) -> String {
         wait_for(&format!("a message with {text:?}"), PATIENCE, || {
-            let files = fs::read_dir(self.dir.join("mail")).unwrap();
-            let mut all = files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap());
-            all.find(|message| message.contains(text))
+            self.messages().find(|message| message.contains(text))
         })
+    }
+
+    /// Returns the messages at the outside mail server, which deletes those that break off.
+    pub(super) fn messages(&self) -> impl Iterator<Item = String> {
+        let files = fs::read_dir(self.dir.join("mail")).unwrap();
+        files.filter_map(|file| fs::read_to_string(file.unwrap().path()).ok())
     }
 }
 
@@ -137,6 +141,11 @@ impl Machine {
     /// Returns a path through which this process reaches a file of the machine.
     pub(super) fn path(&self, path: &str) -> PathBuf {
         format!("/proc/{}/root{path}", self.running.as_ref().unwrap().1).into()
+    }
+
+    /// Returns the path of a file that the machine has written, which also works while it is off.
+    pub(super) fn changed_file(&self, path: &str) -> PathBuf {
+        self.dir.join("changes").join(path.trim_start_matches('/'))
     }
 
     pub(super) fn write(&self, path: &str, content: impl AsRef<[u8]>) {

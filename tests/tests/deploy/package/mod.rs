@@ -9,6 +9,7 @@ mod image;
 mod machine;
 mod machines;
 mod root;
+mod service_address;
 mod setup;
 mod unit;
 
