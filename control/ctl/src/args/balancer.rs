@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 use ppsw_control::state::Balancer;
 
+use crate::balancer::ConfigArgs;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum BalancerCommand {
     /// Show the service address, and where each node expects its clients.
@@ -15,6 +17,10 @@ pub(crate) enum BalancerCommand {
     Set(SetBalancer),
     /// Forget the service address. The nodes close the listeners that they have opened for it.
     Unset,
+    /// Print the configuration of the load balancer for the present members.
+    ///
+    /// It is for HAProxy, keepalived or BIRD, according to the kind of balancer, and has all ports and the health checks.
+    Config(ConfigArgs),
     /// Connect to the service address as a client, and say which nodes answer and which address they see.
     ///
     /// Run it on a machine that is neither a node nor the load balancer. It tests the ports for smtp and submission, and sends no mail.

@@ -1,6 +1,7 @@
-//! `balancer`: shows, sets and tests the service address.
+//! `balancer`: shows, sets and tests the service address, and configures its balancer.
 
 mod client;
+mod config;
 mod test;
 
 use std::fmt;
@@ -14,6 +15,7 @@ use ppsw_control::{
 use ppsw_proto::control::{self as pb, BalancerKind, PortRole, StatusReply};
 use serde::Serialize;
 
+pub(crate) use self::config::ConfigArgs;
 use crate::{
     Failure,
     address::{Admin, Target},
@@ -37,6 +39,9 @@ pub(crate) async fn run(
             configure(&mut target.connect().await?, Some(&balancer), as_json).await
         }
         BalancerCommand::Unset => configure(&mut target.connect().await?, None, as_json).await,
+        BalancerCommand::Config(args) => {
+            config::run(&status::ask(&mut target.connect().await?).await?, &args, as_json)
+        }
         BalancerCommand::Test(args) => test::run(target, &args, as_json).await,
     }
 }

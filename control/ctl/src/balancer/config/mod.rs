@@ -153,7 +153,7 @@ impl fmt::Display for Configuration {
 }
 
 /// Prints or installs the configuration.
-pub(crate) fn run(
+pub(super) fn run(
     status: &pb::StatusReply,
     args: &ConfigArgs,
     as_json: bool,
