@@ -112,6 +112,10 @@ impl Plan {
             let ip = if own.is_unspecified() { config.control.ip() } else { own };
             let target = SocketAddr::new(ip, port);
             plan.backends.push(Backend { server: offer.server, port: offer.port, target });
+            if let Some(other) = address_of_other_family(config, balancer, ip) {
+                let target = SocketAddr::new(other, port);
+                plan.backends.push(Backend { server: offer.server, port: offer.port, target });
+            }
         }
         plan
     }
@@ -141,6 +145,21 @@ impl Plan {
 /// Whether a socket at `own` takes connections to `ip`.
 pub(super) fn covers(own: SocketAddr, ip: IpAddr) -> bool {
     own.ip() == ip || own.ip().is_unspecified() && own.is_ipv4() == ip.is_ipv4()
+}
+
+/// Returns a second address of this node, if IPVS has a service address in the family that `first`
+/// is not in. A director only finds the node's link with it, and connects to none of its ports.
+fn address_of_other_family(
+    config: &NodeConfig,
+    balancer: &Balancer,
+    first: IpAddr,
+) -> Option<IpAddr> {
+    let is_other = |ip: &IpAddr| ip.is_ipv4() != first.is_ipv4();
+    if balancer.kind != BalancerKind::Ipvs || !balancer.addresses.iter().any(is_other) {
+        return None;
+    }
+    let mut own = config.addresses().map(|address| address.ip()).filter(is_other);
+    own.find(|ip| !ip.is_unspecified() && !ip.is_loopback() && !balancer.addresses.contains(ip))
 }
 
 fn offers(config: &NodeConfig, balancer: &Balancer) -> Vec<Offer> {
@@ -243,6 +262,15 @@ mod tests {
     fn wildcard_needs_no_socket_in_its_family() {
         let settings = r#"listener = [{ service = "smtp", address = "0.0.0.0:25" }]"#;
         assert_eq!(plan(BalancerKind::Anycast, settings), ["[2001:db8::a]:25", "25>10.0.0.1:25"]);
+    }
+
+    #[test]
+    fn ipvs_gets_a_target_in_each_family() {
+        let settings = r#"listener = [{ service = "smtp", address = "192.0.2.1:25" },
+                                      { service = "smtp", address = "[::1]:25" },
+                                      { service = "smtp", address = "[2001:db8::1]:25" }]"#;
+        assert_eq!(plan(BalancerKind::Ipvs, settings)[1], "25>192.0.2.1:25 25>[2001:db8::1]:25");
+        assert_eq!(plan(BalancerKind::Anycast, settings)[1], "25>192.0.2.1:25");
     }
 
     #[test]

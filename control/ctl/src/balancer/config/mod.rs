@@ -112,8 +112,8 @@ enum ConfigError {
     )]
     ChangedPort { node: u64, port: u16, found: u16 },
     #[error(
-        "no node has a mail listener on an address of the same IP version as {0}, which IPVS \
-         needs to reach it: add such listeners to ppswd.toml"
+        "no node has a listener on an address of the same IP version as {0}, which IPVS \
+         needs to reach it: add one to each ppswd.toml"
     )]
     NoNodeOfVersion(IpAddr),
     #[error("--router needs an address of the same IP version as the service address {0}")]
