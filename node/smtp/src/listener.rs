@@ -13,7 +13,7 @@ use ppsw_proto::control::refused_proxy::Refusal as ProxyRefusal;
 use ppsw_spool::env::descriptors;
 use ppsw_sys::{
     contain::{Scope, Task},
-    gate::Gate,
+    gate::{self, Gate},
     limits::ACCEPT_BACK_OFF,
     net::{self, BindError},
     proxy::{self, ProxyError},
@@ -118,6 +118,7 @@ impl Listener {
     ) {
         // This fails if the client has already gone.
         let Ok(server) = stream.local_addr() else { return };
+        gate::release(&stream, server);
         let is_at_local_smtp =
             self.local_smtp.is_some_and(|it| it == server || it.ip().is_unspecified());
         let connection = PendingConnection {

@@ -76,10 +76,18 @@ impl Anycast {
         }
     }
 
+    /// Opens the gates once the addresses have left the machine. A listener on all addresses has
+    /// also held back the clients of the node's own address, who should not wait until the drain ends.
+    pub(super) fn open_if_withdrawn(&self, now: Instant) {
+        if self.announcement == Announcement::Withdrawn && !self.is_announced(now) {
+            self.gates.values().for_each(Gate::open);
+        }
+    }
+
     fn close_gates(&self) {
-        let addresses = Vec::from_iter(self.agreed.keys().copied());
         for (address, gate) in &self.gates {
-            if let Err(error) = gate.close_for(&addresses) {
+            let is_announced = self.agreed.keys().any(|ip| covers(*address, *ip));
+            if is_announced && let Err(error) = gate.close() {
                 tracing::warn!(%address, %error, "cannot hold back new clients, so some will get 421");
             }
         }

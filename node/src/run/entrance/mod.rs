@@ -174,9 +174,11 @@ impl Entrance {
                 if self.plane.draining() && anycast.keeps(ip) {
                     reasons.clear();
                 }
+                let now = self.servers.front.clock.instant();
                 if reasons.is_empty() {
-                    anycast.agree(ip, self.servers.front.clock.instant());
+                    anycast.agree(ip, now);
                 }
+                anycast.open_if_withdrawn(now);
             }
         }
         reasons
