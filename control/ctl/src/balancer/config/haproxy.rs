@@ -24,7 +24,8 @@ defaults
     log global
     option tcplog
     option dontlognull
-    balance leastconn
+    # Counting connections would favour a node that ends them at once because of a fault.
+    balance roundrobin
     # If a node does not answer, the client gets another one.
     retries 3
     option redispatch 1

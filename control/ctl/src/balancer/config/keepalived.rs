@@ -128,7 +128,8 @@ vrrp_instance mail {{
 virtual_server {address} {port} {{
     protocol TCP
     lvs_method DR
-    lvs_sched wlc
+    # Counting connections would starve a node that has died, whose old ones are remembered for long.
+    lvs_sched wrr
     # A node that fails its check gets no new clients, but keeps its sessions.
     inhibit_on_failure
     # A node gets no clients before its first check.

@@ -19,7 +19,7 @@ set -e
 mkdir -p /proc /sys /run /tmp
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 depmod
-modprobe -a virtio_pci virtio_net ip_vs ip_vs_wlc
+modprobe -a virtio_pci virtio_net ip_vs ip_vs_wrr
 ip link set lo up; ip link set eth0 up; ip address add 192.0.2.4/24 dev eth0
 ip route add default via 192.0.2.254
 echo 'The director has booted.'
