@@ -355,7 +355,8 @@ groups:
           description: "The first lines of `ppswctl status` say what is affected, and what to do."
           runbook_url: file:///usr/share/doc/ppswitch/runbook.md#ppswmailnotflowing
       - alert: PpswMailNeedsAttention
-        expr: ppsw:mail_flow_level >= 1
+        # A drain is a warning too, but somebody has asked for it. PpswDrainedLong fires if it is forgotten.
+        expr: ppsw:mail_flow_level >= 1 unless (ppsw:mail_flow_level == 1 and on () ppsw_drained == 1)
         for: 30m
         labels:
           severity: warning
