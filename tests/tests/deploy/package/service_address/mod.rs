@@ -2,6 +2,7 @@
 //! drained, restarted and killed under steady mail, while Prometheus watches.
 
 mod clients;
+#[cfg(target_arch = "x86_64")]
 mod director;
 mod prometheus;
 mod router;
@@ -9,10 +10,7 @@ mod site;
 
 use std::fs;
 
-use self::{
-    director::Director,
-    site::{Site, commands, install},
-};
+use self::site::{Site, add_default_route, commands, install};
 use super::machine::Machine;
 
 /// The name of the balancer in the guide.
@@ -23,6 +21,7 @@ const BALANCER: &str = "lb.example.edu";
 fn haproxy_hides_drains_and_prometheus_notices_faults() {
     let mut site = Site::create("proxy");
     let balancer = Machine::new(&site.network, site.dir.path(), 25);
+    add_default_route(&balancer);
     install(&balancer, "haproxy");
     let remote = configure_remotely(&mut site, "haproxy.cfg");
     balancer.write(&remote.path, &remote.content);
@@ -46,7 +45,8 @@ fn keepalived_hides_drains() {
     let remote = configure_remotely(&mut site, "keepalived.conf");
     // The director has no systemd, and starts keepalived when it boots.
     assert_eq!(remote.command, "systemctl reload-or-restart keepalived");
-    let _director = Director::boot(&site.network, site.dir.path(), &remote.path, &remote.content);
+    let _director =
+        director::Director::boot(&site.network, site.dir.path(), &remote.path, &remote.content);
     site.exercise();
 
     let neighbour = router::run(&site.network, "ip neighbour show 192.0.2.25");

@@ -12,6 +12,9 @@ const ADDRESS: &str = "127.0.0.1:9090";
 /// A drain that is forgotten for hours deserves an alert.
 const LONG_DRAIN: &str = "PpswDrainedLong";
 
+/// These are pending from the start, because the test makes no backup and publishes no records.
+const OF_A_NEW_SITE: [&str; 2] = ["PpswBackupOld", "PpswDnsWrong"];
+
 pub(super) struct Prometheus {
     _server: Guard,
 }
@@ -28,27 +31,23 @@ impl Prometheus {
         server.args(["--config.file", "prometheus.yml", "--storage.tsdb.path", "prometheus"]);
         server.args(["--web.listen-address", ADDRESS]).current_dir(dir);
         let _server = Guard::spawn(&mut server, &dir.join("prometheus.log"));
-        // After several evaluations, the alerts of a new cluster are pending.
         wait_for("Prometheus to watch all nodes", PATIENCE, || {
-            let watched = query("sum_over_time(ppsw:node_up[1h]) >= 3", "instance")?;
+            let watched = query("ppsw:node_up == 1", "instance")?;
             (watched.len() == nodes.len()).then_some(())
         });
         Self { _server }
     }
 
-    /// Returns the names of the alerts that are pending or firing.
-    pub(super) fn active_alerts(&self) -> BTreeSet<String> {
-        query("ALERTS", "alertname").unwrap()
-    }
-
     /// A drain in a test is too short for most alerts to fire, so those that are pending count too.
-    pub(super) fn wait_until_only_the_drain_is_pending(&self, before: &BTreeSet<String>) {
-        let mut new = Vec::new();
+    pub(super) fn wait_until_only_the_drain_is_pending(&self) {
+        let mut alerts = Vec::new();
         poll(PATIENCE, || {
-            new = Vec::from_iter(self.active_alerts().difference(before).cloned());
-            (new == [LONG_DRAIN]).then_some(())
+            // The verdict takes a few seconds to notice the drain.
+            let active = query("ALERTS and on () ppsw:mail_flow_level > 0", "alertname")?;
+            alerts = active.into_iter().filter(|it| !OF_A_NEW_SITE.contains(&&**it)).collect();
+            (alerts == [LONG_DRAIN]).then_some(())
         });
-        assert_eq!(new, [LONG_DRAIN], "pending before the drain: {before:?}");
+        assert_eq!(alerts, [LONG_DRAIN]);
     }
 
     pub(super) fn assert_none_has_fired(&self) {

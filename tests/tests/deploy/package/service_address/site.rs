@@ -81,6 +81,7 @@ impl Site {
         let join = commands("ppswd join").concat().replace("TOKEN", token.expect(&told));
         site.follow(1, &join);
         site.follow(2, &join);
+        site.wait_until_whole();
         site
     }
 
@@ -95,7 +96,6 @@ impl Site {
         self.test_as_a_client();
         assert!(self.commands <= COMMANDS_MAX, "the guide needs {} commands", self.commands);
         self.lap("followed the guide");
-        self.wait_until_whole();
         let prometheus = Prometheus::start(self.dir.path(), &self.nodes);
 
         let clients = Clients::start("drains", self.address, PATIENCE / 4);
@@ -165,10 +165,9 @@ impl Site {
 
     fn drain(&self, index: usize, clients: &Clients, prometheus: &Prometheus) {
         let other = &self.nodes[(index + 1) % 3];
-        let before = prometheus.active_alerts();
         self.during_a_transaction(index, other, &format!("ppswctl drain {}", index + 1));
         clients.wait_for_more();
-        prometheus.wait_until_only_the_drain_is_pending(&before);
+        prometheus.wait_until_only_the_drain_is_pending();
         other.run(&format!("ppswctl undrain {}", index + 1));
         self.wait_until_whole();
     }
@@ -238,8 +237,8 @@ impl Site {
     }
 }
 
-fn add_default_route(node: &Machine) {
-    node.run(&format!("ip route add default via {ROUTER}"));
+pub(super) fn add_default_route(machine: &Machine) {
+    machine.run(&format!("ip route add default via {ROUTER}"));
 }
 
 /// A node that has had no mail may have no log yet.
