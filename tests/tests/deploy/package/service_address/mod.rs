@@ -67,6 +67,15 @@ fn bird_hides_drains() {
     }
     site.exercise();
 
+    // A listener on all addresses holds back all its clients, but only until the withdrawal.
+    let node = &site.nodes[1];
+    node.run(r#"sed -i 's/"192.0.2.2:25"/"0.0.0.0:25"/' /etc/ppswd/ppswd.toml"#);
+    node.run("systemctl restart ppswd");
+    node.until("ss -ltn | grep ' 0.0.0.0:25 ' && ip address | grep 203.0.113.25/");
+    node.run("ppswctl drain 2");
+    node.until("swaks --server 192.0.2.2 --timeout 3 --quit-after banner | grep ' 421 '");
+    node.run("ppswctl undrain 2");
+
     // A further address reaches the machine by itself, but never replaces an administrator's file.
     let node = &site.nodes[0];
     node.run("ppswctl balancer set --balancer anycast --service-address 203.0.113.25,2001:db8::25");
