@@ -60,7 +60,7 @@ enum Command {
     ///
     /// Writes the settings, the credentials and a starter policy, starts the service, and creates a DKIM key. Then it prints the
     /// command for the other machines and the DNS records. It can be repeated, and overwrites no file that you have changed.
-    Init(InitArgs),
+    Init(Box<InitArgs>),
     /// Join this machine to an existing cluster.
     ///
     /// Writes the settings, and starts the service. It can be repeated, and overwrites no file that you have changed.
@@ -219,7 +219,7 @@ fn run_command(command: Command) -> Result<(), Failure> {
             run::die_with_parent(die_with_parent);
             read_config(&config).and_then(run::node)
         }
-        Command::Init(args) => run::blocking(setup::init(args)),
+        Command::Init(args) => run::blocking(setup::init(*args)),
         Command::Join(args) => run::blocking(setup::join(args)),
         Command::Rejoin { config } => run::blocking(rejoin(&config)),
         Command::Recover { config, cluster } => run::blocking(recover(&config, cluster.as_deref())),
