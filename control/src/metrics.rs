@@ -27,6 +27,10 @@ pub(crate) fn describe() {
         "The same as ppsw_mail_flow_level on the control group's leader, while that has a majority. NaN on other nodes."
     );
     describe_gauge!(
+        "ppsw_mail_flow_problems",
+        "The number of problems in the verdict, reported by the control group's leader. Each drained node is one."
+    );
+    describe_gauge!(
         "ppsw_refused_balancers",
         "Load balancers whose PROXY headers this node refuses, up to three."
     );

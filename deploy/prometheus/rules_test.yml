@@ -867,11 +867,12 @@ tests:
         eval_time: 40m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswMailNeedsAttention",alertstate="firing",severity="warning"}', value: 1 }
-  - name: "PpswMailNeedsAttention: b is drained for an hour, and the warning outlasts that"
+  - name: "PpswMailNeedsAttention: b is drained, and a second problem begins after an hour"
     interval: 1m
     input_series:
       - { series: 'ppsw_leader_flow_level{instance="a"}', values: 1x100 }
-      - { series: 'ppsw_drained{instance="b"}', values: 1x60 0x40 }
+      - { series: 'ppsw_mail_flow_problems{instance="a"}', values: 1x60 2x40 }
+      - { series: 'ppsw_drained{instance="b"}', values: 1x100 }
     promql_expr_test:
       - { expr: 'ALERTS{alertname="PpswMailNeedsAttention"}', eval_time: 55m, exp_samples: [] }
       - expr: 'ALERTS{alertname="PpswMailNeedsAttention",alertstate="firing"}'

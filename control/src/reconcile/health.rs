@@ -60,6 +60,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     // NaN means that this node gives no verdict on whether mail is flowing.
     metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
     metrics::gauge!("ppsw_leader_flow_level").set(f64::NAN);
+    metrics::gauge!("ppsw_mail_flow_problems").set(0.0);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -136,6 +137,7 @@ fn housekeeping_changes(state: &State, reports: &Reports) -> Vec<Change> {
 fn clear_leader_gauges() {
     update_gauges(&State::default(), &Reports::default());
     metrics::gauge!("ppsw_survivable_node_losses").set(f64::NAN);
+    metrics::gauge!("ppsw_mail_flow_problems").set(0.0);
     metrics::gauge!("ppsw_leader_flow_level").set(f64::NAN);
 }
 
@@ -151,6 +153,8 @@ async fn publish_flow_verdict(context: &Context) -> pb::StatusReply {
     // A leader that is cut off still takes itself for one.
     let has_majority = context.control.leads() && context.control.is_led();
     metrics::gauge!("ppsw_leader_flow_level").set(if has_majority { level } else { f64::NAN });
+    let problems = status.flow.as_ref().filter(|_| level > 0.0).map_or(0, |it| 1 + it.others.len());
+    metrics::gauge!("ppsw_mail_flow_problems").set(problems as f64);
     status
 }
 
