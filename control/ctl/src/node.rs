@@ -217,7 +217,11 @@ impl fmt::Display for Removed<'_> {
         let Self { node, messages, name, .. } = self;
         writeln!(f, "{name}: removed from the cluster; its number will not be reused")?;
         if !self.revoked.is_empty() {
-            writeln!(f, "revoked credentials: {}", self.revoked.join(", "))?;
+            writeln!(
+                f,
+                "revoked these credentials, in case the machine has them: {}",
+                self.revoked.join(", ")
+            )?;
         }
         if self.ca_key_erased {
             writeln!(f, "the node has erased its copy of the CA's key")?;

@@ -24,7 +24,7 @@ use ppsw_base::{
     NodeId, PartitionId,
     levels::{FEATURE_LEVEL, NAMES_LEVEL, SITE_LEVEL},
 };
-use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_proto::control::{self as pb, command::Change, drain_progress::Phase};
 use ppsw_spool::{group::Stage, log::LogError, queue::Partition, ticks};
 use tokio::task::JoinHandle;
 
@@ -455,9 +455,13 @@ impl Agent {
                 self.initialise_home(&partition).await;
             }
         }
+        let phase = self.context.drain_progress.borrow().phase();
+        let has_sessions = matches!(phase, Phase::None | Phase::Sessions) && !state.is_lost(node);
         for partition in self.context.spool.partitions() {
-            // A partition whose home node is leaving or gone has to become empty.
-            partition.set_open(!state.is_orphan(partition.id()));
+            // A partition whose home node is leaving or gone has to become empty. But that node
+            // needs it until its open transactions have ended.
+            let is_needed = has_sessions && partition.id() == self.context.home();
+            partition.set_open(is_needed || !state.is_orphan(partition.id()));
         }
     }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use ppsw_tests::{
-    client::send_message,
+    client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
     process::program,
     wait_for,
@@ -101,6 +101,24 @@ fn removal_awaits_a_slow_reply_and_ends_the_powers_of_the_machine() {
     assert!(code == 0 && text.contains("root@node-2 no longer works"), "{text}");
     assert!(text.contains("ppswctl ca rotate") && ca_key(&cluster, 2).exists(), "{text}");
     wait_until_revoked(&cluster, &root);
+}
+
+#[test]
+fn removal_lets_an_open_transaction_finish() {
+    let cluster = Cluster::start();
+    let mut client = Client::connect(cluster.node(3).smart).unwrap();
+    client.ehlo().unwrap();
+    client.envelope("a@example.org", &["b@example.org"]).unwrap().want(354).unwrap();
+    let remove = ["node", "remove", "3", "--reason", "end of life"];
+    let (code, text) = cluster.ctl(&[&remove[..], &["--timeout", "4s"]].concat());
+    assert_eq!(code, TIMED_OUT, "{text}");
+
+    client.command("X-Test-Id: late\r\n\r\nx\r\n.").unwrap().want(250).unwrap();
+    let mut maildir = cluster.maildir();
+    wait_for("the message", PATIENCE, || maildir.counts().contains_key("late").then_some(()));
+    wait_for("node 3 to leave", PATIENCE, || {
+        cluster.ctl_json(&["status"])["removed"].get(0).cloned()
+    });
 }
 
 #[test]
