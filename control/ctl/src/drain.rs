@@ -12,7 +12,7 @@ use std::{fmt, time::Duration};
 use ppsw_base::units::counted;
 use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
-    DrainProgress, DrainRequest, StatusReply, UndrainRequest, drain_progress::Phase,
+    DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
 };
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -93,6 +93,9 @@ pub(crate) async fn drain_and_wait(
         Ok(DrainEnd::UnsafeTooLong(why)) => Err(Failure::Refused(format!(
             "node {node} must not be stopped: {why}. It stays out of service until you run `ppswctl undrain {node}`"
         ))),
+        Ok(DrainEnd::Undrained) => Err(Failure::Refused(format!(
+            "node {node} is back in service, because somebody has undrained it. Do not stop it"
+        ))),
         Err(_) => Err(Failure::TimedOut(format!(
             "node {node} is not drained after {time_limit:?} ({last_step}). The drain continues: repeat this command to follow it"
         ))),
@@ -106,6 +109,7 @@ enum DrainEnd {
     IdleButUnsafe(UnsafeStop),
     /// The cluster has needed the node for more than [`UNSAFE_TIME_MAX`].
     UnsafeTooLong(UnsafeStop),
+    Undrained,
 }
 
 /// Polls the status and prints each new step. The latest one is kept in `last_step`, so that the
@@ -118,12 +122,20 @@ async fn follow_drain(
     last_step: &mut String,
 ) -> DrainEnd {
     let mut last_safe_at = Instant::now();
+    let mut was_drained = false;
     loop {
         let Some(status) = poll_status(cluster).await else {
             sleep(POLL).await;
             continue;
         };
+        // The node that answers may not know of the drain yet, so only its end is conclusive.
+        let entry = names::node_status(&status, node);
+        if was_drained && entry.is_some_and(is_undrained) {
+            return DrainEnd::Undrained;
+        }
         let Handover { is_idle, text } = handover_state(&status, node);
+        was_drained |=
+            entry.is_some_and(|entry| own_phase(entry).is_some_and(|it| it != Phase::None));
         if text != *last_step {
             printer.print(&text);
         }
@@ -152,6 +164,16 @@ async fn follow_drain(
         }
         sleep(POLL).await;
     }
+}
+
+/// Returns the phase of the drain that a node reports itself, if it answers.
+fn own_phase(node: &NodeStatus) -> Option<Phase> {
+    Some(node.report.as_ref()?.drain.as_ref()?.phase())
+}
+
+/// Whether the cluster and the node itself agree that the node is not drained.
+fn is_undrained(node: &NodeStatus) -> bool {
+    node.state == "up" && own_phase(node) == Some(Phase::None)
 }
 
 /// Prints which failures the cluster survives without its drained nodes, if any node names a site.

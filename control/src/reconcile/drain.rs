@@ -72,8 +72,7 @@ enum HandoverError {
 /// Drains this node and keeps it drained until the task is aborted. New sessions are refused only
 /// after `notice`, so that load balancers have time to see that the node is not ready.
 pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
-    context.drain_progress.send_replace(progress(Phase::Sessions));
-    sleep(notice).await;
+    publish_transactions_for(&context, notice).await;
     tracing::info!("drain: waiting for SMTP transactions");
     let _reopen = ReopenOnDrop(&context);
     let have_ended = if context.hooks.is_announced() {
@@ -105,7 +104,7 @@ async fn wait_for_quiet_moment(context: &Context) -> bool {
     loop {
         context.hooks.set_announcement(Announcement::Held);
         // Clients that have just connected get time to begin their transactions.
-        sleep(HOLD_TIME / 2).await;
+        publish_transactions_for(context, HOLD_TIME / 2).await;
         context.hooks.set_draining(true);
         if wait_for_transactions(context, HOLD_TIME / 2).await {
             return true;
@@ -115,7 +114,7 @@ async fn wait_for_quiet_moment(context: &Context) -> bool {
         }
         context.hooks.set_draining(false);
         context.hooks.set_announcement(Announcement::Open);
-        sleep(HOLD_TIME).await;
+        publish_transactions_for(context, HOLD_TIME).await;
     }
 }
 
@@ -251,21 +250,32 @@ impl Drop for ResumeOnDrop<'_> {
 
 /// Waits for SMTP transactions to end, and publishes how many are left. Returns whether all did.
 async fn wait_for_transactions(context: &Context, max_wait: Duration) -> bool {
-    let ended = poll_until(max_wait, || {
-        // A tunnel carries another node's delivery through this one, and cutting it off after the
-        // final dot would cause a duplicate. Each tunnel holds a clone of the counter, besides the
-        // one in the context.
-        let tunnels = Arc::strong_count(&context.tunnel_counter) - 1;
-        let open_transactions = (context.hooks.open_transactions() + tunnels) as u64;
-        context.drain_progress.send_if_modified(|published| {
-            let next = pb::DrainProgress { open_transactions, ..progress(Phase::Sessions) };
-            let changed = *published != next;
-            *published = next;
-            changed
-        });
-        open_transactions == 0
+    poll_until(max_wait, || publish_transactions(context) == 0).await
+}
+
+/// Lets some time pass, and keeps the published number of transactions up to date meanwhile.
+async fn publish_transactions_for(context: &Context, duration: Duration) {
+    poll_until(duration, || {
+        publish_transactions(context);
+        false
+    })
+    .await;
+}
+
+/// Publishes the number of open SMTP transactions, and returns it.
+fn publish_transactions(context: &Context) -> u64 {
+    // A tunnel carries another node's delivery through this one, and cutting it off after the final
+    // dot would cause a duplicate. Each tunnel holds a clone of the counter, besides the one in the
+    // context.
+    let tunnels = Arc::strong_count(&context.tunnel_counter) - 1;
+    let open_transactions = (context.hooks.open_transactions() + tunnels) as u64;
+    context.drain_progress.send_if_modified(|published| {
+        let next = pb::DrainProgress { open_transactions, ..progress(Phase::Sessions) };
+        let changed = *published != next;
+        *published = next;
+        changed
     });
-    ended.await
+    open_transactions
 }
 
 /// Hands over partitions, and the control group if this node leads it. Publishes the progress.

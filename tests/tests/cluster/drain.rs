@@ -6,7 +6,8 @@ use std::{
 };
 
 use ppsw_tests::{
-    cluster::Cluster,
+    client::Client,
+    cluster::{Cluster, PATIENCE},
     load::Load,
     sink::{Filed, Maildir},
     wait_for,
@@ -75,4 +76,36 @@ fn drained_node_leads_nothing_and_no_message_waits() {
     assert!(longest < LATE, "a message took {longest:?}");
     let duplicates: Vec<_> = maildir.counts().into_iter().filter(|(_, count)| *count > 1).collect();
     assert!(duplicates.is_empty(), "a planned handover makes no duplicates: {duplicates:?}");
+}
+
+#[test]
+fn drain_counts_transactions_at_once_and_ends_with_an_undrain() {
+    let mut cluster = Cluster::start();
+    cluster.terminate(2);
+    let path = cluster.node_dir(2).join("ppswd.toml");
+    let settings = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, settings.replace("drain_notice = \"0s\"", "drain_notice = \"1m\""))
+        .unwrap();
+    cluster.restart(2);
+    cluster.wait_ready(2);
+    let mut client = Client::connect(cluster.node(2).smart).unwrap();
+    client.ehlo().unwrap();
+    client.command("MAIL FROM:<a@example.org>").unwrap().want(250).unwrap();
+    wait_for("the transaction to be counted", PATIENCE, || {
+        let (_, text) = cluster.ctl(&["drain", "2", "--timeout", "2s"]);
+        assert!(!text.contains("no SMTP transaction is open"), "{text}");
+        text.contains("waiting for 1 SMTP transaction").then_some(())
+    });
+
+    std::thread::scope(|scope| {
+        let drain = scope.spawn(|| cluster.ctl(&["drain", "2"]));
+        // The command may begin after an undrain, and then drains the node again.
+        wait_for("the command to end", PATIENCE, || {
+            std::thread::sleep(Duration::from_secs(2));
+            cluster.ctl(&["undrain", "2"]);
+            drain.is_finished().then_some(())
+        });
+        let (code, text) = drain.join().unwrap();
+        assert!(code == 1 && text.contains("somebody has undrained it"), "{text}");
+    });
 }
