@@ -44,6 +44,13 @@ pub enum BalancerError {
     Address(String),
     #[error("expected an IP address, or a network such as 10.0.0.0/28, found {0:?}")]
     Network(String),
+    #[error(
+        "--proxy-from {0} is an address with the length of a network: write {address} for that \
+         address alone, or {network} to trust the whole network",
+        address = .0.addr(),
+        network = .0.trunc()
+    )]
+    HostBits(IpNet),
     #[error("expected an address that clients can connect to, found {0}")]
     NotUnicast(IpAddr),
     #[error(
@@ -207,7 +214,16 @@ fn parse_address(text: &str) -> Result<IpAddr, BalancerError> {
 /// Parses a network or a single address.
 fn parse_network(text: &str) -> Result<IpNet, BalancerError> {
     let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-    network.map(|network| network.trunc()).map_err(|_| BalancerError::Network(text.to_owned()))
+    let network = network.map_err(|_| BalancerError::Network(text.to_owned()))?;
+    // Connections from IPv4 addresses are compared in their own form.
+    if network.addr().to_canonical() != network.addr() {
+        return Err(BalancerError::Network(text.to_owned()));
+    }
+    // A lost digit, or a line from `ip address`, would otherwise trust many more hosts.
+    if network != network.trunc() {
+        return Err(BalancerError::HostBits(network));
+    }
+    Ok(network)
 }
 
 #[cfg(test)]
@@ -232,6 +248,8 @@ mod tests {
             (BalancerKind::Ipvs, "::ffff:192.0.2.10", "", "can connect to"),
             (BalancerKind::Ipvs, "mx.example.edu", "", "expected an IP address"),
             (BalancerKind::Anycast, "192.0.2.10", "10.0.0.1/32", "only for"),
+            (BalancerKind::Proxy, "192.0.2.10", "192.0.2.25/3", "or 192.0.0.0/3 to trust"),
+            (BalancerKind::Proxy, "192.0.2.10", "::ffff:192.0.2.25", "expected an IP address"),
             (BalancerKind::Proxy, "192.0.2.10", "", "needs --proxy-from"),
             (BalancerKind::Proxy, "192.0.2.10", "10.0.0.1/32 ::/0", "every stranger"),
         ] {
