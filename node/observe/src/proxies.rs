@@ -30,11 +30,11 @@ pub struct Proxies(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {
-    /// The networks in `proxy_from` of any listener in `ppswd.toml`.
+    /// The networks in `proxy_from` of the listeners for `smtp` in `ppswd.toml`.
     of_settings: Vec<IpNet>,
     /// The networks of the cluster's balancer.
     of_cluster: Vec<IpNet>,
-    /// Whether a listener takes its networks from the cluster, and not from `ppswd.toml`.
+    /// Whether the listener for `smtp` takes its networks from the cluster, and not from `ppswd.toml`.
     follows_cluster: bool,
     /// When a trusted balancer last connected, or checked the node's health.
     last_trusted: Option<Instant>,
@@ -52,12 +52,12 @@ struct Refused {
 }
 
 impl Proxies {
-    /// Sets the networks that the listeners in `ppswd.toml` trust.
+    /// Sets the networks that the listeners for `smtp` in `ppswd.toml` trust.
     pub fn set_networks_of_settings(&self, networks: Vec<IpNet>) {
         self.0.locked().of_settings = networks;
     }
 
-    /// Sets the networks of the cluster's balancer. `are_used` says whether an SMTP listener follows
+    /// Sets the networks of the cluster's balancer. `are_used` says whether a listener for `smtp` follows
     /// them. Earlier refusals say nothing about the new networks, so they are forgotten.
     pub fn set_networks_of_cluster(&self, networks: Vec<IpNet>, are_used: bool) {
         let mut known = self.0.locked();
@@ -127,7 +127,7 @@ impl Proxies {
 
         let entry = known.refused.get_mut(&asker)?;
         entry.checks_health = true;
-        // A mistake at one port must not stop the others. And the header on a plain listener may
+        // A mistake at a port for submission must not stop all mail. And the header on a plain listener may
         // have come from any client of a balancer that sends none.
         if is_trusted || entry.refusal == Refusal::NoHeaderExpected {
             return None;

@@ -11,16 +11,18 @@ pub enum Question {
     Node,
     /// May the balancer with this address send clients?
     Balancer(IpAddr),
+    /// May the balancer with this address send clients to this port of the node?
+    Port { balancer: IpAddr, port: u16 },
     /// May a director send packets for this service address?
     Address(IpAddr),
     /// Should the node announce this anycast address? It still should for a while during a drain.
     Announce(IpAddr),
 }
 
-/// A value in the query of `/readyz` is not an address.
+/// A value in the query of `/readyz` has the wrong form.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected an IP address after `{0}=`")]
-pub(crate) struct InvalidQuery(&'static str);
+#[error("expected {0} after `{1}=`")]
+pub(crate) struct InvalidQuery(&'static str, &'static str);
 
 impl Question {
     /// Reads the query of `/readyz`. Unknown parameters are ignored, as monitors may add their own.
@@ -29,6 +31,10 @@ impl Question {
             match name {
                 "address" => return parse_address("address", value).map(Self::Address),
                 "announce" => return parse_address("announce", value).map(Self::Announce),
+                "port" => {
+                    let port = value.parse().map_err(|_| InvalidQuery("a port", "port"))?;
+                    return Ok(Self::Port { balancer: asker, port });
+                }
                 _ => {}
             }
         }
@@ -39,7 +45,7 @@ impl Question {
 fn parse_address(name: &'static str, value: &str) -> Result<IpAddr, InvalidQuery> {
     // Some clients encode the colons of an IPv6 address.
     let value = value.to_ascii_lowercase().replace("%3a", ":");
-    value.parse().map_err(|_| InvalidQuery(name))
+    value.parse().map_err(|_| InvalidQuery("an IP address", name))
 }
 
 #[cfg(test)]
@@ -55,7 +61,8 @@ mod tests {
             ("verbose&t=17", Ok(Question::Balancer(asker))),
             ("t=17&address=192.0.2.10", Ok(Question::Address(v4))),
             ("announce=2001%3Adb8::a", Ok(Question::Announce(v6))),
-            ("announce=mx.example.edu", Err(InvalidQuery("announce"))),
+            ("announce=mx.example.edu", Err(InvalidQuery("an IP address", "announce"))),
+            ("port=3587", Ok(Question::Port { balancer: asker, port: 3587 })),
         ] {
             assert_eq!(Question::of_query(query, asker), expected, "{query}");
         }

@@ -96,6 +96,13 @@ fn refused_balancer_is_reported_and_only_it_is_sent_away() {
     assert!(exchange(TRUSTED, node.agent, "").starts_with("up ready"));
     assert_eq!(greeting(&cluster, TRUSTED, node.proxy.mx), "220");
     wait_for_status(&cluster, "Mail is flowing, but");
+
+    // A balancer that names a port is told before any client has been refused.
+    let request = format!("GET /readyz?port={} HTTP/1.0\r\n\r\n", node.proxy.submission.port());
+    let newcomer = IpAddr::from([127, 0, 0, 78]);
+    assert!(exchange(newcomer, node.http, &request).contains(" 503 "));
+    assert!(exchange(TRUSTED, node.http, &request).contains(" 200 "));
+    wait_for_status(&cluster, "127.0.0.78");
 }
 
 #[test]

@@ -16,9 +16,9 @@ use std::{
 use ppsw_base::MutexExt as _;
 use ppsw_config::NodeConfig;
 use ppsw_control::{Announcement, Plane, state::Balancer};
-use ppsw_observe::readiness::Question;
+use ppsw_observe::{proxies::contains, readiness::Question};
 use ppsw_policy::{Configuration, Service};
-use ppsw_proto::control::{self as pb, BalancerKind};
+use ppsw_proto::control::{self as pb, BalancerKind, refused_proxy::Refusal};
 use ppsw_sys::net::{self, BindError};
 use tokio::{
     sync::watch,
@@ -61,7 +61,8 @@ impl Entrance {
         configuration: watch::Receiver<Arc<Configuration>>,
         servers: Servers,
     ) -> Arc<Self> {
-        let networks = config.used_listeners().iter().flat_map(|it| it.proxy_from.clone());
+        let smtp = config.used_listeners().iter().filter(|it| it.service == Service::Smtp);
+        let networks = smtp.flat_map(|it| it.proxy_from.clone());
         servers.front.activity.proxies.set_networks_of_settings(networks.collect());
         Arc::new(Self {
             config: config.clone(),
@@ -125,7 +126,7 @@ impl Entrance {
         }
 
         let networks = balancer.as_ref().map(|it| it.proxy_from.clone()).unwrap_or_default();
-        let are_used = plan.sockets.iter().any(|it| matches!(it.server, Server::Mail(_)));
+        let are_used = plan.sockets.iter().any(|it| it.server == Server::Mail(Service::Smtp));
         self.servers.front.activity.proxies.set_networks_of_cluster(networks, are_used);
         followed.plan = plan;
         followed.balancer = balancer;
@@ -164,6 +165,7 @@ impl Entrance {
                 let front = &self.servers.front;
                 reasons.extend(front.activity.proxies.check_health(asker, front.clock.instant()));
             }
+            Question::Port { balancer, port } => reasons.extend(self.why_refused(balancer, port)),
             Question::Address(ip) if !net::is_of_machine(ip) => {
                 reasons.push(format!("this machine does not have the address {ip}"));
             }
@@ -182,6 +184,39 @@ impl Entrance {
             }
         }
         reasons
+    }
+
+    /// Returns the reason if the listener on a port does not trust a balancer. That is recorded like a
+    /// refused connection, because the balancer will not try one.
+    fn why_refused(&self, balancer: IpAddr, port: u16) -> Option<String> {
+        let proxies = &self.servers.front.activity.proxies;
+        let now = self.servers.front.clock.instant();
+        let refusal = self.refusal_at(balancer, port);
+        if let Some((listener, refusal)) = refusal {
+            proxies.note_refusal(balancer, listener, refusal, now);
+        }
+        // This only notes the check. Its answer is about all ports together.
+        proxies.check_health(balancer, now);
+        let (listener, _) = refusal?;
+        Some(format!("{listener} takes no PROXY header from {balancer}; see `ppswctl status`"))
+    }
+
+    /// Finds the listener on a port that would refuse a balancer, and says why it would.
+    fn refusal_at(&self, balancer: IpAddr, port: u16) -> Option<(SocketAddr, Refusal)> {
+        let listeners = self.config.used_listeners().iter();
+        let mut proxied =
+            listeners.filter(|it| it.address.port() == port && !it.proxy_from.is_empty());
+        if let Some(first) = proxied.clone().next() {
+            let is_trusted = proxied.any(|it| contains(&it.proxy_from, balancer));
+            return if is_trusted { None } else { Some((first.address, Refusal::NotInSettings)) };
+        }
+        if self.servers.front.activity.proxies.is_of_cluster(balancer) {
+            return None;
+        }
+        let followed = self.followed.locked();
+        let socket =
+            followed.plan.sockets.iter().find(|it| it.is_proxied && it.address.port() == port)?;
+        Some((socket.address, Refusal::NotInCluster))
     }
 
     /// Returns the reason if clients of an address would be refused.

@@ -88,7 +88,11 @@ impl<'a> Haproxy<'a> {
             let (id, target) = (node.id, backend.target);
             // The agent's percentage of the default weight, 1, would be zero.
             write!(f, "    server node-{id} {target} send-proxy-v2 weight 100")?;
-            write!(f, " track health-{id}/node-{id}")?;
+            // The web servers follow the node's first port for mail.
+            let checked = if backend.is_mail() { Some(backend) } else { first_for_mail(node) };
+            if let Some(Backend { port, .. }) = checked {
+                write!(f, " track health-{id}-{port}/node-{id}")?;
+            }
             if let Some(agent) = node.agent.filter(|_| backend.is_mail()) {
                 write!(f, " agent-check agent-addr {} agent-port {}", agent.ip(), agent.port())?;
                 write!(f, " agent-inter 1s")?;
@@ -115,9 +119,14 @@ impl fmt::Display for Haproxy<'_> {
         )?;
         writeln!(
             f,
-            "# The first connection finds a firewall, or a node that refuses this machine."
+            "# A node answers for each port whether it trusts this machine. The connection to SMTP finds a firewall."
         )?;
-        self.members.nodes.iter().try_for_each(|node| write_check(f, node))
+        for node in &self.members.nodes {
+            for backend in node.backends.iter().filter(|backend| backend.is_mail()) {
+                write_check(f, node, backend)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -125,16 +134,20 @@ fn backend(node: &Node, port: u16) -> Option<&Backend> {
     node.backends.iter().find(|backend| backend.port == port)
 }
 
-fn write_check(f: &mut fmt::Formatter<'_>, node: &Node) -> fmt::Result {
-    writeln!(f, "\nbackend health-{}", node.id)?;
+fn first_for_mail(node: &Node) -> Option<&Backend> {
+    node.backends.iter().filter(|backend| backend.is_mail()).min_by_key(|backend| backend.role)
+}
+
+fn write_check(f: &mut fmt::Formatter<'_>, node: &Node, backend: &Backend) -> fmt::Result {
+    let Backend { port, target, role } = backend;
+    writeln!(f, "\nbackend health-{}-{port}", node.id)?;
     writeln!(f, "    option tcp-check")?;
-    // SMTP comes first, because a check of port 465 would count as a failed TLS handshake.
-    let mail = node.backends.iter().filter(|backend| backend.is_mail());
-    if let Some(Backend { target, .. }) = mail.min_by_key(|backend| backend.role) {
+    // A connection to port 465 would count as a failed TLS handshake.
+    if *role == PortRole::Smtp {
         writeln!(f, "    tcp-check connect addr {target} send-proxy linger")?;
     }
     writeln!(f, "    tcp-check connect addr {}", node.http)?;
-    writeln!(f, r#"    tcp-check send "GET /readyz HTTP/1.0\r\n\r\n""#)?;
+    writeln!(f, r#"    tcp-check send "GET /readyz?port={} HTTP/1.0\r\n\r\n""#, target.port())?;
     writeln!(f, r#"    tcp-check expect rstring "^HTTP/1[.][01] 200 ""#)?;
     writeln!(f, "    server node-{} {} send-proxy-v2 check {CHECK_TIMES}", node.id, node.http)
 }

@@ -78,7 +78,8 @@ fn haproxy_has_every_address_port_and_node() {
         &found,
         &[
             "listen smtp-25\n    bind 192.0.2.25:25\n    bind [2001:db8::25]:25\n",
-            "server node-1 192.0.2.1:3525 send-proxy-v2 weight 100 track health-1/node-1\n",
+            "server node-1 192.0.2.1:3525 send-proxy-v2 weight 100 track health-1-25/node-1\n",
+            "GET /readyz?port=3525 ",
             "server node-3 192.0.2.3:80 send-proxy-v2",
             "connect addr 192.0.2.3:3525 send-proxy",
             "connect addr 10.0.0.3:2580\n",
