@@ -36,24 +36,40 @@ struct Trouble {
     /// This continues a sentence that begins with the node's name.
     text: String,
     advice: Advice,
-    /// Whether no client comes through to the node.
-    is_blocking: bool,
+    effect: Effect,
+}
+
+/// The clients that a problem keeps away from a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Effect {
+    Some,
+    /// All of them, unless the refused headers have come from a stranger.
+    PerhapsAll,
+    All,
+}
+
+impl Effect {
+    const fn of(stops_mail: bool) -> Self {
+        if stops_mail { Self::All } else { Self::Some }
+    }
 }
 
 /// Finds the problems of the ready nodes. They are critical if clients reach none of these.
 pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let ready = facts.relays().filter(|report| report.not_ready.is_empty());
     let by_node = Vec::from_iter(ready.map(|report| (report.node, troubles(report))));
-    let is_outage = by_node.iter().all(|(_, all)| all.iter().any(|trouble| trouble.is_blocking));
+    // The node with the least trouble decides how bad it is for the cluster.
+    let worst_effects = by_node.iter().map(|(_, all)| all.iter().map(|it| it.effect).max());
+    let overall = worst_effects.min().flatten().unwrap_or(Effect::Some);
 
     let mut problems = Vec::new();
     for (node, all) in by_node {
-        for Trouble { text, advice, is_blocking } in all {
+        for Trouble { text, advice, effect } in all {
             let text = format!("{} {text}", facts.name(node));
-            problems.push(if is_outage && is_blocking {
-                advice.critical(format!("Clients cannot reach any node: {text}"))
-            } else {
-                advice.warning(text)
+            problems.push(match effect.min(overall) {
+                Effect::All => advice.critical(format!("Clients cannot reach any node: {text}")),
+                Effect::PerhapsAll => advice.doubt(format!("Mail may not be arriving: {text}")),
+                Effect::Some => advice.warning(text),
             });
         }
     }
@@ -64,7 +80,7 @@ fn troubles(report: &pb::NodeReport) -> Vec<Trouble> {
     let Some(entrance) = &report.entrance else { return Vec::new() };
     if entrance.has_no_listener {
         let text = "has no SMTP listener".to_owned();
-        return vec![Trouble { text, advice: NO_LISTENER, is_blocking: true }];
+        return vec![Trouble { text, advice: NO_LISTENER, effect: Effect::All }];
     }
 
     let mut troubles = Vec::from_iter(refused_balancers(entrance).map(refusal_trouble));
@@ -73,7 +89,7 @@ fn troubles(report: &pb::NodeReport) -> Vec<Trouble> {
             troubles.push(Trouble {
                 text: text.clone(),
                 advice: OBSTACLE,
-                is_blocking: *stops_mail,
+                effect: Effect::of(*stops_mail),
             });
         }
     }
@@ -86,10 +102,14 @@ fn refusal_trouble(refused: &pb::RefusedProxy) -> Trouble {
         Refusal::NotInCluster => NOT_IN_CLUSTER,
         Refusal::NoHeaderExpected => NO_HEADER_EXPECTED,
     };
-    let is_blocking = refused.is_balancer
-        && !refused.is_beside_trusted
-        && refused.refusal() != Refusal::NoHeaderExpected;
-    Trouble { text: describe_refusal(refused), advice, is_blocking }
+    let effect = if refused.is_beside_trusted {
+        Effect::Some
+    } else if refused.is_balancer && refused.refusal() != Refusal::NoHeaderExpected {
+        Effect::All
+    } else {
+        Effect::PerhapsAll
+    };
+    Trouble { text: describe_refusal(refused), advice, effect }
 }
 
 /// Returns the refused senders of PROXY headers that deserve an operator's attention: those that are

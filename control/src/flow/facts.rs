@@ -42,17 +42,25 @@ pub(super) struct Problem {
     pub(super) level: Level,
     pub(super) text: String,
     pub(super) advice: Advice,
+    /// Whether the verdict may still begin by saying that mail is flowing.
+    pub(super) lets_mail_flow: bool,
 }
 
 impl Advice {
     /// Creates a problem that affects mail. `text` is a sentence without its full stop.
     pub(super) const fn critical(self, text: String) -> Problem {
-        Problem { level: Level::Critical, text, advice: self }
+        Problem { level: Level::Critical, text, advice: self, lets_mail_flow: false }
     }
 
     /// Creates a problem that only needs attention. `text` continues "Mail is flowing, but".
     pub(super) const fn warning(self, text: String) -> Problem {
-        Problem { level: Level::Warning, text, advice: self }
+        Problem { level: Level::Warning, text, advice: self, lets_mail_flow: true }
+    }
+
+    /// Creates a problem that stops all mail unless a stranger has caused it, which is unknown.
+    /// `text` is a sentence without its full stop.
+    pub(super) const fn doubt(self, text: String) -> Problem {
+        Problem { level: Level::Warning, text, advice: self, lets_mail_flow: false }
     }
 }
 

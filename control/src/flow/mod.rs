@@ -23,7 +23,7 @@ pub mod usual;
 use std::cmp::Reverse;
 
 pub use jiff::tz::TimeZone;
-use ppsw_proto::control::{FlowVerdict, flow_verdict::Level};
+use ppsw_proto::control::FlowVerdict;
 
 pub use self::{
     entrances::entrance_notes, facts::Facts, records::FlowRecords, rules::certificate_warnings,
@@ -42,14 +42,15 @@ pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
     problems.extend(rules::problems(facts));
 
     // The sort is stable, so a cause stays ahead of its effects.
-    problems.sort_by_key(|problem| Reverse(problem.level));
+    problems.sort_by_key(|problem| (Reverse(problem.level), problem.lets_mail_flow));
     let Some((first, others)) = problems.split_first() else {
         return FlowVerdict { sentence: "Mail is flowing.".to_owned(), ..Default::default() };
     };
 
-    let sentence = match first.level {
-        Level::Critical => format!("{}.", first.text),
-        Level::Warning | Level::Flowing => format!("Mail is flowing, but {}.", first.text),
+    let sentence = if first.lets_mail_flow {
+        format!("Mail is flowing, but {}.", first.text)
+    } else {
+        format!("{}.", first.text)
     };
     FlowVerdict {
         level: first.level.into(),

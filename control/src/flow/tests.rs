@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use ppsw_base::UnixMs;
-use ppsw_proto::control::{self as pb, FlowStep};
+use ppsw_proto::control::{self as pb, FlowStep, flow_verdict::Level};
 
 use super::{
     spread::{Failures, Kind},
@@ -388,7 +388,8 @@ fn refused_proxy_is_an_outage_only_if_it_is_the_balancer_of_all_nodes() {
     let red = format!("Clients cannot reach any node: {problem}");
     for (nodes, entrance, level, sentence) in [
         (3, refused(false, true), Level::Flowing, "Mail is flowing."),
-        (3, refused(false, false), Level::Warning, &yellow),
+        (2, refused(false, false), Level::Warning, &yellow),
+        (3, refused(false, false), Level::Warning, &format!("Mail may not be arriving: {problem}")),
         (3, refused(true, true), Level::Warning, &yellow),
         (2, refused(true, false), Level::Warning, &yellow),
         (3, refused(true, false), Level::Critical, &red),

@@ -148,8 +148,17 @@ fn listeners_follow_the_balancer_of_the_cluster() {
     let (code, text) = cluster.ctl(&["balancer", "test", "--port", &port]);
     assert!(code == 0 && text.contains("saw 127.0.0.1, this machine's real address"), "{text}");
 
+    assert_eq!(cluster.ctl(&["balancer", "test", "--port", "465"]).0, 2);
+
+    // A node greets even at an address for which the policy has no service.
+    set_balancer(&cluster, "--balancer ipvs --service-address 127.9.9.9");
+    wait_for_status(&cluster, "Clients cannot reach any node");
+    let (code, text) = cluster.ctl(&["balancer", "test", "--port", &port]);
+    assert!(code == 1 && text.contains("has no personality"), "{text}");
+
     assert_eq!(cluster.ctl(&["balancer", "unset"]).0, 0);
-    wait_for("the port to close", PATIENCE, || tcp(TRUSTED, direct).err());
+    let last = SocketAddr::from(([127, 9, 9, 9], direct.port()));
+    wait_for("the port to close", PATIENCE, || tcp(TRUSTED, last).err());
     let (code, text) = cluster.ctl(&[
         "balancer",
         "test",

@@ -22,6 +22,8 @@ use crate::{
 /// The ports that are tested if the cluster cannot be asked.
 const DEFAULT_PORTS: [u16; 2] = [25, 587];
 
+const SUBMISSIONS_PORT: u16 = 465;
+
 /// The most connections for each node. If a balancer chooses at random, it then misses a given node
 /// in fewer than one of 20,000 tests.
 const CONNECTIONS_PER_NODE: usize = 10;
@@ -41,6 +43,10 @@ struct Expected {
     /// The names of all members.
     members: BTreeSet<String>,
     ports: BTreeSet<u16>,
+    /// The ports that begin with TLS.
+    tls_ports: BTreeSet<u16>,
+    /// The reasons that ready nodes give why a client gets no service, even after a greeting.
+    obstacles: Vec<String>,
     client_address: Option<IpAddr>,
 }
 
@@ -52,12 +58,19 @@ impl Expected {
             expected.members.insert(member.known_as().to_owned());
             let Some(report) = &node.report else { continue };
             if report.not_ready.is_empty() {
-                expected.ready.insert(member.known_as().to_owned());
+                let name = member.known_as();
+                expected.ready.insert(name.to_owned());
+                let obstacles = report.entrance.iter().flat_map(|entrance| &entrance.obstacles);
+                expected.obstacles.extend(obstacles.map(|it| format!("{name} {}", it.text)));
             }
-            let backends = report.entrance.iter().flat_map(|entrance| &entrance.backends);
-            let plain =
-                backends.filter(|it| matches!(it.role(), PortRole::Smtp | PortRole::Submission));
-            expected.ports.extend(plain.filter_map(|backend| u16::try_from(backend.port).ok()));
+            for backend in report.entrance.iter().flat_map(|entrance| &entrance.backends) {
+                let port = u16::try_from(backend.port).ok();
+                match backend.role() {
+                    PortRole::Smtp | PortRole::Submission => expected.ports.extend(port),
+                    PortRole::Submissions | PortRole::Https => expected.tls_ports.extend(port),
+                    PortRole::Acme | PortRole::Unspecified => {}
+                }
+            }
         }
         expected
     }
@@ -78,7 +91,11 @@ pub(super) async fn run(
     }
     expected.client_address = args.client_address;
 
-    let mut report = Report { ok: true, ports: Vec::new() };
+    let mut report = Report {
+        ok: expected.obstacles.is_empty(),
+        ports: Vec::new(),
+        problems: expected.obstacles.clone(),
+    };
     for server in servers(args, &expected)? {
         let port = test_port(server, &expected).await;
         report.ok &= port.problems.is_empty();
@@ -108,6 +125,13 @@ fn servers(args: &BalancerTest, expected: &Expected) -> Result<Vec<SocketAddr>, 
             return Err(Failure::Usage(text.to_owned()));
         }
     };
+    let is_tls = |port: &&u16| **port == SUBMISSIONS_PORT || expected.tls_ports.contains(port);
+    if let Some(port) = args.port.iter().find(is_tls) {
+        return Err(Failure::Usage(format!(
+            "expected a port that begins with an SMTP greeting, but {port} begins with TLS: try it \
+             with `openssl s_client -connect ADDRESS:{port}`"
+        )));
+    }
     let mut ports = args.port.clone();
     if ports.is_empty() {
         ports.extend(&expected.ports);
@@ -143,6 +167,8 @@ async fn test_port(server: SocketAddr, expected: &Expected) -> Port {
 struct Report {
     ok: bool,
     ports: Vec<Port>,
+    /// The problems that the nodes report themselves.
+    problems: Vec<String>,
 }
 
 /// The results for one port of one address.
@@ -258,10 +284,13 @@ impl fmt::Display for Report {
                 writeln!(f, "  problem: {problem}")?;
             }
         }
+        for problem in &self.problems {
+            writeln!(f, "problem: {problem}")?;
+        }
         if self.ports.iter().any(|port| port.not_reached.is_none()) {
             writeln!(
                 f,
-                "Without the cluster's status, this test cannot tell whether nodes are missing."
+                "Without the cluster's status, this test cannot tell whether nodes are missing, or would defer mail."
             )?;
         }
         Ok(())

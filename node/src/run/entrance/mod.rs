@@ -286,13 +286,10 @@ impl Entrance {
             let stops_mail = socket.server == Server::Mail(Service::Smtp);
             obstacles.push(pb::EntranceObstacle { text: error.to_string(), stops_mail });
         }
-        let texts = balancer
-            .addresses
-            .iter()
-            .filter_map(|ip| self.why_unserved(*ip, balancer, &followed.plan));
-        let texts = Vec::from_iter(texts);
-        let stops_mail = texts.len() == balancer.addresses.len();
-        obstacles.extend(texts.into_iter().map(|text| pb::EntranceObstacle { text, stops_mail }));
+        for ip in &balancer.addresses {
+            let text = self.why_unserved(*ip, balancer, &followed.plan);
+            obstacles.extend(text.map(|text| pb::EntranceObstacle { text, stops_mail: true }));
+        }
         obstacles
     }
 
