@@ -119,13 +119,13 @@ fn address_warning(site: &Site, Host { name, addresses, .. }: &Host) -> Option<F
         return Some(warning);
     }
     let node_addresses = site.exchangers.get(name)?;
+    let mut public = site.service_addresses.intersection(node_addresses);
+    if let Some(missing) = public.find(|ip| site.is_reachable(**ip) && !addresses.contains(ip)) {
+        let text = format!("{name} does not lead to the service address {missing}.");
+        return Some(Finding::warning(text));
+    }
     if addresses.iter().any(|address| node_addresses.contains(address)) {
         return None;
-    }
-    if !site.service_addresses.is_empty() {
-        return Some(Finding::warning(format!(
-            "{name} does not lead to the service address, so its clients bypass the load balancer."
-        )));
     }
     Some(Finding::warning(format!(
         "{name} has no address of a node. If a load balancer has it, say so with `ppswctl balancer set`. \
@@ -204,6 +204,18 @@ fn bypass_warning(site: &Site, host: &Host, our_best_preference: u16) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mx_host_needs_every_service_address() {
+        let name = "mx.example.org".to_owned();
+        let both = ["192.0.2.25", "2001:db8::25"].map(|text| text.parse::<IpAddr>().unwrap());
+        let mut site = Site { service_addresses: both.into(), ..Site::default() };
+        site.exchangers.insert(name.clone(), both.into());
+        let mut host = Host { name, preference: 10, addresses: both.to_vec() };
+        assert!(address_warning(&site, &host).is_none());
+        host.addresses.pop();
+        assert!(address_warning(&site, &host).is_some());
+    }
 
     #[test]
     fn other_addresses_and_preferred_hosts_are_reported() {

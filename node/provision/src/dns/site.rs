@@ -33,6 +33,8 @@ pub(super) struct Site {
     pub(super) exchangers: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The service addresses on both sides of NAT. Empty if the cluster has no balancer.
     pub(super) service_addresses: BTreeSet<IpAddr>,
+    /// The names that should lead to the service addresses, if the site receives no mail by MX.
+    pub(super) relay_names: BTreeSet<String>,
     pub(super) certificates: Vec<NodeCertificate>,
     pub(super) keys: Vec<pb::DkimKey>,
     pub(super) blocklists: BTreeSet<String>,
@@ -94,6 +96,9 @@ impl Site {
         };
         if let Some(balancer) = balancer {
             site.add_balancer(balancer);
+            if site.exchangers.is_empty() {
+                site.relay_names = configuration.submission_names();
+            }
         }
         site.add_nodes(nodes);
         site

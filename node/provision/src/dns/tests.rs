@@ -293,5 +293,10 @@ fn mx_host_has_the_service_address_and_spf_has_the_nodes() {
         let of_mx = Vec::from_iter(records.lines().filter(|line| line.starts_with(MX)));
         assert_eq!(of_mx, ["mx.college.example. IN A 203.0.113.10"]);
         assert!(records.contains("\"v=spf1 ip4:203.0.113.25 ~all"), "{records}");
+
+        site.exchangers.clear();
+        site.relay_names.insert(MX.to_owned());
+        let records = zone::all(&site, DOMAIN, &PresentRecords::default());
+        assert!(records.contains(of_mx[0]) && !records.contains(" MX "), "{records}");
     }
 }

@@ -96,6 +96,9 @@ fn reachable_hosts(site: &Site) -> BTreeSet<(&String, IpAddr)> {
     for (name, addresses) in &site.exchangers {
         hosts.extend(addresses.iter().map(|ip| (name, *ip)));
     }
+    for name in site.relay_names.iter().filter(|name| name.contains('.')) {
+        hosts.extend(site.service_addresses.iter().map(|ip| (name, *ip)));
+    }
     for source in site.sources.iter().chain(&site.sources_sharing_address) {
         if source.helo_name.contains('.') {
             hosts.insert((&source.helo_name, source.address));
