@@ -221,6 +221,13 @@ impl Entrance {
 
     /// Returns the reason if clients of an address would be refused.
     fn why_unanswered(&self, ip: IpAddr) -> Option<String> {
+        let followed = self.followed.locked();
+        let mut failed = followed.failed.iter().filter(|(socket, _)| socket.address.ip() == ip);
+        if let Some((_, error)) = failed.find(|(it, _)| it.server == Server::Mail(Service::Smtp)) {
+            return Some(error.to_string());
+        }
+        drop(followed);
+
         // A proxy on this machine may listen there instead, and pass its clients on.
         let smtp = SocketAddr::new(ip, Server::Mail(Service::Smtp).standard_port());
         if self.anycast.locked().listens_on(ip) || net::has_listener(smtp) {
