@@ -70,7 +70,10 @@ fn released_program_joins_only_until_the_level_rises() {
 
     let refusal = cluster.enrol(6, "", &ppswd).unwrap_err();
     // Releases before 0.5.0 cannot even read a token that has an address.
-    assert!(refusal.contains(TOO_OLD) || refusal.contains("it has other parts"), "{refusal}");
+    assert!(
+        refusal.contains(TOO_OLD) || refusal.contains("expected a token of the form"),
+        "{refusal}"
+    );
     assert_eq!(cluster.ctl_json(&["status"])["nodes"].as_array().unwrap().len(), 5);
     upgrade(&mut cluster, 5);
 }
