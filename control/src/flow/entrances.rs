@@ -57,7 +57,12 @@ impl Effect {
 /// Finds the problems of the ready nodes. They are critical if clients reach none of these.
 pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     let ready = facts.relays().filter(|report| report.not_ready.is_empty());
-    let by_node = Vec::from_iter(ready.map(|report| (report.node, troubles(report))));
+    let mut ready = Vec::from_iter(ready);
+    // Without a service address, a node that has no listener may be meant only to deliver.
+    if facts.status.balancer.is_none() && facts.relays().any(has_listener) {
+        ready.retain(|report| has_listener(report));
+    }
+    let by_node = Vec::from_iter(ready.into_iter().map(|report| (report.node, troubles(report))));
     // The node with the least trouble decides how bad it is for the cluster.
     let worst_effects = by_node.iter().map(|(_, all)| all.iter().map(|it| it.effect).max());
     let overall = worst_effects.min().flatten().unwrap_or(Effect::Some);
@@ -74,6 +79,10 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+fn has_listener(report: &pb::NodeReport) -> bool {
+    report.entrance.as_ref().is_none_or(|entrance| !entrance.has_no_listener)
 }
 
 fn troubles(report: &pb::NodeReport) -> Vec<Trouble> {

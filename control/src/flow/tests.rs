@@ -401,3 +401,19 @@ fn refused_proxy_is_an_outage_only_if_it_is_the_balancer_of_all_nodes() {
         cluster.says(level, sentence);
     }
 }
+
+#[test]
+fn node_without_a_listener_is_a_problem_only_if_clients_should_reach_it() {
+    let entrance = Some(pb::EntranceReport { has_no_listener: true, ..Default::default() });
+    let mut cluster = Cluster::new();
+    cluster.report(1).entrance.clone_from(&entrance);
+    cluster.says(Level::Flowing, "Mail is flowing.");
+    cluster.status.balancer = Some(pb::Balancer::default());
+    cluster.says(Level::Warning, "Mail is flowing, but ppsw-1 (node 1) has no SMTP listener.");
+
+    cluster.status.balancer = None;
+    cluster.report(2).entrance.clone_from(&entrance);
+    cluster.report(3).entrance = entrance;
+    let outage = "Clients cannot reach any node: ppsw-1 (node 1) has no SMTP listener.";
+    cluster.says(Level::Critical, outage);
+}

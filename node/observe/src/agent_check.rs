@@ -48,7 +48,7 @@ pub async fn serve(address: SocketAddr, ready: Readiness) -> Result<(), BindErro
         // Too many checks: close the connection without an answer, which changes nothing at the
         // balancer.
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else { continue };
-        let line = answer_line(&ready(Question::Balancer(balancer.ip())), load_per_core());
+        let line = answer_line(&ready(Question::Agent(balancer.ip())), load_per_core());
         tokio::spawn(async move {
             // A failure is ignored, because the balancer soon asks again.
             let _ = timeout(ANSWER_TIMEOUT, send_line(stream, &line)).await;

@@ -11,6 +11,8 @@ pub enum Question {
     Node,
     /// May the balancer with this address send clients?
     Balancer(IpAddr),
+    /// The same, asked at the agent check, which nothing but a balancer uses.
+    Agent(IpAddr),
     /// May the balancer with this address send clients to this port of the node?
     Port { balancer: IpAddr, port: u16 },
     /// May a director send packets for this service address?

@@ -177,7 +177,10 @@ fn node_without_a_listener_says_so_and_gets_no_clients() {
     keep_listeners(&mut cluster, |_| false);
     let status = wait_for_status(&cluster, "Clients cannot reach any node");
     assert!(status.contains("has no SMTP listener"), "{status}");
-    assert!(!is_ready_for(&cluster, TRUSTED, ""));
+    assert_eq!(exchange(TRUSTED, cluster.node(1).agent, ""), "drain\n");
+    assert!(is_ready_for(&cluster, TRUSTED, ""), "it may be meant only to deliver");
+    set_balancer(&cluster, "--balancer anycast --service-address 127.9.9.9");
+    wait_for("503", PATIENCE, || (!is_ready_for(&cluster, TRUSTED, "")).then_some(()));
 }
 
 #[test]

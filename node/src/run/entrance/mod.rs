@@ -156,12 +156,14 @@ impl Entrance {
     /// Answers a question about readiness with the reasons against.
     pub(super) fn not_ready(&self, question: Question) -> Vec<String> {
         let mut reasons = self.plane.not_ready();
-        if self.has_no_listener() {
+        // A node may be meant only to deliver, and then its supervisor must find it ready.
+        let is_for_clients = !matches!(question, Question::Node | Question::Balancer(_));
+        if self.has_no_listener() && (is_for_clients || self.followed.locked().balancer.is_some()) {
             reasons.push("this node has no SMTP listener".to_owned());
         }
         match question {
             Question::Node => {}
-            Question::Balancer(asker) => {
+            Question::Balancer(asker) | Question::Agent(asker) => {
                 let front = &self.servers.front;
                 reasons.extend(front.activity.proxies.check_health(asker, front.clock.instant()));
             }
