@@ -21,7 +21,8 @@ const REFUSED_MAX: usize = 64;
 /// The most senders in a report, which every status request carries.
 const REPORTED_MAX: usize = 3;
 
-/// A sender is forgotten when it has been silent for this long.
+/// A sender is forgotten this long after its last refusal. Its health checks do not extend that, because
+/// it may be a monitor from whose machine somebody has tried a header.
 const REFUSED_LIFETIME: Duration = Duration::from_secs(300);
 
 /// The balancers of one node. Clones share their content.
@@ -132,8 +133,6 @@ impl Proxies {
         if is_trusted || entry.refusal == Refusal::NoHeaderExpected {
             return None;
         }
-        // The balancer will no longer connect, but it would still be refused.
-        entry.last = now;
         Some(format!("this node takes no PROXY header from {asker}; see `ppswctl status`"))
     }
 
@@ -196,17 +195,15 @@ mod tests {
     }
 
     #[test]
-    fn refused_balancer_is_told_for_as_long_as_it_asks() {
+    fn refused_sender_is_told_for_a_limited_time() {
         let (proxies, mut now) = proxies();
         assert_eq!(proxies.check_health(MISTYPED, now), None, "it may be a monitor");
         proxies.note_refusal(MISTYPED, LISTENER, Refusal::NotInSettings, now);
-        for _ in 0..5 {
-            now += REFUSED_LIFETIME / 2;
-            assert!(proxies.check_health(MISTYPED, now).unwrap().contains("192.0.2.101"));
-        }
+        now += REFUSED_LIFETIME / 2;
+        assert!(proxies.check_health(MISTYPED, now).unwrap().contains("192.0.2.101"));
         let report = proxies.report(now);
         assert!(report[0].is_balancer && !report[0].is_beside_trusted);
-        assert_eq!(proxies.report(now + REFUSED_LIFETIME), []);
+        assert_eq!(proxies.check_health(MISTYPED, now + REFUSED_LIFETIME / 2), None);
     }
 
     #[test]

@@ -21,10 +21,10 @@ pub enum Question {
     Announce(IpAddr),
 }
 
-/// A value in the query of `/readyz` has the wrong form.
+/// A value in the query of `/readyz` is not an address.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected {0} after `{1}=`")]
-pub(crate) struct InvalidQuery(&'static str, &'static str);
+#[error("expected an IP address after `{0}=`")]
+pub(crate) struct InvalidQuery(&'static str);
 
 impl Question {
     /// Reads the query of `/readyz`. Unknown parameters are ignored, as monitors may add their own.
@@ -33,8 +33,7 @@ impl Question {
             match name {
                 "address" => return parse_address("address", value).map(Self::Address),
                 "announce" => return parse_address("announce", value).map(Self::Announce),
-                "port" => {
-                    let port = value.parse().map_err(|_| InvalidQuery("a port", "port"))?;
+                "port" if let Ok(port) = value.parse() => {
                     return Ok(Self::Port { balancer: asker, port });
                 }
                 _ => {}
@@ -47,7 +46,7 @@ impl Question {
 fn parse_address(name: &'static str, value: &str) -> Result<IpAddr, InvalidQuery> {
     // Some clients encode the colons of an IPv6 address.
     let value = value.to_ascii_lowercase().replace("%3a", ":");
-    value.parse().map_err(|_| InvalidQuery("an IP address", name))
+    value.parse().map_err(|_| InvalidQuery(name))
 }
 
 #[cfg(test)]
@@ -60,10 +59,10 @@ mod tests {
             ["10.0.0.9", "192.0.2.10", "2001:db8::a"].map(|it| it.parse().unwrap());
         for (query, expected) in [
             ("", Ok(Question::Balancer(asker))),
-            ("verbose&t=17", Ok(Question::Balancer(asker))),
+            ("verbose&port=smtp", Ok(Question::Balancer(asker))),
             ("t=17&address=192.0.2.10", Ok(Question::Address(v4))),
             ("announce=2001%3Adb8::a", Ok(Question::Announce(v6))),
-            ("announce=mx.example.edu", Err(InvalidQuery("an IP address", "announce"))),
+            ("announce=mx.example.edu", Err(InvalidQuery("announce"))),
             ("port=3587", Ok(Question::Port { balancer: asker, port: 3587 })),
         ] {
             assert_eq!(Question::of_query(query, asker), expected, "{query}");
