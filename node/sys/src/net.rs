@@ -63,9 +63,13 @@ pub fn listen_in_advance(address: SocketAddr) -> Result<TcpListener, BindError> 
 }
 
 /// Whether some process listens on an address, which the machine need not have. Sends nothing.
-pub fn has_listener(address: SocketAddr) -> bool {
-    let bound = bind(address, /* may_be_absent */ true);
-    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+/// Returns `None` if this process may not use the port, and so cannot find out.
+pub fn has_listener(address: SocketAddr) -> Option<bool> {
+    match bind(address, /* may_be_absent */ true).map_err(|error| error.kind()) {
+        Err(io::ErrorKind::AddrInUse) => Some(true),
+        Err(io::ErrorKind::PermissionDenied) => None,
+        Ok(_) | Err(_) => Some(false),
+    }
 }
 
 fn open(address: SocketAddr, may_be_absent: bool) -> io::Result<TcpListener> {
@@ -162,9 +166,9 @@ mod tests {
     async fn listener_on_an_absent_address_is_found() {
         let listener = listen_in_advance("203.0.113.77:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
-        assert!(has_listener(address));
+        assert_eq!(has_listener(address), Some(true));
         drop(listener);
-        assert!(!has_listener(address));
+        assert_eq!(has_listener(address), Some(false));
     }
 
     #[test]

@@ -184,12 +184,16 @@ fn node_without_a_listener_says_so_and_gets_no_clients() {
 }
 
 #[test]
+#[ignore = "needs root, for a port below 1024"]
 fn anycast_address_is_kept_until_the_last_transaction_has_ended() {
     let cluster = Cluster::start();
     let node = cluster.node(2);
     let announce = format!("/readyz?announce={}", node.smart.ip());
     let is_announced = || http_status(node.http, &announce) == Some(200);
     assert_eq!(http_status(node.http, "/readyz?announce=127.9.9.9"), Some(503), "no listener");
+    let local_proxy = TcpListener::bind("127.9.9.9:587").unwrap();
+    assert_eq!(http_status(node.http, "/readyz?announce=127.9.9.9"), Some(200));
+    drop(local_proxy);
 
     let mut slow = Client::connect(node.smart).unwrap();
     slow.ehlo().unwrap();

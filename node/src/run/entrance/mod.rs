@@ -29,7 +29,7 @@ use tokio::{
 pub(super) use self::sockets::{Servers, WebServer};
 use self::{
     anycast::Anycast,
-    plan::{Plan, Server, Socket},
+    plan::{Plan, SERVICES, Server, Socket},
 };
 use super::{Failure, start::Tasks};
 
@@ -230,12 +230,18 @@ impl Entrance {
         }
         drop(followed);
 
-        // A proxy on this machine may listen there instead, and pass its clients on.
-        let smtp = SocketAddr::new(ip, Server::Mail(Service::Smtp).standard_port());
-        if self.anycast.locked().listens_on(ip) || net::has_listener(smtp) {
+        if self.anycast.locked().listens_on(ip) || self.has_local_proxy(ip) {
             return None;
         }
         Some(format!("no listener takes mail at {ip}; name it with `ppswctl balancer set`"))
+    }
+
+    /// Whether a proxy on this machine listens on an address, to pass its clients on. A node that
+    /// cannot find out assumes so if it expects PROXY headers, because a wrong no would stop all mail.
+    fn has_local_proxy(&self, ip: IpAddr) -> bool {
+        let expects_proxy = self.config.used_listeners().iter().any(|it| !it.proxy_from.is_empty());
+        let mut ports = SERVICES.into_iter().map(|service| Server::Mail(service).standard_port());
+        ports.any(|port| net::has_listener(SocketAddr::new(ip, port)).unwrap_or(expects_proxy))
     }
 
     fn has_no_listener(&self) -> bool {

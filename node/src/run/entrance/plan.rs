@@ -10,7 +10,8 @@ use ppsw_control::state::Balancer;
 use ppsw_policy::Service;
 use ppsw_proto::control::{self as pb, BalancerKind, PortRole};
 
-const SERVICES: [Service; 3] = [Service::Smtp, Service::Submission, Service::Submissions];
+pub(super) const SERVICES: [Service; 3] =
+    [Service::Smtp, Service::Submission, Service::Submissions];
 
 /// The protocol and the purpose of a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
