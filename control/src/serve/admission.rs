@@ -1,8 +1,8 @@
 //! Checks a machine before it is admitted, so that a refusal leaves nothing behind.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
-use ppsw_base::NodeId;
+use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -14,6 +14,10 @@ use crate::{
     sockets::{self, Packets},
     state::{Refusal, has_name},
 };
+
+/// How long a member that has not started keeps others from its name. A container tries to join for
+/// longer than this.
+const START_TIME: Duration = Duration::from_secs(120);
 
 /// Fails if the machine cannot be reached at `control`, or if a member has its name or address. The
 /// caller must have checked the token.
@@ -51,7 +55,7 @@ pub(super) async fn check(
 /// Checks the name of a machine that is not listening, and returns the silent members that have it.
 ///
 /// They do not keep the machine out, because a container that has lost its volume joins again under
-/// its name. The exception is a member at another address that has yet to start.
+/// its name. The exception is a member at another address that has only just joined.
 pub(super) async fn check_name(
     context: &Context,
     host_name: &str,
@@ -61,7 +65,8 @@ pub(super) async fn check_name(
     let state = context.state();
     let mut silent = Vec::new();
     for member in state.namesakes(host_name, key_hash) {
-        let is_starting = !member.started && member.control != control;
+        let is_new = context.now().since(UnixMs(member.joined_ms)) < START_TIME;
+        let is_starting = is_new && !member.started && member.control != control;
         if is_starting || is_running(context, member.id).await {
             let name = member.host_name.clone();
             return Err(Status::already_exists(Refusal::NameTaken { name, node: member.id }));
