@@ -97,7 +97,7 @@ pub(super) struct OfMachine {
 }
 
 /// Revokes the credentials that belong to a node's machine, except that of the caller `by` and the
-/// last administrator's.
+/// last administrator's. A machine that stays under a new number keeps them all.
 pub(super) async fn revoke_those_of_machine(
     context: &Context,
     by: &str,
@@ -107,7 +107,16 @@ pub(super) async fn revoke_those_of_machine(
     let now_ms = context.now().0;
     let listed = state.list_credentials(now_ms);
     let mut fate = OfMachine::default();
+    let successor = state.successor_on_machine(node);
     for name in state.credentials_of_machine(node) {
+        if let Some(successor) = successor {
+            let why = format!(
+                "node {successor} has the same name and address, and may still use it. If that is \
+                 another machine, run `ppswctl credentials revoke --force {name}`"
+            );
+            fate.kept.push(kept(name, Reason::Failed, why));
+            continue;
+        }
         if name == by {
             fate.kept.push(kept(name, Reason::InUse, String::new()));
             continue;

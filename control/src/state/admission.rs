@@ -130,6 +130,15 @@ impl State {
         numbers
     }
 
+    /// Returns the staying member that has the name and the address of another one.
+    pub(crate) fn successor_on_machine(&self, node: NodeId) -> Option<NodeId> {
+        let old = self.members.get(&node)?;
+        let mut others = self.staying().filter_map(|other| self.members.get(&other));
+        let successor = others
+            .find(|it| it.id != node && it.control == old.control && has_name(it, &old.host_name));
+        successor.map(|member| member.id)
+    }
+
     /// Adds a member with the next free number.
     pub(super) fn new_member(&mut self, member: pb::Member) -> Result<NodeId, Refusal> {
         check_text("address", &member.control)?;

@@ -122,6 +122,20 @@ fn removal_lets_an_open_transaction_finish() {
 }
 
 #[test]
+fn machine_that_stays_under_a_new_number_keeps_its_credential() {
+    let mut cluster = Cluster::start();
+    let root = root_credential(&cluster, 3);
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.node_dir(3).join("data")).unwrap();
+    let new = cluster.join(3);
+    cluster.wait_ready(new);
+    let (code, text) =
+        cluster.ctl(&["node", "remove", "3", "--force", "--reason", "lost its disk"]);
+    assert!(code == 0 && text.contains("root@node-3 of this node stays valid"), "{text}");
+    assert_eq!(ctl_as(&cluster, &root, &["tables", "versions"]).0, 0);
+}
+
+#[test]
 fn removal_keeps_the_last_administrator_and_says_so() {
     let cluster = Cluster::start_with(&["--nodes", "2"]);
     let root = root_credential(&cluster, 2);
