@@ -96,6 +96,12 @@ impl Site {
         self.test_as_a_client();
         assert!(self.commands <= COMMANDS_MAX, "the guide needs {} commands", self.commands);
         self.lap("followed the guide");
+        // A site without users asks for attention, whether or not a node is drained.
+        self.nodes[0].run(
+            "cd /etc/ppswd/policy && echo 'postmaster: admin@example.net' >> domains/example.edu/aliases \
+             && ppswctl policy push . --reason 'our users'",
+        );
+        self.nodes[0].until("ppswctl status | grep -x 'Mail is flowing.'");
         let prometheus = Prometheus::start(self.dir.path(), &self.nodes);
 
         let clients = Clients::start("drains", self.address, PATIENCE / 4);
