@@ -61,7 +61,8 @@ impl Process {
     fn is_in_service(&self, unit: &str) -> bool {
         let groups = self.control_groups.split(['/', '\n']);
         let mut services = groups.filter_map(|group| group.strip_suffix(".service"));
-        services.any(|service| service.split('@').next() == Some(unit))
+        let instance = format!("{unit}@");
+        services.any(|service| service == unit || service.starts_with(&instance))
     }
 }
 

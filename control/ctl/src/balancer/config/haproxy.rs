@@ -85,7 +85,8 @@ impl<'a> Haproxy<'a> {
         }
         for node in &self.members.nodes {
             let Some(backend) = backend(node, port) else { continue };
-            let (id, target) = (node.id, backend.target);
+            let id = node.id;
+            let target = backend.target;
             // The agent's percentage of the default weight, 1, would be zero.
             write!(f, "    server node-{id} {target} send-proxy-v2 weight 100")?;
             // The web servers follow the node's first port for mail.

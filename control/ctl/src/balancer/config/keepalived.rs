@@ -120,7 +120,8 @@ vrrp_instance mail {{
         if servers.is_empty() {
             return Ok(());
         }
-        let (address, port) = (service.ip(), service.port());
+        let address = service.ip();
+        let port = service.port();
         // These times notice a drain within 1.5 seconds, which is half of the default `drain_notice`.
         write!(
             f,
@@ -141,7 +142,9 @@ virtual_server {address} {port} {{
 "
         )?;
         for (node, backend) in servers {
-            let (target, http, http_port) = (backend.target.ip(), node.http.ip(), node.http.port());
+            let target = backend.target.ip();
+            let http = node.http.ip();
+            let http_port = node.http.port();
             write!(
                 f,
                 "
