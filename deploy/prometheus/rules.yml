@@ -358,7 +358,7 @@ groups:
         # A drain is a warning too, but somebody has asked for it. PpswDrainedLong fires if it is forgotten.
         expr: |
           ppsw:mail_flow_level >= 1
-            unless (ppsw:mail_flow_level == 1 and on () max(ppsw_mail_flow_problems) <= (sum(ppsw_drained) > 0))
+            unless (ppsw:mail_flow_level == 1 and on () max(ppsw_mail_flow_problems > 0) <= (sum(ppsw_drained) > 0))
         for: 30m
         labels:
           severity: warning
