@@ -73,6 +73,13 @@ impl Proxies {
         contains(&self.0.locked().of_cluster, address)
     }
 
+    /// Whether the cluster or a listener for `smtp` names this address as that of a balancer.
+    #[must_use]
+    pub fn is_named(&self, address: IpAddr) -> bool {
+        let known = self.0.locked();
+        contains(&known.of_cluster, address) || contains(&known.of_settings, address)
+    }
+
     /// Notes that a listener has taken a connection from a balancer.
     pub fn note_trusted(&self, now: Instant) {
         self.0.locked().last_trusted = Some(now);

@@ -102,7 +102,13 @@ fn refused_balancer_is_reported_and_only_it_is_sent_away() {
     let newcomer = IpAddr::from([127, 0, 0, 78]);
     assert!(exchange(newcomer, node.http, &request).contains(" 503 "));
     assert!(exchange(TRUSTED, node.http, &request).contains(" 200 "));
-    wait_for_status(&cluster, "127.0.0.78");
+    assert!(is_ready_for(&cluster, newcomer, ""));
+    assert!(!cluster.ctl(&["status"]).1.contains("127.0.0.78"), "anybody may try the URL");
+    set_balancer(&cluster, "--balancer proxy --service-address 127.9.9.9 --proxy-from 127.0.0.78");
+    wait_for("the cluster's balancer to be reported", PATIENCE, || {
+        exchange(newcomer, node.http, &request);
+        cluster.ctl(&["status"]).1.contains("headers that 127.0.0.78 sends").then_some(())
+    });
 }
 
 #[test]

@@ -188,13 +188,14 @@ impl Entrance {
         reasons
     }
 
-    /// Returns the reason if the listener on a port does not trust a balancer. That is recorded like a
-    /// refused connection, because the balancer will not try one.
+    /// Returns the reason if the listener on a port does not trust a balancer. For a known balancer,
+    /// that is recorded like a refused connection, because it will not try one. Anybody else may just
+    /// be trying the URL.
     fn why_refused(&self, balancer: IpAddr, port: u16) -> Option<String> {
         let proxies = &self.servers.front.activity.proxies;
         let now = self.servers.front.clock.instant();
         let refusal = self.refusal_at(balancer, port);
-        if let Some((listener, refusal)) = refusal {
+        if let Some((listener, refusal)) = refusal.filter(|_| proxies.is_named(balancer)) {
             proxies.note_refusal(balancer, listener, refusal, now);
         }
         // This only notes the check. Its answer is about all ports together.
