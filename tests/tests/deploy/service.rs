@@ -127,6 +127,15 @@ fn service_drains_on_stop_and_undrains_on_start() {
     assert!(!mark.exists());
     cluster.wait_ready(3);
 
+    // A credential that does not work is no obstacle either way.
+    std::fs::create_dir(&credentials).unwrap();
+    std::fs::write(credentials.join("key.pem"), "").unwrap();
+    for (verb, expected) in [("stop", "drained"), ("start", "up")] {
+        let (code, text) = drain(&cluster, verb);
+        assert_eq!((code, state(&cluster).as_str()), (0, expected), "{text}");
+    }
+    std::fs::remove_dir_all(&credentials).unwrap();
+
     // The service neither starts nor ends a drain by an operator.
     assert_eq!(cluster.ctl(&["drain", "3"]).0, 0);
     for verb in ["stop", "start"] {
