@@ -181,9 +181,9 @@ fn scripts_end_before_their_caller_times_out() {
     // The unit gives the time in minutes.
     let systemd = number(UNIT, "TimeoutStartSec=") * 60;
     assert!(start * 2 < systemd, "ExecStartPost takes {start} s, systemd waits for {systemd} s");
-    // The drain itself, three `ppswctl` commands with up to 10 s each, and the time after SIGTERM.
-    let stop = number(DRAIN, "DRAIN_TIMEOUT:-") + 3 * 10 + 3;
-    assert_eq!(number("deploy/kubernetes/20-settings.yaml", "DRAIN_TIMEOUT: ") + 33, stop);
+    // The drain itself, four `ppswctl` commands with up to 10 s each, and the time after SIGTERM.
+    let stop = number(DRAIN, "DRAIN_TIMEOUT:-") + 4 * 10 + 3;
+    assert_eq!(number("deploy/kubernetes/20-settings.yaml", "DRAIN_TIMEOUT: ") + 43, stop);
     assert!(stop < number(UNIT, "TimeoutStopSec="));
     assert!(stop < number(PODS, "terminationGracePeriodSeconds: "));
     let probe = text(PODS);
