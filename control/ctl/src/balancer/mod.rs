@@ -135,7 +135,7 @@ struct Node<'a> {
     name: &'a str,
     /// The address of `/readyz`.
     http: &'a str,
-    /// `None` if the node has not answered.
+    /// `None` if the node has not answered, or runs an older version.
     backends: Option<Vec<Backend<'a>>>,
     notes: Vec<String>,
 }
@@ -164,7 +164,8 @@ impl<'a> Node<'a> {
             name: member.known_as(),
             http: &member.http,
             backends: entrance.map(|it| it.backends.iter().map(Backend::new).collect()),
-            notes: entrance.map_or_else(|| vec!["has not answered".to_owned()], entrance_notes),
+            notes: entrance
+                .map_or_else(|| vec!["has not reported its ports".to_owned()], entrance_notes),
         })
     }
 }

@@ -2,7 +2,8 @@
 //! earlier ones.
 
 use super::{
-    certificates, credentials, nodes, people, queue, rehearsal, stage::Stage, tables, watching,
+    balancer, certificates, credentials, nodes, people, queue, rehearsal, stage::Stage, tables,
+    watching,
 };
 
 /// Name of a verb, such as `queue-hold`, and a function that calls it at least once with output for
@@ -99,6 +100,11 @@ pub(crate) const CASES: &[Case] = &[
     ("clients-forget", watching::clients_forget),
     ("destination-show", watching::destination_show),
     ("destination-forget", watching::destination_forget),
+    ("balancer-set", balancer::set),
+    ("balancer-show", balancer::show),
+    ("balancer-config", balancer::config),
+    ("balancer-test", balancer::test),
+    ("balancer-unset", balancer::unset),
     ("top", watching::top),
     ("events", watching::events),
     ("trace", watching::trace),

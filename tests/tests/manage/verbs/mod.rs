@@ -2,6 +2,7 @@
 //! its errors. The tests fail if a verb has no case in `verbs/cases.rs` or no line in
 //! `verbs/trials.rs`. Other tests check single verbs in depth.
 
+mod balancer;
 mod cases;
 mod certificates;
 mod credentials;
@@ -99,6 +100,10 @@ fn viewers_look_only(stage: &Stage) {
             // The domain has no records, which the verb reports with its exit code.
             May::Viewer if name == "dns-check" => {
                 assert!(code == Some(1) && text.contains("the DNS has"), "{name}: {text}");
+            }
+            // A node's own address leads to no other node.
+            May::Viewer if name == "balancer-test" => {
+                assert!(code == Some(1) && text.contains("did not reach"), "{name}: {text}");
             }
             May::Viewer | May::Anybody => assert_eq!(code, Some(0), "{name} as a viewer: {text}"),
         }

@@ -88,6 +88,11 @@ impl Stage {
         !help.unwrap().status.success()
     }
 
+    /// Whether nodes of a released version belong to the cluster.
+    pub(crate) const fn is_mixed(&self) -> bool {
+        self.mixed
+    }
+
     /// Whether nodes of a version before 0.6.0 belong to the cluster.
     pub(crate) const fn predates_0_6(&self) -> bool {
         self.predates_0_6

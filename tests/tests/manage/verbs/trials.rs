@@ -3,7 +3,7 @@
 
 use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
 
-use super::{certificates, rehearsal, stage::Stage};
+use super::{balancer, certificates, rehearsal, stage::Stage};
 
 /// The role that a verb requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +65,21 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("node remove", "3 --reason x", Administrator, Fails(1, "node 3 does not answer")),
         trial("placement show", "", Viewer, Shows("voters per partition: 3")),
         trial("placement set", "--voters 5", Administrator, NO_MAJORITY),
+        trial("balancer show", "", Viewer, Shows("balancer: proxy")),
+        trial("balancer config", "", Viewer, Fails(3, "node 2 does not answer")),
+        trial(
+            "balancer test",
+            "--service-address 127.10.1.1 --port {port}",
+            Viewer,
+            Shows("reached node-1"),
+        ),
+        trial(
+            "balancer set",
+            "--balancer ipvs --service-address 127.10.0.11",
+            Administrator,
+            NO_MAJORITY,
+        ),
+        trial("balancer unset", "", Administrator, NO_MAJORITY),
         trial("drain", "1", Operator, Fails(1, "would have no majority without node 1")),
         trial("undrain", "1", Operator, NO_MAJORITY),
         trial(
@@ -225,6 +240,7 @@ pub(crate) fn prepare(stage: &mut Stage) {
         let (code, _) = stage.cluster.ctl(&["user", "lock", "spqr9", "--reason", "a trial"]);
         (code == 0).then_some(())
     });
+    stage.cluster.ctl_json(&balancer::SET);
     let token = stage.cluster.ctl_json(&["token", "create"])["id"].as_str().unwrap().to_owned();
     let password = stage.file("password", "secret\n");
     // No server listens at this address.
@@ -249,6 +265,7 @@ pub(crate) fn prepare(stage: &mut Stage) {
         ("backup", backup),
         ("passphrase", password),
         ("id", id),
+        ("port", stage.cluster.node(1).mx.port().to_string()),
         ("rule", rule),
         ("token", token),
         ("config", stage.config()),
