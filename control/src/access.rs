@@ -29,6 +29,7 @@ use tonic::{
 };
 
 use crate::{
+    credential,
     levels::{Levels, StatedLevel},
     pki::{self, Peer, Role},
     state::{State, operate::QueueAction},
@@ -167,6 +168,7 @@ impl Guard {
         self.check_still_valid(caller, &state)?;
         if caller.role != Role::Node
             && state.known()
+            && !credential::is_for_one_command(caller)
             && !state.credentials.contains_key(&(caller.name.clone(), caller.created.0))
         {
             // If the channel is full, the credential is recorded at a later request.

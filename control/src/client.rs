@@ -13,7 +13,9 @@ use tonic::{
 };
 
 use crate::{
-    dial, files, limits,
+    credential, dial, files,
+    identity::{self, Identity},
+    limits,
     pki::{self, AnyNode},
 };
 
@@ -73,6 +75,24 @@ impl Credentials {
         pki::check_own(ca, certificate, key, SystemClock.now())
             .map_err(|error| ConnectError::credentials(folder, &error))?;
         Ok(credentials)
+    }
+
+    /// Returns the strongest credential that the files of the node in `data` give: an
+    /// administrator's if it has the CA's key, and otherwise the node's own certificate.
+    ///
+    /// # Errors
+    /// If the node's identity cannot be read.
+    pub fn of_node(data: &Path) -> Result<Self, ConnectError> {
+        let folder = identity::dir(data);
+        let identity =
+            Identity::load(data).map_err(|error| ConnectError::credentials(&folder, &error))?;
+        match credential::for_one_command(data, &identity) {
+            Ok(Some(pki::Credential { certificate, key })) => {
+                Ok(Self { ca: identity.ca, certificate, key })
+            }
+            Ok(None) => Self::load(&folder),
+            Err(error) => Err(ConnectError::credentials(&folder, &error)),
+        }
     }
 
     fn read(folder: &Path) -> io::Result<Self> {

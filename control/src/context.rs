@@ -83,7 +83,7 @@ pub struct PlaneOptions {
     /// Address of the gRPC server, which is also what other nodes connect to.
     pub listen: SocketAddr,
     /// Addresses at which to look for members that are no longer at their recorded ones.
-    pub peers: Vec<SocketAddr>,
+    pub peers: Vec<String>,
     /// Address of the node's HTTP server, shown by `ppswctl status`.
     pub http: Option<SocketAddr>,
     pub timing: Timing,
@@ -304,7 +304,8 @@ impl Context {
         if *recorded == self.options.listen.to_string() || !self.options.peers.is_empty() {
             return None;
         }
-        let hint = "if the other nodes have new addresses too, list them as `peers` in ppswd.toml";
+        let hint = "if the other nodes have new addresses too, list them as `peers` in ppswd.toml, \
+                    or in PPSW_PEER of a container";
         Some(hint.to_owned())
     }
 

@@ -20,6 +20,12 @@ pub(crate) const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const ALLOWED_LIFETIMES: RangeInclusive<Duration> =
     Duration::from_secs(60)..=Duration::from_secs(3653 * 24 * 3600);
 
+/// With the node's number, this is the name of a credential for one command.
+const ONE_COMMAND_PREFIX: &str = "local@node-";
+
+/// A command that runs for longer gets a new credential when it connects again.
+const ONE_COMMAND_LIFETIME: Duration = Duration::from_secs(3600);
+
 /// Longest name. It appears in logs and tables.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -96,19 +102,48 @@ pub fn make_credential(
     check(name, lifetime).map_err(|error| PlaneError::Refused(error.to_string()))?;
     let credential = NewCredential::new(folder)?;
     let identity = Identity::load(data)?;
-    let Some(authority) = identity.authority()? else {
+    let Some(certificate) = sign(data, &identity, &credential.key, name, role, lifetime)? else {
         return Err(PlaneError::Refused(format!(
             "{} does not exist: run this on a node that has it",
             identity::dir(data).join("ca-key.pem").display()
         )));
     };
+    credential.store(&identity.ca, certificate)
+}
 
+/// Makes an administrator's credential for one command of somebody who can read the CA's key in
+/// `data`, and so could make any credential. It is never stored, so it needs no renewal. Returns
+/// `None` if the node lacks that key.
+pub(crate) fn for_one_command(
+    data: &Path,
+    identity: &Identity,
+) -> Result<Option<Credential>, PlaneError> {
+    let name = format!("{ONE_COMMAND_PREFIX}{}", identity.node);
+    let key = pki::new_key()?;
+    let certificate = sign(data, identity, &key, &name, Role::Admin, ONE_COMMAND_LIFETIME)?;
+    Ok(certificate.map(|certificate| Credential { certificate, key }))
+}
+
+/// Whether a credential is from [`for_one_command`]. Recording those would fill the cluster's list.
+pub(crate) fn is_for_one_command(peer: &pki::Peer) -> bool {
+    peer.name.starts_with(ONE_COMMAND_PREFIX)
+        && peer.expires.since(peer.created) <= ONE_COMMAND_LIFETIME
+}
+
+/// Signs an operator's certificate for `key`. Returns `None` if the node lacks the CA's key.
+fn sign(
+    data: &Path,
+    identity: &Identity,
+    key: &str,
+    name: &str,
+    role: Role,
+    lifetime: Duration,
+) -> Result<Option<String>, PlaneError> {
+    let Some(authority) = identity.authority()? else { return Ok(None) };
     let now = SystemClock.now();
     let revoked_ms = AddressBook::load(data)?.revoked.get(name).copied();
     let description = wanted(name, role, now, lifetime, revoked_ms);
-    let certificate =
-        authority.sign_operator(&pki::request(&credential.key)?, &description, now)?;
-    credential.store(&identity.ca, certificate)
+    Ok(Some(authority.sign_operator(&pki::request(key)?, &description, now)?))
 }
 
 /// Describes a new credential. `revoked_ms` is when its name was last revoked. The credential is

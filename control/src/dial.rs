@@ -127,11 +127,22 @@ impl PeerDialer {
         self.book.locked().lost = lost;
     }
 
-    /// Uses another address for a member, until the recorded one changes.
-    pub(crate) fn redirect(&self, node: NodeId, address: String) {
+    /// Uses another address for a member, until the recorded one changes. Returns whether that is a
+    /// change.
+    pub(crate) fn redirect(&self, node: NodeId, address: &str) -> bool {
         let mut book = self.book.locked();
-        book.redirects.insert(node, address);
+        if book.address(node).is_some_and(|in_use| in_use == address) {
+            return false;
+        }
+        book.redirects.insert(node, address.to_owned());
         book.channels.retain(|(to, _), _| *to != node);
+        true
+    }
+
+    /// Returns the address that is in use for each member.
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        let book = self.book.locked();
+        book.addresses.keys().filter_map(|node| book.address(*node).cloned()).collect()
     }
 
     /// Returns a client for the `Node` service of another node.

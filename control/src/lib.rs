@@ -7,11 +7,11 @@
 //! * [`state`]: the state machine of the control group, and what follows from it, without I/O;
 //! * [`flow`], [`report`]: the verdict on the flow of mail, and the results of commands, also
 //!   without I/O;
-//! * [`identity`], `credential`, [`kept`], `levels`, `dial`, `reach`: the files of nodes and
-//!   operators, and connections to other nodes;
+//! * [`identity`], `credential`, [`kept`], `levels`, `dial`, `reach`, [`founding`]: the files of
+//!   nodes and operators, and connections to other nodes;
 //! * `context`: data that all parts of a running node share, with its version store and event log.
 //!   It starts nothing;
-//! * `reconcile`, [`versions`], `events`, `serve`: the parts that run;
+//! * `reconcile`, `peers`, [`versions`], `events`, `serve`: the parts that run;
 //! * [`Plane`]: the public handle, which starts and stops the parts. They never use it.
 //!
 //! [`client`] is for operators. [`requeue`] serves both them and the nodes.
@@ -27,6 +27,7 @@ mod events;
 pub mod expiry;
 mod files;
 pub mod flow;
+pub mod founding;
 mod hooks;
 pub mod https;
 pub mod identity;
@@ -37,6 +38,7 @@ pub mod limits;
 pub mod listing;
 mod metrics;
 mod outcome;
+mod peers;
 pub mod pki;
 mod plane;
 mod reach;

@@ -52,11 +52,12 @@ use crate::{
     https::Password,
     identity::{AddressBook, Identity},
     limits, metrics, outcome,
+    peers::{self, Search},
     pki::Peer,
     reach,
     reconcile::{
         agent::Agent, census, certificates, checkup, clocks, departure, drain, health, outdated,
-        rescue, search, witness,
+        rescue, witness,
     },
     secrets::{self, Secrets, vault::Purpose},
     serve::{
@@ -144,7 +145,10 @@ impl Plane {
         let guard = Arc::new(guard);
         let waiting =
             Waiting::new(node, Arc::clone(&guard), Arc::clone(&server_tls), Arc::clone(&dialer));
-        let control = start::open_control(&groups, &machine, &waiting, &mut listener).await?;
+        let search =
+            Search { dialer: &dialer, node, listen: options.listen, peers: &options.peers };
+        let opening = start::open_control(&groups, &machine, &waiting, &mut listener);
+        let control = search.during(opening).await?;
 
         // The address book may be older than the log, and former members must not be contacted.
         let replica_state = machine.watch().borrow().clone();
@@ -712,7 +716,7 @@ fn spawn_tasks(
         tokio::spawn(certificates::run(Arc::clone(context), unknown_operators)),
         tokio::spawn(witness::run(Arc::clone(context))),
         tokio::spawn(rescue::run(Arc::clone(context))),
-        tokio::spawn(search::run(Arc::clone(context))),
+        tokio::spawn(peers::run(Arc::clone(context))),
         tokio::spawn(outdated::run(Arc::clone(context))),
         tokio::spawn(departure::run(Arc::clone(context))),
     ]

@@ -38,7 +38,9 @@ use crate::{
     error::PlaneError,
     files,
     identity::{self, ASIDE, Address, AddressBook, Identity},
-    limits, pki,
+    limits,
+    peers::Search,
+    pki,
     serve::{self, waiting::Waiting},
 };
 
@@ -94,7 +96,11 @@ pub fn require_peers(data: &Path) -> Result<(), PlaneError> {
 /// # Errors
 /// `Refused` or `Copy` if the cluster does not allow it, and `Peer` if no node answers. Nothing has
 /// been renamed in these cases.
-pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneError> {
+pub async fn rejoin(
+    data: &Path,
+    listen: SocketAddr,
+    peers: &[String],
+) -> Result<NodeId, PlaneError> {
     if let Some(node) = finish_rejoin(data)? {
         return Ok(node);
     }
@@ -103,6 +109,8 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
     let mut last_reason = None;
     let pending_reply =
         attempt.ask_until_admitted(|why| last_reason = why.or_else(|| last_reason.take()));
+    let search = attempt.search(listen, peers);
+    let pending_reply = search.during(pending_reply);
     let reply =
         timeout(limits::JOIN_TIMEOUT, pending_reply).await.map_err(|_| match last_reason {
             Some(why) => PlaneError::Refused(why),
@@ -119,7 +127,11 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
 ///
 /// # Errors
 /// `Refused` or `Copy` if the cluster will not allow it later either.
-pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneError> {
+pub async fn rejoin_when_possible(
+    data: &Path,
+    listen: SocketAddr,
+    peers: &[String],
+) -> Result<NodeId, PlaneError> {
     let attempt = RejoinAttempt::new(data, listen)?;
     let RejoinAttempt { old, book, dialer, .. } = &attempt;
 
@@ -140,6 +152,8 @@ pub async fn rejoin_when_possible(data: &Path, listen: SocketAddr) -> Result<Nod
         Some(why) => waiting.tell(format!("{WAITING_STATUS}: {why}")),
         None => waiting.tell(format!("{WAITING_STATUS}. {WITHOUT_MAJORITY}")),
     });
+    let search = attempt.search(listen, peers);
+    let pending_reply = search.during(pending_reply);
     let reply = waiting.during(&mut serve::listen(listen)?, None, pending_reply).await?;
     replace_identity(data, attempt, reply)
 }
@@ -248,6 +262,10 @@ impl RejoinAttempt {
         let dialer = Arc::new(PeerDialer::new(&old));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
         Ok(Self { old, book, dialer, key, request })
+    }
+
+    fn search<'a>(&'a self, listen: SocketAddr, peers: &'a [String]) -> Search<'a> {
+        Search { dialer: &self.dialer, node: self.old.node, listen, peers }
     }
 
     /// Asks the members in turn until one agrees. After a power cut, the others may be starting as

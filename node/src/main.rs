@@ -1,8 +1,8 @@
 //! `ppswd`: runs a node, a development cluster, and their helper processes. See `ppswd --help`.
 //!
-//! This file parses the command line and prints results; the node itself is in [`run`]. Two
-//! commands bypass [`run_command`], because their callers expect the exit codes of `sysexits.h`:
-//! `sendmail`, which is recognised even before clap runs, and `explode-list`.
+//! This file parses the command line and prints results; the node itself is in [`run`]. Three
+//! commands bypass [`run_command`], because they have exit codes of their own: `container`,
+//! `explode-list`, and `sendmail`, which is recognised even before clap runs.
 
 use std::{
     io::Write,
@@ -21,6 +21,7 @@ use ppsw_policy::{Configuration, faults};
 use ppsw_smtp::Certificates;
 use ppsw_sys::{Failure, contain, files, journal, owner::for_owner};
 use ppsw_tools::{
+    container::{self, ContainerArgs},
     dev,
     explode::{self, EX_TEMPFAIL, Posting},
     runner,
@@ -50,7 +51,7 @@ enum Command {
     /// Run this node. It must have been set up with `init` or `join`.
     Run {
         /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", env = "PPSWD_CONFIG", hide_env_values = true)]
         config: PathBuf,
         /// Exit when the parent process exits.
         #[arg(long, hide = true)]
@@ -65,10 +66,24 @@ enum Command {
     ///
     /// Writes the settings, and starts the service. It can be repeated, and overwrites no file that you have changed.
     Join(JoinArgs),
+    /// Run a node in a container, with settings from the environment.
+    ///
+    /// This is the entry point of the image. It writes the settings, and founds or joins a cluster if the volume is empty. Then it runs
+    /// the node or the given command, passes signals on, reaps orphans, and exits with the code of its child.
+    Container(ContainerArgs),
+    /// Check that the node is running. This needs no majority, so a container engine can wait for it.
+    Health {
+        /// Path of ppswd.toml.
+        #[arg(long, value_name = "FILE", env = "PPSWD_CONFIG", hide_env_values = true)]
+        config: PathBuf,
+        /// Check that the node takes mail, as a load balancer does.
+        #[arg(long)]
+        ready: bool,
+    },
     /// Rejoin the cluster with a damaged or missing log: moves the log aside, and gets a new node number.
     Rejoin {
         /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", env = "PPSWD_CONFIG", hide_env_values = true)]
         config: PathBuf,
     },
     /// Go on with this node alone, after most others were lost for good. It must be stopped.
@@ -77,7 +92,7 @@ enum Command {
     /// new nodes can join. The lost nodes can never come back.
     Recover {
         /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", env = "PPSWD_CONFIG", hide_env_values = true)]
         config: PathBuf,
         /// Name of the cluster, as a confirmation. Without it, the command only says what to type.
         #[arg(long, value_name = "NAME")]
@@ -95,7 +110,7 @@ enum Command {
         /// Name of the person or program; shown in logs.
         name: String,
         /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", env = "PPSWD_CONFIG", hide_env_values = true)]
         config: PathBuf,
         /// Directory for ca.pem, cert.pem and key.pem.
         #[arg(long, value_name = "DIR")]
@@ -112,7 +127,7 @@ enum Command {
     /// If ppswd.service uses this file, also names the paths that the unit forbids, and the users that pipes may not run as.
     Check {
         /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", env = "PPSWD_CONFIG", hide_env_values = true)]
         config: PathBuf,
     },
     /// Print an annotated configuration file with all settings and their defaults.
@@ -180,8 +195,12 @@ fn main() -> ExitCode {
         return run_explode_list(smtp);
     }
 
-    match run_command(args.command) {
-        Ok(()) => ExitCode::SUCCESS,
+    let result = match args.command {
+        Command::Container(args) => container::run(&args).map(ExitCode::from),
+        command => run_command(command).map(|()| ExitCode::SUCCESS),
+    };
+    match result {
+        Ok(code) => code,
         Err(error) => {
             journal::write(journal::Priority::Error, &format!("ppswd: {error}"));
             // Some reasons to stop have exit codes of their own, such as 74 for a failed disk.
@@ -228,7 +247,10 @@ fn run_command(command: Command) -> Result<(), Failure> {
             create_credential(&config, &name, role, lifetime, &out)
         }
         // These have their own exit codes, so `main` runs them.
-        Command::ExplodeList { .. } | Command::Sendmail { .. } => Ok(()),
+        Command::Container(_) | Command::ExplodeList { .. } | Command::Sendmail { .. } => Ok(()),
+        Command::Health { config, ready } => {
+            run::blocking(container::health(read_config(&config)?.http, ready))
+        }
         Command::Runner { config, list: true } => list_programs(&config),
         Command::Runner { config, list: false } => runner::serve(&config).map_err(Into::into),
         Command::Check { config } => check(&config),

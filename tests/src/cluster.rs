@@ -530,7 +530,7 @@ impl Drop for Cluster {
 ///
 /// `tests/run` gives each test a namespace, so nothing waits there. Under a plain `cargo test`, or
 /// where namespaces are not permitted, clusters take turns.
-fn claim_loopback() -> File {
+pub fn claim_loopback() -> File {
     let namespace = File::open("/proc/thread-self/ns/net").unwrap();
     namespace.lock().unwrap();
     namespace

@@ -2,7 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use ppsw_control::client::{ConnectError, Credentials, Operator};
+use ppsw_control::{
+    client::{ConnectError, Credentials, Operator},
+    identity,
+};
 use ppsw_proto::control::admin_client::AdminClient;
 use serde::Deserialize;
 use tonic::transport::Channel;
@@ -29,11 +32,26 @@ impl Target {
     }
 }
 
-/// Addresses to try, and the directory of our credentials.
+/// Addresses to try, and where our credentials come from.
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     addresses: Vec<String>,
-    credentials: PathBuf,
+    credentials: Source,
+}
+
+#[derive(Clone, Debug)]
+enum Source {
+    /// The directory of a credential.
+    Directory(PathBuf),
+    /// The data directory of the node beside which this program runs.
+    Node(PathBuf),
+}
+
+/// The parts of a node's `ppswd.toml` that we need.
+#[derive(Deserialize)]
+struct NodeSettings {
+    control: String,
+    data: PathBuf,
 }
 
 /// The parts of a development cluster's `cluster.json` that we need.
@@ -58,16 +76,48 @@ struct UserConfig {
     credentials: PathBuf,
 }
 
-/// Whether the command line or the user's configuration file names a cluster.
+/// Whether the command line or the user's configuration file names a cluster, or a node is here.
 pub(crate) fn is_given(target: &Target) -> bool {
-    target.cluster.is_some() || !target.address.is_empty() || user_config_path().exists()
+    target.cluster.is_some()
+        || !target.address.is_empty()
+        || user_config_path().exists()
+        || local_node().is_ok_and(|node| node.is_some_and(|node| node.has_identity()))
+}
+
+/// Reads the settings in `PPSWD_CONFIG`. The container image sets that variable, but the file exists
+/// only in the container of a node.
+fn local_node() -> Result<Option<NodeSettings>, Failure> {
+    let path = std::env::var_os("PPSWD_CONFIG").map(PathBuf::from);
+    let Some(path) = path.filter(|path| path.exists()) else { return Ok(None) };
+    let NodeSettings { control, data } = toml::from_str(&read(&path)?)
+        .map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+    Ok(Some(NodeSettings { control, data: path.with_file_name("").join(data) }))
+}
+
+impl NodeSettings {
+    fn has_identity(&self) -> bool {
+        identity::dir(&self.data).exists()
+    }
+
+    fn into_cluster(self, target: &Target) -> Result<Cluster, Failure> {
+        if !self.has_identity() {
+            return Err(Failure::Unreachable(
+                "this node has not founded or joined a cluster yet; its log says what it waits for"
+                    .to_owned(),
+            ));
+        }
+        let given = target.credentials.clone().map(Source::Directory);
+        let credentials = given.unwrap_or(Source::Node(self.data));
+        Ok(Cluster { addresses: vec![self.control], credentials })
+    }
 }
 
 fn user_config_path() -> PathBuf {
     std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default().join(".config/ppswctl.toml")
 }
 
-/// Takes the addresses and credentials from the command line, or else from the user's settings.
+/// Takes the addresses and credentials from the command line, or else from the user's settings, or
+/// else from the node that is here.
 pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
     if let Some(path) = &target.cluster {
         return read_cluster_file(path, target);
@@ -78,10 +128,16 @@ pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
                 "--address needs --credentials DIR (ca.pem, cert.pem, key.pem)".to_owned(),
             )
         })?;
+        let credentials = Source::Directory(credentials);
         return Ok(Cluster { addresses: target.address.clone(), credentials });
     }
 
     let path = user_config_path();
+    if !path.exists()
+        && let Some(node) = local_node()?
+    {
+        return node.into_cluster(target);
+    }
     let text = read(&path).map_err(|_| {
         Failure::Usage(format!(
             "no cluster given; use --cluster FILE, or --address HOST:PORT with --credentials DIR, or write {}",
@@ -90,7 +146,7 @@ pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
     })?;
     let file: UserConfig =
         toml::from_str(&text).map_err(|e| Failure::Usage(format!("{}: {e}", path.display())))?;
-    let credentials = target.credentials.clone().unwrap_or(file.credentials);
+    let credentials = Source::Directory(target.credentials.clone().unwrap_or(file.credentials));
     Ok(Cluster { addresses: file.address, credentials })
 }
 
@@ -113,7 +169,7 @@ fn read_cluster_file(path: &Path, target: &Target) -> Result<Cluster, Failure> {
     let credentials =
         target.credentials.clone().unwrap_or_else(|| resolve_directory(path, credentials_in_file));
     let addresses = file.nodes.into_iter().map(|node| node.control).collect();
-    Ok(Cluster { addresses, credentials })
+    Ok(Cluster { addresses, credentials: Source::Directory(credentials) })
 }
 
 /// Resolves a directory that a cluster file names. It is relative to the working directory if it
@@ -128,7 +184,11 @@ fn resolve_directory(file: &Path, name: PathBuf) -> PathBuf {
 /// Connects to the first node that answers. A node that is still waiting to start answers nothing
 /// but `status`, so it is used only if there is no other.
 pub(crate) async fn connect(cluster: &Cluster) -> Result<Admin, Failure> {
-    let credentials = Credentials::load(&cluster.credentials).map_err(|error| {
+    let credentials = match &cluster.credentials {
+        Source::Directory(directory) => Credentials::load(directory),
+        Source::Node(data) => Credentials::of_node(data),
+    };
+    let credentials = credentials.map_err(|error| {
         Failure::Usage(format!("{error}; use --credentials DIR to choose others"))
     })?;
 

@@ -63,7 +63,8 @@ const GLOBAL: &str = "Global options";
                   TIME is a duration such as 30s, 5m, 2h or 1d, or a number of seconds. NODE is a node's number or name:\n\
                   `2`, `node-2`, `ppsw-2.example.org` as in its ppswd.toml, or `ppsw-2`.\n\
                   Without --cluster or --address, ppswctl reads ~/.config/ppswctl.toml: `address = [\"HOST:PORT\"]` and \
-                  `credentials = \"DIR\"`."
+                  `credentials = \"DIR\"`.\n\
+                  Without that file, it uses the node whose ppswd.toml is in $PPSWD_CONFIG, as in a container."
 )]
 pub(crate) struct Args {
     /// The cluster.json of a development cluster (`ppswd dev`).

@@ -11,5 +11,4 @@ mod group;
 pub(crate) mod health;
 pub(crate) mod outdated;
 pub(crate) mod rescue;
-pub(crate) mod search;
 pub(crate) mod witness;

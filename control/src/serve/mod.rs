@@ -130,7 +130,7 @@ fn encrypt(
 
 /// Accepts connections. Log entries arrive over them, so they may use the last file descriptors,
 /// which are reserved for nodes. It pauses after an error, as tonic would retry in a busy loop.
-fn accept(
+pub(crate) fn accept(
     listener: impl Stream<Item = io::Result<TcpStream>> + Unpin,
 ) -> impl Stream<Item = io::Result<TcpStream>> {
     stream::unfold(listener, |mut listener| async move {

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     context::{Context, ask::Question as _},
     hooks::DestinationAction,
-    identity, import, limits, outcome,
+    identity, import, limits, outcome, peers,
     pki::{
         self, Peer,
         issue::{self, Caller},
@@ -66,6 +66,17 @@ impl Node for Service {
         _: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::NodeReport>, Status> {
         Ok(Response::new(self.0.report()))
+    }
+
+    async fn introduce(
+        &self,
+        request: Request<pb::IntroduceRequest>,
+    ) -> Result<Response<pb::IntroduceReply>, Status> {
+        let control = request.get_ref().control.parse().ok();
+        let Some((node, control)) = calling_node(&request).zip(control) else {
+            return Err(Status::invalid_argument("expected a node's control address as IP:PORT"));
+        };
+        Ok(Response::new(peers::welcome(&self.0.dialer, node, control).await))
     }
 
     /// Tests this node's disk, replicas and links now.

@@ -144,7 +144,7 @@ async fn node_without_its_log_rejoins() {
     assert!(try_start(&data, cluster.addresses[1]).await.is_err());
     let new = until("let in again", async || {
         // Refused while the groups that it led have no leader.
-        rejoin(&data, cluster.addresses[1]).await.ok()
+        rejoin(&data, cluster.addresses[1], &[]).await.ok()
     })
     .await;
     assert_eq!(new, 4);
@@ -171,7 +171,8 @@ async fn first_node_can_be_removed() {
     cluster.operator = Operator::connect(&second, &credentials).await.unwrap();
     let data = cluster.dir.path().join("node-1").join("data");
     std::fs::remove_dir_all(data.join("log")).unwrap();
-    let new = until("let in again", async || rejoin(&data, cluster.addresses[0]).await.ok()).await;
+    let new =
+        until("let in again", async || rejoin(&data, cluster.addresses[0], &[]).await.ok()).await;
     assert_eq!(new, 4);
 
     cluster.nodes[0] = start(&data, cluster.addresses[0]).await;

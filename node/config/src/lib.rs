@@ -30,6 +30,10 @@ pub use https::HttpsConfig;
 pub use manage::ManageConfig;
 pub use source::{SourceConfig, Sources};
 pub use table_source::TableSourceConfig;
+pub use values::parse_peer;
+
+/// The port of the control plane, unless `control` or a peer names another one.
+pub const CONTROL_PORT: u16 = 2590;
 
 /// Default of `drain_notice`: balancers that check every second have noticed the drain by then.
 const DRAIN_NOTICE: Duration = Duration::from_secs(3);
@@ -74,10 +78,11 @@ pub struct NodeConfig {
     /// Address and port for other nodes and ppswctl. Use an address of this machine, not one that moves
     /// between nodes. Only nodes and operators need access.
     pub control: SocketAddr,
-    /// Control addresses at which to look for nodes that are no longer at their known addresses. Only
-    /// needed when the addresses of all nodes change at once. The list may include this node.
-    #[serde(default)]
-    pub peers: Vec<SocketAddr>,
+    /// Where to look for nodes that are no longer at their known addresses, as `HOST:PORT`. A host is a
+    /// name or an address, and the port defaults to 2590. Only needed when the addresses of all nodes
+    /// change at once. The list may include this node.
+    #[serde(default, deserialize_with = "values::peers")]
+    pub peers: Vec<String>,
     /// Address and port of the HTTP server: `/livez`, `/readyz`, `/metrics`, and the status page at
     /// `/`. Load balancers and Prometheus need access.
     pub http: SocketAddr,
@@ -378,7 +383,7 @@ impl NodeConfig {
 }
 
 /// Decodes a file. Tolerates other encodings than UTF-8 in comments.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, files::EncodingError> {
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, files::EncodingError> {
     let error = match files::text(bytes) {
         Ok(text) if !text.contains('\0') => return Ok(text),
         Ok(_) => files::EncodingError { line: 1, what: files::control_character('\0') },
@@ -403,7 +408,7 @@ fn line_with_error<'a>(text: &'a str, error: &toml::de::Error) -> Option<&'a str
 
 /// Adds a hint to a TOML error if the line has typographic characters, which word processors and web
 /// pages insert.
-fn error_with_hint(text: &str, error: &toml::de::Error) -> String {
+pub fn error_with_hint(text: &str, error: &toml::de::Error) -> String {
     let message = error.to_string();
     let Some(line) = line_with_error(text, error) else { return message };
     let hint = if let Some(c) = files::typographic_quote(line) {

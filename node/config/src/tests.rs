@@ -121,3 +121,21 @@ fn sites_are_names_and_a_witness_has_its_own() {
     let witness = with("witness = true").unwrap();
     assert!(witness.open_listeners().is_empty() && witness.unused_listeners().is_some());
 }
+
+#[test]
+fn peers_are_names_or_addresses_with_an_optional_port() {
+    for (text, expected) in [
+        ("192.0.2.2:7", "192.0.2.2:7"),
+        ("192.0.2.2", "192.0.2.2:2590"),
+        ("2001:db8::2", "[2001:db8::2]:2590"),
+        ("[2001:db8::2]", "[2001:db8::2]:2590"),
+        ("mail_ppsw_2", "mail_ppsw_2:2590"),
+        ("ppsw-2.example.org.:7", "ppsw-2.example.org.:7"),
+    ] {
+        assert_eq!(parse_peer(text).unwrap(), expected);
+    }
+    for wrong in ["", "192.0.2:2590", "192.0.2.256", "ppsw-2:", "ppsw-2:65536", "https://a", "a b"]
+    {
+        assert!(parse_peer(wrong).unwrap_err().starts_with("expected a peer"), "{wrong}");
+    }
+}

@@ -1,10 +1,15 @@
 //! Parses and prints values of `ppswd.toml`, such as durations and sizes.
 
-use std::time::Duration;
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use ppsw_base::units::{format_duration, parse_duration, parse_size, warn_of_months};
 use ppsw_policy::{Service, retry::RetryRule};
 use serde::{Deserialize, Deserializer, Serializer, de::Error as _};
+
+use crate::CONTROL_PORT;
 
 /// Size suffixes, and the number of bits they shift by.
 const UNITS: [(&str, u32); 3] = [("G", 30), ("M", 20), ("K", 10)];
@@ -14,6 +19,37 @@ pub(super) fn retry_rule<'de, D: Deserializer<'de>>(
 ) -> Result<Option<RetryRule>, D::Error> {
     let text = String::deserialize(deserializer)?;
     text.parse().map(Some).map_err(D::Error::custom)
+}
+
+pub(super) fn peers<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    texts.iter().map(|text| parse_peer(text).map_err(D::Error::custom)).collect()
+}
+
+/// Checks the name or address of a peer, and returns it as `HOST:PORT`.
+///
+/// # Errors
+/// A text that shows the expected form.
+pub fn parse_peer(text: &str) -> Result<String, String> {
+    if text.parse::<SocketAddr>().is_ok() {
+        return Ok(text.to_owned());
+    }
+    if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return Ok(SocketAddr::new(address, CONTROL_PORT).to_string());
+    }
+    let (host, port) = match text.split_once(':') {
+        Some((host, port)) => (host, port.parse::<u16>().ok()),
+        None => (text, Some(CONTROL_PORT)),
+    };
+    // Container engines allow underscores. Only digits and dots are a mistyped address.
+    let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+        && host.chars().any(|c| c.is_ascii_alphabetic());
+    match port {
+        Some(port) if is_name => Ok(format!("{host}:{port}")),
+        _ => Err(format!(
+            "expected a peer such as ppsw-2:2590, 192.0.2.2:2590 or [2001:db8::2]:2590, found {text:?}"
+        )),
+    }
 }
 
 pub(super) fn period<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {

@@ -6,7 +6,7 @@ use ppsw_base::NodeId;
 use ppsw_config::NodeConfig;
 use ppsw_control::Recovered;
 use ppsw_spool::env::descriptors;
-use ppsw_sys::{Failure, contain};
+use ppsw_sys::{Failure, contain, lock};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::runtime::Builder;
 
@@ -20,7 +20,6 @@ mod https;
 mod impact;
 mod live;
 mod load_metrics;
-mod lock;
 mod logging;
 mod machine;
 mod plane;
@@ -104,7 +103,7 @@ fn reserve_descriptors() {
 /// The node is running, or the cluster refuses it.
 pub async fn rejoin(config: &NodeConfig) -> Result<NodeId, Failure> {
     let _lock = lock::lock(&config.data).await?;
-    Ok(ppsw_control::rejoin(&config.data, config.control).await?)
+    Ok(ppsw_control::rejoin(&config.data, config.control, &config.peers).await?)
 }
 
 /// Makes this node a cluster of its own, after most others were lost for good.

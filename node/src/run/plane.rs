@@ -46,7 +46,8 @@ pub(super) fn ask_for_restart(config: &NodeConfig, failure: Failure) -> Failure 
 async fn rejoin(config: &NodeConfig, why: String) -> Result<NodeId, Failure> {
     check_rejoin_allowed(config, &why)?;
     tracing::error!(why, "the log cannot be used; rejoining the cluster under a new node number");
-    let rejoined = ppsw_control::rejoin_when_possible(&config.data, config.control).await;
+    let rejoined =
+        ppsw_control::rejoin_when_possible(&config.data, config.control, &config.peers).await;
     rejoined.map_err(|error| match error {
         PlaneError::Copy(why) => Stop::Copy(why).into(),
         error @ PlaneError::Listen { .. } => error.into(),

@@ -14,7 +14,7 @@ use ppsw_observe::{http, maillog::MailLog};
 use ppsw_policy::route::own;
 use ppsw_smtp::FrontEnd;
 use ppsw_spool::log::SpaceLimits;
-use ppsw_sys::{net, systemd};
+use ppsw_sys::{lock, net, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
@@ -22,7 +22,7 @@ use super::{
     certificate_files::CertificateFiles,
     configuration::{configured, reload, warn_of_certificates},
     live::Live,
-    lock, machine,
+    machine,
     plane::{ask_for_restart, start_or_rejoin},
     start::{self, Node, Running, Tasks},
 };
@@ -36,6 +36,8 @@ const CRASHES_DIR: &str = "crashes";
 
 /// Runs a node until it has to stop.
 pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
+    // Without a handler, a request to reopen the logs would end a node that is still starting.
+    let _hangup = signal(SignalKind::hangup())?;
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
     machine::wait_for_addresses(&config).await?;
     let dialer = start::dialer(&config);

@@ -8,6 +8,7 @@ pub mod gate;
 pub mod journal;
 pub mod limits;
 pub mod load;
+pub mod lock;
 pub mod net;
 pub mod owner;
 pub mod program;

@@ -1,14 +1,15 @@
-//! Tests how `deploy/container/ppswd-settings` combines mounted files and variables.
+//! Tests how `ppswd container` combines mounted files and variables.
 
 use std::{fs, process::Command};
 
+use ppsw_tests::process::program;
 use toml::{Table, toml};
 
 use super::{root, said, text};
 
 const NODE: &str = "PPSW_NAME=ppsw-1.example.org PPSW_ADDRESS=192.0.2.1";
 
-/// Runs the script with the contents of files and with variables. An error is its message.
+/// Runs the script `ppswd-settings` with the contents of files and with variables. An error is its message.
 fn settings(files: &[&str], variables: &str) -> Result<Table, String> {
     let dir = tempfile::tempdir().unwrap();
     let mut paths = dir.path().join("absent.toml").display().to_string();
@@ -18,6 +19,7 @@ fn settings(files: &[&str], variables: &str) -> Result<Table, String> {
         paths = format!("{paths} {}", path.display());
     }
     let mut script = Command::new(root().join("deploy/container/ppswd-settings"));
+    script.env("PATH", program("ppswd").parent().unwrap());
     script.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
     let output = script.env("PPSW_SETTINGS", paths).output().unwrap();
     if !output.status.success() {
@@ -94,11 +96,45 @@ fn first_file_with_a_setting_decides_it() {
 #[test]
 fn missing_and_wrong_variables_are_named() {
     for (file, variables, reason) in [
-        ("", "PPSW_NAME=a", "PPSW_ADDRESS is not set"),
+        ("", "PPSW_ADDRESS=192.0.2.1", "PPSW_NAME is not set"),
+        ("threads = ${PPSW_THREADS}", NODE, "PPSW_THREADS is not set"),
+        ("${PPSW_LINES}", NODE, "PPSW_LINES is not set"),
+        ("site = north", NODE, "0.toml: TOML parse error at line 1"),
+        ("", "PPSW_NAME=a PPSW_PEER=https://b", "PPSW_PEER: expected a peer"),
         ("site = '${PPSW_SITE}'", NODE, "PPSW_SITE is not set"),
         ("", "PPSW_LOG_MAX_BYTES=1GB", "PPSW_LOG_MAX_BYTES must be a size"),
     ] {
         let error = settings(&[file], variables).unwrap_err();
         assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn variables_stand_for_any_text_and_are_needed_only_where_they_count() {
+    let own = "\u{feff}threads = ${PPSW_THREADS} # or ${PPSW_UNSET}\r\nsite = 'north'\r\n";
+    let shared = "site = '${PPSW_UNSET}'\nthreads = ${PPSW_UNSET}\n# ${PPSW_LINES}\n";
+    let variables = format!("{NODE} PPSW_THREADS=4 PPSW_LINES=\nwitness=true");
+    let found = settings(&[own, shared], &variables).unwrap();
+    assert_eq!(found["threads"].as_integer(), Some(4));
+    assert_eq!(found["site"].as_str(), Some("north"));
+    assert!(!found.contains_key("witness"));
+}
+
+#[test]
+fn environment_can_replace_the_file() {
+    let variables = "PPSW_NAME=a\"b PPSW_ADDRESS=localhost PPSW_PEER=ppsw-2,192.0.2.3:7 \
+                     PPSW_LOG_STDOUT=json PPSW_TOML=threads=2\nsite='south'\nconfig='/a'";
+    let found = settings(&["site = 'north'"], variables).unwrap();
+    let expected = toml! {
+        name = "a\"b"
+        control = "127.0.0.1:2590"
+        peers = ["ppsw-2:2590", "192.0.2.3:7"]
+        log_stdout = "json"
+        threads = 2
+        site = "north"
+        config = "/a"
+    };
+    for (name, value) in &expected {
+        assert_eq!(&found[name], value, "{name}");
     }
 }

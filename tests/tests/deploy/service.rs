@@ -190,7 +190,10 @@ fn scripts_end_before_their_caller_times_out() {
     let probe = probe.split_once("startupProbe:").unwrap().1;
     assert!(probe.contains("periodSeconds: 5\n            failureThreshold: 120\n"), "{probe}");
     // The last attempt may take 30 s longer.
-    assert!(number("deploy/container/ppswd-entry", "PPSW_JOIN_LIMIT:-") + 30 < 5 * 120);
+    assert!(
+        number("node/tools/src/container/membership.rs", "JOIN_LIMIT_SECONDS: u32 = ") + 30
+            < 5 * 120
+    );
 }
 
 #[test]

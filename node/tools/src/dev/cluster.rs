@@ -21,12 +21,12 @@ use super::{
     nameserver::NameServer,
     operator::{ClusterStatus, Operator, OperatorError},
     plan::{BASE_PORT_RANGE, CA_FILE, NodeEntry, Plan},
-    probe, screen, sink,
+    screen, sink,
     site::Policy,
     traffic,
     zones::OtherNames,
 };
-use crate::dev::configuration::dev_configuration;
+use crate::{dev::configuration::dev_configuration, probe};
 
 /// Interval between two checks of a starting cluster.
 const START_POLL_PERIOD: Duration = Duration::from_millis(200);

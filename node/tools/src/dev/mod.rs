@@ -27,7 +27,6 @@ mod listen;
 mod nameserver;
 mod operator;
 mod plan;
-mod probe;
 mod screen;
 mod sink;
 mod site;

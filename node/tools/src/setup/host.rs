@@ -39,8 +39,7 @@ pub(super) fn is_qualified(name: &str) -> bool {
 /// Returns this machine's address for mail, and asks if there are several. `peer` is a node that
 /// has to reach it.
 pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
-    let interfaces = if_addrs::get_if_addrs()?;
-    let found = candidates(interfaces.iter().map(if_addrs::Interface::ip).collect(), peer);
+    let found = reachable_addresses(peer)?;
     match found[..] {
         [] => {
             Err("this machine has no address that other nodes could reach; set up its network, or use --address".into())
@@ -54,6 +53,12 @@ pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
             })
         }
     }
+}
+
+/// Returns the [`candidates`] among the addresses of this machine.
+pub(crate) fn reachable_addresses(peer: Option<IpAddr>) -> io::Result<Vec<IpAddr>> {
+    let interfaces = if_addrs::get_if_addrs()?;
+    Ok(candidates(interfaces.iter().map(if_addrs::Interface::ip).collect(), peer))
 }
 
 /// Returns the addresses that other machines can reach. With a peer, only those of its family are

@@ -7,7 +7,7 @@ mod args;
 mod balancer;
 mod first;
 mod further;
-mod host;
+pub(crate) mod host;
 mod local_mail;
 mod operator;
 mod other_servers;

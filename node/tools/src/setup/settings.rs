@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use ppsw_config::{NODE_CONFIG_BYTES_MAX, NodeConfig};
+use ppsw_config::{CONTROL_PORT, NODE_CONFIG_BYTES_MAX, NodeConfig};
 use ppsw_control::identity::{self, Identity};
 use ppsw_mail::canonical;
 use ppsw_sys::{Failure, files, net, sandbox::Sandbox};
@@ -24,7 +24,6 @@ pub(super) const PATH: &str = "/etc/ppswd/ppswd.toml";
 
 const DEFAULT_DATA_DIR: &str = "/var/lib/ppswd";
 
-const CONTROL_PORT: u16 = 2590;
 const STATUS_PORT: u16 = 2580;
 
 /// The settings of this node.

@@ -3,8 +3,9 @@
 
 use std::{fs::File, io, path::Path, time::Duration};
 
-use ppsw_sys::files;
 use tokio::time::sleep;
+
+use crate::files;
 
 /// Maximum wait for the lock. A killed process keeps it until the kernel has finished its last
 /// writes and freed its memory.
@@ -17,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// `WouldBlock` if the other process continues.
-pub(super) async fn lock(dir: &Path) -> io::Result<File> {
+pub async fn lock(dir: &Path) -> io::Result<File> {
     lock_within(dir, TIMEOUT).await
 }
 

@@ -1,13 +1,12 @@
-//! Asks the nodes over HTTP whether they are ready.
+//! Asks a node of this machine over HTTP whether it runs, or is ready.
 
 use std::{io, net::SocketAddr, time::Duration};
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
     time::timeout,
 };
-
-use super::listen;
 
 /// Timeout for an answer. The nodes are on this machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -18,9 +17,10 @@ const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 ///
 /// Does without an HTTP client, because one request without redirections, encodings or TLS does not
 /// need one.
-pub(super) async fn get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
+#[allow(clippy::disallowed_methods, reason = "this module owns its one socket")]
+pub(crate) async fn get(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
     let exchange = async {
-        let mut stream = listen::connect(address).await?;
+        let mut stream = TcpStream::connect(address).await?;
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
@@ -42,7 +42,7 @@ fn parse_status_and_body(answer: &str) -> Option<(u16, String)> {
 }
 
 /// Returns the reasons why a node is not ready. Empty if it is ready.
-pub(super) async fn not_ready(address: SocketAddr) -> Vec<String> {
+pub(crate) async fn not_ready(address: SocketAddr) -> Vec<String> {
     match get(address, "/readyz").await {
         Ok((200, _)) => vec![],
         Ok((_, body)) => body.lines().map(str::to_owned).collect(),

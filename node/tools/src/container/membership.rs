@@ -1,0 +1,324 @@
+//! Gives a node with an empty volume its identity, by founding a cluster or by joining one.
+//!
+//! An empty volume does not say whether the cluster is new or the volume was lost. A second cluster
+//! would take mail with the wrong policy and a single copy, so the node waits when in doubt.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use ppsw_config::NodeConfig;
+use ppsw_control::{
+    Applicant,
+    client::{Credentials, Operator},
+    founding::{self, Answer, Newcomer},
+    identity,
+    token::Token,
+};
+use ppsw_sys::{Failure, files, owner::for_owner};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    variables::{self, var},
+    volume::Volume,
+};
+
+/// Default of `PPSW_JOIN_LIMIT`, in seconds. The startup probe in Kubernetes waits longer.
+const JOIN_LIMIT_SECONDS: u32 = 480;
+
+/// Time between two rounds of questions.
+const QUESTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time between two requests to join, each of which the cluster logs.
+const JOIN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Lifetime of a token that the node creates for itself.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
+
+/// This file exists while the node founds a cluster. It shows after a crash that the credentials
+/// are those of the unfinished cluster, and may be replaced.
+const FOUNDING_MARK: &str = "founding";
+
+/// What `PPSW_FOUND` says for this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Order {
+    Join,
+    /// Found a cluster if all peers say that there is none.
+    Found,
+    /// The same, but without waiting for peers that are silent.
+    Force,
+}
+
+/// The conclusion from one round of questions.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Found,
+    /// Try to join at these addresses.
+    Join(Vec<SocketAddr>),
+    /// The text says for what.
+    Wait(String),
+}
+
+/// What the variables say about the node's way into a cluster.
+pub(super) struct Plan<'a> {
+    config: &'a NodeConfig,
+    order: Order,
+    peers: Vec<String>,
+    /// The directory with the credentials `admin` and `viewer`.
+    credentials: PathBuf,
+    token_file: Option<PathBuf>,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(config: &'a NodeConfig, volume: &Volume) -> Result<Self, Failure> {
+        let order = match var("PPSW_FOUND").as_deref() {
+            Some("force") => Order::Force,
+            Some(value) if value == "yes" || value == config.name => Order::Found,
+            _ => Order::Join,
+        };
+        let mut peers = [variables::peers()?, config.peers.clone()].concat();
+        peers.sort();
+        peers.dedup();
+        let token_file = var("PPSW_TOKEN_FILE").map(PathBuf::from);
+        Ok(Self { config, order, peers, credentials: volume.credentials(), token_file })
+    }
+
+    pub(super) fn credential_for_drains(&self) -> PathBuf {
+        var("CREDENTIALS").map_or_else(|| self.admin(), PathBuf::from)
+    }
+
+    fn admin(&self) -> PathBuf {
+        self.credentials.join("admin")
+    }
+
+    fn viewer(&self) -> PathBuf {
+        self.credentials.join("viewer")
+    }
+
+    /// Founds or joins a cluster, unless the node has an identity already.
+    pub(super) async fn become_member(&self) -> Result<(), Failure> {
+        let data = &self.config.data;
+        if !files::exists(&identity::dir(data)) {
+            let answers = founding::answer(self.config.control, || self.describe())?;
+            tokio::select! {
+                result = for_owner(data, self.ask_until_member()) => result?,
+                () = answers => return Err("cannot answer the peers any longer".into()),
+            }
+        }
+        let mark = data.join(FOUNDING_MARK);
+        if files::exists(&mark) {
+            files::remove(&mark)?;
+        }
+        Ok(())
+    }
+
+    fn describe(&self) -> Newcomer {
+        let may_found = self.order != Order::Join && self.sign_of_cluster().is_none();
+        Newcomer { name: self.config.name.clone(), control: self.config.control, may_found }
+    }
+
+    /// Returns a file that only an earlier cluster can have left.
+    fn sign_of_cluster(&self) -> Option<PathBuf> {
+        let mut credentials = vec![self.credential_for_drains(), self.admin(), self.viewer()];
+        if files::exists(&self.config.data.join(FOUNDING_MARK)) {
+            credentials.retain(|it| *it != self.admin() && *it != self.viewer());
+        }
+        let keys = credentials.into_iter().map(|credential| credential.join("key.pem"));
+        let mut signs = keys.chain(var("PPSW_FOUND_UNLESS").map(PathBuf::from));
+        signs.find(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0))
+    }
+
+    async fn ask_until_member(&self) -> Result<(), Failure> {
+        let limit = join_limit()?;
+        let begun = Instant::now();
+        let mut last_reason = String::new();
+        loop {
+            let own = self.describe();
+            let mut peers = self.peers.clone();
+            if peers.is_empty() {
+                peers.extend(self.peer_in_token());
+            }
+            let answers = founding::ask(&peers, own.control).await;
+
+            let (reason, pause) = match decide(&own, self.order, &answers) {
+                Step::Found => return self.found().await,
+                Step::Join(members) => match self.join(&members).await {
+                    Ok(()) => return Ok(()),
+                    Err(error) => (format!("cannot join yet: {error}"), JOIN_INTERVAL),
+                },
+                Step::Wait(reason) => (reason + &self.why_not_founding(), QUESTION_INTERVAL),
+            };
+            // Only a name or a file can still change.
+            if peers.is_empty() && self.token_file.is_none() {
+                return Err(reason.into());
+            }
+            if begun.elapsed() >= limit {
+                let seconds = limit.as_secs();
+                return Err(
+                    format!("not a member after {seconds} s (PPSW_JOIN_LIMIT): {reason}").into()
+                );
+            }
+            if reason != last_reason {
+                tracing::info!("{reason}");
+                last_reason = reason;
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Returns a further sentence if the node would not found a cluster even with all answers.
+    fn why_not_founding(&self) -> String {
+        match self.sign_of_cluster() {
+            _ if self.order == Order::Join => {
+                " For a new cluster, one node needs PPSW_FOUND=yes.".to_owned()
+            }
+            Some(sign) => format!(
+                " This node founds no cluster, because {} shows that there is one. If that \
+                 cluster is gone for good, remove its credentials and tokens.",
+                sign.display()
+            ),
+            None => String::new(),
+        }
+    }
+
+    async fn found(&self) -> Result<(), Failure> {
+        let NodeConfig { data, control, .. } = self.config;
+        files::create_marker(&data.join(FOUNDING_MARK))?;
+        ppsw_control::init(data, *control, &self.admin(), &self.viewer()).await?;
+        let credentials = self.credentials.display();
+        tracing::info!("cluster created; this is node 1. Its credentials are in {credentials}");
+        Ok(())
+    }
+
+    /// Asks the members in turn, and returns the first failure if none lets the node in.
+    async fn join(&self, members: &[SocketAddr]) -> Result<(), Failure> {
+        let mut first_failure = None;
+        for member in members {
+            match self.join_at(&member.to_string()).await {
+                Ok(()) => return Ok(()),
+                Err(error) => first_failure = first_failure.or(Some(error)),
+            }
+        }
+        Err(first_failure.unwrap_or_else(|| "no member answers".into()))
+    }
+
+    async fn join_at(&self, member: &str) -> Result<(), Failure> {
+        let token = match &self.token_file {
+            Some(file) => read_token(file)?,
+            None => self.create_token(member).await?,
+        };
+        let NodeConfig { data, control, name, .. } = self.config;
+        let applicant = Some(Applicant::Named(name.clone()));
+        let node = ppsw_control::join(data, *control, &token, Some(member), applicant).await?;
+        tracing::info!("joined the cluster as node {node}");
+        Ok(())
+    }
+
+    async fn create_token(&self, member: &str) -> Result<String, Failure> {
+        let credentials = Credentials::load(&self.admin()).map_err(|error| {
+            format!(
+                "{error}. Put an administrator's credential there, or set PPSW_TOKEN_FILE to a \
+                 file with the output of `ppswctl token create`"
+            )
+        })?;
+        let operator = Operator::connect(member, &credentials).await?;
+        let token = operator.create_token(TOKEN_LIFETIME).await;
+        token.map_err(|status| format!("{member} makes no token: {}", status.message()).into())
+    }
+
+    fn peer_in_token(&self) -> Option<String> {
+        let token = Token::parse(&read_token(self.token_file.as_ref()?).ok()?).ok()?;
+        token.peer.map(|peer| peer.to_string())
+    }
+}
+
+fn read_token(file: &Path) -> Result<String, Failure> {
+    let token = files::read(file, 4096).map(|it| String::from_utf8_lossy(&it).trim().to_owned());
+    token.map_err(|error| {
+        let file = file.display();
+        format!("expected the output of `ppswctl token create` in {file}: {error}").into()
+    })
+}
+
+fn join_limit() -> Result<Duration, Failure> {
+    let seconds = match var("PPSW_JOIN_LIMIT") {
+        Some(text) => text
+            .parse()
+            .map_err(|_| format!("PPSW_JOIN_LIMIT must be a number of seconds, not {text}"))?,
+        None => JOIN_LIMIT_SECONDS,
+    };
+    Ok(Duration::from_secs(seconds.into()))
+}
+
+/// Decides what the node `own` does after the answers of its peers.
+fn decide(own: &Newcomer, order: Order, answers: &[Answer]) -> Step {
+    let mut members = Vec::new();
+    let mut silences = Vec::new();
+    let mut founders = Vec::new();
+    for answer in answers {
+        match answer {
+            Answer::Occupied(address) => members.push(*address),
+            Answer::Silent(why) => silences.push(why.as_str()),
+            Answer::Newcomer(other) if other.may_found => founders.push(other),
+            Answer::Newcomer(_) => {}
+        }
+    }
+    if !members.is_empty() {
+        return Step::Join(members);
+    }
+
+    let silences = silences.join("; ");
+    let founder = founders.into_iter().min().filter(|other| !own.may_found || *other < own);
+    Step::Wait(match founder {
+        Some(other) if own.may_found || silences.is_empty() => {
+            format!("waiting for {} to found the cluster.", other.name)
+        }
+        None if own.may_found && (silences.is_empty() || order == Order::Force) => {
+            return Step::Found;
+        }
+        None if own.may_found => format!(
+            "waiting for all peers to say that there is no cluster: {silences}. Start them. If \
+             you are sure that there is none, set PPSW_FOUND=force on this node."
+        ),
+        _ if answers.is_empty() => "no cluster to join: name other nodes in PPSW_PEER.".to_owned(),
+        _ if silences.is_empty() => "no cluster to join: no peer belongs to one.".to_owned(),
+        _ => format!("waiting for a peer that belongs to a cluster: {silences}."),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn newcomer(name: &str, may_found: bool) -> Newcomer {
+        Newcomer { name: name.to_owned(), control: "192.0.2.1:2590".parse().unwrap(), may_found }
+    }
+
+    #[test]
+    fn cluster_is_founded_only_if_no_peer_can_have_one() {
+        let address = "192.0.2.9:2590".parse().unwrap();
+        let member = Answer::Occupied(address);
+        let silent = Answer::Silent("c does not answer".to_owned());
+        let [earlier, later, joiner] = [("a", true), ("c", true), ("a", false)]
+            .map(|(name, may_found)| Answer::Newcomer(newcomer(name, may_found)));
+        for (order, answers, founds) in [
+            (Order::Found, vec![], true),
+            (Order::Found, vec![&joiner, &later], true),
+            (Order::Found, vec![&earlier, &later], false),
+            (Order::Found, vec![&joiner, &silent], false),
+            (Order::Found, vec![&joiner, &member], false),
+            (Order::Force, vec![&joiner, &silent], true),
+            (Order::Force, vec![&earlier, &silent], false),
+            (Order::Force, vec![&silent, &member], false),
+            (Order::Join, vec![], false),
+            (Order::Join, vec![&joiner], false),
+        ] {
+            let answers = Vec::from_iter(answers.into_iter().cloned());
+            let step = decide(&newcomer("b", order != Order::Join), order, &answers);
+            assert_eq!(step == Step::Found, founds, "{order:?} {answers:?}: {step:?}");
+            assert_eq!(step == Step::Join(vec![address]), answers.contains(&member));
+        }
+    }
+}

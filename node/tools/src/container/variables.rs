@@ -1,0 +1,82 @@
+//! Reads the container's environment.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, ToSocketAddrs as _},
+    path::PathBuf,
+};
+
+use ppsw_sys::net;
+
+use crate::setup::host;
+
+/// Variables that are added to the environment of a child.
+pub(super) type Variables = BTreeMap<&'static str, PathBuf>;
+
+/// Returns a variable. An empty one counts as unset, because manifests often cannot remove it.
+pub(super) fn var(name: &str) -> Option<String> {
+    let value = std::env::var_os(name)?.to_string_lossy().into_owned();
+    if value.is_empty() { None } else { Some(value) }
+}
+
+/// Returns the items of a variable, which are separated by spaces or commas.
+pub(super) fn list(name: &str) -> Vec<String> {
+    let value = var(name).unwrap_or_default().replace(',', " ");
+    value.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Returns the peers in `PPSW_PEER` as `HOST:PORT`.
+pub(super) fn peers() -> Result<Vec<String>, String> {
+    let peers = list("PPSW_PEER").into_iter().map(|peer| ppsw_config::parse_peer(&peer));
+    peers.collect::<Result<_, _>>().map_err(|error| format!("PPSW_PEER: {error}"))
+}
+
+/// The node's IP address, without brackets. It is text, because it may have an IPv6 scope.
+#[derive(Clone)]
+pub(super) struct Address(pub(super) String);
+
+impl Address {
+    /// Takes the address or the name in `PPSW_ADDRESS`, or else the container's only address.
+    pub(super) fn find() -> Result<Self, String> {
+        let Some(given) = var("PPSW_ADDRESS") else {
+            let found = host::reachable_addresses(None).unwrap_or_default();
+            return Self::only_one(&found, "PPSW_ADDRESS is not set, and this container");
+        };
+        if given.contains(':') || given.parse::<Ipv4Addr>().is_ok() {
+            return Ok(Self(given.replace(['[', ']'], "")));
+        }
+
+        let found = (given.as_str(), 0).to_socket_addrs().map_err(|error| {
+            format!("PPSW_ADDRESS must be an address or a name that has one, not {given}: {error}")
+        })?;
+        let mut found = Vec::from_iter(found.map(|address| address.ip()));
+        found.retain(|address| net::is_of_machine(*address));
+        if found.iter().any(IpAddr::is_ipv4) {
+            found.retain(IpAddr::is_ipv4);
+        }
+        found.sort();
+        found.dedup();
+        Self::only_one(&found, &format!("PPSW_ADDRESS is {given}, which in this container"))
+    }
+
+    fn only_one(found: &[IpAddr], subject: &str) -> Result<Self, String> {
+        let list = Vec::from_iter(found.iter().map(IpAddr::to_string)).join(", ");
+        let finding = match found {
+            [only] => return Ok(Self(only.to_string())),
+            [] => "no address".to_owned(),
+            _ => format!("the addresses {list}"),
+        };
+        Err(format!(
+            "{subject} has {finding}; set it to the one at which the others reach this node"
+        ))
+    }
+
+    /// Returns the address as it is written before a port.
+    pub(super) fn before_port(&self) -> String {
+        if self.0.contains(':') { format!("[{}]", self.0) } else { self.0.clone() }
+    }
+
+    pub(super) fn with_port(&self, port: u16) -> String {
+        format!("{}:{port}", self.before_port())
+    }
+}
