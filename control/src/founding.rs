@@ -7,9 +7,16 @@
 //! Silence proves nothing, because the cluster may just be down. So a machine founds a cluster only
 //! if every peer has answered as a newcomer.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{
+    collections::VecDeque,
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Mutex,
+    time::Duration,
+};
 
 use futures::{StreamExt as _, future::join_all};
+use ppsw_base::MutexExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -34,6 +41,9 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most questions that are answered at a time.
 const EXCHANGES_MAX: usize = 64;
 
+/// The most callers that are remembered.
+const CALLERS_MAX: usize = 8;
+
 /// A machine that belongs to no cluster. Of those that may found one, the first in this order does.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Newcomer {
@@ -52,6 +62,26 @@ pub enum Answer {
     Silent(String),
 }
 
+/// The machines that have connected without asking the question. Members do that when they look
+/// for the node that had this address before its volume was lost.
+#[derive(Default)]
+pub struct Callers(Mutex<VecDeque<IpAddr>>);
+
+impl Callers {
+    /// Returns their control addresses, if they use the same port as this machine.
+    #[must_use]
+    pub fn as_peers(&self, port: u16) -> Vec<String> {
+        self.0.locked().iter().map(|caller| SocketAddr::new(*caller, port).to_string()).collect()
+    }
+
+    fn note(&self, caller: IpAddr) {
+        let mut callers = self.0.locked();
+        callers.retain(|known| *known != caller);
+        callers.push_front(caller);
+        callers.truncate(CALLERS_MAX);
+    }
+}
+
 /// Answers questions at `listen` until the future is dropped. `describe` is called for each
 /// question, because two machines could both found a cluster if one of them got a stale answer.
 ///
@@ -60,13 +90,14 @@ pub enum Answer {
 pub fn answer(
     listen: SocketAddr,
     describe: impl Fn() -> Newcomer,
+    callers: &Callers,
 ) -> Result<impl Future<Output = ()>, PlaneError> {
     let connections = serve::accept(serve::listen(listen)?);
     Ok(async move {
         let describe = &describe;
         let exchanges = connections.for_each_concurrent(EXCHANGES_MAX, |connection| async move {
             // Whoever misses the answer asks again.
-            let _ = timeout(EXCHANGE_TIMEOUT, reply(connection, describe)).await;
+            let _ = timeout(EXCHANGE_TIMEOUT, reply(connection, describe, callers)).await;
         });
         exchanges.await;
     })
@@ -75,15 +106,16 @@ pub fn answer(
 async fn reply(
     connection: io::Result<TcpStream>,
     describe: impl Fn() -> Newcomer,
+    callers: &Callers,
 ) -> io::Result<()> {
     let mut connection = connection?;
     let mut question = [0; QUESTION.len()];
     connection.read_exact(&mut question).await?;
-    // Members may look for a former node at this address.
-    if question == QUESTION {
-        connection.write_all(&serde_json::to_vec(&describe())?).await?;
+    if question != QUESTION {
+        callers.note(connection.peer_addr()?.ip());
+        return Ok(());
     }
-    Ok(())
+    connection.write_all(&serde_json::to_vec(&describe())?).await
 }
 
 /// Asks at all addresses of all peers, except for this machine, which listens at `own`.

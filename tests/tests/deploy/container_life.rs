@@ -158,6 +158,24 @@ fn equal_containers_found_one_cluster_and_a_founder_without_its_volume_joins_it(
 }
 
 #[test]
+fn founder_without_peers_joins_the_members_that_call_it() {
+    // Connections on the loopback interface come from this address.
+    let second = ("PPSW_ADDRESS", "127.0.0.1");
+    let peer = ("PPSW_PEER", "127.10.1.1:2590");
+    let founder = [peer, ("PPSW_FOUND", "yes")];
+    let site = Site::new();
+    let mut first = site.start(1, &founder);
+    let _others = [site.start(2, &[peer, second]), site.start(3, &[peer])];
+    let cluster = site.await_redundancy(1);
+
+    assert_eq!(stop(&mut first), Some(0));
+    fs::remove_dir_all(site.volume(1)).unwrap();
+    let _first = site.start(1, &founder);
+    site.await_log(1, "joined the cluster as node 4");
+    assert_eq!(site.cluster(1), cluster);
+}
+
+#[test]
 fn containers_that_swap_their_addresses_need_only_one_peer() {
     let site = Site::new();
     let mut containers = [1, 2, 3].map(|node| site.start(node, &EQUAL));
@@ -189,7 +207,8 @@ fn credentials_of_a_cluster_are_never_overwritten() {
     assert_eq!(stop(&mut container), Some(0));
     fs::remove_dir_all(site.volume(1)).unwrap();
     for order in ["yes", "force"] {
-        let output = site.container(1, &[("PPSW_FOUND", order)]).output().unwrap();
+        let output =
+            site.container(1, &[("PPSW_FOUND", order), ("PPSW_JOIN_LIMIT", "0")]).output().unwrap();
         assert!(
             said(&output).contains("admin/key.pem shows that there is one"),
             "{}",

@@ -13,7 +13,7 @@ use ppsw_config::NodeConfig;
 use ppsw_control::{
     Applicant,
     client::{Credentials, Operator},
-    founding::{self, Answer, Newcomer},
+    founding::{self, Answer, Callers, Newcomer},
     identity,
     token::Token,
 };
@@ -101,9 +101,10 @@ impl<'a> Plan<'a> {
     pub(super) async fn become_member(&self) -> Result<(), Failure> {
         let data = &self.config.data;
         if !files::exists(&identity::dir(data)) {
-            let answers = founding::answer(self.config.control, || self.describe())?;
+            let callers = Callers::default();
+            let answers = founding::answer(self.config.control, || self.describe(), &callers)?;
             tokio::select! {
-                result = for_owner(data, self.ask_until_member()) => result?,
+                result = for_owner(data, self.ask_until_member(&callers)) => result?,
                 () = answers => return Err("cannot answer the peers any longer".into()),
             }
         }
@@ -130,7 +131,7 @@ impl<'a> Plan<'a> {
         signs.find(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0))
     }
 
-    async fn ask_until_member(&self) -> Result<(), Failure> {
+    async fn ask_until_member(&self, callers: &Callers) -> Result<(), Failure> {
         let limit = join_limit()?;
         let begun = Instant::now();
         let mut last_reason = String::new();
@@ -140,7 +141,12 @@ impl<'a> Plan<'a> {
             if peers.is_empty() {
                 peers.extend(self.peer_in_token());
             }
-            let answers = founding::ask(&peers, own.control).await;
+            let mut answers = founding::ask(&peers, own.control).await;
+            // The founder of a cluster often names no peer but itself. A stranger gains nothing by
+            // calling, because a join checks the certificate of the cluster first.
+            if answers.is_empty() && !own.may_found {
+                answers = founding::ask(&callers.as_peers(own.control.port()), own.control).await;
+            }
 
             let (reason, pause) = match decide(&own, self.order, &answers) {
                 Step::Found => return self.found().await,
@@ -150,8 +156,7 @@ impl<'a> Plan<'a> {
                 },
                 Step::Wait(reason) => (reason + &self.why_not_founding(), QUESTION_INTERVAL),
             };
-            // Only a name or a file can still change.
-            if peers.is_empty() && self.token_file.is_none() {
+            if self.order == Order::Join && peers.is_empty() && self.token_file.is_none() {
                 return Err(reason.into());
             }
             if begun.elapsed() >= limit {
