@@ -154,7 +154,7 @@ impl<'a> Plan<'a> {
                     Ok(()) => return Ok(()),
                     Err(error) => (format!("cannot join yet: {error}"), JOIN_INTERVAL),
                 },
-                Step::Wait(reason) => (reason + &self.why_not_founding(), QUESTION_INTERVAL),
+                Step::Wait(reason) => (reason + &self.why_not_founding(&answers), QUESTION_INTERVAL),
             };
             if self.order == Order::Join && peers.is_empty() && self.token_file.is_none() {
                 return Err(reason.into());
@@ -174,17 +174,18 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns a further sentence if the node would not found a cluster even with all answers.
-    fn why_not_founding(&self) -> String {
+    fn why_not_founding(&self, answers: &[Answer]) -> String {
+        let is_joiner = |answer: &Answer| matches!(answer, Answer::Newcomer(it) if !it.may_found);
         match self.sign_of_cluster() {
-            _ if self.order == Order::Join => {
+            None if self.order == Order::Join && answers.iter().all(is_joiner) => {
                 " For a new cluster, one node needs PPSW_FOUND=yes.".to_owned()
             }
-            Some(sign) => format!(
+            Some(sign) if self.order != Order::Join => format!(
                 " This node founds no cluster, because {} shows that there is one. If that \
                  cluster is gone for good, remove its credentials and tokens.",
                 sign.display()
             ),
-            None => String::new(),
+            _ => String::new(),
         }
     }
 
