@@ -3,10 +3,19 @@
 //! With the fingerprint, a joining machine can check the cluster before it sends the secret. The
 //! control group stores only a hash of the secret.
 
-use std::net::SocketAddr;
+use std::{
+    io::{self, Read},
+    net::SocketAddr,
+    path::Path,
+};
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
+
+use crate::files;
+
+/// Maximum size of a file with a token, which has fewer than 200 characters.
+const FILE_BYTES_MAX: u64 = 4_096;
 
 /// Length of the random secret.
 const SECRET_BYTES: usize = 20;
@@ -77,6 +86,51 @@ impl Token {
     }
 }
 
+/// Returns the text of a file with a token, without surrounding white space. The path `-` stands
+/// for standard input.
+///
+/// # Errors
+/// If the file cannot be read, is too long or is empty. The error never quotes the content.
+pub fn read_file(path: &Path) -> io::Result<String> {
+    if path == Path::new("-") {
+        return read_from(io::stdin().lock(), "standard input");
+    }
+    let (file, _) = files::open(path)?;
+    read_from(file, &path.display().to_string())
+}
+
+/// Reads to the end, because the length of a pipe is not known beforehand.
+fn read_from(input: impl Read, name: &str) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let read = input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
+    read.map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(not_a_token(name, &format!("more than {FILE_BYTES_MAX} bytes")));
+    }
+    let text = decode(&bytes);
+    let text = text.trim_start_matches('\u{feff}').trim();
+    if text.is_empty() {
+        return Err(not_a_token(name, "nothing"));
+    }
+    Ok(text.to_owned())
+}
+
+/// Decodes UTF-8, or the UTF-16 that PowerShell writes. [`Token::parse`] refuses damaged text.
+fn decode(bytes: &[u8]) -> String {
+    let Some(utf16) = bytes.strip_prefix(b"\xff\xfe") else {
+        return String::from_utf8_lossy(bytes).into_owned();
+    };
+    let (units, _) = utf16.as_chunks();
+    String::from_utf16_lossy(&Vec::from_iter(units.iter().copied().map(u16::from_le_bytes)))
+}
+
+fn not_a_token(name: &str, found: &str) -> io::Error {
+    let text = format!(
+        "{name}: expected a join token, found {found}; `ppswctl token create` prints a token"
+    );
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
 /// Whether a text encodes this many bytes in lower-case hexadecimal.
 fn is_hex(text: &str, bytes: usize) -> bool {
     text.len() == 2 * bytes && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
@@ -124,6 +178,29 @@ mod tests {
             assert!(Token::parse(&token.to_line()).unwrap() == token);
             assert!(token.peer.is_some() && !token.to_line().contains('['));
         }
+    }
+
+    #[test]
+    fn file_is_read_as_people_save_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("token");
+        let line = Token::new(&"0f".repeat(32)).to_line();
+        let windows = format!("\u{feff}{line}\r\n");
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for content in
+            [line.as_bytes(), format!("{line}\n\n").as_bytes(), windows.as_bytes(), &utf16]
+        {
+            files::write(&path, content, files::Access::Secret).unwrap();
+            assert_eq!(read_file(&path).unwrap(), line);
+        }
+    }
+
+    #[test]
+    fn endless_empty_and_missing_files_are_refused() {
+        let error = |path: &str| read_file(Path::new(path)).unwrap_err().to_string();
+        assert!(error("/dev/zero").contains("found more than 4096 bytes"));
+        assert!(error("/dev/null").contains("/dev/null: expected a join token, found nothing"));
+        assert!(error("/nowhere/token").contains("/nowhere/token"));
     }
 
     #[test]

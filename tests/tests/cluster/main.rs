@@ -32,6 +32,7 @@ mod rolling;
 mod salvage;
 mod sites;
 mod table_sources;
+mod token_file;
 mod unknown;
 mod upgrade;
 mod versions;

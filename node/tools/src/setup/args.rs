@@ -1,9 +1,9 @@
 //! The command lines of `ppswd init` and `ppswd join`.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{io, net::IpAddr, path::PathBuf};
 
 use clap::Args;
-use ppsw_control::state::Balancer;
+use ppsw_control::{state::Balancer, token};
 
 /// Arguments of `ppswd init`.
 #[derive(Debug, Args)]
@@ -35,8 +35,11 @@ pub struct InitArgs {
 #[derive(Debug, Args)]
 pub struct JoinArgs {
     /// Join token, from `ppswd init` or `ppswctl token create`.
-    #[arg(long)]
-    pub(super) token: String,
+    #[arg(long, required_unless_present = "token_file")]
+    token: Option<String>,
+    /// File with the join token, or `-` for standard input. Unlike an argument, it is hidden from other users.
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
     /// Control address of any node in the cluster [default: the one in the token].
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) peer: Option<String>,
@@ -48,6 +51,16 @@ pub struct JoinArgs {
     /// Use this ppswd.toml, and only obtain the node's identity.
     #[arg(long, value_name = "FILE", conflicts_with = "MachineArgs")]
     pub(super) config: Option<PathBuf>,
+}
+
+impl JoinArgs {
+    /// Returns the text of the token. Call this only once, because it may read standard input.
+    pub(super) fn read_token(&self) -> io::Result<String> {
+        match &self.token_file {
+            Some(path) => token::read_file(path),
+            None => Ok(self.token.clone().unwrap_or_default()),
+        }
+    }
 }
 
 /// Values for a new `ppswd.toml`.

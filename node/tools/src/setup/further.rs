@@ -22,8 +22,8 @@ use super::{
 };
 
 /// Joins the cluster, starts the node, and reports whether the other nodes can reach it.
-pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
-    let token = Token::parse(&args.token)?;
+pub(super) async fn set_up(args: &JoinArgs, token_text: &str) -> Result<(), Failure> {
+    let token = Token::parse(token_text)?;
     service::check_machine()?;
     let peer = args.peer.as_ref().map_or(token.peer, |peer| peer.parse().ok());
     let settings = Settings::plan(&args.machine, peer.map(|peer| peer.ip()))?;
@@ -36,7 +36,7 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
         Some(identity) => check_cluster(&identity, &token, &config.data)?,
         None => {
             survey::check_sending_addresses(config).await;
-            let node = enrol_with_checks(config, args).await?;
+            let node = enrol_with_checks(config, args, token_text).await?;
             if args.replace {
                 say(
                     "The disk of a replaced node has the CA's key. Unless it was wiped, replace the CA with `ppswctl ca rotate`.",
@@ -86,12 +86,13 @@ pub(super) async fn set_up(args: &JoinArgs) -> Result<(), Failure> {
 pub(super) async fn enrol(
     config: &NodeConfig,
     args: &JoinArgs,
+    token: &str,
     machine: Option<NewMachine>,
 ) -> Result<NodeId, Failure> {
     let peer = args.peer.as_deref();
     let applicant =
         machine.map_or_else(|| Applicant::Named(config.name.clone()), Applicant::Listening);
-    let join = ppsw_control::join(&config.data, config.control, &args.token, peer, Some(applicant));
+    let join = ppsw_control::join(&config.data, config.control, token, peer, Some(applicant));
     let node = for_owner(&config.data, join).await?;
     say(&format!("joined the cluster as node {node}"));
     Ok(node)
@@ -99,10 +100,14 @@ pub(super) async fn enrol(
 
 /// Like [`enrol`], but listens at the control address meanwhile, so that the peer can check that it
 /// reaches this machine.
-async fn enrol_with_checks(config: &NodeConfig, args: &JoinArgs) -> Result<NodeId, Failure> {
+async fn enrol_with_checks(
+    config: &NodeConfig,
+    args: &JoinArgs,
+    token: &str,
+) -> Result<NodeId, Failure> {
     let listener = net::listen(config.control)?;
     let machine = NewMachine { host_name: config.name.clone(), replace: args.replace };
-    let mut enrolled = std::pin::pin!(enrol(config, args, Some(machine)));
+    let mut enrolled = std::pin::pin!(enrol(config, args, token, Some(machine)));
     loop {
         tokio::select! {
             result = &mut enrolled => return result,

@@ -50,8 +50,9 @@ pub async fn init(args: InitArgs) -> Result<(), Failure> {
 /// # Errors
 /// The step that has failed, and what to do.
 pub async fn join(args: JoinArgs) -> Result<(), Failure> {
+    let token = args.read_token()?;
     match &args.config {
-        Some(path) => further::enrol(&NodeConfig::read(path)?, &args, None).await.map(drop),
-        None => further::set_up(&args).await,
+        Some(path) => further::enrol(&NodeConfig::read(path)?, &args, &token, None).await.map(drop),
+        None => further::set_up(&args, &token).await,
     }
 }
