@@ -5,6 +5,14 @@ pub(crate) mod gauges;
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub(crate) fn describe() {
+    describe_gauge!(
+        "ppsw_build_info",
+        "Always 1. The labels give the version of this node's program, and the highest feature level that it supports."
+    );
+    describe_gauge!(
+        "ppsw_cluster_feature_level",
+        "Feature level of the cluster, as far as this node knows."
+    );
     describe_gauge!("ppsw_drained", "1 if this node is drained or being drained.");
     describe_gauge!(
         "ppsw_node_fault",

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use metrics::gauge;
-use ppsw_base::NodeId;
+use ppsw_base::{NodeId, levels::FEATURE_LEVEL};
 use ppsw_spool::{
     group::{Group, GroupStatus},
     queue::{MessageState, Partition},
@@ -30,6 +30,8 @@ const CERTIFICATE_KINDS: [&str; 7] =
 
 /// Updates the gauges until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
+    gauge!("ppsw_build_info", "version" => env!("CARGO_PKG_VERSION"), "feature_level" => FEATURE_LEVEL.to_string())
+        .set(1);
     let mut published_lags = BTreeSet::new();
     let stop = context.stop.clone();
     for round in 0_u32.. {
@@ -37,6 +39,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         update_soft_bounce(&context);
         update_push_grace(&context);
         update_refused_balancers(&context);
+        gauge!("ppsw_cluster_feature_level").set(context.last_state().settings.feature_level);
         gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
         if round % ROUNDS_PER_FULL_UPDATE == 0 {
             update_lags(&context, &mut published_lags);

@@ -10,6 +10,7 @@
 
 mod backlog;
 mod backup;
+mod build_info;
 mod certificates;
 mod clocks;
 mod cost;
