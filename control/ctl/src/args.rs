@@ -45,7 +45,7 @@ pub(crate) use queue::{Filter, Grouping, QueueCommand, Selection};
 pub(crate) use rehearsal::{
     NewPolicy, PolicyCommand, PolicyTest, Pull, Replay, Route, Session, SoftBounce, Unpushed,
 };
-pub(crate) use tables::{ListsCommand, Push, TablesCommand};
+pub(crate) use tables::{Comparison, ListsCommand, Push, TablesCommand};
 pub(crate) use trace::Trace;
 pub(crate) use user::{UserChange, UserCommand};
 
@@ -58,7 +58,7 @@ const GLOBAL: &str = "Global options";
     name = "ppswctl",
     version,
     after_help = "Exit codes: 0 success; 1 refused or failed; 2 usage error; 3 no node answered; 4 timeout; 5 partitions \
-                  are unknown. `route` has its own.\n\
+                  are unknown; 6 `diff --exit-code` has found differences. `route` has its own.\n\
                   Commands that manage things accept the singular and the plural: `node list` or `nodes list`.\n\
                   TIME is a duration such as 30s, 5m, 2h or 1d, or a number of seconds. NODE is a node's number or name:\n\
                   `2`, `node-2`, `ppsw-2.example.org` as in its ppswd.toml, or `ppsw-2`.\n\

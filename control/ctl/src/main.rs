@@ -120,6 +120,9 @@ enum Failure {
     /// The result was printed, but some partitions are unknown.
     #[error("{0}")]
     Incomplete(String),
+    /// The result was printed, and it shows differences that the caller wants as an exit code.
+    #[error("{0}")]
+    Differs(String),
 }
 
 impl Failure {
@@ -130,6 +133,7 @@ impl Failure {
             Self::Unreachable(_) => 3,
             Self::TimedOut(_) => 4,
             Self::Unknown(_) | Self::Incomplete(_) => 5,
+            Self::Differs(_) => 6,
         }
     }
 
@@ -207,7 +211,8 @@ fn report_failure(failure: &Failure, matches: &ArgMatches, json: bool) -> ExitCo
     let name = format!("`{}` needs", command_name(matches));
     let text = failure.to_string().replacen("this command needs", &name, 1);
     // If a result has been printed, a second object would make the output invalid JSON.
-    if json && !matches!(failure, Failure::Incomplete(_) | Failure::Found(_)) {
+    if json && !matches!(failure, Failure::Incomplete(_) | Failure::Found(_) | Failure::Differs(_))
+    {
         let code = failure.exit_code();
         say!("{}", serde_json::json!({ "error": text, "code": code }));
     }
@@ -223,12 +228,24 @@ fn write_line(text: fmt::Arguments<'_>) {
 
 /// Prints the result of a command.
 fn print(report: &impl Report, as_json: bool) {
-    if as_json {
-        // A `Value` sorts its keys, as released versions have printed them.
-        say!("{}", serde_json::json!(report));
-    } else {
-        write_bytes(terminal::without_overrides(&report.to_string()).as_bytes());
+    exit_on_write_error(try_print(report, as_json));
+}
+
+/// Like [`print`], but returns if standard output is closed, so that the exit code still counts.
+fn print_and_go_on(report: &impl Report, as_json: bool) {
+    match try_print(report, as_json) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+        result => exit_on_write_error(result),
     }
+}
+
+fn try_print(report: &impl Report, as_json: bool) -> io::Result<()> {
+    // A `Value` sorts its keys, as released versions have printed them.
+    let text =
+        if as_json { format!("{}\n", serde_json::json!(report)) } else { report.to_string() };
+    let mut out = io::stdout().lock();
+    out.write_all(terminal::without_overrides(&text).as_bytes())?;
+    out.flush()
 }
 
 /// Maps the empty string, which nodes send for an absent value, to `None` (`null` in JSON).
@@ -484,6 +501,11 @@ async fn run_policy(
         PolicyCommand::Check { dir } => Ok(policy::check(&dir, json).await),
         PolicyCommand::Test(options) => offline::test(&options, json).await,
         PolicyCommand::Replay(options) => replay::replay(&options, json).await,
+        PolicyCommand::Diff(options) => {
+            let mut admin = target.connect().await?;
+            tables::diff(&mut admin, options, json).await?;
+            Ok(ExitCode::SUCCESS)
+        }
         PolicyCommand::Push(options) => {
             let mut admin = target.connect().await?;
             tables::push(&mut admin, options, json).await?;
@@ -537,10 +559,7 @@ async fn run_tables(
     match command {
         TablesCommand::Push(options) => tables::push(admin, options, json).await?,
         TablesCommand::Versions => tables::versions(admin, json).await?,
-        TablesCommand::Diff { a, b, dir, table, limit } => {
-            let sides = unpushed::sides(a, b, dir);
-            tables::diff(admin, sides, table.as_deref(), limit, json).await?;
-        }
+        TablesCommand::Diff(options) => tables::diff(admin, options, json).await?,
         TablesCommand::Export { table } => tables::export(admin, &table, json).await?,
         TablesCommand::Rollback { version, reason, author, yes } => {
             // An old version can bring back passwords or rights that have since been withdrawn.

@@ -32,7 +32,7 @@ use tonic::{Response, Streaming};
 use crate::{
     Failure,
     address::Admin,
-    args::Push,
+    args::{Comparison, Push},
     impact::{Grace, Impact, Revived},
     import::Import,
     preview,
@@ -506,20 +506,25 @@ impl Attribution {
 /// Prints how `b` differs from the version `a`, with at most `limit` entries for each file.
 pub(crate) async fn diff(
     admin: &mut Admin,
-    (a, b): (String, Side),
-    table: Option<&str>,
-    limit: u32,
+    options: Comparison,
     as_json: bool,
 ) -> Result<(), Failure> {
+    let Comparison { a, b, dir, table, limit, exit_code } = options;
+    let (a, b) = unpushed::sides(a, b, dir);
     let a = resolve_version(admin, &a).await?;
     let (b, directory) = match b {
         Side::Version(b) => (resolve_version(admin, &b).await?, Vec::new()),
         // The uploaded files take the place of version `b`, so the 0 is only a placeholder.
         Side::Directory(dir) => (0, unpushed::upload(admin, &dir).await?),
     };
-    let path = table.map(path_from_table_name).unwrap_or_default();
+    let path = table.as_deref().map(path_from_table_name).unwrap_or_default();
     let reply = admin.diff(pb::DiffRequest { a, b, limit, path, directory }).await?.into_inner();
-    crate::print(&Diff::new(&reply), as_json);
+    crate::print_and_go_on(&Diff::new(&reply), as_json);
+
+    let differing = reply.files.len() as u64 + u64::from(reply.omitted);
+    if exit_code && differing > 0 {
+        return Err(Failure::Differs(format!("differences in {}", counted(differing, "file"))));
+    }
     Ok(())
 }
 

@@ -18,6 +18,8 @@ pub(crate) enum PolicyCommand {
     Test(PolicyTest),
     /// Run the envelopes in mail logs through a policy, and show what would change. Sends nothing. Exit code 1: there are changes.
     Replay(Replay),
+    /// Compare a directory with the pushed files, or two versions with each other. Same as `tables diff`.
+    Diff(super::Comparison),
     /// Check a directory, and activate it on all nodes as a new version. Same as `tables push`.
     Push(super::Push),
     /// Write a version into a directory as it was pushed, from the cluster or from a backup.

@@ -23,6 +23,29 @@ pub(crate) struct Push {
     pub(crate) allow_open_relay: bool,
 }
 
+/// Two sets of files to compare.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct Comparison {
+    /// A version number, or `pushed` for the files of the active version. A directory is compared with `pushed`.
+    #[arg(default_value = "pushed")]
+    pub(crate) a: String,
+    /// A version number, a directory, or `active` for the live tables, including those that were edited or set separately.
+    #[arg(default_value = "active")]
+    pub(crate) b: String,
+    /// Same as a directory for B.
+    #[arg(long, value_name = "DIR", conflicts_with = "b")]
+    pub(crate) dir: Option<PathBuf>,
+    /// Compare only this table, or the tables of `domains/DOMAIN`, `lists/NAME` or a directory such as `users/`.
+    #[arg(long, value_parser = NonEmpty::new())]
+    pub(crate) table: Option<String>,
+    /// Maximum number of entries to show for each file.
+    #[arg(long, default_value_t = 20)]
+    pub(crate) limit: u32,
+    /// Exit with 6 if any file differs. No failure has this code.
+    #[arg(long)]
+    pub(crate) exit_code: bool,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum TablesCommand {
     /// Check a directory, store it as a new version, and activate it on all nodes. Sends only changed files.
@@ -30,23 +53,7 @@ pub(crate) enum TablesCommand {
     /// List stored versions and recent changes.
     Versions,
     /// Compare two versions, or a version with a directory. Without arguments, show where the live tables differ from the pushed files.
-    Diff {
-        /// A version number, or `pushed` for the files of the active version. A directory is compared with `pushed`.
-        #[arg(default_value = "pushed")]
-        a: String,
-        /// A version number, a directory, or `active` for the live tables, including those that were edited or set separately.
-        #[arg(default_value = "active")]
-        b: String,
-        /// Same as a directory for B.
-        #[arg(long, value_name = "DIR", conflicts_with = "b")]
-        dir: Option<PathBuf>,
-        /// Compare only this table, or the tables of `domains/DOMAIN` or `lists/NAME`.
-        #[arg(long, value_parser = NonEmpty::new())]
-        table: Option<String>,
-        /// Maximum number of entries to show for each file.
-        #[arg(long, default_value_t = 20)]
-        limit: u32,
-    },
+    Diff(Comparison),
     /// Activate an older version. At a terminal, it asks before it brings back passwords, rights or relay networks.
     Rollback {
         version: u64,

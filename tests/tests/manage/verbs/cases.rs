@@ -37,6 +37,7 @@ pub(crate) const CASES: &[Case] = &[
     ("tables-push", tables::push),
     ("tables-versions", tables::versions),
     ("tables-diff", tables::diff),
+    ("policy-diff", tables::policy_diff),
     ("tables-export", tables::export),
     ("tables-get", tables::get),
     ("tables-rollback", tables::rollback),

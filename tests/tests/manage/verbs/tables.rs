@@ -89,6 +89,14 @@ pub(crate) fn versions(stage: &mut Stage) {
     );
 }
 
+pub(crate) fn policy_diff(stage: &mut Stage) {
+    stage.human(0, &["policy", "diff", "2", "3"], &["tables/nocallout"]);
+    stage.human(6, &["policy", "diff", "2", "3", "--exit-code"], &["differences in 1 file"]);
+    stage.json(6, &["policy", "diff", "2", "3", "--exit-code"], &["files", "omitted"]);
+    stage.json(0, &["policy", "diff", "3", "3", "--exit-code"], &["files", "omitted"]);
+    stage.human(1, &["policy", "diff", "1", "77", "--exit-code"], &["77"]);
+}
+
 pub(crate) fn diff(stage: &mut Stage) {
     let words = ["changed tables/nocallout: 1 added, 1 removed, 0 changed", "+ third.example.org"];
     stage.human(0, &["tables", "diff", "2", "3"], &words);
