@@ -48,6 +48,9 @@ const WAITS_MARK: &str = "ppsw-waits";
 /// `serve::membership` keeps it from using them on other nodes.
 const SELF_DRAIN_METHODS: [&str; 3] = ["Status", "Drain", "Undrain"];
 
+/// All that a pusher may call. `serve::admin` removes table entries and recipients from the replies.
+const PUSHER_METHODS: [&str; 5] = ["Offer", "Upload", "Push", "ListVersions", "Diff"];
+
 /// Methods that can invalidate the caller's own credential. Their replies must still arrive.
 const SELF_REVOKING_METHODS: [&str; 2] = ["RevokeCredential", "RetireCa"];
 
@@ -231,7 +234,9 @@ fn check_role(service: &str, method: &str, role: Role) -> Result<(), Status> {
         _ => &[Role::Node],
     };
     let is_own_drain = role == Role::Node && SELF_DRAIN_METHODS.contains(&method);
-    if !allowed.contains(&role) && !is_own_drain {
+    let is_for_pusher =
+        role == Role::Pusher && service == ADMIN && PUSHER_METHODS.contains(&method);
+    if !allowed.contains(&role) && !is_own_drain && !is_for_pusher {
         return Err(wrong_role(allowed, role));
     }
     Ok(())
@@ -382,6 +387,17 @@ mod tests {
             refused.message(),
             "this command needs operator or admin credentials; these are a viewer's"
         );
+    }
+
+    #[test]
+    fn pusher_may_only_push_and_compare() {
+        let (_state, guard) = guard(cluster(3));
+        let pusher = peer(Role::Pusher, None);
+        let ok = |service, method| guard.admit(service, method, Some(&pusher)).is_ok();
+        let methods = NEEDED_ROLES.iter().map(|(method, _)| *method);
+        let allowed: Vec<_> = methods.filter(|&method| ok(ADMIN, method)).collect();
+        assert_eq!(allowed, ["Offer", "Upload", "Push", "ListVersions", "Diff"]);
+        assert!(!ok(NODE, "Push") && !ok(NODE, "Fetch") && !ok("ppsw.raft.v1.Raft", "Append"));
     }
 
     #[test]

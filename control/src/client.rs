@@ -21,7 +21,7 @@ use crate::{
 
 mod push;
 
-pub use push::{NewVersion, Pushed, change, push, restore, stage};
+pub use push::{NewVersion, Pushed, Staged, change, push, restore, stage};
 
 /// Why a connection failed.
 #[derive(Debug, thiserror::Error)]

@@ -90,7 +90,8 @@ impl<'a> NewCredential<'a> {
 /// credential when it is first used.
 ///
 /// # Errors
-/// If this node lacks the CA's key, `folder` has a credential already, or a file cannot be written.
+/// If this node lacks the CA's key, the cluster is too old for the role, `folder` has a credential
+/// already, or a file cannot be written.
 pub fn make_credential(
     data: &Path,
     name: &str,
@@ -140,8 +141,19 @@ fn sign(
     lifetime: Duration,
 ) -> Result<Option<String>, PlaneError> {
     let Some(authority) = identity.authority()? else { return Ok(None) };
+    let book = AddressBook::load(data)?;
+    if book.feature_level < role.level() {
+        return Err(PlaneError::Refused(format!(
+            "the role {} needs feature level {}, but this node has only seen level {}: upgrade \
+             and start all nodes first",
+            role.as_str(),
+            role.level(),
+            book.feature_level
+        )));
+    }
+
     let now = SystemClock.now();
-    let revoked_ms = AddressBook::load(data)?.revoked.get(name).copied();
+    let revoked_ms = book.revoked.get(name).copied();
     let description = wanted(name, role, now, lifetime, revoked_ms);
     Ok(Some(authority.sign_operator(&pki::request(key)?, &description, now)?))
 }
@@ -223,5 +235,13 @@ mod tests {
         assert!(again.to_string().contains("choose another directory"), "{again}");
         let bad = make_credential(&data, "a b", Role::Admin, None, &dir.path().join("x"));
         assert!(bad.unwrap_err().to_string().contains("expected a name"));
+
+        let out = dir.path().join("ci");
+        let level = Role::Pusher.level();
+        AddressBook::new(Vec::new()).at_level(level - 1).store(&data).unwrap();
+        let early = make_credential(&data, "ci", Role::Pusher, None, &out).unwrap_err();
+        assert!(early.to_string().contains("needs feature level 10"), "{early}");
+        AddressBook::new(Vec::new()).at_level(level).store(&data).unwrap();
+        make_credential(&data, "ci", Role::Pusher, None, &out).unwrap();
     }
 }

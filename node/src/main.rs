@@ -115,7 +115,7 @@ enum Command {
         /// Directory for ca.pem, cert.pem and key.pem.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
-        /// Role of the credential: admin, operator or viewer.
+        /// Role of the credential: admin, operator, viewer or pusher.
         #[arg(long, default_value = "admin", value_parser = Role::parse_operator)]
         role: Role,
         /// Lifetime, at most ten years [default: 365d].

@@ -80,10 +80,14 @@ pub(crate) async fn upload(admin: &mut Admin, dir: &Path) -> Result<Vec<FileRef>
             dir.display()
         )));
     }
-    // An older node would ignore the directory, and answer for its active version.
-    let settings = status::ask(admin).await?.settings.unwrap_or_default();
-    require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
-    Ok(client::stage(admin, &files).await?)
+    let staged = client::stage(admin, &files).await?;
+    // An older node would ignore the directory, and answer for its active version. Releases up to
+    // 0.6.0 tell their level only in the status, which a pusher may not ask for.
+    if staged.feature_level < REHEARSAL_LEVEL {
+        let settings = status::ask(admin).await?.settings.unwrap_or_default();
+        require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
+    }
+    Ok(staged.files)
 }
 
 /// Reads a directory in the form in which nodes get it.

@@ -60,15 +60,25 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
     Ok(Pushed { done, sent_files, sent_bytes })
 }
 
-/// Sends files to the node without activating them. Later requests name them by the returned list.
+/// Files that a node has received, but not activated.
+#[derive(Clone, Debug)]
+pub struct Staged {
+    /// Later requests name the files by this list.
+    pub files: Vec<pb::FileRef>,
+    /// The feature level of the cluster, or 0 if the node is too old to say.
+    pub feature_level: u32,
+}
+
+/// Sends files to the node without activating them.
 ///
 /// # Errors
 /// The answer of the node.
 pub async fn stage(
     admin: &mut AdminClient<Channel>,
     files: &BTreeMap<String, Bytes>,
-) -> Result<Vec<pb::FileRef>, Status> {
-    Ok(offer(admin, files).await?.refs)
+) -> Result<Staged, Status> {
+    let Offered { refs, reply, .. } = offer(admin, files).await?;
+    Ok(Staged { files: refs, feature_level: reply.feature_level })
 }
 
 /// The offered files, the node's reply to the offer, and the amount that had to be uploaded.

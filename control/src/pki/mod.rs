@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use data_encoding::HEXLOWER;
 use jiff::{Timestamp, ToSpan, tz::TimeZone};
-use ppsw_base::{NodeId, UnixMs};
+use ppsw_base::{NodeId, UnixMs, levels::PUSHER_LEVEL};
 use ppsw_proto::control as pb;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -76,6 +76,8 @@ pub enum Role {
     Operator,
     /// An operator who can only read.
     Viewer,
+    /// A program that pushes the policy and its tables, and compares them with a directory.
+    Pusher,
 }
 
 /// The holder of a certificate, at the other end of a connection.
@@ -139,21 +141,32 @@ impl Role {
             Self::Admin => "admin",
             Self::Operator => "operator",
             Self::Viewer => "viewer",
+            Self::Pusher => "pusher",
+        }
+    }
+
+    /// The feature level from which all nodes accept this role. Older ones refuse its requests.
+    pub(crate) const fn level(self) -> u32 {
+        match self {
+            Self::Pusher => PUSHER_LEVEL,
+            Self::Node | Self::Admin | Self::Operator | Self::Viewer => 0,
         }
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let all = [Self::Node, Self::Admin, Self::Operator, Self::Viewer];
+        let all = [Self::Node, Self::Admin, Self::Operator, Self::Viewer, Self::Pusher];
         all.into_iter().find(|role| role.as_str() == text)
     }
 
     /// Parses the role of an operator.
     ///
     /// # Errors
-    /// If the text is not `admin`, `operator` or `viewer`. The message lists these roles.
+    /// If the text is not `admin`, `operator`, `viewer` or `pusher`. The message lists these roles.
     pub fn parse_operator(text: &str) -> Result<Self, String> {
         let role = Self::parse(text).filter(|role| *role != Self::Node);
-        role.ok_or_else(|| format!("expected the role admin, operator or viewer, not {text:?}"))
+        role.ok_or_else(|| {
+            format!("expected the role admin, operator, viewer or pusher, not {text:?}")
+        })
     }
 }
 
@@ -400,7 +413,9 @@ pub fn peer(der: &[u8]) -> Result<Peer, PkiError> {
     let subject = certificate.subject();
     let role = text_of(subject.iter_organization().next())
         .and_then(|text| Role::parse(&text))
-        .ok_or_else(|| unfit_peer("has no role (O=node, O=admin, O=operator or O=viewer)"))?;
+        .ok_or_else(|| {
+            unfit_peer("has no role (O=node, O=admin, O=operator, O=viewer or O=pusher)")
+        })?;
     let cluster = text_of(subject.iter_organizational_unit().next())
         .ok_or_else(|| unfit_peer("names no cluster (OU)"))?;
     let name = common_name(subject).ok_or_else(|| unfit_peer("has no name (CN)"))?;
@@ -410,7 +425,7 @@ pub fn peer(der: &[u8]) -> Result<Peer, PkiError> {
                 .and_then(|number| number.parse().ok())
                 .ok_or_else(|| unfit_peer("has role node but no node number"))?,
         ),
-        Role::Admin | Role::Operator | Role::Viewer => None,
+        Role::Admin | Role::Operator | Role::Viewer | Role::Pusher => None,
     };
     let created = text_of(subject.iter_by_oid(&OID_X509_SERIALNUMBER).next());
     Ok(Peer {

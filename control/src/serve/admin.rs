@@ -503,7 +503,16 @@ impl Admin for Service {
         request: Request<pb::PushRequest>,
     ) -> Result<Response<pb::ActivateReply>, Status> {
         let by = caller_name(&request);
-        tables::push(&self.0, by, request.into_inner()).await.map(Response::new)
+        let role = peer(&request)?.role;
+        let mut reply = tables::push(&self.0, by, request.into_inner()).await?;
+        // The examples name recipients of queued and recent mail.
+        if role == pki::Role::Pusher
+            && let Some(pb::activate_reply::Result::Activated(activated)) = &mut reply.result
+            && let Some(impact) = &mut activated.impact
+        {
+            impact.examples.clear();
+        }
+        Ok(Response::new(reply))
     }
 
     async fn rollback(
@@ -534,7 +543,13 @@ impl Admin for Service {
         &self,
         request: Request<pb::DiffRequest>,
     ) -> Result<Response<pb::DiffReply>, Status> {
-        tables::diff(&self.0, request.into_inner()).await.map(Response::new)
+        let role = peer(&request)?.role;
+        let mut request = request.into_inner();
+        // A comparison with an empty table would show any table, so a pusher only gets counts.
+        if role == pki::Role::Pusher {
+            request.limit = 0;
+        }
+        tables::diff(&self.0, request).await.map(Response::new)
     }
 
     type BackupStream = tables::Chunks;

@@ -36,7 +36,7 @@ pub(super) async fn create(
     pki::request_key_hash(&csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
 
     let state = context.state();
-    state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
+    state.require_level(CREDENTIAL_LEVEL.max(role.level())).map_err(Status::failed_precondition)?;
     let revoked_at_ms = state.revoked_at(&name);
     let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked_at_ms);
     let request = pb::SignRequest { node: 0, csr, credential: Some(wanted) };

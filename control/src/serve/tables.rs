@@ -73,6 +73,7 @@ pub(super) async fn offer(
         generation: versions.generation,
         version: versions.active,
         unchanged,
+        feature_level: state.settings.feature_level,
     })
 }
 

@@ -4542,6 +4542,9 @@ pub struct OfferReply {
     /// The files are those of the active version.
     #[prost(bool, tag = "4")]
     pub unchanged: bool,
+    /// The level of the cluster. 0: the node is too old to say.
+    #[prost(uint32, tag = "5")]
+    pub feature_level: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UploadReply {

@@ -12,6 +12,7 @@ mod conditions;
 mod console;
 mod dns_check;
 mod explain;
+mod gitops;
 mod grace;
 mod mail_log;
 mod manager_pages;

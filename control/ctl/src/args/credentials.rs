@@ -14,7 +14,7 @@ pub(crate) enum CredentialsCommand {
         #[arg(value_parser = NonEmpty::new())]
         name: String,
         /// Role of the credential.
-        #[arg(long, value_parser = ["admin", "operator", "viewer"])]
+        #[arg(long, value_parser = ["admin", "operator", "viewer", "pusher"])]
         role: String,
         /// Lifetime, at most ten years [default: 365d].
         #[arg(long = "for", value_name = "TIME", value_parser = age::duration)]

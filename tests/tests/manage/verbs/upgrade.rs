@@ -6,11 +6,16 @@ use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
     leap::Leap,
-    poll, wait_for,
+    poll,
+    process::program,
+    wait_for,
 };
 use serde_json::Value;
 
-use super::{cases, stage::Stage};
+use super::{
+    cases,
+    stage::{Stage, said},
+};
 
 /// Length beyond which a node shortens its log: twice the segment with which the nodes began.
 const LOG_FLOOR: usize = 128 << 20;
@@ -187,6 +192,60 @@ fn labels_wait_for_the_last_node() {
     cluster.restart(3);
     cluster.wait_ready(3);
     cluster.apply_config();
+}
+
+/// A released node does not know the role `pusher`. It must refuse such a certificate, and go on.
+#[test]
+#[ignore = "needs the programs of a released version: tests/run upgrade"]
+fn pushers_wait_for_the_last_node() {
+    let mut cluster = Cluster::start_released(&released());
+    for id in [1, 2] {
+        cluster.kill(id);
+        cluster.restart(id);
+        cluster.wait_ready(id);
+    }
+    let dir = cluster.dir();
+    let out = dir.join("ci").display().to_string();
+    let create = ["credentials", "create", "ci", "--role", "pusher", "--out", &out];
+    let (code, text) = cluster.ctl(&create);
+    assert!(code == 1 && text.contains("expected a newer ppswd on every node"), "{text}");
+    let mut on_a_node = Command::new(program("ppswd"));
+    on_a_node.args(["credentials", "ci", "--role", "pusher", "--out", &out, "--config"]);
+    let text = said(&on_a_node.arg(dir.join("node-1/ppswd.toml")).output().unwrap());
+    assert!(text.contains("needs feature level 10"), "{text}");
+
+    // Only a falsified address book yields a credential this early.
+    let book = dir.join("node-1/data/identity/members.json");
+    cluster.stop_node(1);
+    let true_book = std::fs::read(&book).unwrap();
+    let mut false_book: Value = serde_json::from_slice(&true_book).unwrap();
+    false_book["feature_level"] = 10.into();
+    std::fs::write(&book, false_book.to_string()).unwrap();
+    assert!(on_a_node.status().unwrap().success());
+    std::fs::write(&book, true_book).unwrap();
+    cluster.continue_node(1);
+    let versions_at = |cluster: &Cluster, id| {
+        let mut command = Command::new(program("ppswctl"));
+        command.args(["--credentials", &out, "tables", "versions", "--address"]);
+        said(&command.arg(cluster.node(id).control.to_string()).output().unwrap())
+    };
+    assert!(versions_at(&cluster, 3).contains("has no role"));
+    // An upgraded node records the credential in the log that the released one applies.
+    let records_nothing = Stage::lacks(&released(), &["credentials"]);
+    wait_for("the credential to be recorded", PATIENCE, || {
+        assert!(versions_at(&cluster, 1).contains("active"));
+        (records_nothing || cluster.ctl(&["credentials", "list"]).1.contains("pusher"))
+            .then_some(())
+    });
+    cluster.wait_ready(3);
+
+    cluster.kill(3);
+    cluster.restart(3);
+    std::fs::remove_dir_all(&out).unwrap();
+    wait_for("the new feature level", PATIENCE, || (cluster.ctl(&create).0 == 0).then_some(()));
+    wait_for("node 3 to answer", PATIENCE, || {
+        versions_at(&cluster, 3).contains("active").then_some(())
+    });
 }
 
 fn predates_0_6() -> bool {
