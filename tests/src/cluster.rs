@@ -220,6 +220,12 @@ impl Cluster {
         self.run_again(id, command);
     }
 
+    /// Like [`Self::restart`], through a command that executes its further arguments.
+    pub fn restart_through(&mut self, id: u64, mut wrapper: Command) {
+        wrapper.arg(program("ppswd"));
+        self.run_again(id, wrapper);
+    }
+
     /// Like [`Self::restart`], with the programs of a released version.
     pub fn restart_released(&mut self, id: u64, programs: &Path) {
         self.run_again(id, Command::new(programs.join("ppswd")));

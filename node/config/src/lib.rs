@@ -67,6 +67,9 @@ pub struct NodeConfig {
     /// another program must rotate them, as logrotate does in the Debian package.
     #[serde(default, deserialize_with = "values::optional_bytes", skip_serializing)]
     pub log_max_bytes: Option<u64>,
+    /// Also write the mail log to standard output: `text` for the lines of `mainlog`, or `json` for those
+    /// of `events.jsonl`. Mail never waits for the reader.
+    pub log_stdout: Option<LogFormat>,
     /// Directory with the initial policy and tables: `policy.kdl`, `tables/`, `domains/`, `lists/`,
     /// `users/`. Reloaded on SIGHUP. Ignored once a version has been pushed to the cluster
     /// (`ppswctl tables push`).
@@ -237,6 +240,14 @@ pub struct NodeConfig {
     #[serde(default)]
     pub manage: ManageConfig,
 }
+}
+
+/// A format of the mail log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    Text,
+    Json,
 }
 
 /// Reaction to a damaged or missing log.

@@ -87,6 +87,15 @@ fn log_limit_is_optional_and_has_a_minimum() {
 }
 
 #[test]
+fn log_on_standard_output_is_optional_and_has_two_formats() {
+    let with = |line: &str| toml::from_str::<NodeConfig>(&format!("{line}\n{GOOD}"));
+    assert_eq!(with("").unwrap().log_stdout, None);
+    assert_eq!(with("log_stdout = \"text\"").unwrap().log_stdout, Some(LogFormat::Text));
+    let error = with("log_stdout = \"yes\"").unwrap_err().to_string();
+    assert!(error.contains("expected `text` or `json`"), "{error}");
+}
+
+#[test]
 fn threads_are_limited() {
     let with = |line: &str| toml::from_str::<NodeConfig>(&format!("{line}\n{GOOD}")).unwrap();
     for (line, threads) in [("", None), ("threads = 1", Some(1)), ("threads = 1024", Some(1024))] {

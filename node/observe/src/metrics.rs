@@ -90,6 +90,10 @@ pub fn describe() {
     );
     describe_counter!("ppsw_maillog_errors_total", "Failed writes to the mail log.");
     describe_counter!(
+        "ppsw_maillog_stdout_lost_total",
+        "Lines of the mail log that standard output did not take."
+    );
+    describe_counter!(
         "ppsw_history_lost_total",
         "Events missing in the message history because its disk was slow, low or failing."
     );

@@ -7,10 +7,13 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::SystemClock;
-use ppsw_config::NodeConfig;
+use ppsw_config::{LogFormat, NodeConfig};
 use ppsw_control::{Plane, Unanswered};
 use ppsw_deliver::Deliverer;
-use ppsw_observe::{http, maillog::MailLog};
+use ppsw_observe::{
+    http,
+    maillog::{Format, MailLog},
+};
 use ppsw_policy::route::own;
 use ppsw_smtp::FrontEnd;
 use ppsw_spool::log::SpaceLimits;
@@ -61,8 +64,13 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let configuration = configured(&config, &plane, &hooks.live).await;
     let configuration = configuration.map_err(|failure| ask_for_restart(&config, failure))?;
     tasks.spawn(hooks.live.clone().watch_for_open_relays(configuration.clone()));
-    let (log, log_thread) =
-        MailLog::open(&config.log, config.log_max_bytes, plane.node(), Arc::new(SystemClock))?;
+    let (log, log_thread) = MailLog::open_with_stdout(
+        &config.log,
+        config.log_max_bytes,
+        config.log_stdout.map(log_format),
+        plane.node(),
+        Arc::new(SystemClock),
+    )?;
     let log = log.traced(start::telemetry(&config, &dialer, &plane, &metrics)?);
     let certificate_files = CertificateFiles::note(&config.certificates);
     let Running { front, deliverer, cache, rate_file, traffic } = Node {
@@ -99,6 +107,13 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _ = tokio::time::timeout(STOP_TIMEOUT, log_written).await;
     drop(plane);
     outcome.map_err(|failure| ask_for_restart(&config, failure))
+}
+
+const fn log_format(setting: LogFormat) -> Format {
+    match setting {
+        LogFormat::Text => Format::Text,
+        LogFormat::Json => Format::Json,
+    }
 }
 
 fn set_spool_limits(config: &NodeConfig, plane: &Plane) {

@@ -14,6 +14,7 @@ mod dns_check;
 mod explain;
 mod gitops;
 mod grace;
+mod log_stdout;
 mod mail_log;
 mod manager_pages;
 mod new_site;

@@ -8,8 +8,8 @@
 //! Callers describe an event with borrowed data, such as an [`ArrivalEvent`]. A method of
 //! [`MailLog`] copies it into an owned type from the module `event`, and queues it. On the other
 //! side, `writer` appends to the files, `line` formats the text for `mainlog`, and `rotation` keeps
-//! the files within their size. The traffic counters are updated before an event is queued, so they
-//! stay correct even if its line is lost.
+//! the files within their size. `stdout` copies the lines to standard output. The traffic counters
+//! are updated before an event is queued, so they stay correct even if its line is lost.
 //!
 //! The log does not use the appenders of `tracing`, because they rotate files only by time and
 //! cannot write an event in two formats.
@@ -17,6 +17,7 @@
 mod event;
 mod line;
 mod rotation;
+mod stdout;
 mod writer;
 
 use std::{
@@ -36,9 +37,11 @@ use tokio::sync::mpsc;
 
 use event::{AddressAttempt, Arrival, Delivery, Event, Operator, Record, Rejection};
 use rotation::Share;
+use stdout::StdoutCopy;
 use writer::{Entry, LogFile, SharedState, Writer};
 
 pub use event::{Accounts, Client};
+pub use writer::Format;
 
 use crate::{
     otlp::{self, Spans},
@@ -167,6 +170,20 @@ impl MailLog {
         node: u64,
         clock: Arc<dyn Clock>,
     ) -> io::Result<(Self, LogThread)> {
+        Self::open_with_stdout(dir, bytes_max, None, node, clock)
+    }
+
+    /// Like [`Self::open`], but also copies the lines of one format to standard output.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`].
+    pub fn open_with_stdout(
+        dir: &Path,
+        bytes_max: Option<u64>,
+        stdout: Option<Format>,
+        node: u64,
+        clock: Arc<dyn Clock>,
+    ) -> io::Result<(Self, LogThread)> {
         std::fs::create_dir_all(dir)?;
         let [main_share, json_share, audit_share] =
             bytes_max.map_or([None; 3], |total| Share::divide(total).map(Some));
@@ -183,6 +200,7 @@ impl MailLog {
             main,
             json,
             audit: LogFile::unopened(&dir.join("audit.jsonl"), audit_share),
+            stdout: stdout.map(|format| StdoutCopy::start(format, node, &clock)).transpose()?,
             stamps: Stamps::default(),
         };
         let thread = thread::Builder::new().name("maillog".into()).spawn(move || writer.run())?;

@@ -29,6 +29,7 @@ use super::{
     event::{Event, JsonLine, Record},
     line::push_main_line,
     rotation::{self, Share},
+    stdout::StdoutCopy,
 };
 
 /// How long the writer waits for more events after the first, to write them together. Under load,
@@ -74,13 +75,49 @@ pub(super) struct Writer {
     pub(super) json: LogFile,
     /// Gets a copy of the events of the help desk and the console, which are kept for longer.
     pub(super) audit: LogFile,
+    pub(super) stdout: Option<StdoutCopy>,
     pub(super) stamps: Stamps,
 }
 
+/// The format of `mainlog`, or that of `events.jsonl`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Text,
+    Json,
+}
+
 /// Formatted lines that wait to be appended to `mainlog` and `events.jsonl`.
-struct Batches {
+#[derive(Default)]
+pub(super) struct Batches {
     main: String,
     json: Vec<u8>,
+}
+
+impl Batches {
+    /// Appends an event in both formats.
+    pub(super) fn push(&mut self, record: &Record, node: u64, stamps: &mut Stamps) {
+        let Self { main, json } = self;
+        let Record { time, event } = record;
+        main.push_str(stamps.log_time(*time));
+        main.push(' ');
+        push_main_line(main, event);
+        main.push('\n');
+
+        let start = json.len();
+        let line = JsonLine { time: &stamps.rfc3339(*time), node, event };
+        if serde_json::to_writer(&mut *json, &line).is_err() {
+            json.truncate(start);
+        } else {
+            json.push(b'\n');
+        }
+    }
+
+    pub(super) fn lines(&self, format: Format) -> &[u8] {
+        match format {
+            Format::Text => self.main.as_bytes(),
+            Format::Json => &self.json,
+        }
+    }
 }
 
 /// The reason why the writer has stopped adding events to its batches.
@@ -116,9 +153,15 @@ impl Writer {
             last_end = self.fill_batches(first, &mut batches);
             self.report_lost_events(&mut batches);
 
+            if let Some(stdout) = &self.stdout {
+                stdout.offer(batches.lines(stdout.format));
+            }
             self.reopen_if_due(&mut last_reopen_check);
             self.main.append(batches.main.as_bytes());
             self.json.append(&batches.json);
+        }
+        if let Some(stdout) = self.stdout {
+            stdout.finish();
         }
     }
 
@@ -149,26 +192,13 @@ impl Writer {
 
     /// Appends an event to both batches. An audit event is also written to its own file at once.
     fn add_to_batches(&mut self, record: &Record, batches: &mut Batches) {
-        let Batches { main, json } = batches;
-        let Record { time, event } = record;
-        main.push_str(self.stamps.log_time(*time));
-        main.push(' ');
-        push_main_line(main, event);
-        main.push('\n');
-
-        let start = json.len();
-        let line = JsonLine { time: &self.stamps.rfc3339(*time), node: self.node, event };
-        if serde_json::to_writer(&mut *json, &line).is_err() {
-            json.truncate(start);
-        } else {
-            json.push(b'\n');
-        }
-
-        if event.is_audited() {
+        let start = batches.json.len();
+        batches.push(record, self.node, &mut self.stamps);
+        if record.event.is_audited() {
             // The audit file starts unopened, and `reopen_if_due` does not cover it. This call both
             // creates it for the first audit event and notices later rotations.
             self.audit.reopen_if_moved();
-            self.audit.append(&json[start..]);
+            self.audit.append(&batches.json[start..]);
         }
     }
 
@@ -350,17 +380,21 @@ impl OpenFile {
     }
 }
 
-struct WriteFailure {
+pub(super) struct WriteFailure {
     /// Some bytes were written before the error.
-    is_partial: bool,
-    why: io::Error,
+    pub(super) is_partial: bool,
+    pub(super) why: io::Error,
 }
 
 /// Writes all bytes, on a new line if the file ends within one.
 ///
 /// Unlike `write_all`, this reports whether anything was written before an error. The caller needs
 /// to know, or the next event would be joined to half a line and become unreadable too.
-fn write(file: &mut File, ends_mid_line: bool, bytes: &[u8]) -> Result<(), WriteFailure> {
+pub(super) fn write(
+    file: &mut impl Write,
+    ends_mid_line: bool,
+    bytes: &[u8],
+) -> Result<(), WriteFailure> {
     let mut is_partial = false;
     let chunks = if ends_mid_line { [b"\n".as_slice(), bytes] } else { [b"".as_slice(), bytes] };
     for mut rest in chunks {
