@@ -98,7 +98,7 @@ pub struct NodeConfig {
     /// the same as `address` in the section `manage`.
     pub mta_sts_https: Option<SocketAddr>,
     /// DNS resolvers. If you list none, the node uses those in `/etc/resolv.conf` and follows changes to
-    /// that file.
+    /// that file. The search list for the short names of services always comes from that file.
     #[serde(default)]
     pub dns: Vec<SocketAddr>,
     /// An SMTP listener.

@@ -7,6 +7,7 @@ mod referrals;
 mod resolv_conf;
 mod resolver;
 mod scoped;
+mod search_list;
 mod servers;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,4 @@
-//! Follows the `nameserver` lines of `/etc/resolv.conf`. No other line matters, because every name
-//! that we look up is complete.
+//! Follows the `nameserver` lines of `/etc/resolv.conf`.
 
 use std::{
     io,
@@ -11,9 +10,9 @@ use std::{
 use ppsw_sys::{files, net};
 
 /// A change of the file takes effect after this time.
-const REREAD_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const REREAD_INTERVAL: Duration = Duration::from_secs(1);
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
+pub(super) const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A generous limit: the C library uses only the first three servers.
 const SERVERS_MAX: usize = 16;

@@ -257,12 +257,8 @@ impl Node<'_> {
             .also_trusting(https::roots(self.config)?);
         let policy_fetcher = Arc::new(web.clone().for_policies());
         let ca_file = self.config.sts_ca_file.clone();
-        let sts = StsPolicies::new(
-            self.dns.clone(),
-            policy_fetcher.clone(),
-            Arc::new(SystemClock),
-            ca_file,
-        );
+        let sts =
+            StsPolicies::new(self.dns.clone(), policy_fetcher, Arc::new(SystemClock), ca_file);
         tasks.spawn(sts.clone().refresh());
 
         let find_key = Box::new(move |name: &str| certificates.key(name));
@@ -273,8 +269,9 @@ impl Node<'_> {
             Arc::new(ClusterConnector::new(self.plane.clone(), find_key, has_certificates))
         };
 
+        let token_fetcher = Arc::new(web.clone().for_policies().for_services());
         let tokens =
-            Tokens::new(policy_fetcher, Arc::new(self.plane.grants()), Arc::new(SystemClock));
+            Tokens::new(token_fetcher, Arc::new(self.plane.grants()), Arc::new(SystemClock));
         let callouts =
             CalloutClient::new(connector.clone(), Arc::new(SystemClock), self.host_name())
                 .with_sts(self.dns.clone(), sts.clone())
@@ -446,7 +443,7 @@ impl Node<'_> {
             log: self.log.clone(),
             host_name: self.host_name(),
             settings: self.config.https_domains,
-            web: web.clone(),
+            web: web.clone().for_services(),
         });
         let task_domains = domains.clone();
         tasks.spawn(async move { task_domains.run().await });
@@ -481,7 +478,7 @@ impl Node<'_> {
             loaded_sender.send_replace(true);
         }));
 
-        let web = Arc::new(web.with_limits(certificates::FETCH));
+        let web = Arc::new(web.with_limits(certificates::FETCH).for_services());
         // The "suggestions" are the renewal windows that CAs publish for their certificates.
         tasks.spawn(certificates::follow_suggestions(plane.clone(), web.clone()));
         tasks.spawn(certificates::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
@@ -632,7 +629,7 @@ impl Node<'_> {
             configuration: self.configuration.clone(),
             configuration_of: super::live::configuration_of,
             keys: page_keys,
-            web,
+            web: web.for_services(),
             lists: self.hooks.lists.clone(),
             own_mail: self.own_mail(),
         };

@@ -24,6 +24,7 @@ mod relay;
 mod reputation;
 mod return_paths;
 mod routes;
+mod short_names;
 mod soft_bounce;
 mod sts;
 mod tables;

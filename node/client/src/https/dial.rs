@@ -9,7 +9,7 @@ use std::{
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use ppsw_dial::{Stream, interleave, race};
-use ppsw_policy::public::is_public;
+use ppsw_policy::{dns::DnsError, public::is_public, route::service_addresses};
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     task::JoinSet,
@@ -83,7 +83,8 @@ impl HttpsFetcher {
         } else {
             vec![format!("{}:{}", host(url), port(url))]
         };
-        let addresses = self.resolve(&proxy.url, deadline).await;
+        let lookup = service_addresses(&*self.dns, host(&proxy.url));
+        let addresses = self.resolve(&proxy.url, lookup, deadline).await;
         let addresses = interleave(addresses.map_err(|error| no_tunnel(url, proxy, &error))?);
         let mut routes = Vec::new();
         for target in targets {
@@ -162,7 +163,11 @@ impl HttpsFetcher {
         url: &Url,
         deadline: Instant,
     ) -> Result<Vec<SocketAddr>, FetchError> {
-        let mut addresses = self.resolve(url, deadline).await?;
+        let mut addresses = if self.is_for_services {
+            self.resolve(url, service_addresses(&*self.dns, host(url)), deadline).await?
+        } else {
+            self.resolve(url, self.dns.addresses(host(url)), deadline).await?
+        };
         if self.is_public_only {
             addresses.retain(|address| is_public(address.ip()));
             if addresses.is_empty() {
@@ -172,11 +177,16 @@ impl HttpsFetcher {
         Ok(interleave(addresses))
     }
 
-    async fn resolve(&self, url: &Url, deadline: Instant) -> Result<Vec<SocketAddr>, FetchError> {
+    /// Returns the address in a URL, or else those that `lookup` finds for its host.
+    async fn resolve(
+        &self,
+        url: &Url,
+        lookup: impl Future<Output = Result<Vec<IpAddr>, DnsError>>,
+        deadline: Instant,
+    ) -> Result<Vec<SocketAddr>, FetchError> {
         let addresses = match ip_literal(url) {
             Some(address) => vec![address],
             None => {
-                let lookup = self.dns.addresses(host(url));
                 let answer = self.with_deadline(deadline, "DNS answer", lookup).await?;
                 answer.map_err(|why| FetchError::NoAddress { host: host(url).to_owned(), why })?
             }

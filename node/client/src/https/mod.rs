@@ -192,6 +192,8 @@ pub struct HttpsFetcher {
     proxy: Option<Arc<Proxy>>,
     /// Whether it refuses servers that have no public IP address.
     is_public_only: bool,
+    /// Whether the administrator has named the servers: see [`Self::for_services`].
+    is_for_services: bool,
 }
 
 impl HttpsFetcher {
@@ -204,6 +206,7 @@ impl HttpsFetcher {
             tls: https_config(public_roots()),
             proxy: None,
             is_public_only: false,
+            is_for_services: false,
         }
     }
 
@@ -228,6 +231,12 @@ impl HttpsFetcher {
     /// to direct our requests at servers inside the network.
     pub fn public_only(self) -> Self {
         Self { is_public_only: true, ..self }
+    }
+
+    /// Also finds servers through `/etc/hosts` and the search list. This is only for URLs that the
+    /// administrator has chosen, and never for those that follow from mail or from the DNS.
+    pub fn for_services(self) -> Self {
+        Self { is_for_services: true, ..self }
     }
 
     /// Selects the mode for MTA-STS policies, which differs in three ways:

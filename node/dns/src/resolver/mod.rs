@@ -52,6 +52,7 @@ use super::{
     answers::{AddressCache, AnswerCache, MxCache, TextCache, TlsaCache},
     hosts_file::HostsFile,
     name,
+    search_list::SearchList,
     upstream::Upstream,
 };
 
@@ -73,6 +74,7 @@ pub struct Resolver {
     /// MX records, by domain.
     mx_cache: MxCache,
     hosts_file: HostsFile,
+    search_list: Option<SearchList>,
     /// The addresses of both IP families together, by host.
     address_cache: AddressCache,
     /// The answers to lookups of IPv4 addresses alone.
@@ -135,12 +137,15 @@ impl Resolver {
         Upstream::fixed(servers).map(Self::with_upstream).map_err(|e| setup_error(&e))
     }
 
-    /// Creates a resolver for these servers, or for those of the machine if there are none.
+    /// Creates a resolver for these servers, or for those of the machine if there are none. The
+    /// search list is that of the machine in both cases.
     pub fn configured(servers: &[SocketAddr]) -> Result<Self, DnsError> {
-        match servers {
-            [] => Self::following("/etc/resolv.conf".as_ref()),
-            servers => Self::new(servers),
-        }
+        let path = Path::new("/etc/resolv.conf");
+        let resolver = match servers {
+            [] => Self::following(path)?,
+            servers => Self::new(servers)?,
+        };
+        Ok(Self { search_list: Some(SearchList::new(path)), ..resolver })
     }
 
     /// Creates a resolver for the servers in a `resolv.conf`, and follows the changes of that file.
@@ -157,6 +162,7 @@ impl Resolver {
             // memory of one record. An IP address uses none.
             mx_cache: AnswerCache::new("MX", |mx| mx.host.len()),
             hosts_file: HostsFile::new("/etc/hosts".as_ref()),
+            search_list: None,
             address_cache: AnswerCache::new("addresses", |_| 0),
             ipv4_cache: AnswerCache::new("A", |_| 0),
             ipv6_cache: AnswerCache::new("AAAA", |_| 0),
@@ -503,6 +509,11 @@ impl Dns for Resolver {
 
     fn in_hosts_file(&self, host: &str) -> Vec<IpAddr> {
         self.hosts_file.addresses(host, SystemClock.instant())
+    }
+
+    fn completions(&self, host: &str) -> Vec<String> {
+        let Some(list) = &self.search_list else { return Vec::new() };
+        list.completions(host, SystemClock.instant())
     }
 
     async fn family(&self, host: &str, v6: bool) -> Result<Vec<IpAddr>, DnsError> {

@@ -12,6 +12,7 @@ use super::{Dns, DnsError, Mx};
 pub struct FixedDns {
     names: BTreeMap<String, Records>,
     reverse: BTreeMap<IpAddr, Vec<String>>,
+    search_list: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -57,6 +58,13 @@ impl FixedDns {
         self
     }
 
+    /// Appends a domain to the search list.
+    #[must_use]
+    pub fn with_search_domain(mut self, domain: &str) -> Self {
+        self.search_list.push(domain.to_owned());
+        self
+    }
+
     /// Makes all queries for this name fail temporarily (SERVFAIL).
     #[must_use]
     pub fn broken(mut self, name: &str) -> Self {
@@ -99,6 +107,10 @@ impl Dns for FixedDns {
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
         self.answer(host, |records| &records.addresses)
+    }
+
+    fn completions(&self, host: &str) -> Vec<String> {
+        self.search_list.iter().map(|domain| format!("{host}.{domain}")).collect()
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {

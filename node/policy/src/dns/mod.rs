@@ -112,6 +112,12 @@ pub trait Dns: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The names that the short name of a service may stand for, by the search list of
+    /// `/etc/resolv.conf`. No query applies that list by itself.
+    fn completions(&self, _host: &str) -> Vec<String> {
+        Vec::new()
+    }
+
     /// PTR names.
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError>;
     /// The PTR names of a client that has just connected. During a flood of clients, no other node

@@ -228,7 +228,7 @@ impl AddressResolver<'_> {
                     .shared_search(
                         index,
                         router,
-                        &route.text,
+                        &route.cache_key(),
                         pin!(search.manual(&route, route_options)),
                     )
                     .await;

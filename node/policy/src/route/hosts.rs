@@ -20,7 +20,7 @@ use futures::future::join_all;
 use super::{
     destination::{Demands, Host},
     manual_route::{ManualRoute, RouteTarget, Word},
-    notes::{Lookups, Source},
+    notes::{Lookups, Naming, Source},
     own,
     router::{DnsLookup, NotFound, Transport},
 };
@@ -181,7 +181,7 @@ impl Search<'_> {
 
     /// Finds the hosts for one word of a manual route.
     async fn hosts_of_word(&self, word: &Word, source: Source) -> WordHosts {
-        let Word { text: word, target } = word;
+        let Word { text: word, target, naming } = word;
         let (mut candidates, port, domain) = match target {
             Some(RouteTarget::Domain(domain)) => match self.lookups.mx(domain).await {
                 Ok(found) => (found, self.transport.port, Some(domain)),
@@ -203,7 +203,8 @@ impl Search<'_> {
         // MX hosts are never looked up in `/etc/hosts`, so that the owner of a domain cannot direct
         // mail to names that only this machine knows.
         let source = if domain.is_some() { Source::Dns } else { source };
-        let mut resolved = self.resolve_addresses(candidates, port, domain.is_some(), source).await;
+        let mut resolved =
+            self.resolve_addresses(candidates, port, domain.is_some(), source, *naming).await;
         let gateway = domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
         for host in &mut resolved.hosts {
             host.demands.gateway.clone_from(&gateway);
@@ -313,7 +314,8 @@ impl Search<'_> {
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
 
-        let resolved = self.resolve_addresses(mx, port, has_mx, Source::Dns).await;
+        let resolved =
+            self.resolve_addresses(mx, port, has_mx, Source::Dns, Naming::Complete).await;
         let is_own_mx = resolved.own_rank.is_some();
         DomainHosts { outcome: resolved.into_domain_outcome(has_mx), is_own_mx }
     }
@@ -327,11 +329,12 @@ impl Search<'_> {
         port: u16,
         by_mx: bool,
         source: Source,
+        naming: Naming,
     ) -> Resolved {
         let answers = concurrently(candidates, limits::MX_HOSTS_MAX, |mx| async move {
             let found = match mx.host.parse::<IpAddr>() {
                 Ok(address) => Ok(vec![address]),
-                Err(_) => self.lookups.host(&mx.host, source).await,
+                Err(_) => self.lookups.host(&mx.host, source, naming).await,
             };
             (mx, found)
         })

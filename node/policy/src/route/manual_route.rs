@@ -1,9 +1,9 @@
 //! Parses the hosts of a manual route: `host`, `host:port`, `[IPv6]:port` or `domain/mx`, separated by
 //! blanks or commas.
 
-use std::net::IpAddr;
+use std::{borrow::Cow, net::IpAddr};
 
-use super::notes::Source;
+use super::notes::{Naming, Source};
 use crate::{
     language::{
         filled::Span,
@@ -15,7 +15,7 @@ use crate::{
 /// The hosts that a policy or a table names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ManualRoute {
-    /// The whole route, as shown in messages and used as a cache key.
+    /// The whole route, as shown in messages.
     pub(super) text: String,
     /// Where the hosts are looked up. The keywords `bydns` and `byname` in the route change this.
     pub(super) source: Source,
@@ -30,6 +30,7 @@ pub(super) struct Word {
     pub(super) text: String,
     /// `None` if the word is invalid.
     pub(super) target: Option<RouteTarget>,
+    pub(super) naming: Naming,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,13 +52,23 @@ impl ManualRoute {
     }
 
     /// Creates a route to one host.
-    pub(super) fn to_host(host: &str, port: u16) -> Self {
+    pub(super) fn to_host(host: &str, port: u16, naming: Naming) -> Self {
         let text =
             if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
         let mut route = Self::without_words(&text);
         let target = Some(RouteTarget::Host(host.to_ascii_lowercase(), Some(port)));
-        route.words.push(Word { text, target });
+        route.words.push(Word { text, target, naming });
         route
+    }
+
+    /// Returns a key that only routes with the same hosts have. The text is not enough, because a
+    /// name means less if a client has supplied it.
+    pub(super) fn cache_key(&self) -> Cow<'_, str> {
+        if self.open_names.is_empty() {
+            return Cow::Borrowed(&self.text);
+        }
+        let namings = Vec::from_iter(self.words.iter().map(|word| word.naming));
+        Cow::Owned(format!("{} {namings:?}", self.text))
     }
 
     pub(super) fn is_blank(&self) -> bool {
@@ -87,8 +98,11 @@ impl ManualRoute {
                         parse_host_and_port(&text).map(|(host, port)| RouteTarget::Host(host, port))
                     }
                 };
-                self.open_names.extend(OpenName::of_host(domain.unwrap_or(word)));
-                self.words.push(Word { text, target });
+                let open_name = OpenName::of_host(domain.unwrap_or(word));
+                let is_service = open_name.is_none() && domain.is_none();
+                let naming = if is_service { Naming::MayBeShort } else { Naming::Complete };
+                self.open_names.extend(open_name);
+                self.words.push(Word { text, target, naming });
             }
         }
     }

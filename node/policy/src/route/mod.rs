@@ -39,6 +39,7 @@ pub use destination::{
     Auth, Changes, ClientOptions, Demands, Destination, Host, IpFamily, LongLines, OwnCertificate,
     PasswordMechanism, Program, Protocol, Sts, Tls,
 };
+pub use notes::service_addresses;
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
 pub use target::{
@@ -152,6 +153,8 @@ pub(crate) async fn verify_for(
 
 #[cfg(test)]
 mod golden;
+#[cfg(test)]
+mod search_list_tests;
 #[cfg(test)]
 mod slot_tests;
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::{
     destination::{Destination, Host, Protocol, Tls},
     hosts::{DomainHosts, HostOutcome, RouteOptions, Search as HostSearch, renumber_preferences},
     manual_route::ManualRoute,
+    notes::Naming,
     resolver::AddressResolver,
     router::{DnsLookup, NextHop, NotFound, Router, Transport},
     target::RouteResult,
@@ -130,10 +131,12 @@ impl AddressResolver<'_> {
         // The key holds everything that the search depends on: the transport, and either the next
         // hops or, without any, the recipient's domain. Recipients in different domains thus share
         // one search if they all go to the same relay host.
-        let key = format!(
+        let mut key = format!(
             "{transport_index} {} {hops_or_reason}",
             if hops.is_empty() { &**domain } else { "" }
         );
+        // The same text means less if a client has supplied it.
+        key.extend(hops.iter().map(|hop| if hop.open_name.is_some() { '?' } else { '!' }));
         let found = self.shared_search(index, router, &key, pin!(hosts)).await;
 
         let mut outcome =
@@ -354,6 +357,12 @@ fn apply_tls(destination: &mut Destination, policies: &[HopPolicy<'_>], domain: 
     }
 }
 
+/// Says whether the host of a next hop may be a short name. A final dot rules that out.
+fn naming_of(hop: &Hop) -> Naming {
+    let has_final_dot = syntax::split_port(&hop.text).0.trim_end_matches(']').ends_with('.');
+    if hop.open_name.is_some() || has_final_dot { Naming::Complete } else { Naming::MayBeShort }
+}
+
 /// Fails with a reason, which gets the code `default` unless it begins with one.
 fn fail_with_status(why: &str, default: Status) -> HostOutcome {
     let (status, text) = Status::split(why);
@@ -378,7 +387,7 @@ impl HostSearch<'_> {
     async fn hosts_of_recipient_domain(&self, domain: &str, options: &DnsLookup) -> HostOutcome {
         let found = match self.transport.protocol {
             Protocol::Smtp => self.by_dns(domain, options).await,
-            _ => self.single_host(domain, self.transport.port).await,
+            _ => self.single_host(domain, self.transport.port, Naming::Complete).await,
         };
         match found {
             HostOutcome::NotFound(why) => fail_with_status(&why, Status::BAD_DOMAIN),
@@ -428,7 +437,7 @@ impl HostSearch<'_> {
     async fn hosts_of_hop(&self, hop: &Hop) -> DomainHosts {
         let port = hop.port.unwrap_or(self.transport.port);
         if !hop.by_mx || self.transport.protocol != Protocol::Smtp {
-            return self.single_host(&hop.host, port).await.into();
+            return self.single_host(&hop.host, port, naming_of(hop)).await.into();
         }
         let mut found = self.search_domain(&hop.host, &List::default(), port).await;
         if let HostOutcome::Hosts(hosts) = &mut found.outcome {
@@ -438,8 +447,8 @@ impl HostSearch<'_> {
     }
 
     /// Looks up the addresses of a host, without asking for MX records.
-    async fn single_host(&self, host: &str, port: u16) -> HostOutcome {
-        let route = ManualRoute::to_host(host, port);
+    async fn single_host(&self, host: &str, port: u16, naming: Naming) -> HostOutcome {
+        let route = ManualRoute::to_host(host, port, naming);
         self.manual(&route, RouteOptions { randomize: false, not_found: NotFound::Decline }).await
     }
 }

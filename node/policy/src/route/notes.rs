@@ -90,6 +90,24 @@ pub(super) enum Source {
     FileFirst,
 }
 
+/// Whether the search list of `/etc/resolv.conf` applies to the name of a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Naming {
+    /// The administrator has written all of the name, and may have left out its domain.
+    MayBeShort,
+    /// The name is taken as it is. If one from mail or from the DNS were completed, strangers could
+    /// reach internal hosts, and a wildcard would attract the mail for domains that do not exist.
+    Complete,
+}
+
+/// Returns the addresses of a server that the administrator has named, as a route would find them.
+///
+/// # Errors
+/// The name has no address, or the DNS does not answer.
+pub async fn service_addresses(dns: &dyn Dns, host: &str) -> Result<Vec<IpAddr>, DnsError> {
+    Lookups { dns, notes: None }.host(host, Source::DnsFirst, Naming::MayBeShort).await
+}
+
 /// Makes DNS queries and records them.
 #[derive(Clone, Copy)]
 pub(super) struct Lookups<'a> {
@@ -106,7 +124,38 @@ impl Lookups<'_> {
         found
     }
 
-    pub(super) async fn host(&self, host: &str, source: Source) -> Result<Vec<IpAddr>, DnsError> {
+    /// Returns the addresses of a host. Unlike in the C library, the search list always comes last,
+    /// so that it cannot capture a name that has addresses of its own.
+    pub(super) async fn host(
+        &self,
+        host: &str,
+        source: Source,
+        naming: Naming,
+    ) -> Result<Vec<IpAddr>, DnsError> {
+        match self.host_as_written(host, source).await {
+            Err(denial @ (DnsError::NoName | DnsError::NoRecord))
+                if naming == Naming::MayBeShort =>
+            {
+                // Boxed, so that the future of every lookup does not grow.
+                Box::pin(self.completed_host(host)).await.unwrap_or(Err(denial))
+            }
+            answer => answer,
+        }
+    }
+
+    /// Returns the first answer for a completion that is no denial. A temporary failure ends the
+    /// search, because a later name may belong to another host.
+    async fn completed_host(&self, host: &str) -> Option<Result<Vec<IpAddr>, DnsError>> {
+        for name in self.dns.completions(host) {
+            match self.addresses(&name).await {
+                Err(DnsError::NoName | DnsError::NoRecord) => {}
+                answer => return Some(answer),
+            }
+        }
+        None
+    }
+
+    async fn host_as_written(&self, host: &str, source: Source) -> Result<Vec<IpAddr>, DnsError> {
         match source {
             Source::Dns => self.addresses(host).await,
             Source::DnsFirst => self

@@ -88,3 +88,19 @@ async fn document_is_posted_only_once() {
     let asked = servers.iter_mut().filter_map(|server| server.asked.try_recv().ok());
     assert_eq!(asked.filter(|request| request.starts_with("POST")).count(), 1);
 }
+
+#[tokio::test]
+async fn only_services_are_completed_and_prove_the_name_in_their_url() {
+    let ca = Authority::new("ca");
+    let completed = format!("{HOST}.svc");
+    let servers = [HOST, &completed]
+        .map(|name| Server::start(&ca.issue(name, 2100), |_| Answer::Say(ok("hello"))));
+    let dns = FixedDns::default().with_search_domain("svc");
+    let dns = Arc::new(dns.with_address(&completed, [127, 0, 0, 1].into()));
+    let client = HttpsFetcher { dns, ..fetcher() };
+    let [right, wrong] = servers.each_ref().map(|server| source(HOST, server.address, &ca.pem));
+    assert_eq!(client.fetch(&right, None).await.unwrap_err().kind(), "dns");
+    let client = client.for_services();
+    assert!(is_hello(&client.fetch(&right, None).await));
+    assert_eq!(client.fetch(&wrong, None).await.unwrap_err().kind(), "certificate");
+}

@@ -126,6 +126,17 @@ async fn proxy_gets_only_checked_addresses_for_the_urls_of_strangers() {
 }
 
 #[tokio::test]
+async fn proxy_may_have_a_short_name_even_for_policies() {
+    let site = Site::new(OPEN);
+    let dns = FixedDns::default()
+        .with_search_domain("svc")
+        .with_address("proxy.svc", "127.0.0.2".parse().unwrap());
+    let proxy = Proxy::new("http://proxy:3128", &[]).unwrap();
+    let client = site.client(dns).with_proxy(Some(proxy)).for_policies();
+    assert_eq!(site.get(&client, HOST).await, "hello");
+}
+
+#[tokio::test]
 async fn silent_address_of_the_proxy_is_passed_over() {
     let site = Site::new(OPEN);
     let dns = FixedDns::default()
