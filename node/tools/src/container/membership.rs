@@ -3,11 +3,7 @@
 //! An empty volume does not say whether the cluster is new or the volume was lost. A second cluster
 //! would take mail with the wrong policy and a single copy, so the node waits when in doubt.
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use ppsw_config::NodeConfig;
 use ppsw_control::{
@@ -15,7 +11,7 @@ use ppsw_control::{
     client::{Credentials, Operator},
     founding::{self, Answer, Callers, Newcomer},
     identity,
-    token::Token,
+    token::{self, Token},
 };
 use ppsw_sys::{Failure, files, owner::for_owner};
 use tokio::time::{Instant, sleep};
@@ -154,7 +150,9 @@ impl<'a> Plan<'a> {
                     Ok(()) => return Ok(()),
                     Err(error) => (format!("cannot join yet: {error}"), JOIN_INTERVAL),
                 },
-                Step::Wait(reason) => (reason + &self.why_not_founding(&answers), QUESTION_INTERVAL),
+                Step::Wait(reason) => {
+                    (reason + &self.why_not_founding(&answers), QUESTION_INTERVAL)
+                }
             };
             if self.order == Order::Join && peers.is_empty() && self.token_file.is_none() {
                 return Err(reason.into());
@@ -212,7 +210,9 @@ impl<'a> Plan<'a> {
 
     async fn join_at(&self, member: &str) -> Result<(), Failure> {
         let token = match &self.token_file {
-            Some(file) => read_token(file)?,
+            Some(file) => token::read_file(file).map_err(|error| {
+                format!("expected the output of `ppswctl token create` in PPSW_TOKEN_FILE: {error}")
+            })?,
             None => self.create_token(member).await?,
         };
         let NodeConfig { data, control, name, .. } = self.config;
@@ -235,17 +235,9 @@ impl<'a> Plan<'a> {
     }
 
     fn peer_in_token(&self) -> Option<String> {
-        let token = Token::parse(&read_token(self.token_file.as_ref()?).ok()?).ok()?;
+        let token = Token::parse(&token::read_file(self.token_file.as_ref()?).ok()?).ok()?;
         token.peer.map(|peer| peer.to_string())
     }
-}
-
-fn read_token(file: &Path) -> Result<String, Failure> {
-    let token = files::read(file, 4096).map(|it| String::from_utf8_lossy(&it).trim().to_owned());
-    token.map_err(|error| {
-        let file = file.display();
-        format!("expected the output of `ppswctl token create` in {file}: {error}").into()
-    })
 }
 
 fn join_limit() -> Result<Duration, Failure> {
