@@ -20,6 +20,7 @@ mod mailboxes;
 mod microsoft365;
 mod monitoring;
 mod package;
+mod podman;
 mod preset;
 mod service;
 
