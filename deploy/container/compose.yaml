@@ -1,7 +1,7 @@
 # A demonstration on one machine: three nodes with the starter policy, HAProxy, a sink for all mail, and Prometheus. Do not use
 # it for mail that matters, because all copies are on one disk. In this directory, run:
 #
-#   docker compose up --build      (or podman-compose up --build)
+#   docker compose up --build
 #   swaks --server 127.0.0.1:2525 --from you@example.net --to anna@example.edu
 #
 # The sink prints the message. docs/guides/containers.md#try-it-with-compose lists all ports.
@@ -22,28 +22,24 @@ x-node: &node
   ulimits:
     nofile: 65536
   healthcheck:
-    # Started and part of the cluster; readiness is the balancer's question. There is no curl in the image.
-    test: ["CMD-SHELL", "ppswctl --address $$PPSW_ADDRESS:2590 --credentials /run/ppswd/viewer --json status >/dev/null"]
+    # The node runs. Whether it can take mail, which needs a majority, is the balancer's question.
+    test: ["CMD", "ppswd", "health"]
     interval: 10s
     timeout: 5s
     retries: 6
     start_period: 30s
+  depends_on: [sink]
+  networks: [mail]
 
 x-environment: &environment
+  PPSW_PEER: ppsw-1 ppsw-2 ppsw-3
+  # Only if all peers say that they have no cluster. So a node that has lost its volume joins the others again.
+  PPSW_FOUND: "yes"
   PPSW_CONFIG: /usr/share/doc/ppswitch/examples/starter
   PPSW_PROXY_FROM: 172.30.25.10/32
-  PPSW_PEER: 172.30.25.11:2590
-  CREDENTIALS: /run/ppswd/admin
+  PPSW_LOG_STDOUT: text
 
 services:
-  # The credentials' volume belongs to root when it is new; the nodes are not root.
-  permissions:
-    image: ppswitch
-    user: "0:0"
-    network_mode: none
-    entrypoint: ["chown", "2525:2525", "/run/ppswd"]
-    volumes: ["credentials:/run/ppswd"]
-
   # Stands in for the DNS, the mail store and the Internet. It borrows the nodes' image, which has Perl.
   sink:
     image: ppswitch
@@ -65,38 +61,21 @@ services:
     environment:
       <<: *environment
       PPSW_NAME: ppsw-1.example.org
-      PPSW_ADDRESS: 172.30.25.11
-      PPSW_FOUND: "yes"
     volumes: ["data-1:/var/lib/ppswd", "credentials:/run/ppswd", "./ppswd.toml:/etc/ppswd/ppswd.toml:ro,z"]
-    depends_on:
-      permissions: { condition: service_completed_successfully }
-      sink: { condition: service_started }
-    networks:
-      mail: { ipv4_address: 172.30.25.11 }
 
   ppsw-2:
     <<: *node
     environment:
       <<: *environment
       PPSW_NAME: ppsw-2.example.org
-      PPSW_ADDRESS: 172.30.25.12
     volumes: ["data-2:/var/lib/ppswd", "credentials:/run/ppswd", "./ppswd.toml:/etc/ppswd/ppswd.toml:ro,z"]
-    depends_on:
-      ppsw-1: { condition: service_healthy }
-    networks:
-      mail: { ipv4_address: 172.30.25.12 }
 
   ppsw-3:
     <<: *node
     environment:
       <<: *environment
       PPSW_NAME: ppsw-3.example.org
-      PPSW_ADDRESS: 172.30.25.13
     volumes: ["data-3:/var/lib/ppswd", "credentials:/run/ppswd", "./ppswd.toml:/etc/ppswd/ppswd.toml:ro,z"]
-    depends_on:
-      ppsw-1: { condition: service_healthy }
-    networks:
-      mail: { ipv4_address: 172.30.25.13 }
 
   haproxy:
     image: docker.io/library/haproxy:2.8
@@ -118,15 +97,15 @@ services:
       - ../prometheus/rules.yml:/etc/prometheus/ppswitch.yml:ro,z
       - prometheus:/prometheus
     ports: ["127.0.0.1:9090:9090"]
-    networks:
-      mail: { ipv4_address: 172.30.25.30 }
+    networks: [mail]
 
 networks:
   mail:
     ipam:
       config:
-        # ppswd's addresses are fixed: they are in the state of the cluster.
+        # The nodes must know the addresses of their balancer and their resolver. All other containers get one from ip_range.
         - subnet: 172.30.25.0/24
+          ip_range: 172.30.25.128/25
 
 volumes:
   data-1: {}

@@ -8,7 +8,7 @@ rule_files: [ppswitch.yml]
 scrape_configs:
   - job_name: ppswd
     static_configs:
-      - targets: ["172.30.25.11:2580", "172.30.25.12:2580", "172.30.25.13:2580"]
+      - targets: ["ppsw-1:2580", "ppsw-2:2580", "ppsw-3:2580"]
   - job_name: haproxy
     static_configs:
-      - targets: ["172.30.25.10:8404"]
+      - targets: ["haproxy:8404"]
