@@ -12,6 +12,7 @@
 
 mod anycast;
 mod balancers;
+mod container;
 mod container_life;
 mod container_settings;
 mod dashboard;

@@ -30,7 +30,7 @@ pub(crate) const DEBIAN: &str = "localhost/debian:latest";
 
 /// Prepares the namespaces, and then reaps the orphans in them.
 ///
-/// The machine's resolver is replaced by an address at which every query is refused at once. A
+/// The machine's resolver is replaced by a local address at which nothing listens. A
 /// bridge changes its MAC address when a container leaves, and `arp_notify` tells the others.
 const PREPARE: &str = "
     for folder in /run /dev/shm /var/lib/containers; do mkdir -p $folder; mount -t tmpfs tmpfs $folder; done
@@ -192,6 +192,12 @@ impl Podman {
     pub(crate) fn inspect(&self, container: &str) -> Value {
         let list = self.run(&["container", "inspect", container]);
         serde_json::from_str::<Value>(&list).unwrap()[0].take()
+    }
+
+    /// Returns the IP address of a container that has one network.
+    pub(crate) fn address(&self, container: &str) -> String {
+        let format = "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+        self.run(&["container", "inspect", format, container])
     }
 
     /// Returns all that a container has printed.

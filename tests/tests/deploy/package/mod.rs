@@ -1,11 +1,7 @@
 //! Tests the Debian package from build to purge, in its own Debian system. It installs, the service
 //! runs as the unit describes and delivers a message, the man pages render, and a purge keeps the
-//! queue. Also tests the container image.
+//! queue.
 
-mod buildah;
-mod compose;
-mod engine;
-mod image;
 mod machine;
 mod machines;
 mod root;
