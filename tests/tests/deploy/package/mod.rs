@@ -5,6 +5,7 @@
 mod machine;
 mod machines;
 mod root;
+mod rpm;
 mod service_address;
 mod setup;
 mod unit;
