@@ -1,4 +1,7 @@
-# The nodes. If all of them started with new addresses, none would find the others. So the pods use the network of their
+{{- if and .Values.policy .Values.policyConfigMap }}
+{{- fail "expected either policy or policyConfigMap, found both; remove one" }}
+{{- end -}}
+# The nodes. The balancer and the DNS records for outgoing mail need fixed addresses. So the pods use the network of their
 # machines, and their local volumes keep them there.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -35,7 +38,7 @@ spec:
         {{- $scraping := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2580" "prometheus.io/path" "/metrics" }}
         {{- omit (default dict .Values.podAnnotations) "checksum/settings" | mergeOverwrite $scraping | toYaml | nindent 8 }}
         # This changes with the settings, so that an update replaces the pods.
-        checksum/settings: {{ pick .Values "settings" "nodeSettings" "proxyFrom" "logMaxBytes" | toJson | sha256sum | quote }}
+        checksum/settings: {{ pick .Values "settings" "nodeSettings" "proxyFrom" "logMaxBytes" "logStdout" "policy" | toJson | sha256sum | quote }}
     spec:
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
@@ -88,6 +91,13 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
+      {{- if and .Values.extraContainers (include "ppswitch.hasSidecars" .) }}
+      # These sidecars start before the node, and stop after it.
+      initContainers:
+        {{- range .Values.extraContainers }}
+        {{- merge (dict "restartPolicy" "Always") . | list | toYaml | nindent 8 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: ppswd
           {{- if .Values.image.digest }}
@@ -104,6 +114,11 @@ spec:
           envFrom:
             - configMapRef:
                 name: ppsw
+            {{- /* Images up to 0.6.0 cannot join with a list. */}}
+            {{- if or .Values.image.digest (not (regexMatch "^0\\.[456]\\.0" (toString .Values.image.tag))) }}
+            - configMapRef:
+                name: ppsw-peers
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
@@ -159,7 +174,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # ppswd-entry ends this drain at the next start.
+                # The next start ends this drain.
                 command: [/usr/lib/ppswitch/ppswd-drain, stop]
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
@@ -168,14 +183,17 @@ spec:
             - { name: settings, mountPath: /etc/ppswd/settings, readOnly: true }
             - { name: certificates, mountPath: /etc/ppswd/certs, readOnly: true }
             - { name: token, mountPath: /run/ppswd/token, readOnly: true }
+            {{- if or .Values.policy .Values.policyConfigMap }}
+            - { name: initial-policy, mountPath: /etc/ppswd/config, readOnly: true }
+            {{- end }}
             {{- if .Values.adminSecret }}
             - { name: admin, mountPath: /run/ppswd/admin, readOnly: true }
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-        {{- with .Values.extraContainers }}
-        {{- toYaml . | nindent 8 }}
+        {{- if and .Values.extraContainers (not (include "ppswitch.hasSidecars" .)) }}
+        {{- toYaml .Values.extraContainers | nindent 8 }}
         {{- end }}
       volumes:
         - name: settings
@@ -208,6 +226,22 @@ spec:
             secretName: ppsw-token
             optional: true
             defaultMode: 0440
+        {{- with .Values.policy }}
+        - name: initial-policy
+          configMap:
+            name: ppsw-initial-policy
+            # During an update, the old pods may still name a file that has been removed.
+            optional: true
+            items:
+              {{- range $path, $_ := . }}
+              - { key: {{ include "ppswitch.policyKey" $path }}, path: {{ quote $path }} }
+              {{- end }}
+        {{- end }}
+        {{- with .Values.policyConfigMap }}
+        - name: initial-policy
+          configMap:
+            {{- toYaml . | nindent 12 }}
+        {{- end }}
         {{- with .Values.adminSecret }}
         # Do not create this Secret. It exists only in clusters from 0.4, which need it until their upgrade is complete.
         - name: admin

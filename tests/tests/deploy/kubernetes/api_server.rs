@@ -6,8 +6,8 @@ use ppsw_tests::{cluster::PATIENCE, process::Guard, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::tool;
-use crate::{good, root, said, text};
+use super::{example, tool};
+use crate::{good, root, said};
 
 const ADDRESS: &str = "127.20.8.1";
 
@@ -21,6 +21,8 @@ settings: |
   [manage]
 nodeSettings: {ppsw-0: 'site = "north"'}
 logMaxBytes: 20000000000
+logStdout: json
+policy: {policy.kdl: "// empty", domains/bücher.example/aliases: "a: b", tables/a_b: "", tables/a b: ""}
 drainSeconds: 300
 nodeSelector: {role: mail}
 tolerations: [{key: mail, operator: Exists}]
@@ -33,7 +35,8 @@ affinity:
   podAntiAffinity:
     requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: rack}]
     preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, podAffinityTerm: {topologyKey: zone}}]
-extraContainers: [{name: rspamd, image: registry.example.org/rspamd}]
+extraContainers:
+  - {name: rspamd, image: registry.example.org/rspamd, startupProbe: {tcpSocket: {host: 127.0.0.1, port: 11333}}}
 extraEnv: [{name: PPSW_JOIN_LIMIT, value: "60"}]
 extraVolumes: [{name: oidc, secret: {secretName: oidc}}]
 extraVolumeMounts: [{name: oidc, mountPath: /run/oidc}]
@@ -121,13 +124,6 @@ impl ApiServer {
     }
 }
 
-/// Returns the first YAML example below a heading of the guide.
-fn example(heading: &str) -> String {
-    let guide = text("docs/guides/containers.md");
-    let section = guide.split_once(&format!("# {heading}\n")).unwrap().1;
-    section.split_once("```yaml\n").unwrap().1.split_once("```").unwrap().0.to_owned()
-}
-
 #[test]
 #[ignore = "needs Helm, etcd and the API server of Kubernetes"]
 fn kubernetes_accepts_installations_and_upgrades() {
@@ -153,6 +149,11 @@ fn kubernetes_accepts_installations_and_upgrades() {
     assert_eq!(variables["PPSW_PEER"], "ppsw.other.svc.cluster.local:2590");
     assert_eq!(variables["PPSW_LOG_MAX_BYTES"], "20000000000");
     assert_eq!(variables["PPSW_FOUND"], Value::Null);
+    let peers = (0..5).map(|pod| format!("ppsw-{pod}.ppsw.other.svc.cluster.local"));
+    let peers = Vec::from_iter(peers).join(" ");
+    assert_eq!(server.get("-n other configmap ppsw-peers")["data"]["PPSW_PEER"], peers);
+    let policy = server.get("-n other configmap ppsw-initial-policy");
+    assert_eq!(policy["data"].as_object().unwrap().len(), 4, "{policy}");
     let files = json!({
         "ppswd.toml": "acme_http = \"${PPSW_ADDRESS}:8080\"\n[manage]\n",
         "ppsw-0.toml": "site = \"north\"",
@@ -162,6 +163,7 @@ fn kubernetes_accepts_installations_and_upgrades() {
     // The server checks a pod more strictly than the template of a StatefulSet.
     let spec = &server.get("-n other statefulset ppsw")["spec"]["template"]["spec"];
     assert_eq!(spec["terminationGracePeriodSeconds"], 360);
+    assert_eq!(spec["initContainers"][0]["restartPolicy"], "Always");
     let mut pod =
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "ppsw-0"}, "spec": spec});
     let claim = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data-ppsw-0"}});
