@@ -17,7 +17,7 @@ use ppsw_tests::{
     sink::ID_FIELD,
     wait_for,
 };
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
 use super::{
     GUIDE, is_whole,
@@ -178,6 +178,23 @@ fn prometheus_scrapes_everything(project: &Project<'_>) {
     assert!(fetch(project, PROMETHEUS, "/api/v1/rules").unwrap().contains("PpswMajorityLost"));
 }
 
+/// Gives each node the address that another one had. Docker does that by chance, because it hands
+/// out the lowest free address, whereas Podman takes the next one.
+fn restart_with_exchanged_addresses(project: &mut Project<'_>) {
+    let mut addresses = NODES.map(|node| project.address(node));
+    addresses.rotate_left(1);
+    let mut services = Map::new();
+    for (node, address) in NODES.iter().zip(&addresses) {
+        services.insert((*node).into(), json!({"networks": {"mail": {"ipv4_address": address}}}));
+    }
+    project.run("docker compose down");
+    fs::write(project.file("moved.yaml"), json!({"services": services}).to_string()).unwrap();
+    project.run("echo COMPOSE_FILE=compose.yaml:compose.override.yaml:moved.yaml >.env");
+    project.up("");
+    project.run("rm .env");
+    assert_eq!(NODES.map(|node| project.address(node)), addresses);
+}
+
 #[test]
 #[ignore = "needs root, Podman, Compose, HAProxy and Prometheus"]
 fn cluster_starts_again_at_any_addresses() {
@@ -193,17 +210,7 @@ fn cluster_starts_again_at_any_addresses() {
     project.run("docker compose exec ppsw-2 /usr/lib/ppswitch/ppswd-drain stop");
     traffic.flows();
 
-    // An engine hands out addresses in the order of the starts, so each node gets that of another.
-    let mut before = NODES.map(|node| (project.address(node), node));
-    before.sort();
-    project.run("docker compose down");
-    for (_, node) in before.iter().cycle().skip(1).take(3) {
-        project.up(node);
-    }
-    project.up("");
-    for (address, node) in &before {
-        assert_ne!(&project.address(node), address, "{node}");
-    }
+    restart_with_exchanged_addresses(&mut project);
     assert_eq!(until_whole(&project, "")["cluster"], cluster);
     traffic.flows();
 
@@ -229,7 +236,7 @@ fn lose_volume_of(project: &mut Project<'_>, node: &str, meanwhile: impl FnOnce(
     project.podman.run(&["rm", "--force", "--time=0", &container(node)]);
     project.podman.run(&["volume", "rm", &node.replace("ppsw-", "ppswitch_data-")]);
     meanwhile();
-    project.up("");
+    project.up("--no-recreate");
     until_status(project, "", "the node to join the old cluster", |status| {
         status["cluster"] == before["cluster"] && status["nodes"].get(3).is_some()
     });

@@ -82,7 +82,12 @@ impl<'a> Project<'a> {
         let mut services = Map::new();
         let file = yaml(&[&self.file("compose.yaml")]).remove(0);
         for (name, service) in file["services"].as_object().unwrap() {
-            services.insert(name.clone(), lowered.clone());
+            let mut changes = lowered.clone();
+            if service.get("healthcheck").is_some() {
+                // The tests check more often than the file says, which would use up the retries.
+                changes["healthcheck"] = json!({"start_period": "1h"});
+            }
+            services.insert(name.clone(), changes);
             let image = service["image"].as_str().unwrap();
             if !self.podman.attempt(&["image", "exists", image]).status.success() {
                 substitute(self.podman, image);
@@ -114,11 +119,13 @@ impl<'a> Project<'a> {
         crate::said(&output)
     }
 
-    /// Runs `up` with further arguments, and waits until the containers are healthy.
+    /// Runs `up` with further arguments, and waits until the containers are healthy. With Podman,
+    /// Compose also replaces containers that have not changed, unless it gets `--no-recreate`.
     #[track_caller]
     pub(super) fn up(&mut self, arguments: &str) {
         let line = format!("docker compose up --wait --no-build --pull never {arguments}");
         let log = self.podman.path("compose.log");
+        fs::write(&log, "").unwrap();
         let mut compose = Guard::spawn(&mut self.shell(&line), Path::new(&log));
         let status = wait_for(&line, PATIENCE, || {
             // Without systemd, Podman has no timers for health checks.
