@@ -95,6 +95,10 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     if path == Path::new("-") {
         return read_from(io::stdin().lock(), "standard input");
     }
+    if path.to_str().is_some_and(|text| Token::parse(text).is_ok()) {
+        let why = "expected the path of a file, found the token itself";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+    }
     let (file, _) = files::open(path)?;
     read_from(file, &path.display().to_string())
 }
@@ -200,6 +204,7 @@ mod tests {
         let error = |path: &str| read_file(Path::new(path)).unwrap_err().to_string();
         assert!(error("/dev/zero").contains("found more than 4096 bytes"));
         assert!(error("/dev/null").contains("/dev/null: expected a join token, found nothing"));
+        assert!(error(&Token::new(&"0f".repeat(32)).to_line()).ends_with("the token itself"));
         assert!(error("/nowhere/token").contains("/nowhere/token"));
     }
 

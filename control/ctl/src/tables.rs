@@ -518,7 +518,8 @@ pub(crate) async fn diff(
         Side::Directory(dir) => (0, unpushed::upload(admin, &dir).await?),
     };
     let path = table.as_deref().map(path_from_table_name).unwrap_or_default();
-    let reply = admin.diff(pb::DiffRequest { a, b, limit, path, directory }).await?.into_inner();
+    let request = pb::DiffRequest { a, b, limit, path, strict: exit_code, directory };
+    let reply = admin.diff(request).await?.into_inner();
     crate::print_and_go_on(&Diff::new(&reply), as_json);
 
     let differing = reply.files.len() as u64 + u64::from(reply.omitted);

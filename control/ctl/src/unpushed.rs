@@ -54,15 +54,14 @@ pub(crate) enum Side {
 }
 
 /// Interprets the arguments of `tables diff`. The names of versions win over those of directories.
-pub(crate) fn sides(a: String, b: String, dir: Option<PathBuf>) -> (String, Side) {
-    match dir {
-        Some(dir) => (a, Side::Directory(dir)),
-        None if is_directory(&b) => (a, Side::Directory(b.into())),
-        // This is `tables diff DIR`, where `b` has its default value.
-        None if is_directory(&a) && b == "active" => {
-            ("pushed".to_owned(), Side::Directory(a.into()))
-        }
-        None => (a, Side::Version(b)),
+pub(crate) fn sides(a: String, b: Option<String>, dir: Option<PathBuf>) -> (String, Side) {
+    match (b, dir) {
+        (_, Some(dir)) => (a, Side::Directory(dir)),
+        (Some(b), None) if is_directory(&b) => (a, Side::Directory(b.into())),
+        (None, None) if is_directory(&a) => ("pushed".to_owned(), Side::Directory(a.into())),
+        // A directory can only be the second side.
+        (Some(b), None) if is_directory(&a) && b == "active" => (b, Side::Directory(a.into())),
+        (b, None) => (a, Side::Version(b.unwrap_or_else(|| "active".to_owned()))),
     }
 }
 

@@ -42,7 +42,8 @@ pub struct Pushed {
 pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Result<Pushed, Status> {
     let NewVersion { files, author, reason, force, allow_open_relay } = version;
     let Offered { refs, reply, sent_files, sent_bytes } = offer(admin, &files).await?;
-    if reply.unchanged {
+    // The node may be cut off. Those that tell their level check that when they get the push.
+    if reply.unchanged && reply.feature_level == 0 {
         let pb::OfferReply { generation, version, .. } = reply;
         let done = ActivationResult::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });

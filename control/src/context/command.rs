@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ppsw_base::NodeId;
+use ppsw_base::{NodeId, levels::CONFIRMATION_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::group::{ProposeError, Reply};
 use tokio::time::{sleep, timeout};
@@ -92,17 +92,51 @@ impl Context {
     /// this, because it would wait for itself.
     pub(crate) async fn command_and_wait(&self, change: Change) -> Result<Bytes, CommandError> {
         let Applied { value, revision } = self.submit(change).await?;
-        let mut state = self.state.subscribe();
-        let caught_up = async {
-            while state.borrow_and_update().revision < revision {
-                // A node without a vote has to ask others for the state.
-                self.refresh.notify_one();
-                let _ = timeout(STATE_RETRY, state.changed()).await;
+        // A timeout is ignored, because the command is applied even if this node has not seen it.
+        let _ = timeout(limits::STATE_TIMEOUT, self.await_revision(revision)).await;
+        Ok(value)
+    }
+
+    /// Waits until this node's state is as new as the one that a majority has now. An answer such as
+    /// "nothing has changed" needs this, because a node that is cut off keeps its last state.
+    ///
+    /// # Errors
+    /// Why the leader has not confirmed the state, for the operator.
+    pub(crate) async fn catch_up(&self) -> Result<(), String> {
+        if self.last_state().require_level(CONFIRMATION_LEVEL).is_err() {
+            return Ok(());
+        }
+        let confirmed = async {
+            loop {
+                if let Some(revision) = self.newest_revision().await {
+                    return self.await_revision(revision).await;
+                }
+                sleep(LEADER_RETRY).await;
             }
         };
-        // A timeout is ignored, because the command is applied even if this node has not seen it.
-        let _ = timeout(limits::STATE_TIMEOUT, caught_up).await;
-        Ok(value)
+        if timeout(limits::COMMAND_TIMEOUT, confirmed).await.is_ok() {
+            return Ok(());
+        }
+        let why = self.why_no_majority("no leader has confirmed the state").await;
+        Err(format!("node {} may not know the latest changes, because {why}", self.node))
+    }
+
+    /// Asks the leader for its revision, or all members if the leader is unknown.
+    async fn newest_revision(&self) -> Option<u64> {
+        if let Some(leader) = self.known_leader() {
+            return self.report_of(leader).await?.confirmed_revision;
+        }
+        let reports = self.reports(&self.last_state()).await;
+        reports.values().filter_map(|report| report.confirmed_revision).max()
+    }
+
+    async fn await_revision(&self, revision: u64) {
+        let mut state = self.state.subscribe();
+        while state.borrow_and_update().revision < revision {
+            // A node without a vote has to ask others for the state.
+            self.refresh.notify_one();
+            let _ = timeout(STATE_RETRY, state.changed()).await;
+        }
     }
 
     /// Returns the leader of the control group. Returns `None` if this node has no vote, because a

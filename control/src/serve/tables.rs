@@ -111,7 +111,7 @@ pub(super) async fn push(
     let by = credit.by.clone();
     let outcome =
         push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
-    activation_reply(context, "push", by, outcome)
+    activation_reply(context, "push", by, confirm_unchanged(context, outcome).await)
 }
 
 pub(super) async fn roll_back(
@@ -124,7 +124,7 @@ pub(super) async fn roll_back(
     tracing::info!(by = credit.by, reason = credit.reason, version, "rollback");
     let by = credit.by.clone();
     let outcome = push::roll_back(context, version, credit, asks_first).await;
-    activation_reply(context, "rollback", by, outcome)
+    activation_reply(context, "rollback", by, confirm_unchanged(context, outcome).await)
 }
 
 /// Replaces single tables. An empty hash resets a table to its pushed content.
@@ -151,7 +151,23 @@ pub(super) async fn change(
     tracing::info!(by, reason, tables = contents.len(), "user tables changed");
     let source = pb::Source::Edit;
     let new = NewContents { files: contents, by: by.clone(), author, reason, source, force };
-    activation_reply(context, "change", by, change::change(context, new).await)
+    let outcome = change::change(context, new).await;
+    activation_reply(context, "change", by, confirm_unchanged(context, outcome).await)
+}
+
+/// Lets the outcome "nothing to do" stand only if it was found in the cluster's latest state.
+async fn confirm_unchanged(
+    context: &Context,
+    outcome: Result<ActivationOutcome, VersionError>,
+) -> Result<ActivationOutcome, VersionError> {
+    if let Ok(ActivationOutcome::Unchanged(compared)) = &outcome {
+        context.catch_up().await.map_err(VersionError::Unable)?;
+        if context.state().versions.generation != compared.generation {
+            let why = "another change has just become active: repeat the command";
+            return Err(VersionError::Unable(why.to_owned()));
+        }
+    }
+    outcome
 }
 
 async fn read_uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
@@ -220,7 +236,18 @@ pub(super) async fn diff(
     request: pb::DiffRequest,
 ) -> Result<pb::DiffReply, Status> {
     let limit = (request.limit as usize).min(DIFF_ENTRIES_MAX);
+    let required_path =
+        Some(request.path.clone()).filter(|path| request.strict && !path.is_empty());
+    if request.strict {
+        context.catch_up().await.map_err(Status::unavailable)?;
+    }
     let DiffSides { before, after } = diff_sides(context, request).await?;
+    if let Some(path) = required_path.filter(|_| before.is_empty() && after.is_empty()) {
+        return Err(Status::not_found(format!(
+            "neither side has a file at or below {path:?}: expected a name such as `inside`, \
+             `tables/` or `domains/example.org`, with the domain in lower-case ASCII"
+        )));
+    }
 
     let mut paths: Vec<&String> = before.keys().chain(after.keys()).collect();
     paths.sort_unstable();

@@ -78,6 +78,8 @@ pub const REBUILD_LEVEL: u32 = 7;
 pub const REINJECTION_LEVEL: u32 = 7;
 /// DKIM keys of RSA with fewer than 2,048 bits.
 pub const SHORT_RSA_LEVEL: u32 = 7;
+/// The leader of the control group confirms in its report which revision is the newest.
+pub const CONFIRMATION_LEVEL: u32 = 7;
 
 /// The grouping of the queue, and the conditions `cause` and `received_until_ms` of its filters.
 pub const CONSOLE_LEVEL: u32 = 8;

@@ -4725,6 +4725,9 @@ pub struct DiffRequest {
     /// Only this file, or those in this directory. Empty: all.
     #[prost(string, tag = "4")]
     pub path: ::prost::alloc::string::String,
+    /// Fail instead of finding no difference if the node may be out of date, or `path` matches nothing. Version 0.6.0 ignores this.
+    #[prost(bool, tag = "5")]
+    pub strict: bool,
     /// The files of a directory that was uploaded, but not pushed. They replace `b`. Feature level 6.
     #[prost(message, repeated, tag = "50")]
     pub directory: ::prost::alloc::vec::Vec<FileRef>,

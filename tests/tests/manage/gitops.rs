@@ -112,7 +112,7 @@ fn commit_is_tested_and_pushed(admin: &Account, job: &Account) {
     job.follow(0, DRIFT);
     let versions = job.run(0, "ppswctl tables versions");
     assert!(
-        versions.contains("anna@example.edu (ci)") && versions.contains("Add Cleo"),
+        versions.contains("anna@example.edu (ci)") && versions.contains("Add-Cleo"),
         "{versions}"
     );
 }
@@ -134,6 +134,10 @@ fn drift_is_found_and_repaired(admin: &Account, job: &Account) {
         "(cat tables/inside; echo 10.99.0.0/24) > ../inside; ppswctl tables set inside ../inside",
     );
     assert!(job.follow(6, DRIFT).contains("tables/inside"));
+    job.run(6, "ppswctl policy diff . active --exit-code");
+    let typo = job.run(1, "ppswctl policy diff active . --table insde --exit-code");
+    assert!(typo.contains("neither side has"), "{typo}");
+    job.run(0, "ppswctl policy diff active . --table insde");
     admin.run(0, "ppswctl tables reset inside");
     job.follow(0, DRIFT);
 }
@@ -196,4 +200,22 @@ fn all_files_differ_before_the_first_push() {
     // Without a directory, there is nothing to compare.
     let (code, text) = cluster.ctl(&diff[..5]);
     assert!(![0, 6].contains(&code) && text.contains("push"), "{code}: {text}");
+}
+
+#[test]
+fn node_without_a_majority_does_not_claim_that_nothing_differs() {
+    let mut cluster = Cluster::start();
+    let config = cluster.dir().join("config").display().to_string();
+    let push = ["policy", "push", &config, "--reason", "again"];
+    let drift = ["policy", "diff", &config, "--exit-code"];
+    assert!(cluster.ctl(&push).1.contains("nothing to do"));
+    assert_eq!(cluster.ctl(&drift).0, 0);
+
+    // Node 1 cannot tell this from a partition, behind which others have pushed.
+    cluster.kill(2);
+    cluster.kill(3);
+    wait_for("the end of the lease", PATIENCE, || (cluster.ctl(&drift).0 == 3).then_some(()));
+    let (code, text) = cluster.ctl(&push);
+    assert!(code == 3 && text.contains("may not know the latest changes"), "{code}: {text}");
+    assert_eq!(cluster.ctl(&drift[..3]).0, 0);
 }

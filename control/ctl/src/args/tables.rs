@@ -29,9 +29,9 @@ pub(crate) struct Comparison {
     /// A version number, or `pushed` for the files of the active version. A directory is compared with `pushed`.
     #[arg(default_value = "pushed")]
     pub(crate) a: String,
-    /// A version number, a directory, or `active` for the live tables, including those that were edited or set separately.
-    #[arg(default_value = "active")]
-    pub(crate) b: String,
+    /// A version number, a directory, or `active` for the live tables, including those that were edited or set separately
+    /// [default: active].
+    pub(crate) b: Option<String>,
     /// Same as a directory for B.
     #[arg(long, value_name = "DIR", conflicts_with = "b")]
     pub(crate) dir: Option<PathBuf>,
@@ -41,7 +41,7 @@ pub(crate) struct Comparison {
     /// Maximum number of entries to show for each file.
     #[arg(long, default_value_t = 20)]
     pub(crate) limit: u32,
-    /// Exit with 6 if any file differs. No failure has this code.
+    /// Exit with 6 if any file differs. No failure has this code. Fails if the node may be out of date, or --table matches nothing.
     #[arg(long)]
     pub(crate) exit_code: bool,
 }
