@@ -85,6 +85,8 @@ affinity: {}
 #   extraContainers:
 #     - name: rspamd
 #       image: registry.example.org/rspamd
+#       # Name the user that the image expects. Otherwise it runs as 2525, like the node.
+#       securityContext: {runAsUser: 11333, runAsGroup: 11333}
 #       startupProbe:
 #         tcpSocket: {host: 127.0.0.1, port: 11333}
 #         periodSeconds: 2

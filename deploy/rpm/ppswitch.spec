@@ -32,7 +32,7 @@ A cluster of identical nodes that relays the mail of a large organisation.
 Summary: The sendmail program of ppswitch
 Requires(post): coreutils, (alternatives or update-alternatives)
 Requires(preun): (alternatives or update-alternatives)
-Provides: MTA, smtp_daemon
+Provides: MTA, server(smtp), smtpdaemon, smtp_daemon
 # The mail servers of SUSE have this name. They own /usr/sbin/sendmail, instead of sharing it through alternatives.
 Conflicts: smtp_daemon
 
