@@ -118,15 +118,15 @@ async fn reply(
     connection.write_all(&serde_json::to_vec(&describe())?).await
 }
 
-/// Asks at all addresses of all peers, except for this machine, which listens at `own`.
-pub async fn ask(peers: &[String], own: SocketAddr) -> Vec<Answer> {
-    let questions = peers.iter().map(async |peer| match peers::resolve(peer, own).await {
+/// Asks at all addresses of all peers, and returns the answers of all but the machine `own`.
+pub async fn ask(peers: &[String], own: &Newcomer) -> Vec<Answer> {
+    let questions = peers.iter().map(async |peer| match peers::resolve(peer, own.control).await {
         Ok(addresses) => join_all(addresses.into_iter().map(|it| ask_at(peer, it))).await,
         Err(error) => vec![Answer::Silent(format!("{peer} has no address ({error})"))],
     });
     let mut answers = Vec::from_iter(join_all(questions).await.into_iter().flatten());
     // The machine knows itself by its answer, because a name may lead to it through a proxy.
-    answers.retain(|answer| !matches!(answer, Answer::Newcomer(it) if it.control == own));
+    answers.retain(|answer| !matches!(answer, Answer::Newcomer(it) if it.control == own.control && it.name == own.name));
     answers
 }
 

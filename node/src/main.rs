@@ -70,6 +70,7 @@ enum Command {
     ///
     /// This is the entry point of the image. It writes the settings, and founds or joins a cluster if the volume is empty. Then it runs
     /// the node or the given command, passes signals on, reaps orphans, and exits with the code of its child.
+    #[command(version, display_name = "ppswd")]
     Container(ContainerArgs),
     /// Check that the node is running. This needs no majority, so a container engine can wait for it.
     Health {

@@ -88,7 +88,8 @@ pub(crate) fn is_given(target: &Target) -> bool {
 /// only in the container of a node.
 fn local_node() -> Result<Option<NodeSettings>, Failure> {
     let path = std::env::var_os("PPSWD_CONFIG").map(PathBuf::from);
-    let Some(path) = path.filter(|path| path.exists()) else { return Ok(None) };
+    // If the user may not look there, the attempt to read the file says so.
+    let Some(path) = path.filter(|path| path.try_exists().unwrap_or(true)) else { return Ok(None) };
     let NodeSettings { control, data } = toml::from_str(&read(&path)?)
         .map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
     Ok(Some(NodeSettings { control, data: path.with_file_name("").join(data) }))

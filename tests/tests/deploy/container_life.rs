@@ -243,6 +243,25 @@ fn waiting_container_stops_at_once_gives_up_in_time_and_obeys_an_explicit_order(
 }
 
 #[test]
+fn no_cluster_is_founded_if_the_peers_cannot_be_told_apart_from_the_node() {
+    let site = Site::new();
+    let found = [("PPSW_FOUND", "yes"), ("PPSW_JOIN_LIMIT", "0"), ("PPSW_PEERS", "a b")];
+    for (address, peer, reason) in [
+        // A name that all nodes share has only this address while the others are stopped.
+        ("127.0.0.1", "localhost", "localhost:2590 leads only to this node"),
+        ("0.0.0.0", "127.10.1.1", "at which the other nodes reach this one, found 0.0.0.0"),
+    ] {
+        let mut container = site.container(1, &found);
+        container.env("PPSW_ADDRESS", address).env("PPSW_PEER", peer);
+        let output = said(&container.output().unwrap());
+        assert!(output.contains(reason) && output.contains("PPSW_PEERS means nothing"), "{output}");
+        assert!(!site.has_identity(1));
+    }
+    let _alone = site.start(1, &[found[0], ("PPSW_ADDRESS", "0.0.0.0")]);
+    site.await_health(1);
+}
+
+#[test]
 fn command_runs_instead_of_the_node() {
     let site = Site::new();
     let run = |words: &[&str]| site.container(1, &EQUAL).args(words).output().unwrap();

@@ -30,7 +30,7 @@ fn settings(files: &[&str], variables: &str) -> Result<Table, String> {
 
 #[test]
 fn variables_alone_describe_a_node() {
-    let variables = format!("{NODE} PPSW_CONFIG=/policy PPSW_PROXY_FROM=192.0.2.101/32");
+    let variables = format!("{NODE} PPSW_CONFIG=/policy PPSW_PROXY_FROM=192.0.2.101");
     let expected = toml! {
         name = "ppsw-1.example.org"
         data = "/var/lib/ppswd"
@@ -102,6 +102,8 @@ fn missing_and_wrong_variables_are_named() {
         ("site = north", NODE, "0.toml: TOML parse error at line 1"),
         ("", "PPSW_NAME=a PPSW_PEER=https://b", "PPSW_PEER: expected a peer"),
         ("site = '${PPSW_SITE}'", NODE, "PPSW_SITE is not set"),
+        ("", "PPSW_LOG_STDOUT=true", "PPSW_LOG_STDOUT must be text or json"),
+        ("", "PPSW_NAME=a PPSW_ADDRESS=::1 PPSW_PROXY_FROM=lb", "PPSW_PROXY_FROM must list"),
         ("", "PPSW_LOG_MAX_BYTES=1GB", "PPSW_LOG_MAX_BYTES must be a size"),
     ] {
         let error = settings(&[file], variables).unwrap_err();

@@ -97,6 +97,7 @@ impl<'a> Plan<'a> {
     pub(super) async fn become_member(&self) -> Result<(), Failure> {
         let data = &self.config.data;
         if !files::exists(&identity::dir(data)) {
+            self.check_address()?;
             let callers = Callers::default();
             let answers = founding::answer(self.config.control, || self.describe(), &callers)?;
             tokio::select! {
@@ -107,6 +108,19 @@ impl<'a> Plan<'a> {
         let mark = data.join(FOUNDING_MARK);
         if files::exists(&mark) {
             files::remove(&mark)?;
+        }
+        Ok(())
+    }
+
+    /// Other nodes are told the address, so only a node that stays alone can listen on all.
+    fn check_address(&self) -> Result<(), Failure> {
+        let address = self.config.control.ip();
+        if address.is_unspecified() && (self.order == Order::Join || !self.peers.is_empty()) {
+            return Err(format!(
+                "expected the address at which the other nodes reach this one, found {address}; \
+                 correct or unset PPSW_ADDRESS, or the setting `control`"
+            )
+            .into());
         }
         Ok(())
     }
@@ -137,15 +151,22 @@ impl<'a> Plan<'a> {
             if peers.is_empty() {
                 peers.extend(self.peer_in_token());
             }
-            let mut answers = founding::ask(&peers, own.control).await;
+            let mut answers = founding::ask(&peers, &own).await;
+            if answers.is_empty() && own.may_found {
+                answers.extend(
+                    peers.iter().filter(|peer| !names_only(peer, &own)).map(|peer| {
+                        Answer::Silent(format!("{peer} leads only to this node so far"))
+                    }),
+                );
+            }
             // The founder of a cluster often names no peer but itself. A stranger gains nothing by
             // calling, because a join checks the certificate of the cluster first.
             if answers.is_empty() && !own.may_found {
-                answers = founding::ask(&callers.as_peers(own.control.port()), own.control).await;
+                answers = founding::ask(&callers.as_peers(own.control.port()), &own).await;
             }
 
             let (reason, pause) = match decide(&own, self.order, &answers) {
-                Step::Found => return self.found().await,
+                Step::Found => return self.found(answers.len()).await,
                 Step::Join(members) => match self.join(&members).await {
                     Ok(()) => return Ok(()),
                     Err(error) => (format!("cannot join yet: {error}"), JOIN_INTERVAL),
@@ -176,7 +197,9 @@ impl<'a> Plan<'a> {
         let is_joiner = |answer: &Answer| matches!(answer, Answer::Newcomer(it) if !it.may_found);
         match self.sign_of_cluster() {
             None if self.order == Order::Join && answers.iter().all(is_joiner) => {
-                " For a new cluster, one node needs PPSW_FOUND=yes.".to_owned()
+                let found = var("PPSW_FOUND")
+                    .map_or("it is unset".to_owned(), |it| format!("it is {it:?}"));
+                format!(" For a new cluster, PPSW_FOUND must be `yes` on one node; here {found}.")
             }
             Some(sign) if self.order != Order::Join => format!(
                 " This node founds no cluster, because {} shows that there is one. If that \
@@ -187,12 +210,17 @@ impl<'a> Plan<'a> {
         }
     }
 
-    async fn found(&self) -> Result<(), Failure> {
+    async fn found(&self, peers_asked: usize) -> Result<(), Failure> {
         let NodeConfig { data, control, .. } = self.config;
         files::create_marker(&data.join(FOUNDING_MARK))?;
-        ppsw_control::init(data, *control, &self.admin(), &self.viewer()).await?;
         let credentials = self.credentials.display();
-        tracing::info!("cluster created; this is node 1. Its credentials are in {credentials}");
+        ppsw_control::init(data, *control, &self.admin(), &self.viewer()).await.map_err(|error| {
+            format!("cannot found the cluster: {error}. This user must be able to write to {credentials}")
+        })?;
+        tracing::info!(
+            peers_asked,
+            "cluster created; this is node 1. Its credentials are in {credentials}"
+        );
         Ok(())
     }
 
@@ -229,7 +257,10 @@ impl<'a> Plan<'a> {
                  file with the output of `ppswctl token create`"
             )
         })?;
-        let operator = Operator::connect(member, &credentials).await?;
+        let operator = Operator::connect(member, &credentials).await.map_err(|error| {
+            let admin = self.admin();
+            format!("{error}. If the cluster's CA was replaced, replace {} too", admin.display())
+        })?;
         let token = operator.create_token(TOKEN_LIFETIME).await;
         token.map_err(|status| format!("{member} makes no token: {}", status.message()).into())
     }
@@ -238,6 +269,21 @@ impl<'a> Plan<'a> {
         let token = Token::parse(&token::read_file(self.token_file.as_ref()?).ok()?).ok()?;
         token.peer.map(|peer| peer.to_string())
     }
+}
+
+/// Whether a peer is written as the node's own address or name. Any other name may be shared by all
+/// nodes, and then the DNS of an engine leaves out those that are stopped.
+fn names_only(peer: &str, own: &Newcomer) -> bool {
+    if let Ok(address) = peer.parse::<SocketAddr>() {
+        return address == own.control;
+    }
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let names = [own.name.clone(), machine, var("PPSW_ADDRESS").unwrap_or_default()];
+    names.iter().any(|name| first_label(name).eq_ignore_ascii_case(first_label(peer)))
+}
+
+fn first_label(name: &str) -> &str {
+    name.split(['.', ':']).next().unwrap_or(name)
 }
 
 fn join_limit() -> Result<Duration, Failure> {
@@ -277,7 +323,7 @@ fn decide(own: &Newcomer, order: Order, answers: &[Answer]) -> Step {
             return Step::Found;
         }
         None if own.may_found => format!(
-            "waiting for all peers to say that there is no cluster: {silences}. Start them. If \
+            "waiting for all peers to say that there is no cluster: {silences}. Start them, or correct PPSW_PEER. If \
              you are sure that there is none, set PPSW_FOUND=force on this node."
         ),
         _ if answers.is_empty() => "no cluster to join: name other nodes in PPSW_PEER.".to_owned(),
@@ -292,6 +338,20 @@ mod tests {
 
     fn newcomer(name: &str, may_found: bool) -> Newcomer {
         Newcomer { name: name.to_owned(), control: "192.0.2.1:2590".parse().unwrap(), may_found }
+    }
+
+    #[test]
+    fn shared_name_is_not_taken_for_the_node_itself() {
+        let own = newcomer("ppsw-0.example.org", true);
+        for (peer, expected) in [
+            ("192.0.2.1:2590", true),
+            ("PPSW-0:2590", true),
+            ("ppsw-0.ppsw.mail.svc:2590", true),
+            ("ppsw.mail.svc:2590", false),
+            ("192.0.2.10:2590", false),
+        ] {
+            assert_eq!(names_only(peer, &own), expected, "{peer}");
+        }
     }
 
     #[test]

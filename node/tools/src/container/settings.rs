@@ -56,15 +56,19 @@ fn paths() -> Vec<PathBuf> {
 impl Settings {
     pub(super) fn gather(volume: &Volume) -> Result<Self, Failure> {
         let mut decided = Decided { table: Table::new(), address: Address::find() };
+        let mut texts = String::new();
         for path in paths() {
             if let Some(text) = read(&path)? {
                 tracing::info!("reading {}", path.display());
                 decided.add_text(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+                texts += &text;
             }
         }
         if let Some(text) = var("PPSW_TOML") {
             decided.add_text(&text).map_err(|why| format!("PPSW_TOML: {why}"))?;
+            texts += &text;
         }
+        variables::warn_of_unused(&texts);
         decided.add_directories(volume)?;
         decided.add_name_and_addresses()?;
 
@@ -173,6 +177,9 @@ impl Decided {
             self.add("log_max_bytes", limit);
         }
         if let Some(format) = var("PPSW_LOG_STDOUT") {
+            if !["text", "json"].contains(&format.as_str()) {
+                return Err(format!("PPSW_LOG_STDOUT must be text or json, not {format}"));
+            }
             self.add("log_stdout", format);
         }
         self.add("log", log.display().to_string());
@@ -201,8 +208,11 @@ impl Decided {
             }
         }
 
-        let networks = variables::list("PPSW_PROXY_FROM");
-        if !networks.is_empty() && !self.table.contains_key("listener") {
+        if self.table.contains_key("listener") {
+            return Ok(());
+        }
+        let networks = variables::balancers()?;
+        if !networks.is_empty() {
             let address = self.address.clone()?;
             let listeners = LISTENERS.map(|(service, port)| {
                 Table::from_iter([

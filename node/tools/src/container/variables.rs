@@ -6,9 +6,28 @@ use std::{
     path::PathBuf,
 };
 
+use ipnet::IpNet;
 use ppsw_sys::net;
 
 use crate::setup::host;
+
+/// The variables that have a meaning of their own, without their prefix `PPSW_`.
+const KNOWN: [&str; 14] = [
+    "ADDRESS",
+    "CONFIG",
+    "CREDENTIALS",
+    "FOUND",
+    "FOUND_UNLESS",
+    "JOIN_LIMIT",
+    "LOG_MAX_BYTES",
+    "LOG_STDOUT",
+    "NAME",
+    "PEER",
+    "PROXY_FROM",
+    "SETTINGS",
+    "TOKEN_FILE",
+    "TOML",
+];
 
 /// Variables that are added to the environment of a child.
 pub(super) type Variables = BTreeMap<&'static str, PathBuf>;
@@ -20,9 +39,34 @@ pub(super) fn var(name: &str) -> Option<String> {
 }
 
 /// Returns the items of a variable, which are separated by spaces or commas.
-pub(super) fn list(name: &str) -> Vec<String> {
+fn list(name: &str) -> Vec<String> {
     let value = var(name).unwrap_or_default().replace(',', " ");
     value.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Warns of variables that look like ours, but are neither known nor used in the `settings`.
+pub(super) fn warn_of_unused(settings: &str) {
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if name.strip_prefix("PPSW_").is_some_and(|rest| !KNOWN.contains(&rest))
+            && !settings.contains(&format!("${{{name}}}"))
+        {
+            tracing::warn!("the variable {name} means nothing to ppswd; check its spelling");
+        }
+    }
+}
+
+/// Returns the networks in `PPSW_PROXY_FROM`. A single address is a network too.
+pub(super) fn balancers() -> Result<Vec<String>, String> {
+    let networks = list("PPSW_PROXY_FROM").into_iter().map(|text| {
+        let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        network.map(|network| network.to_string()).map_err(|_| {
+            format!(
+                "PPSW_PROXY_FROM must list addresses or networks such as 192.0.2.0/24, not {text}"
+            )
+        })
+    });
+    networks.collect()
 }
 
 /// Returns the peers in `PPSW_PEER` as `HOST:PORT`.

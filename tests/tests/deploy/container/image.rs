@@ -259,7 +259,7 @@ fn three_containers_form_a_cluster_as_the_guide_says() {
     let podman = Podman::new();
     follow(&podman, "for number in 1 2 3; do ip address add 192.0.2.$number/32 dev lo; done");
     let [first, second, third] = [1, 2, 3].map(on_machine);
-    let [run, create_token, give_token, copy, push] = [0, 1, 2, 3, 4];
+    let [run, create_token, give_token, clear, copy, push] = [0, 1, 2, 3, 4, 5];
 
     // The founder waits for its peers, and the others for a token. Both can be stopped meanwhile.
     follow(&podman, &first[run]);
@@ -285,8 +285,9 @@ fn three_containers_form_a_cluster_as_the_guide_says() {
         let status = podman.attempt(&words("exec ppsw-3 ppswctl --json status")).stdout;
         serde_json::from_slice(&status).ok().filter(is_whole)
     });
-    follow(&podman, &third[copy]);
-    follow(&podman, &third[push]);
+    for step in [clear, copy, push, clear, copy, push] {
+        follow(&podman, &third[step]);
+    }
     let is_ready = "exec ppsw-1 ppswd health --ready";
     wait_for("a node to be ready", PATIENCE, || succeeds(&podman, is_ready).then_some(()));
 
