@@ -139,8 +139,8 @@ impl Lookups<'_> {
                 // Boxed, so that the future of every lookup does not grow.
                 Box::pin(self.completed_host(host)).await.unwrap_or(Err(denial))
             }
-            // Many resolvers fail for a short name, which other programs complete before they ask.
-            Err(failure) if naming == Naming::MayBeShort => {
+            // Many resolvers fail for a name without dots, for which other programs never ask.
+            Err(failure) if naming == Naming::MayBeShort && !host.contains('.') => {
                 let completed = Box::pin(self.completed_host(host)).await;
                 completed.and_then(Result::ok).ok_or(failure)
             }

@@ -90,14 +90,14 @@ async fn captured_name_does_not_share_the_lookup_of_a_written_one() {
 }
 
 #[tokio::test]
-async fn failure_for_a_completed_name_ends_the_search() {
+async fn failure_ends_the_search_unless_the_name_has_no_dot() {
     let other = OTHER.parse().unwrap();
     for (host, dns, expected) in [
         ("gw.example", dns(), format!("gw.example {OTHER}")),
         ("store", dns().with_address("store.first", other), format!("store {OTHER}")),
         ("store", dns().empty("store").empty("store.first"), format!("store {STORE}")),
         ("store", dns().broken("store"), format!("store {STORE}")),
-        ("store.example", dns().broken("store.example"), format!("store.example {STORE}")),
+        ("store.example", dns().broken("store.example"), "-".to_owned()),
         ("store", dns().broken("store.first"), "-".to_owned()),
     ] {
         let router = format!(r#"manualroute "r" route="{host}" transport="smtp""#);
