@@ -41,9 +41,9 @@ pub struct Pushed {
 /// The answer of the node.
 pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Result<Pushed, Status> {
     let NewVersion { files, author, reason, force, allow_open_relay } = version;
-    let Offered { refs, reply, sent_files, sent_bytes } = offer(admin, &files).await?;
-    // The node may be cut off. Those that tell their level check that when they get the push.
-    if reply.unchanged && reply.feature_level == 0 {
+    let Offered { refs, reply, sent_files, sent_bytes } =
+        offer(admin, &files, /* strict */ true).await?;
+    if reply.unchanged {
         let pb::OfferReply { generation, version, .. } = reply;
         let done = ActivationResult::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });
@@ -78,7 +78,7 @@ pub async fn stage(
     admin: &mut AdminClient<Channel>,
     files: &BTreeMap<String, Bytes>,
 ) -> Result<Staged, Status> {
-    let Offered { refs, reply, .. } = offer(admin, files).await?;
+    let Offered { refs, reply, .. } = offer(admin, files, /* strict */ false).await?;
     Ok(Staged { files: refs, feature_level: reply.feature_level })
 }
 
@@ -94,6 +94,7 @@ struct Offered {
 async fn offer(
     admin: &mut AdminClient<Channel>,
     files: &BTreeMap<String, Bytes>,
+    strict: bool,
 ) -> Result<Offered, Status> {
     let mut refs = Vec::new();
     let mut by_hash = BTreeMap::new();
@@ -103,7 +104,7 @@ async fn offer(
         refs.push(pb::FileRef { path: path.clone(), sha256: hash.to_bytes(), bytes });
         by_hash.insert(hash, content);
     }
-    let reply = admin.offer(pb::OfferRequest { files: refs.clone() }).await?.into_inner();
+    let reply = admin.offer(pb::OfferRequest { files: refs.clone(), strict }).await?.into_inner();
 
     let mut lacking = Vec::new();
     for hash in reply.lacking.iter().filter_map(|hash| BlobHash::from_bytes(hash)) {

@@ -488,7 +488,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::OfferRequest>,
     ) -> Result<Response<pb::OfferReply>, Status> {
-        tables::offer(&self.0, request.into_inner().files).await.map(Response::new)
+        tables::offer(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn upload(

@@ -50,11 +50,11 @@ const DIFF_FILES_MAX: usize = 1_000;
 /// push is refused if somebody else has pushed or rolled back in the meantime.
 pub(super) async fn offer(
     context: &Context,
-    files: Vec<pb::FileRef>,
+    pb::OfferRequest { files, strict }: pb::OfferRequest,
 ) -> Result<pb::OfferReply, Status> {
     let manifest =
         Manifest::new(files).map_err(|lines| Status::invalid_argument(lines.join("\n")))?;
-    let state = context.state();
+    let mut state = context.state();
     if !state.known() {
         return Err(Status::unavailable(format!(
             "node {} does not know the state of the cluster yet",
@@ -62,8 +62,13 @@ pub(super) async fn offer(
         )));
     }
 
+    let offered = Some(BlobHash::of(&manifest.encode()));
+    if strict && state.versions.manifest(state.versions.active) == offered {
+        context.catch_up().await.map_err(Status::unavailable)?;
+        state = context.state();
+    }
     let versions = &state.versions;
-    let unchanged = versions.manifest(versions.active) == Some(BlobHash::of(&manifest.encode()));
+    let unchanged = versions.manifest(versions.active) == offered;
     let blobs = context.store.blobs.clone();
     let now = context.now();
     let lookup = spawn_blocking(move || blobs.missing(manifest.hashes(), now)).await;
@@ -109,9 +114,9 @@ pub(super) async fn push(
     let credit = pb::Credit { by, author, reason, at_ms: context.now().0 };
     tracing::info!(by = credit.by, reason = credit.reason, force, allow_open_relay, "push");
     let by = credit.by.clone();
-    let outcome =
-        push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
-    activation_reply(context, "push", by, confirm_unchanged(context, outcome).await)
+    let push = Push { files, expected, credit, force, allow_open_relay };
+    let outcome = confirmed(context, || push::push(context, push.clone())).await;
+    activation_reply(context, "push", by, outcome)
 }
 
 pub(super) async fn roll_back(
@@ -123,8 +128,9 @@ pub(super) async fn roll_back(
     let credit = pb::Credit { by, author, reason, at_ms: context.now().0 };
     tracing::info!(by = credit.by, reason = credit.reason, version, "rollback");
     let by = credit.by.clone();
-    let outcome = push::roll_back(context, version, credit, asks_first).await;
-    activation_reply(context, "rollback", by, confirm_unchanged(context, outcome).await)
+    let outcome =
+        confirmed(context, || push::roll_back(context, version, credit.clone(), asks_first)).await;
+    activation_reply(context, "rollback", by, outcome)
 }
 
 /// Replaces single tables. An empty hash resets a table to its pushed content.
@@ -151,23 +157,26 @@ pub(super) async fn change(
     tracing::info!(by, reason, tables = contents.len(), "user tables changed");
     let source = pb::Source::Edit;
     let new = NewContents { files: contents, by: by.clone(), author, reason, source, force };
-    let outcome = change::change(context, new).await;
-    activation_reply(context, "change", by, confirm_unchanged(context, outcome).await)
+    let outcome = confirmed(context, || change::change(context, new.clone())).await;
+    activation_reply(context, "change", by, outcome)
 }
 
-/// Lets the outcome "nothing to do" stand only if it was found in the cluster's latest state.
-async fn confirm_unchanged(
+/// Carries out a request. The outcome "nothing to do" stands only if the state was the latest one.
+async fn confirmed<Activation>(
     context: &Context,
-    outcome: Result<ActivationOutcome, VersionError>,
-) -> Result<ActivationOutcome, VersionError> {
-    if let Ok(ActivationOutcome::Unchanged(compared)) = &outcome {
+    activate: impl Fn() -> Activation,
+) -> Result<ActivationOutcome, VersionError>
+where
+    Activation: Future<Output = Result<ActivationOutcome, VersionError>>,
+{
+    let outcome = activate().await?;
+    if let ActivationOutcome::Unchanged(compared) = &outcome {
         context.catch_up().await.map_err(VersionError::Unable)?;
         if context.state().versions.generation != compared.generation {
-            let why = "another change has just become active: repeat the command";
-            return Err(VersionError::Unable(why.to_owned()));
+            return activate().await;
         }
     }
-    outcome
+    Ok(outcome)
 }
 
 async fn read_uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {

@@ -36,6 +36,7 @@ const CLEANUP_BATCH_SIZE: usize = limits::CHANGE_PATHS_MAX / 10;
 const REVIVED_MAX: usize = 1_000;
 
 /// A push from an operator.
+#[derive(Clone)]
 pub(crate) struct Push {
     pub(crate) files: Vec<pb::FileRef>,
     /// The generation that was active when the push started.

@@ -4529,6 +4529,9 @@ pub struct ImportReply {
 pub struct OfferRequest {
     #[prost(message, repeated, tag = "1")]
     pub files: ::prost::alloc::vec::Vec<FileRef>,
+    /// Fail instead of answering `unchanged` if the node may be out of date. Version 0.6.0 ignores this.
+    #[prost(bool, tag = "2")]
+    pub strict: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OfferReply {

@@ -206,7 +206,7 @@ fn all_files_differ_before_the_first_push() {
 fn node_without_a_majority_does_not_claim_that_nothing_differs() {
     let mut cluster = Cluster::start();
     let config = cluster.dir().join("config").display().to_string();
-    let push = ["policy", "push", &config, "--reason", "again"];
+    let push = ["policy", "push", &config, "--reason", "a subject\n\nand a body"];
     let drift = ["policy", "diff", &config, "--exit-code"];
     assert!(cluster.ctl(&push).1.contains("nothing to do"));
     assert_eq!(cluster.ctl(&drift).0, 0);
@@ -216,6 +216,8 @@ fn node_without_a_majority_does_not_claim_that_nothing_differs() {
     cluster.kill(3);
     wait_for("the end of the lease", PATIENCE, || (cluster.ctl(&drift).0 == 3).then_some(()));
     let (code, text) = cluster.ctl(&push);
+    assert!(code == 3 && text.contains("may not know the latest changes"), "{code}: {text}");
+    let (code, text) = cluster.ctl(&["tables", "rollback", "1", "--reason", "again"]);
     assert!(code == 3 && text.contains("may not know the latest changes"), "{code}: {text}");
     assert_eq!(cluster.ctl(&drift[..3]).0, 0);
 }
