@@ -142,7 +142,7 @@ async fn find(dialer: &PeerDialer, node: NodeId, addresses: &[SocketAddr]) {
 /// Looks up `HOST:PORT` as other programs of this machine do, for a node that listens at `own`.
 pub(crate) async fn resolve(peer: &str, own: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = peer.parse() {
-        return Ok(vec![address]);
+        return Ok(usable(vec![address], own));
     }
     // A lookup cannot be cancelled. On one of tokio's threads, it would delay the end of the process.
     let (sender, answer) = oneshot::channel();

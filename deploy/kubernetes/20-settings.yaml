@@ -25,7 +25,7 @@ metadata:
 data:
   # The load balancers, which connect to the addresses of the machines.
   PPSW_PROXY_FROM: "192.0.2.101/32 192.0.2.102/32"
-  # Any node that answers. Images up to 0.6.0 take only one name. For later ones, the ConfigMap ppsw-peers takes precedence.
+  # Any node that answers. Images up to 0.6.0 know only this name, and ignore the ConfigMap ppsw-peers.
   PPSW_PEER: ppsw.mail.svc.cluster.local:2590
   # This node founds a cluster if all others have said that there is none.
   PPSW_FOUND: ppsw-0.mail.example.org
@@ -41,7 +41,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ppswitch
 data:
-  PPSW_PEER: >-
+  PPSW_PEERS: >-
     ppsw-0.ppsw.mail.svc.cluster.local
     ppsw-1.ppsw.mail.svc.cluster.local
     ppsw-2.ppsw.mail.svc.cluster.local

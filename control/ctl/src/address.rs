@@ -76,12 +76,10 @@ struct UserConfig {
     credentials: PathBuf,
 }
 
-/// Whether the command line or the user's configuration file names a cluster, or a node is here.
+/// Whether the command line or the user's configuration file names a cluster. The node of a container
+/// does not count, so that commands which can work offline still do so there.
 pub(crate) fn is_given(target: &Target) -> bool {
-    target.cluster.is_some()
-        || !target.address.is_empty()
-        || user_config_path().exists()
-        || local_node().is_ok_and(|node| node.is_some_and(|node| node.has_identity()))
+    target.cluster.is_some() || !target.address.is_empty() || user_config_path().exists()
 }
 
 /// Reads the settings in `PPSWD_CONFIG`. The container image sets that variable, but the file exists
@@ -96,12 +94,8 @@ fn local_node() -> Result<Option<NodeSettings>, Failure> {
 }
 
 impl NodeSettings {
-    fn has_identity(&self) -> bool {
-        identity::dir(&self.data).exists()
-    }
-
     fn into_cluster(self, target: &Target) -> Result<Cluster, Failure> {
-        if !self.has_identity() {
+        if !identity::dir(&self.data).exists() {
             return Err(Failure::Unreachable(
                 "this node has not founded or joined a cluster yet; its log says what it waits for"
                     .to_owned(),

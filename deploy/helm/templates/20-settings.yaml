@@ -9,8 +9,9 @@ metadata:
 data:
   # The load balancers, which connect to the addresses of the machines.
   PPSW_PROXY_FROM: {{ join " " .Values.proxyFrom | quote }}
-  # Any node that answers. Images up to 0.6.0 take only one name. For later ones, the ConfigMap ppsw-peers takes precedence.
-  PPSW_PEER: ppsw.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2590
+  # Any node that answers. Images up to 0.6.0 know only this name, and ignore the ConfigMap ppsw-peers.
+  {{- /* A founder waits for as long as a shared name leads only to itself. */}}
+  PPSW_PEER: {{ if eq (int .Values.replicas) 1 }}ppsw-0.{{ end }}ppsw.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2590
   {{- if .Values.found }}
   # This node founds a cluster if all others have said that there is none.
   PPSW_FOUND: ppsw-0.{{ .Values.domain }}
@@ -31,7 +32,7 @@ metadata:
   labels:
     app.kubernetes.io/name: ppswitch
 data:
-  PPSW_PEER: >-
+  PPSW_PEERS: >-
     {{- range until (int .Values.replicas) }}
     ppsw-{{ . }}.ppsw.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
     {{- end }}

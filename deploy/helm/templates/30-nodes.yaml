@@ -114,11 +114,8 @@ spec:
           envFrom:
             - configMapRef:
                 name: ppsw
-            {{- /* Images up to 0.6.0 cannot join with a list. */}}
-            {{- if or .Values.image.digest (not (regexMatch "^0\\.[456]\\.0" (toString .Values.image.tag))) }}
             - configMapRef:
                 name: ppsw-peers
-            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:

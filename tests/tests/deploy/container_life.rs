@@ -245,16 +245,18 @@ fn waiting_container_stops_at_once_gives_up_in_time_and_obeys_an_explicit_order(
 #[test]
 fn no_cluster_is_founded_if_the_peers_cannot_be_told_apart_from_the_node() {
     let site = Site::new();
-    let found = [("PPSW_FOUND", "yes"), ("PPSW_JOIN_LIMIT", "0"), ("PPSW_PEERS", "a b")];
+    let found = [("PPSW_FOUND", "yes"), ("PPSW_JOIN_LIMIT", "0"), ("PPSW_PEEER", "a b")];
     for (address, peer, reason) in [
-        // A name that all nodes share has only this address while the others are stopped.
-        ("127.0.0.1", "localhost", "localhost:2590 leads only to this node"),
+        // A name that all nodes share has only this address while the others are stopped. The C
+        // library takes this one for 127.0.0.1, so it needs no DNS.
+        ("127.0.0.1", "0x7f000001", "0x7f000001:2590 leads only to this node"),
+        ("127.10.1.1", "https://ppsw-2", "https://ppsw-2 has no address"),
         ("0.0.0.0", "127.10.1.1", "at which the other nodes reach this one, found 0.0.0.0"),
     ] {
         let mut container = site.container(1, &found);
         container.env("PPSW_ADDRESS", address).env("PPSW_PEER", peer);
         let output = said(&container.output().unwrap());
-        assert!(output.contains(reason) && output.contains("PPSW_PEERS means nothing"), "{output}");
+        assert!(output.contains(reason) && output.contains("PPSW_PEEER means nothing"), "{output}");
         assert!(!site.has_identity(1));
     }
     let _alone = site.start(1, &[found[0], ("PPSW_ADDRESS", "0.0.0.0")]);
@@ -272,6 +274,11 @@ fn command_runs_instead_of_the_node() {
     let checked = run(&[ppswd.to_str().unwrap(), "check"]);
     assert!(checked.status.success(), "{}", said(&checked));
     assert!(!site.has_identity(1));
+
+    // The container's node is not asked if the command can do without one.
+    let policy = root().join("deploy/starter").display().to_string();
+    let routed = site.exec(1, "ppswctl", &["route", "--dir", &policy, "anna@example.edu"]);
+    assert!(routed.status.success() && said(&routed).contains("offline"), "{}", said(&routed));
 
     let mut faulty = site.container(1, &[("PPSW_TOML", "site =")]);
     let checked = faulty.arg(&ppswd).arg("check").output().unwrap();

@@ -19,9 +19,9 @@ fn settings(files: &[&str], variables: &str) -> Result<Table, String> {
         paths = format!("{paths} {}", path.display());
     }
     let mut script = Command::new(root().join("deploy/container/ppswd-settings"));
-    script.env("PATH", program("ppswd").parent().unwrap());
+    script.env("PATH", program("ppswd").parent().unwrap()).env("PPSW_SETTINGS", paths);
     script.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
-    let output = script.env("PPSW_SETTINGS", paths).output().unwrap();
+    let output = script.output().unwrap();
     if !output.status.success() {
         return Err(said(&output));
     }
@@ -100,7 +100,7 @@ fn missing_and_wrong_variables_are_named() {
         ("threads = ${PPSW_THREADS}", NODE, "PPSW_THREADS is not set"),
         ("${PPSW_LINES}", NODE, "PPSW_LINES is not set"),
         ("site = north", NODE, "0.toml: TOML parse error at line 1"),
-        ("", "PPSW_NAME=a PPSW_PEER=https://b", "PPSW_PEER: expected a peer"),
+        ("", "PPSW_CONFIG=/${PPSW_SITE}", "PPSW_CONFIG: PPSW_SITE is not set"),
         ("site = '${PPSW_SITE}'", NODE, "PPSW_SITE is not set"),
         ("", "PPSW_LOG_STDOUT=true", "PPSW_LOG_STDOUT must be text or json"),
         ("", "PPSW_NAME=a PPSW_ADDRESS=::1 PPSW_PROXY_FROM=lb", "PPSW_PROXY_FROM must list"),
@@ -139,4 +139,30 @@ fn environment_can_replace_the_file() {
     for (name, value) in &expected {
         assert_eq!(&found[name], value, "{name}");
     }
+}
+
+#[test]
+fn patterns_nested_variables_and_faulty_peers_are_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, content) in
+        [("b.toml", "site='b'\nthreads=2"), ("a.toml", "site='a'"), (".c.toml", "x")]
+    {
+        fs::write(dir.path().join(name), content).unwrap();
+    }
+    let variables = format!(
+        "{NODE} PPSW_SETTINGS={0}/*.toml\t{0}/a.toml/below PPSW_CONFIG=/policy/${{PPSW_NAME}} \
+         PPSW_PROXY_FROM=${{PPSW_ADDRESS}}/32 PPSW_PEER=:2590,https://a,b PPSW_PEERS=c",
+        dir.path().display()
+    );
+    let found = settings(&[], &variables).unwrap();
+    let expected = toml! {
+        site = "a"
+        threads = 2
+        config = "/policy/ppsw-1.example.org"
+        peers = ["b:2590", "c:2590"]
+    };
+    for (name, value) in &expected {
+        assert_eq!(&found[name], value, "{name}");
+    }
+    assert_eq!(found["listener"][0]["proxy_from"][0].as_str(), Some("192.0.2.1/32"));
 }

@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use ppsw_config::NodeConfig;
+use ppsw_config::{NodeConfig, parse_peer};
 use ppsw_control::{
     Applicant,
     client::{Credentials, Operator},
@@ -68,17 +68,19 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(config: &'a NodeConfig, volume: &Volume) -> Result<Self, Failure> {
+    pub(super) fn new(config: &'a NodeConfig, volume: &Volume) -> Self {
         let order = match var("PPSW_FOUND").as_deref() {
             Some("force") => Order::Force,
             Some(value) if value == "yes" || value == config.name => Order::Found,
             _ => Order::Join,
         };
-        let mut peers = [variables::peers()?, config.peers.clone()].concat();
+        // A mistyped peer stays, so that its silence prevents a second cluster.
+        let given = variables::peers().into_iter().map(|peer| parse_peer(&peer).unwrap_or(peer));
+        let mut peers = Vec::from_iter(given.chain(config.peers.iter().cloned()));
         peers.sort();
         peers.dedup();
         let token_file = var("PPSW_TOKEN_FILE").map(PathBuf::from);
-        Ok(Self { config, order, peers, credentials: volume.credentials(), token_file })
+        Self { config, order, peers, credentials: volume.credentials(), token_file }
     }
 
     pub(super) fn credential_for_drains(&self) -> PathBuf {
@@ -115,7 +117,9 @@ impl<'a> Plan<'a> {
     /// Other nodes are told the address, so only a node that stays alone can listen on all.
     fn check_address(&self) -> Result<(), Failure> {
         let address = self.config.control.ip();
-        if address.is_unspecified() && (self.order == Order::Join || !self.peers.is_empty()) {
+        let stays_alone =
+            self.order == Order::Force || self.order == Order::Found && self.peers.is_empty();
+        if address.is_unspecified() && !stays_alone {
             return Err(format!(
                 "expected the address at which the other nodes reach this one, found {address}; \
                  correct or unset PPSW_ADDRESS, or the setting `control`"
@@ -275,10 +279,11 @@ impl<'a> Plan<'a> {
 /// nodes, and then the DNS of an engine leaves out those that are stopped.
 fn names_only(peer: &str, own: &Newcomer) -> bool {
     if let Ok(address) = peer.parse::<SocketAddr>() {
-        return address == own.control;
+        return address == own.control || address.ip().is_loopback();
     }
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let names = [own.name.clone(), machine, var("PPSW_ADDRESS").unwrap_or_default()];
+    let address = var("PPSW_ADDRESS").unwrap_or_default();
+    let names = [own.name.as_str(), &machine, &address, "localhost"];
     names.iter().any(|name| first_label(name).eq_ignore_ascii_case(first_label(peer)))
 }
 
@@ -346,6 +351,7 @@ mod tests {
         for (peer, expected) in [
             ("192.0.2.1:2590", true),
             ("PPSW-0:2590", true),
+            ("localhost:2590", true),
             ("ppsw-0.ppsw.mail.svc:2590", true),
             ("ppsw.mail.svc:2590", false),
             ("192.0.2.10:2590", false),

@@ -116,7 +116,7 @@ async fn prepare_node(volume: &Volume) -> Result<Variables, Failure> {
     volume.store_settings(&settings.text)?;
     let config = NodeConfig::read(&volume.settings())?;
 
-    let plan = Plan::new(&config, volume)?;
+    let plan = Plan::new(&config, volume);
     plan.become_member().await?;
 
     let mut environment = Variables::from([

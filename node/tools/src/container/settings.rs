@@ -9,7 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_config::{CONTROL_PORT, NODE_CONFIG_BYTES_MAX, decode, error_with_hint};
+use glob::{MatchOptions, glob_with};
+use ppsw_config::{CONTROL_PORT, NODE_CONFIG_BYTES_MAX, decode, error_with_hint, parse_peer};
 use ppsw_sys::{Failure, files};
 use rustix::process::geteuid;
 use toml::{Table, Value};
@@ -48,9 +49,15 @@ pub(super) fn has_sources() -> bool {
     var("PPSW_TOML").is_some() || paths().iter().any(|path| path.exists())
 }
 
+/// Returns the files with settings. As in a shell, a pattern without matches stands for itself.
 fn paths() -> Vec<PathBuf> {
-    let paths = var("PPSW_SETTINGS");
-    paths.as_deref().unwrap_or(DEFAULT_FILE).split_whitespace().map(PathBuf::from).collect()
+    let options = MatchOptions { require_literal_leading_dot: true, ..MatchOptions::new() };
+    let mut paths = Vec::new();
+    for word in var("PPSW_SETTINGS").as_deref().unwrap_or(DEFAULT_FILE).split_whitespace() {
+        let matches = Vec::from_iter(glob_with(word, options).into_iter().flatten().flatten());
+        paths.extend(if matches.is_empty() { vec![word.into()] } else { matches });
+    }
+    paths
 }
 
 impl Settings {
@@ -84,7 +91,11 @@ impl Settings {
 fn read(path: &Path) -> Result<Option<String>, Failure> {
     let bytes = match path.metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => Err(error),
+        // Whether it exists is unknown.
+        Err(error) => {
+            tracing::warn!("skipping the settings in {}: {error}", path.display());
+            return Ok(None);
+        }
         // Engines mount an empty directory in place of a file that the host lacks.
         Ok(metadata) if !metadata.is_file() => Err(io::Error::other("it is not a regular file")),
         Ok(_) => files::read(path, NODE_CONFIG_BYTES_MAX),
@@ -152,6 +163,16 @@ impl Decided {
         expanded
     }
 
+    /// Returns a variable, or its default, with the values of the variables that it mentions.
+    fn expanded(&self, name: &str, default: &str) -> Result<String, String> {
+        let mut failure = None;
+        let value = self.expand(var(name).as_deref().unwrap_or(default), |unset| {
+            failure = Some(format!("{name}: {}", self.why_unset(unset)));
+            ""
+        });
+        failure.map_or(Ok(value), Err)
+    }
+
     /// Returns the value of a variable that is followed by the text `after`.
     fn value(&self, name: &str, after: &str) -> Option<String> {
         if name != "PPSW_ADDRESS" {
@@ -184,7 +205,7 @@ impl Decided {
         }
         self.add("log", log.display().to_string());
         self.add("data", volume.0.display().to_string());
-        self.add("config", var("PPSW_CONFIG").as_deref().unwrap_or("/etc/ppswd/config"));
+        self.add("config", self.expanded("PPSW_CONFIG", "/etc/ppswd/config")?);
         self.add("certificates", "/etc/ppswd/certs");
         Ok(())
     }
@@ -194,7 +215,14 @@ impl Decided {
             let advice = "PPSW_NAME is not set; set it to this node's full host name";
             self.add("name", var("PPSW_NAME").ok_or(advice)?);
         }
-        let peers = variables::peers()?;
+        let mut peers = Vec::new();
+        for peer in variables::peers() {
+            match parse_peer(&peer) {
+                Ok(peer) => peers.push(peer),
+                // A member can do without its peers, as long as they keep their addresses.
+                Err(error) => tracing::warn!("PPSW_PEER: {error}"),
+            }
+        }
         if !peers.is_empty() {
             self.add("peers", peers);
         }
@@ -211,7 +239,7 @@ impl Decided {
         if self.table.contains_key("listener") {
             return Ok(());
         }
-        let networks = variables::balancers()?;
+        let networks = variables::balancers(&self.expanded("PPSW_PROXY_FROM", "")?)?;
         if !networks.is_empty() {
             let address = self.address.clone()?;
             let listeners = LISTENERS.map(|(service, port)| {

@@ -12,7 +12,7 @@ use ppsw_sys::net;
 use crate::setup::host;
 
 /// The variables that have a meaning of their own, without their prefix `PPSW_`.
-const KNOWN: [&str; 14] = [
+const KNOWN: [&str; 15] = [
     "ADDRESS",
     "CONFIG",
     "CREDENTIALS",
@@ -23,6 +23,7 @@ const KNOWN: [&str; 14] = [
     "LOG_STDOUT",
     "NAME",
     "PEER",
+    "PEERS",
     "PROXY_FROM",
     "SETTINGS",
     "TOKEN_FILE",
@@ -38,10 +39,9 @@ pub(super) fn var(name: &str) -> Option<String> {
     if value.is_empty() { None } else { Some(value) }
 }
 
-/// Returns the items of a variable, which are separated by spaces or commas.
-fn list(name: &str) -> Vec<String> {
-    let value = var(name).unwrap_or_default().replace(',', " ");
-    value.split_whitespace().map(str::to_owned).collect()
+/// Returns the items of a list, which are separated by spaces or commas.
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty())
 }
 
 /// Warns of variables that look like ours, but are neither known nor used in the `settings`.
@@ -56,9 +56,9 @@ pub(super) fn warn_of_unused(settings: &str) {
     }
 }
 
-/// Returns the networks in `PPSW_PROXY_FROM`. A single address is a network too.
-pub(super) fn balancers() -> Result<Vec<String>, String> {
-    let networks = list("PPSW_PROXY_FROM").into_iter().map(|text| {
+/// Parses the value of `PPSW_PROXY_FROM`. A single address is a network too.
+pub(super) fn balancers(list: &str) -> Result<Vec<String>, String> {
+    let networks = items(list).map(|text| {
         let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
         network.map(|network| network.to_string()).map_err(|_| {
             format!(
@@ -69,10 +69,13 @@ pub(super) fn balancers() -> Result<Vec<String>, String> {
     networks.collect()
 }
 
-/// Returns the peers in `PPSW_PEER` as `HOST:PORT`.
-pub(super) fn peers() -> Result<Vec<String>, String> {
-    let peers = list("PPSW_PEER").into_iter().map(|peer| ppsw_config::parse_peer(&peer));
-    peers.collect::<Result<_, _>>().map_err(|error| format!("PPSW_PEER: {error}"))
+/// Returns the peers as they are written. Images up to 0.6.0 know only `PPSW_PEER`, with one peer, so
+/// a manifest that must suit them too has its list in `PPSW_PEERS`.
+pub(super) fn peers() -> Vec<String> {
+    let lists = ["PPSW_PEER", "PPSW_PEERS"].map(|name| var(name).unwrap_or_default()).join(" ");
+    // A template gives a port without a host if it has no peer to fill in.
+    let is_blank = |peer: &str| peer.strip_prefix(':').is_some_and(|it| it.parse::<u16>().is_ok());
+    items(&lists).filter(|peer| !is_blank(peer)).map(str::to_owned).collect()
 }
 
 /// The node's IP address, without brackets. It is text, because it may have an IPv6 scope.

@@ -151,7 +151,7 @@ fn kubernetes_accepts_installations_and_upgrades() {
     assert_eq!(variables["PPSW_FOUND"], Value::Null);
     let peers = (0..5).map(|pod| format!("ppsw-{pod}.ppsw.other.svc.cluster.local"));
     let peers = Vec::from_iter(peers).join(" ");
-    assert_eq!(server.get("-n other configmap ppsw-peers")["data"]["PPSW_PEER"], peers);
+    assert_eq!(server.get("-n other configmap ppsw-peers")["data"]["PPSW_PEERS"], peers);
     let policy = server.get("-n other configmap ppsw-initial-policy");
     assert_eq!(policy["data"].as_object().unwrap().len(), 4, "{policy}");
     let files = json!({

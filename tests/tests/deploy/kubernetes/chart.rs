@@ -77,13 +77,6 @@ fn values_are_checked_and_new_settings_replace_the_pods() {
 
 #[test]
 #[ignore = "needs Helm"]
-fn values_may_name_an_image_that_takes_only_one_peer() {
-    let spec = &pod("image: {tag: 0.6.0}", NEWEST)["spec"];
-    assert_eq!(spec["containers"][0]["envFrom"], json!([{"configMapRef": {"name": "ppsw"}}]));
-}
-
-#[test]
-#[ignore = "needs Helm"]
 fn values_may_name_a_config_map_with_the_policy() {
     let values = example("Use a ConfigMap of your own");
     let spec = &pod(&values, NEWEST)["spec"];

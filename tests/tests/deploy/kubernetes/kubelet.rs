@@ -149,18 +149,20 @@ impl Kubelet {
         self.on_machine("/usr/sbin/knotd", &["--config", &settings, "--daemonize"]);
     }
 
-    /// Gives a pod the name that it would get from the headless Service, or takes that name away.
+    /// Gives a pod the two names that it would get from the headless Service, or takes them away.
     fn publish(&self, pod: u8, address: Option<Ipv4Addr>) {
         let set = self.object("StatefulSet", "ppsw");
         let service = string(&set["spec"]["serviceName"]);
         assert_eq!(self.object("Service", service)["spec"]["publishNotReadyAddresses"], true);
         let namespace = string(&set["metadata"]["namespace"]);
-        let name = format!("ppsw-{pod}.{service}.{namespace}.svc.cluster.local.");
+        let shared = format!("{service}.{namespace}.svc.cluster.local.");
+        let name = format!("ppsw-{pod}.{shared}");
         let zone = self.podman.path("root.zone");
         let old = fs::read_to_string(&zone).unwrap();
+        let mark = format!("; {name}\n");
         let mut new =
-            String::from_iter(old.split_inclusive('\n').filter(|it| !it.starts_with(&name)));
-        new.extend(address.map(|address| format!("{name} A {address}\n")));
+            String::from_iter(old.split_inclusive('\n').filter(|it| !it.ends_with(&mark)));
+        new.extend(address.map(|it| format!("{name} A {it} {mark}{shared} A {it} {mark}")));
         fs::write(zone, new).unwrap();
         let settings = self.podman.path("knot.conf");
         wait_for("the name server", PATIENCE, || {
