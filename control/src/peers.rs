@@ -142,7 +142,7 @@ async fn find(dialer: &PeerDialer, node: NodeId, addresses: &[SocketAddr]) {
 /// Looks up `HOST:PORT` as other programs of this machine do, for a node that listens at `own`.
 pub(crate) async fn resolve(peer: &str, own: SocketAddr) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = peer.parse() {
-        return Ok(usable(vec![address], own));
+        return Ok(vec![address]);
     }
     // A lookup cannot be cancelled. On one of tokio's threads, it would delay the end of the process.
     let (sender, answer) = oneshot::channel();
@@ -154,12 +154,6 @@ pub(crate) async fn resolve(peer: &str, own: SocketAddr) -> io::Result<Vec<Socke
 
 /// Keeps those addresses of a name at which a node is likely to listen.
 fn usable(mut addresses: Vec<SocketAddr>, own: SocketAddr) -> Vec<SocketAddr> {
-    // `/etc/hosts` often gives a machine's own name a loopback address.
-    for address in &mut addresses {
-        if address.ip().is_loopback() && !own.ip().is_loopback() && address.port() == own.port() {
-            *address = own;
-        }
-    }
     // A container may have addresses of both IP versions, but its node listens on only one.
     if addresses.iter().any(|address| address.is_ipv4() == own.is_ipv4()) {
         addresses.retain(|address| address.is_ipv4() == own.is_ipv4());
@@ -178,8 +172,6 @@ mod tests {
         for (found, expected) in [
             ("[2001:db8::2]:2590 192.0.2.2:2590 192.0.2.2:2590", "192.0.2.2:2590"),
             ("[2001:db8::2]:2590", "[2001:db8::2]:2590"),
-            ("127.0.1.1:2590", "192.0.2.1:2590"),
-            ("127.0.1.1:2591", "127.0.1.1:2591"),
         ] {
             let parse = |text: &str| Vec::from_iter(text.split(' ').map(|it| it.parse().unwrap()));
             assert_eq!(usable(parse(found), "192.0.2.1:2590".parse().unwrap()), parse(expected));

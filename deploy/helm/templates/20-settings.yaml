@@ -10,8 +10,7 @@ data:
   # The load balancers, which connect to the addresses of the machines.
   PPSW_PROXY_FROM: {{ join " " .Values.proxyFrom | quote }}
   # Any node that answers. Images up to 0.6.0 know only this name, and ignore the ConfigMap ppsw-peers.
-  {{- /* A founder waits for as long as a shared name leads only to itself. */}}
-  PPSW_PEER: {{ if eq (int .Values.replicas) 1 }}ppsw-0.{{ end }}ppsw.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2590
+  PPSW_PEER: ppsw.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2590
   {{- if .Values.found }}
   # This node founds a cluster if all others have said that there is none.
   PPSW_FOUND: ppsw-0.{{ .Values.domain }}

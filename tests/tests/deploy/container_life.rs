@@ -3,6 +3,7 @@
 
 use std::{
     fs::{self, File},
+    net::TcpListener,
     path::PathBuf,
     process::{Command, Output},
     time::Duration,
@@ -65,6 +66,14 @@ impl Site {
     fn start(&self, node: u8, variables: &[(&str, &str)]) -> Guard {
         let _ = fs::remove_file(self.at(&format!("log-{node}")));
         Guard::spawn(&mut self.container(node, variables), &self.at(&format!("log-{node}")))
+    }
+
+    /// Runs a container that must end with an error instead of becoming a member. Returns its log.
+    fn refusal(&self, variables: &[(&str, &str)]) -> String {
+        let mut container = self.start(1, variables);
+        let status = wait_for("its end", PATIENCE, || container.0.try_wait().unwrap());
+        assert!(!status.success() && !self.has_identity(1));
+        self.log(1)
     }
 
     fn log(&self, node: u8) -> String {
@@ -207,14 +216,8 @@ fn credentials_of_a_cluster_are_never_overwritten() {
     assert_eq!(stop(&mut container), Some(0));
     fs::remove_dir_all(site.volume(1)).unwrap();
     for order in ["yes", "force"] {
-        let output =
-            site.container(1, &[("PPSW_FOUND", order), ("PPSW_JOIN_LIMIT", "0")]).output().unwrap();
-        assert!(
-            said(&output).contains("admin/key.pem shows that there is one"),
-            "{}",
-            said(&output)
-        );
-        assert!(!output.status.success() && !site.has_identity(1));
+        let log = site.refusal(&[("PPSW_FOUND", order), ("PPSW_JOIN_LIMIT", "0")]);
+        assert!(log.contains("admin/key.pem shows that there is one"));
     }
 
     // The same files after a crash in the middle of founding belong to no cluster.
@@ -234,9 +237,8 @@ fn waiting_container_stops_at_once_gives_up_in_time_and_obeys_an_explicit_order(
     signal(container.pid(), Signal::HUP);
     assert_eq!(stop(&mut container), Some(0));
 
-    let output = site.container(1, &EQUAL).env("PPSW_JOIN_LIMIT", "1").output().unwrap();
-    assert!(said(&output).contains("not a member after 1 s"), "{}", said(&output));
-    assert!(!output.status.success() && !site.has_identity(1));
+    let log = site.refusal(&[EQUAL[0], EQUAL[1], ("PPSW_JOIN_LIMIT", "1")]);
+    assert!(log.contains("not a member after 1 s"));
 
     let _container = site.start(1, &[EQUAL[1], ("PPSW_FOUND", "force")]);
     site.await_health(1);
@@ -246,20 +248,23 @@ fn waiting_container_stops_at_once_gives_up_in_time_and_obeys_an_explicit_order(
 fn no_cluster_is_founded_if_the_peers_cannot_be_told_apart_from_the_node() {
     let site = Site::new();
     let found = [("PPSW_FOUND", "yes"), ("PPSW_JOIN_LIMIT", "0"), ("PPSW_PEEER", "a b")];
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let member = listener.local_addr().unwrap().to_string();
     for (address, peer, reason) in [
         // A name that all nodes share has only this address while the others are stopped. The C
         // library takes this one for 127.0.0.1, so it needs no DNS.
         ("127.0.0.1", "0x7f000001", "0x7f000001:2590 leads only to this node"),
         ("127.10.1.1", "https://ppsw-2", "https://ppsw-2 has no address"),
-        ("0.0.0.0", "127.10.1.1", "at which the other nodes reach this one, found 0.0.0.0"),
+        ("0.0.0.0", &member, "at which the other nodes reach this one, found 0.0.0.0"),
     ] {
-        let mut container = site.container(1, &found);
-        container.env("PPSW_ADDRESS", address).env("PPSW_PEER", peer);
-        let output = said(&container.output().unwrap());
-        assert!(output.contains(reason) && output.contains("PPSW_PEEER means nothing"), "{output}");
-        assert!(!site.has_identity(1));
+        let node = [("PPSW_ADDRESS", address), ("PPSW_PEER", peer)];
+        let log = site.refusal(&[found.as_slice(), &node].concat());
+        assert!(log.contains(reason) && log.contains("PPSW_PEEER means nothing"));
     }
-    let _alone = site.start(1, &[found[0], ("PPSW_ADDRESS", "0.0.0.0")]);
+
+    // The node's own name need not resolve, and a shared name may stand beside it.
+    let peers = ("PPSW_PEER", "localhost ppsw-1.example.org 0x7f000001");
+    let _alone = site.start(1, &[found[0], ("PPSW_ADDRESS", "0.0.0.0"), peers]);
     site.await_health(1);
 }
 

@@ -17,6 +17,7 @@ use ppsw_sys::{Failure, files, owner::for_owner};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    survey,
     variables::{self, var},
     volume::Volume,
 };
@@ -99,7 +100,6 @@ impl<'a> Plan<'a> {
     pub(super) async fn become_member(&self) -> Result<(), Failure> {
         let data = &self.config.data;
         if !files::exists(&identity::dir(data)) {
-            self.check_address()?;
             let callers = Callers::default();
             let answers = founding::answer(self.config.control, || self.describe(), &callers)?;
             tokio::select! {
@@ -110,21 +110,6 @@ impl<'a> Plan<'a> {
         let mark = data.join(FOUNDING_MARK);
         if files::exists(&mark) {
             files::remove(&mark)?;
-        }
-        Ok(())
-    }
-
-    /// Other nodes are told the address, so only a node that stays alone can listen on all.
-    fn check_address(&self) -> Result<(), Failure> {
-        let address = self.config.control.ip();
-        let stays_alone =
-            self.order == Order::Force || self.order == Order::Found && self.peers.is_empty();
-        if address.is_unspecified() && !stays_alone {
-            return Err(format!(
-                "expected the address at which the other nodes reach this one, found {address}; \
-                 correct or unset PPSW_ADDRESS, or the setting `control`"
-            )
-            .into());
         }
         Ok(())
     }
@@ -155,19 +140,8 @@ impl<'a> Plan<'a> {
             if peers.is_empty() {
                 peers.extend(self.peer_in_token());
             }
-            let mut answers = founding::ask(&peers, &own).await;
-            if answers.is_empty() && own.may_found {
-                answers.extend(
-                    peers.iter().filter(|peer| !names_only(peer, &own)).map(|peer| {
-                        Answer::Silent(format!("{peer} leads only to this node so far"))
-                    }),
-                );
-            }
-            // The founder of a cluster often names no peer but itself. A stranger gains nothing by
-            // calling, because a join checks the certificate of the cluster first.
-            if answers.is_empty() && !own.may_found {
-                answers = founding::ask(&callers.as_peers(own.control.port()), &own).await;
-            }
+            let answers = survey::ask(&peers, &own, callers).await;
+            check_address(&own, &answers)?;
 
             let (reason, pause) = match decide(&own, self.order, &answers) {
                 Step::Found => return self.found(answers.len()).await,
@@ -275,20 +249,17 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Whether a peer is written as the node's own address or name. Any other name may be shared by all
-/// nodes, and then the DNS of an engine leaves out those that are stopped.
-fn names_only(peer: &str, own: &Newcomer) -> bool {
-    if let Ok(address) = peer.parse::<SocketAddr>() {
-        return address == own.control || address.ip().is_loopback();
+/// The other nodes are told the control address, so only a node that is alone can listen on all.
+fn check_address(own: &Newcomer, answers: &[Answer]) -> Result<(), Failure> {
+    let address = own.control.ip();
+    if address.is_unspecified() && answers.iter().any(|it| !matches!(it, Answer::Silent(_))) {
+        return Err(format!(
+            "expected the address at which the other nodes reach this one, found {address}; \
+             correct or unset PPSW_ADDRESS, or the setting `control`"
+        )
+        .into());
     }
-    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let address = var("PPSW_ADDRESS").unwrap_or_default();
-    let names = [own.name.as_str(), &machine, &address, "localhost"];
-    names.iter().any(|name| first_label(name).eq_ignore_ascii_case(first_label(peer)))
-}
-
-fn first_label(name: &str) -> &str {
-    name.split(['.', ':']).next().unwrap_or(name)
+    Ok(())
 }
 
 fn join_limit() -> Result<Duration, Failure> {
@@ -343,21 +314,6 @@ mod tests {
 
     fn newcomer(name: &str, may_found: bool) -> Newcomer {
         Newcomer { name: name.to_owned(), control: "192.0.2.1:2590".parse().unwrap(), may_found }
-    }
-
-    #[test]
-    fn shared_name_is_not_taken_for_the_node_itself() {
-        let own = newcomer("ppsw-0.example.org", true);
-        for (peer, expected) in [
-            ("192.0.2.1:2590", true),
-            ("PPSW-0:2590", true),
-            ("localhost:2590", true),
-            ("ppsw-0.ppsw.mail.svc:2590", true),
-            ("ppsw.mail.svc:2590", false),
-            ("192.0.2.10:2590", false),
-        ] {
-            assert_eq!(names_only(peer, &own), expected, "{peer}");
-        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod health;
 mod membership;
 mod settings;
 mod supervisor;
+mod survey;
 mod variables;
 mod volume;
 

@@ -55,6 +55,9 @@ fn paths() -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for word in var("PPSW_SETTINGS").as_deref().unwrap_or(DEFAULT_FILE).split_whitespace() {
         let matches = Vec::from_iter(glob_with(word, options).into_iter().flatten().flatten());
+        if matches.is_empty() && word.contains(['*', '?', '[']) {
+            tracing::warn!("no file matches {word} in PPSW_SETTINGS");
+        }
         paths.extend(if matches.is_empty() { vec![word.into()] } else { matches });
     }
     paths
@@ -75,6 +78,7 @@ impl Settings {
             decided.add_text(&text).map_err(|why| format!("PPSW_TOML: {why}"))?;
             texts += &text;
         }
+        texts.extend(["PPSW_CONFIG", "PPSW_PROXY_FROM"].into_iter().filter_map(var));
         variables::warn_of_unused(&texts);
         decided.add_directories(volume)?;
         decided.add_name_and_addresses()?;
@@ -205,7 +209,9 @@ impl Decided {
         }
         self.add("log", log.display().to_string());
         self.add("data", volume.0.display().to_string());
-        self.add("config", self.expanded("PPSW_CONFIG", "/etc/ppswd/config")?);
+        if !self.table.contains_key("config") {
+            self.add("config", self.expanded("PPSW_CONFIG", "/etc/ppswd/config")?);
+        }
         self.add("certificates", "/etc/ppswd/certs");
         Ok(())
     }
