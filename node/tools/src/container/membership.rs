@@ -176,7 +176,7 @@ impl<'a> Plan<'a> {
         match self.sign_of_cluster() {
             None if self.order == Order::Join && answers.iter().all(is_joiner) => {
                 let found = var("PPSW_FOUND")
-                    .map_or("it is unset".to_owned(), |it| format!("it is {it:?}"));
+                    .map_or_else(|| "it is unset".to_owned(), |it| format!("it is {it:?}"));
                 format!(" For a new cluster, PPSW_FOUND must be `yes` on one node; here {found}.")
             }
             Some(sign) if self.order != Order::Join => format!(
