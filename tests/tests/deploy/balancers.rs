@@ -32,9 +32,11 @@ const ACME_PORT: u16 = 8080;
 #[ignore = "needs root, HAProxy, BIRD, keepalived and Python"]
 fn configuration_files_are_valid() {
     // `-dW` treats warnings as errors.
-    for file in ["deploy/haproxy/haproxy.cfg", "deploy/container/haproxy.cfg"] {
-        good("haproxy", &["-c", "-dW", "-f", file]);
-    }
+    good("haproxy", &["-c", "-dW", "-f", "deploy/haproxy/haproxy.cfg"]);
+    // This one warns unless there is a route to the machine's name servers.
+    let check = "ip link set lo up; ip route add local default dev lo; \
+                 ip -6 route add local default dev lo; haproxy -c -dW -f deploy/container/haproxy.cfg";
+    good("unshare", &["--net", "sh", "-c", check]);
     good("bird", &["-p", "-c", "deploy/anycast/bird.conf"]);
     // keepalived looks for the interface that the file names.
     let check = "ip link add eth0 type veth && keepalived -t -f deploy/ipvs/keepalived.conf";

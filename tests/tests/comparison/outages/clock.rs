@@ -5,8 +5,9 @@
 
 use std::{
     fs::{self, File},
-    os::unix::fs::{FileExt, PermissionsExt},
+    os::unix::fs::FileExt,
     path::Path,
+    process::Command,
     time::UNIX_EPOCH,
 };
 
@@ -64,8 +65,12 @@ pub(super) fn with_clock(release: &Release, library: &Path, dir: &Path) -> Relea
             dir.join("leaps").display(),
             release.programs.join(name).display()
         );
-        fs::write(programs.join(name), script).unwrap();
-        fs::set_permissions(programs.join(name), PermissionsExt::from_mode(0o755)).unwrap();
+        // If this process wrote the script, a child that another thread is starting could still have
+        // it open, and the kernel would refuse to run it.
+        let draft = programs.join("draft");
+        fs::write(&draft, script).unwrap();
+        let installed = Command::new("install").arg(draft).arg(programs.join(name)).status();
+        assert!(installed.unwrap().success());
     }
     Release { name: release.name.clone(), programs, files: release.files.clone() }
 }
