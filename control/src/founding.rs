@@ -52,7 +52,7 @@ pub struct Newcomer {
     pub may_found: bool,
 }
 
-/// What is at one address of a peer.
+/// The answer from one address of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     Newcomer(Newcomer),

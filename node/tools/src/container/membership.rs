@@ -38,7 +38,7 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
 /// are those of the unfinished cluster, and may be replaced.
 const FOUNDING_MARK: &str = "founding";
 
-/// What `PPSW_FOUND` says for this node.
+/// The meaning of `PPSW_FOUND` for this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Order {
     Join,
@@ -58,7 +58,7 @@ enum Step {
     Wait(String),
 }
 
-/// What the variables say about the node's way into a cluster.
+/// The node's way into a cluster, as the variables describe it.
 pub(super) struct Plan<'a> {
     config: &'a NodeConfig,
     order: Order,

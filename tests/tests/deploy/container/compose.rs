@@ -38,7 +38,7 @@ const SUBMISSION: u16 = 2587;
 const HAPROXY: u16 = 8404;
 const PROMETHEUS: u16 = 9090;
 
-/// What `ppswctl` needs in a container of the Compose file of 0.6.0.
+/// The options that `ppswctl` needs in a container of the Compose file of 0.6.0.
 const RELEASED_OPTIONS: &str = "--address 172.30.25.11:2590 --credentials /run/ppswd/admin";
 
 fn published(port: u16) -> SocketAddr {

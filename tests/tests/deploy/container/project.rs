@@ -19,7 +19,7 @@ use crate::{
 pub(super) struct Project<'a> {
     pub(super) podman: &'a Podman,
     _api: Guard,
-    /// What each container of the sink has printed. An open file outlives its container.
+    /// The output of each container of the sink. An open file outlives its container.
     sink_logs: Vec<(String, File)>,
 }
 
