@@ -474,6 +474,8 @@ impl Context {
         let compiled = self.hooks.running();
         let sizes = self.store.sizes(compiled.as_deref(), self.clock.instant());
         pb::TablesReport {
+            grace_since_ms: self.store.baselines.since().unwrap_or_default().0,
+            alarming_grace: self.store.baselines.alarming(),
             version: running.version,
             generation: running.generation,
             since_ms: running.since.0,

@@ -9,7 +9,7 @@
 //! traits are for objects that the node hands out: [`Compiled`] is a policy with its tables, and
 //! [`DryRun`] is a simulated SMTP session.
 
-use std::{any::Any, collections::BTreeSet, io, net::SocketAddr, sync::Arc};
+use std::{any::Any, collections::BTreeSet, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -25,8 +25,8 @@ use tokio::net::TcpStream;
 use tonic::Status;
 
 use crate::{
-    state::{Suspension, operate::QueueAction},
-    versions::Files,
+    state::operate::QueueAction,
+    versions::{Files, GracePeriod},
 };
 
 /// The functions of the node that the control plane calls.
@@ -248,6 +248,10 @@ pub trait QueueHooks: Send + Sync + 'static {
         let _ = message;
         None
     }
+    /// Returns until when something keeps a message from failing, and the reason.
+    fn not_before(&self, _message: &QueuedMessage) -> Option<(UnixMs, &'static str)> {
+        None
+    }
     /// Returns what the scheduler is doing with a message.
     fn scheduler_state(&self, _partition: PartitionId, _message: MessageId) -> pb::SchedulerState {
         pb::SchedulerState::Unspecified
@@ -339,20 +343,9 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     ) -> Result<pb::PushImpact, HookError> {
         Err(HookError::Starting)
     }
-    /// Begins the grace period after a push of a new configuration. During it, failures that the
-    /// earlier configuration `baseline` would not have caused become deferrals. Without a baseline,
-    /// no queued mail fails.
-    ///
-    /// This gives the operator time to roll back before a mistake bounces mail. `suspension` has
-    /// the end of the period, and the reason that is shown for the waiting mail.
-    fn begin_grace(&self, _suspension: Suspension, _baseline: Option<Arc<dyn Compiled>>) {}
-    /// Ends the grace period: failures are permanent again, and the mail that has waited is
-    /// retried.
-    fn end_grace(&self) {}
-    /// Whether the grace period has deferred a failure on this node.
-    fn grace_has_deferred(&self) -> bool {
-        false
-    }
+    /// Sets the grace periods that are in force, the oldest first. The mail that they have deferred
+    /// is retried whenever `revision` changes.
+    fn set_grace(&self, _periods: Vec<GracePeriod>, _revision: u64) {}
     /// Lists up to `limit` differences between two contents of a file. `None` is a missing file.
     fn diff(
         &self,
@@ -582,6 +575,32 @@ pub trait Compiled: Any + Send + Sync {
     /// `None` if only `users/passwd` was changed then. Blocks.
     fn free_withheld_mail(&self, _at_ms: u64, _push: Option<[&dyn Compiled; 2]>) -> Vec<Entry> {
         Vec::new()
+    }
+    /// Returns the value of the policy's option `grace_period`.
+    fn grace_period(&self) -> Option<Duration> {
+        None
+    }
+    /// Returns the form in which the configuration is kept for a grace period, if that differs.
+    fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
+        None
+    }
+    /// Returns this baseline with the edits of the tables at `paths` that have turned `before` into
+    /// `after`, or `None` if they do not concern it. Blocks.
+    fn with_edits_of(
+        &self,
+        _before: &dyn Compiled,
+        _after: &dyn Compiled,
+        _paths: &[String],
+    ) -> Option<Arc<dyn Compiled>> {
+        None
+    }
+    /// Returns the memory that the tables of `others` need besides these. Blocks.
+    fn extra_bytes_of(&self, _others: &[&dyn Compiled]) -> u64 {
+        0
+    }
+    /// Counts the entries of tables that neither of the `others` has. Blocks.
+    fn entries_unlike(&self, _others: [&dyn Compiled; 2]) -> u64 {
+        0
     }
     /// Activates the configuration. Running sessions use it from their next command on.
     fn activate(&self);

@@ -40,6 +40,8 @@ pub fn item(
         expires_ms: envelope.received.plus(MESSAGE_LIFETIME).0,
         // This depends on the policy, so a running node fills it in.
         given_up_ms: 0,
+        not_before_ms: 0,
+        not_before_reason: String::new(),
         size: message.size,
         state: if is_held { "held" } else { "queued" }.to_owned(),
         node,
@@ -139,6 +141,8 @@ pub fn item_json(item: &pb::QueueItem) -> Value {
         "next_retry": rfc3339(item.next_retry_ms),
         "expires": rfc3339(item.expires_ms),
         "given_up": rfc3339(item.given_up_ms),
+        "not_before": rfc3339(item.not_before_ms),
+        "not_before_reason": non_empty(&item.not_before_reason),
         "size": item.size,
         "state": item.state,
         "scheduler": scheduler_state(item),

@@ -57,7 +57,7 @@ pub(crate) fn describe() {
     );
     describe_gauge!(
         "ppsw_push_grace_remaining_seconds",
-        "Time until failures that the last version has caused become permanent. 0 if there are none, or if they concern only one address."
+        "Time until the failures that a change has caused on this node become permanent. 0 if there are none, or if they all concern one recipient or one sender."
     );
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(

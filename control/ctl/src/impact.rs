@@ -1,12 +1,8 @@
 //! Shows how a new version of the policy and its tables affects existing mail.
-//!
-//! A push may be followed by a *grace period*, in which the failures that the new version causes
-//! are only deferred. This gives the operator time to undo a mistake.
 
 use std::fmt;
 
-use ppsw_control::report::Time;
-use ppsw_proto::control::{ImpactCounts, PushImpact, RevivedAccess, StandingRule};
+use ppsw_proto::control::{ImpactCounts, PushImpact, RevivedAccess};
 use serde::Serialize;
 
 /// How a new version treats the queued and the recently accepted recipients.
@@ -16,7 +12,7 @@ pub(crate) struct Impact<'a> {
     recent: Counts,
     examples: &'a [String],
     not_checked: &'a [String],
-    /// Whether a [`Grace`] period defers the new failures.
+    /// Whether a grace period defers the new failures.
     #[serde(skip)]
     has_grace: bool,
 }
@@ -133,58 +129,5 @@ impl fmt::Display for Revived<'_> {
             writeln!(f, "  and {} more, which `ppswctl tables diff` shows", self.omitted)?;
         }
         Ok(())
-    }
-}
-
-/// The period after a push in which the failures that the new version causes are only deferred.
-#[derive(Serialize)]
-pub(crate) struct Grace {
-    /// The number of the standing rule that defers the failures.
-    rule: u64,
-    version: u64,
-    /// The version that was active before, or 0 if the nodes used their own directories.
-    baseline: u64,
-    since: Time,
-    until: Time,
-}
-
-impl Grace {
-    pub(crate) fn new(rule: &StandingRule) -> Self {
-        let grace = rule.grace.unwrap_or_default();
-        Self {
-            rule: rule.id,
-            version: grace.version,
-            baseline: grace.baseline,
-            since: Time(rule.since_ms),
-            until: Time(rule.until_ms),
-        }
-    }
-}
-
-impl fmt::Display for Grace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let undo = match self.baseline {
-            0 => "a corrected push".to_owned(),
-            version => format!("`ppswctl tables rollback {version}`"),
-        };
-        writeln!(
-            f,
-            "failures that version {} causes are deferred until {}: if they are a mistake, {undo} \
-             saves the mail; otherwise `ppswctl queue cancel {}` lets it fail now",
-            self.version, self.until, self.rule
-        )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rollback_is_advised_only_for_a_mistake() {
-        let grace = Grace { rule: 7, version: 1, baseline: 2, since: Time(1), until: Time(2) };
-        let text = grace.to_string();
-        assert!(text.contains("if they are a mistake, `ppswctl tables rollback 2`"), "{text}");
-        assert!(text.contains("otherwise `ppswctl queue cancel 7`"), "{text}");
     }
 }

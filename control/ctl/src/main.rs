@@ -43,6 +43,7 @@ mod drain;
 mod events;
 mod explain;
 mod gaps;
+mod grace;
 mod impact;
 mod import;
 mod lists;
@@ -504,6 +505,10 @@ async fn run_policy(
         PolicyCommand::Diff(options) => {
             let mut admin = target.connect().await?;
             tables::diff(&mut admin, options, json).await?;
+            Ok(ExitCode::SUCCESS)
+        }
+        PolicyCommand::Confirm => {
+            grace::confirm(&mut target.connect().await?, json).await?;
             Ok(ExitCode::SUCCESS)
         }
         PolicyCommand::Push(options) => {

@@ -336,6 +336,10 @@ impl Message<'_> {
         }
         writeln!(f, "  next retry {}", Time(item.next_retry_ms))?;
         writeln!(f, "  given up   {}", Time(item.given_up_ms))?;
+        if item.not_before_ms > 0 {
+            let time = Time(item.not_before_ms);
+            writeln!(f, "  no bounce  before {time}, because {}", item.not_before_reason)?;
+        }
         for recipient in &item.recipients {
             let attempts = counted(recipient.attempts, "attempt");
             writeln!(f, "  {} {}, {attempts}", recipient.address, recipient.state)?;

@@ -233,7 +233,7 @@ fn describe_scope(rule: &StandingRule) -> String {
     if let Some(shed) = &rule.shed {
         return format!("{} {}%", shed.personality, shed.percent);
     }
-    if let Some(grace) = rule.grace {
+    if let Some(grace) = &rule.grace {
         return format!("failures due to version {}", grace.version);
     }
     if rule.soft_bounce {

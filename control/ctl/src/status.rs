@@ -30,7 +30,7 @@ use ppsw_proto::control::{
 use serde::Serialize;
 
 use crate::{
-    Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, non_empty, non_zero,
+    Failure, address::Admin, args::TrafficPeriod, grace::Grace, names, non_empty, non_zero,
 };
 
 /// A node's clock offset is shown only above this value, because less may be a measuring error.

@@ -33,7 +33,8 @@ use crate::{
     Failure,
     address::Admin,
     args::{Comparison, Push},
-    impact::{Grace, Impact, Revived},
+    grace::{self, Grace},
+    impact::{Impact, Revived},
     import::Import,
     preview,
     unpushed::{self, Side, normalize},
@@ -256,6 +257,8 @@ struct Activated<'a> {
     /// The period in which failures caused by the new version only defer mail.
     #[serde(skip_serializing_if = "Option::is_none")]
     push_grace: Option<Grace>,
+    #[serde(skip)]
+    lacks_grace_period: bool,
     /// The passwords, rights and relay networks that a rollback has brought back.
     #[serde(skip_serializing_if = "Option::is_none")]
     revived: Option<Revived<'a>>,
@@ -282,6 +285,7 @@ impl<'a> Activated<'a> {
                 .as_ref()
                 .map(|impact| Impact::new(impact, activated.grace.is_some())),
             push_grace: activated.grace.as_ref().map(Grace::new),
+            lacks_grace_period: activated.lacks_grace_period,
             revived: activated
                 .revived
                 .as_ref()
@@ -326,6 +330,9 @@ impl fmt::Display for Activated<'_> {
         }
         if let Some(grace) = &self.push_grace {
             write!(f, "{grace}")?;
+        }
+        if self.lacks_grace_period {
+            writeln!(f, "{}", grace::SUGGESTION)?;
         }
         if let Some(revived) = &self.revived {
             write!(f, "it has brought back:\n{revived}")?;

@@ -9,6 +9,7 @@ use super::Context;
 use crate::{
     flow::{self, Facts},
     state::Balancer,
+    versions::grace,
 };
 
 impl Context {
@@ -24,7 +25,7 @@ impl Context {
         let now = self.now();
         let status = pb::StatusReply {
             asked: self.node,
-            push_grace: self.last_state().grace(now).cloned(),
+            push_grace: grace::shown(&self.last_state(), &survey.nodes, now),
             certificates: self.shared_certificates(),
             balancer: self.last_state().balancer().as_ref().map(Balancer::to_proto),
             ..survey

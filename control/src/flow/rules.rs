@@ -1,8 +1,7 @@
 //! The problems that come from operators' rules, from the policy, and from certificates.
 //!
-//! A *standing rule* stays in force and also applies to new mail. A *push* installs a new version
-//! of the policy and tables. If it affects many recipients, a *grace rule* turns the failures that
-//! it causes into deferrals for a while.
+//! A *standing rule* stays in force and also applies to new mail. During the *grace period* after
+//! a change of the policy or its tables, the failures that it causes are only deferrals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +24,11 @@ const SOFT_BOUNCE: Advice = Advice {
     runbook: "A-rule-stops-mail",
 };
 const PUSH: Advice = Advice {
-    next_step: "If the push was a mistake, undo it with `ppswctl tables rollback`.",
+    next_step: "If the push was a mistake, undo it with `ppswctl tables rollback`. Otherwise, run `ppswctl policy confirm`.",
+    runbook: "PpswPushRefusesMail",
+};
+const TABLE: Advice = Advice {
+    next_step: "If the change was a mistake, correct the table or its source. Otherwise, run `ppswctl policy confirm`.",
     runbook: "PpswPushRefusesMail",
 };
 const NO_USERS: Advice = Advice {
@@ -70,14 +73,17 @@ fn rule_problem(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
         let text = format!("soft bounce defers all rejections and bounces until {until}");
         return Some(SOFT_BOUNCE.warning(text));
     }
-    if let Some(grace) = rule.grace {
+    if let Some(grace) = &rule.grace {
         if !grace.refuses {
             return None;
         }
-        let text = format!(
-            "Many recipients have been deferred since {since}: a push refuses them, and their mail will bounce at {until}"
-        );
-        return Some(PUSH.critical(text));
+        let (advice, change) = match grace.table.as_str() {
+            "" => (PUSH, "a push".to_owned()),
+            table => (TABLE, format!("a change of the table {table}")),
+        };
+        return Some(advice.critical(format!(
+            "Mail of several people has been deferred since {since}: {change} refuses it, and it will bounce at {until}"
+        )));
     }
 
     // Any other rule is a queue operation (`order`), or else it suspends a destination.

@@ -65,16 +65,10 @@ fn update_soft_bounce(context: &Context) {
     gauge!("ppsw_soft_bounce_remaining_seconds").set(left.as_secs_f64());
 }
 
-/// Sets the remaining time of the grace period that follows a push of new policy or tables. During
-/// that period, the failures that the push causes are only temporary.
+/// Sets the time until the mail that a change seems to refuse by mistake begins to bounce.
 fn update_push_grace(context: &Context) {
-    let now = context.now();
-    let state = context.last_state();
-    // A grace period counts only if mail is failing. A new route that works needs no alert.
-    let grace_rule = state.grace(now).filter(|rule| {
-        rule.grace.is_some_and(|grace| grace.refuses) || context.hooks.grace_has_deferred()
-    });
-    let left_ms = grace_rule.map_or(0, |rule| rule.until_ms.saturating_sub(now.0));
+    let period = context.store.baselines.alarming();
+    let left_ms = period.map_or(0, |period| period.until_ms.saturating_sub(context.now().0));
     gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
 }
 

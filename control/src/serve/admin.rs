@@ -158,6 +158,13 @@ impl Admin for Service {
         Ok(Response::new(pb::CancelStandingReply { rules }))
     }
 
+    async fn confirm(
+        &self,
+        request: Request<pb::ConfirmRequest>,
+    ) -> Result<Response<pb::ConfirmReply>, Status> {
+        standing::confirm(&self.0, &caller_name(&request)).await.map(Response::new)
+    }
+
     async fn lock_user(
         &self,
         request: Request<pb::LockUserRequest>,

@@ -9,7 +9,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_base::{NodeId, PartitionId, Reason, UnixMs};
+use ppsw_base::{NodeId, PartitionId, UnixMs};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientEntry, RecipientState};
@@ -117,7 +117,7 @@ pub(super) fn replicas_to_ask(
 /// Whether a recipient waits only for the scheduler. Either it has never been tried, or it was
 /// paused by a suspension or a user lock and is due again, which means that the pause has ended.
 fn only_waits_for_its_turn(recipient: &RecipientEntry, now: UnixMs) -> bool {
-    let was_paused = matches!(recipient.reason, Reason::Suspended { .. } | Reason::Locked);
+    let was_paused = recipient.reason.is_pause();
     let is_due = recipient.is_open() && recipient.next_due <= now;
     recipient.state == RecipientState::New || (was_paused && is_due)
 }
@@ -147,7 +147,13 @@ pub(super) fn describer(
             }
         }
         item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
-        pb::QueueItem { given_up_ms, ..item }
+        let (not_before, reason) = hooks.not_before(message).unwrap_or_default();
+        pb::QueueItem {
+            given_up_ms,
+            not_before_ms: not_before.0,
+            not_before_reason: reason.to_owned(),
+            ..item
+        }
     }
 }
 

@@ -56,6 +56,7 @@ impl FrequentErrors {
 pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) -> String {
     let error = match reason {
         Reason::Suspended { .. } => return "suspended by a queue rule".to_owned(),
+        Reason::Grace { .. } => return "waits for the grace period of a change".to_owned(),
         Reason::Locked => return "the user who sent it is locked".to_owned(),
         Reason::Other
         | Reason::Reply { .. }

@@ -29,6 +29,7 @@ use crate::{
         filter::{self, Filter, Pattern, comparable},
         operate::{QueueAction, Verb},
     },
+    versions::grace,
 };
 
 /// Longest duration of a standing rule: nobody remembers it after a month.
@@ -194,12 +195,22 @@ pub(crate) fn soft_bounce(context: &Context) -> Option<pb::StandingRule> {
     context.standing_rules().into_iter().find(|rule| rule.soft_bounce)
 }
 
+/// Ends all grace periods. This node may not have heard of the last change yet, so it asks first.
+pub(super) async fn confirm(context: &Arc<Context>, by: &str) -> Result<pb::ConfirmReply, Status> {
+    context.catch_up().await.map_err(Status::unavailable)?;
+    Ok(grace::confirm(context, by).await?)
+}
+
 /// Cancels the rules that a request names, and returns them.
 pub(super) async fn cancel(
     context: &Arc<Context>,
     by: &str,
     request: pb::CancelStandingRequest,
 ) -> Result<Vec<pb::StandingRule>, Status> {
+    // A ppswctl before 0.7.0 takes each grace period for a rule, and advises to cancel number 0.
+    if request.ids == [0] {
+        return Ok(confirm(context, by).await?.ended);
+    }
     let destination = request.destination.trim().to_lowercase();
     let names_none =
         request.ids.is_empty() && destination.is_empty() && request.personality.is_empty();

@@ -444,6 +444,7 @@ pub(crate) mod tests {
                 reason: ppsw_base::Reason::Other,
                 obstacle: None,
                 next_due: UnixMs(received + 5),
+                paused_until: UnixMs(0),
                 done: BTreeSet::new(),
                 expansion: None,
                 failed: <_>::default(),

@@ -40,6 +40,7 @@ pub(crate) mod overview;
 mod path_secrets;
 pub mod placement;
 mod refusal;
+pub(crate) mod replaced;
 pub(crate) mod rules;
 pub(crate) mod safety;
 mod standing;
@@ -294,6 +295,7 @@ impl State {
             Some(Change::RecordLetter(record)) => self.record_letter(record),
             Some(Change::AddStanding(add)) => return self.add_standing(add),
             Some(Change::CancelStanding(cancel)) => self.cancel_standing(&cancel),
+            Some(Change::ConfirmChanges(confirm)) => self.confirm_changes(confirm),
             Some(Change::AddCredential(add)) => self.add_credential(add),
             Some(Change::RevokeCredential(revoke)) => self.revoke_credential(&revoke),
             Some(Change::ReplaceAuthority(replace)) => self.replace_authority(replace),

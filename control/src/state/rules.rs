@@ -66,19 +66,6 @@ pub struct Suspension {
     pub until: UnixMs,
 }
 
-impl Suspension {
-    /// Describes the wait of mail that would fail because a new `version` of the policy and tables
-    /// was pushed. Such mail is deferred for a while, so that an operator can roll back.
-    #[must_use]
-    pub fn after_push(rule: u64, version: u64, until: UnixMs) -> Self {
-        Self {
-            rule,
-            text: format!("{} the push of version {version}", suspension_prefix(rule)),
-            until,
-        }
-    }
-}
-
 impl ActiveRules {
     /// Compiles rules. Ignores those of newer versions that this program does not understand.
     pub fn new(rules: impl Iterator<Item = pb::StandingRule>) -> Self {
@@ -172,7 +159,7 @@ impl Rule {
         } else {
             RuleKind::Suspend {
                 destination: Pattern::new(&rule.destination),
-                text: format!("{} {}: {}", suspension_prefix(rule.id), rule.by, rule.reason),
+                text: format!("suspended by rule {} of {}: {}", rule.id, rule.by, rule.reason),
             }
         };
         Some(Self { id: rule.id, until: UnixMs(rule.until_ms), kind })
@@ -196,10 +183,6 @@ impl Rule {
         }
         Some(Order { rule: self.id, wanted: wanted.clone(), recipients })
     }
-}
-
-fn suspension_prefix(rule: u64) -> String {
-    format!("suspended by rule {rule} of")
 }
 
 /// Caches what was compiled from the last state.

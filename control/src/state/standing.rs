@@ -1,8 +1,8 @@
 //! Commands that add and cancel standing rules, which [`super::rules`] applies.
 //!
 //! A *standing rule* is an operator's instruction that stays in force for some time. *Soft bounce*
-//! is a rule that turns permanent failures into temporary ones. The *grace period* is a rule that
-//! defers mail which would fail only under a newly activated policy, to leave time for a rollback.
+//! is a rule that turns permanent failures into temporary ones. The *grace period* of a policy
+//! without `grace_period` is a rule too, because older nodes know it as one.
 
 use std::sync::Arc;
 

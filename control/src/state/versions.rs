@@ -62,6 +62,8 @@ pub struct Versions {
     pub listing: Option<BlobHash>,
     /// Past activations, newest last.
     pub history: VecDeque<pb::Activation>,
+    /// The configurations that are kept for their grace periods, newest last.
+    pub replaced: Vec<pb::Replaced>,
 }
 
 impl Versions {
@@ -100,6 +102,7 @@ impl Versions {
             changes: self.changes.values().cloned().collect(),
             history: self.history.iter().cloned().collect(),
             listing: self.listing.map(BlobHash::to_bytes).unwrap_or_default(),
+            replaced: self.replaced.clone(),
         }
     }
 
@@ -114,6 +117,7 @@ impl Versions {
             changes: versions.changes.into_iter().map(|c| (c.path.clone(), c)).collect(),
             history: versions.history.into(),
             listing: BlobHash::from_bytes(&versions.listing),
+            replaced: versions.replaced,
         }
     }
 
@@ -136,6 +140,7 @@ impl Versions {
 
         self.active = version;
         self.forget_old_versions();
+        self.keep_replaced(activate.replaced);
         Ok(self.begin_generation(pb::Activation {
             kind: kind.into(),
             credit: Some(credit),
@@ -207,6 +212,7 @@ impl Versions {
             Some(relist) => self.relist(relist),
             None => self.store_changes(paths, source, &credit),
         }
+        self.keep_replaced(change.replaced);
         Ok(self.begin_generation(activation))
     }
 

@@ -341,7 +341,8 @@ async fn try_restore(
     let blobs: Vec<BlobHash> = hidden.chain([listing_hash]).collect();
     // Unlike a push, a restore does not record which users come and go, so that step is empty.
     let assessed =
-        Assessed::new(context, state, &file_set, &blobs, async { Ok(Vec::new()) }).await?;
+        Assessed::new(context, state, &file_set, &*compiled, &blobs, async { Ok(Vec::new()) })
+            .await?;
     let done = assessed
         .activate(context, state, version, credit, |activate| {
             Change::Restore(pb::Restore { activate: Some(activate), relist, ..command })

@@ -18,6 +18,7 @@ use super::{
     activate::{self, TRIES, prepare_here, unchanged, up_to_date_state},
     checks, command_id,
     files::{self, ActiveFiles},
+    grace,
     listing::Listing,
     people,
 };
@@ -128,6 +129,14 @@ async fn try_change(
     let paths = path_changes(&replaced, &mut listing, compiled.as_ref());
     let listing_hash = store_listing(context, state, listing).await?;
 
+    let period = compiled.grace_period().unwrap_or_default();
+    let baseline = grace::replaced_tables(context, files, &replaced, period).await?;
+    let mut blobs = Vec::from_iter(listing_hash);
+    for file in baseline.iter().flat_map(|baseline| &baseline.edited) {
+        blobs.extend(BlobHash::from_bytes(&file.sha256));
+    }
+    let grace = baseline.as_ref().and_then(|baseline| baseline.period.clone());
+
     let command = Change::ChangePaths(pb::ChangePaths {
         id: id.clone(),
         expected: state.versions.generation,
@@ -135,11 +144,12 @@ async fn try_change(
         source: new.source.into(),
         paths,
         relist: listing_hash.map(|hash| state.relist(hash)),
+        replaced: baseline,
     });
     let entries = compiled.entries();
+    let done = activate::everywhere(context, state, &file_set, &blobs, command).await?;
     let done =
-        activate::everywhere(context, state, &file_set, listing_hash.as_slice(), command).await?;
-    let done = done.map(|done| pb::ActivatedEverywhere { entries, removed_passwords, ..done });
+        done.map(|done| pb::ActivatedEverywhere { entries, removed_passwords, grace, ..done });
     Ok(done.map(ActivationOutcome::Activated))
 }
 

@@ -170,7 +170,7 @@ impl ActiveFiles {
 }
 
 /// Returns the listing with this hash, from the cache or else from its blob.
-async fn load_listing(
+pub(super) async fn load_listing(
     context: &Arc<Context>,
     hash: BlobHash,
 ) -> Result<Arc<Listing>, VersionError> {

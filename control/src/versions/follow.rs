@@ -24,7 +24,11 @@ use tokio::{
 };
 
 use super::{
-    VersionError, active, edit, files::ActiveFiles, grace, prepare, store::RunningVersion, transfer,
+    VersionError, active, edit,
+    files::{self, ActiveFiles},
+    grace, prepare,
+    store::RunningVersion,
+    transfer,
 };
 use crate::{
     context::Context,
@@ -46,13 +50,15 @@ pub(crate) async fn run(context: Arc<Context>, previous: Option<RunningVersion>)
     let stop = context.stop.clone();
     tokio::select! {
         () = stop.cancelled() => {}
-        () = follow(context, previous) => {}
+        () = follow(Arc::clone(&context), previous) => {}
+        () = grace::loader::run(&context) => {}
     }
 }
 
 async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
-    let mut grace = grace::Follower::default();
-    grace.resume(&context);
+    let baselines = &context.store.baselines;
+    // This protects mail from the start of the node on, before any baseline has been compiled.
+    baselines.begin(&context, &context.last_state());
     resume(&context, previous).await;
     let mut states = context.state.subscribe();
     let mut retention = Retention::default();
@@ -66,14 +72,10 @@ async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
             // decision.
             context.store.settle();
         }
-        // A risky version has a grace period, in which mail that it would fail is only deferred.
-        // The period begins before the switch, so that the version never runs without it.
-        grace.begin(&context, &state).await;
+        baselines.begin(&context, &state);
         let up_to_date = catch_up(&context, &state).await;
-        // Ending a grace period retries the deferred mail. After a rollback, that must wait until
-        // this node has switched, or the mail would fail under the faulty version after all.
         if up_to_date && state.known() {
-            grace.settle(&context, &state);
+            baselines.settle(&context, &state);
         }
         update_gauges(&context, &state);
         if up_to_date {
@@ -156,6 +158,7 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     context.store.settle();
     context.store.remove_expired(context.clock.instant());
     if previous.generation != running.generation {
+        context.store.baselines.note_switch(context);
         tracing::info!(
             version = running.version,
             generation = running.generation,
@@ -242,7 +245,18 @@ async fn switch(
         Update::Everything => compile(context, &file_set).await?,
     };
 
-    edit::with_tables(context, &files, compiled, paths_to_reload).await?.activate();
+    let paths: Vec<String> = paths_to_reload.iter().map(|path| (*path).to_owned()).collect();
+    let edited = edit::with_tables(context, &files, Arc::clone(&compiled), paths_to_reload).await?;
+    // After a change, the edits are old ones, which the baselines have already.
+    if is_incremental && context.store.baselines.since().is_some() {
+        let context = Arc::clone(context);
+        let after = Arc::clone(&edited);
+        files::blocking(move || {
+            context.store.baselines.follow_edits(&context, &*compiled, &*after, &paths);
+        })
+        .await?;
+    }
+    edited.activate();
     Ok(RunningVersion {
         generation: versions.generation,
         version: versions.active,
@@ -346,6 +360,7 @@ async fn referenced_blobs(
     let mut referenced: BTreeSet<BlobHash> = files.listing.hashes().into_values().collect();
     referenced.extend(versions.listing);
     referenced.extend(files.edited().into_keys().filter_map(|path| files.base(path)));
+    referenced.extend(grace::loader::blobs(context, state).await);
     for number in versions.kept.keys() {
         let Some(hash) = versions.manifest(*number) else { continue };
         referenced.insert(hash);

@@ -1,5 +1,5 @@
-//! Asks the members what a prepared version would do to their mail. The answer may start a grace
-//! period, but never keeps the version from becoming active.
+//! Asks the members what a prepared version would do to their mail. The answer is a preview,
+//! and never keeps the version from becoming active.
 //!
 //! Each member tries the version on two samples: its queued mail, and the mail that it has recently
 //! delivered. Whatever could not be checked, such as a silent node, is reported as a *gap*.
@@ -108,8 +108,6 @@ fn add_node_impact(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact)
     sum.examples.extend(part.examples);
     sum.gaps.extend(part.gaps.iter().map(|gap| format!("node {node}: {gap}")));
     sum.partitions.extend(part.partitions);
-    sum.repaired += part.repaired;
-    sum.unrepaired += part.unrepaired;
 }
 
 /// Merges the addresses of one node. `None` means unknown, and makes the sum unknown as well.

@@ -22,7 +22,7 @@ pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod fold;
 pub(crate) mod follow;
-mod grace;
+pub(crate) mod grace;
 pub(crate) mod impact;
 mod lines;
 mod listing;
@@ -46,6 +46,7 @@ use crate::state::State;
 
 pub use active::active_files;
 pub use checks::removes_much;
+pub use grace::{Deferrals, GracePeriod, Party, person_of};
 pub use lines::apply_edits;
 pub use pb::{LineEdit, TableEdit};
 

@@ -107,16 +107,23 @@ pub(crate) async fn prepare(
     ))
 }
 
-/// Compiles the version whose manifest has this hash, without later changes of its tables. The
-/// result is only examined, so it is not kept for an activation.
+/// Compiles the version whose manifest has this hash, without later changes of its tables.
 pub(super) async fn compile_as_pushed(
     context: &Arc<Context>,
     hash: BlobHash,
 ) -> Result<Arc<dyn Compiled>, PrepareError> {
-    let _one_at_a_time = context.store.compiling.lock().await;
-    let files = manifest(context, hash, None).await?.0.with(&BTreeMap::new());
+    compile_for_examination(context, &FileSet { manifest: hash, changes: BTreeMap::new() }).await
+}
+
+/// Compiles files that will not become active, so the result is not kept for an activation.
+pub(super) async fn compile_for_examination(
+    context: &Arc<Context>,
+    file_set: &FileSet,
+) -> Result<Arc<dyn Compiled>, PrepareError> {
+    let files = manifest(context, file_set.manifest, None).await?.0.with(&file_set.changes);
     let hashes = files.values().copied().collect();
     transfer::fetch(context, hashes, None).await?;
+    let _one_at_a_time = context.store.compiling.lock().await;
     Ok(context.hooks.compile(compiler_input(context, files, Review::Done)).await?)
 }
 

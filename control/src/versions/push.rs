@@ -124,7 +124,7 @@ async fn try_push(
         let Some(files) = previous_files else { return Ok(Vec::new()) };
         people::before_files(context, files, &compiled, &[], &push.credit, Cause::Push).await
     };
-    let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
+    let assessed = Assessed::new(context, state, &file_set, &*compiled, &[], record_people).await?;
     let version = VersionChoice::Push(version);
     let activated =
         assessed.activate(context, state, version, &push.credit, Change::Activate).await?;
@@ -219,7 +219,7 @@ async fn try_roll_back(
     let push_credit = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
     let cause = Cause::Rollback { pushed_ms: push_credit.map_or(0, |it| it.at_ms) };
     let record_people = people::before_files(context, files, &compiled, &[], credit, cause);
-    let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
+    let assessed = Assessed::new(context, state, &file_set, &*compiled, &[], record_people).await?;
     let kept = overriding_tables(files, &prepare::manifest(context, manifest, None).await?.0);
     let choice = VersionChoice::Rollback(version);
     let activated = assessed.activate(context, state, choice, credit, Change::Activate).await?;

@@ -19,7 +19,7 @@ use std::{
 use ppsw_base::{MutexExt as _, UnixMs};
 use tokio::sync::{Semaphore, watch};
 
-use super::{blobs::Blobs, listing::Listing, manifest::Manifest};
+use super::{blobs::Blobs, grace::baselines::Baselines, listing::Listing, manifest::Manifest};
 use crate::{
     error::NotReady,
     hooks::Compiled,
@@ -73,6 +73,8 @@ pub(crate) struct VersionStore {
     /// Compiled configurations that are not active, newest last.
     ready: Mutex<Vec<ReadyConfiguration>>,
     running: watch::Sender<RunningVersion>,
+    /// The configurations that recent changes have replaced.
+    pub(crate) baselines: Baselines,
     /// Whether it is known which configuration this node has to run.
     settled: watch::Sender<bool>,
     pub(crate) manifests: DecodedCache<Manifest>,
@@ -147,6 +149,7 @@ impl VersionStore {
             blobs: Blobs::open(data)?,
             ready: Mutex::default(),
             running: watch::Sender::default(),
+            baselines: Baselines::default(),
             settled: watch::Sender::default(),
             manifests: DecodedCache::default(),
             listings: DecodedCache::default(),

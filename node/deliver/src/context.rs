@@ -38,8 +38,8 @@ use tracing::warn;
 
 use super::{
     attempt::{
-        grace::Outages,
         loops::LoopGuard,
+        outages::Outages,
         plan::Address,
         result::{AddressResult, AttemptContext},
     },
@@ -126,6 +126,9 @@ pub(crate) struct DeliveryContext {
     /// Numbers of the standing rules that may keep mail waiting here. They are compared with the
     /// active rules to notice that one has ended, so that its mail can be woken.
     pub(crate) suspending_rules: Mutex<BTreeSet<u64>>,
+    /// The revisions of the grace periods under which mail was deferred here. That mail is woken
+    /// when they are no longer current.
+    pub(crate) grace_revisions: Mutex<BTreeSet<u64>>,
     /// The canonical names of the users whose locks keep mail waiting here.
     pub(crate) locked_users: Mutex<BTreeSet<String>>,
     /// This node is stopping. It no longer sends the final dot that ends a message's data in SMTP,

@@ -22,7 +22,7 @@ use ppsw_sys::contain::Suspects;
 use tokio::sync::watch;
 
 use super::{
-    attempt::{grace::Outages, plan::Delivery},
+    attempt::{outages::Outages, plan::Delivery},
     context::{DeliveryContext, DeliveryDeps, LoggedDeliveries},
     scheduling::{
         destinations::DestinationQueues,
@@ -82,6 +82,7 @@ impl Deliverer {
             deps,
             transmitter,
             suspending_rules: Mutex::default(),
+            grace_revisions: <_>::default(),
             locked_users: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             logged_deliveries: LoggedDeliveries::default(),

@@ -26,7 +26,6 @@ use ppsw_mail::{
 use ppsw_policy::{
     Configuration, Options,
     dns::Dns,
-    offline::changed_targets,
     retry::{DeliveryError, RULE_OTHERS, RULE_OURS, RetryRule},
     route::{
         Acceptance, MessageContext, QueuedRecipient, Target, route_recipients,
@@ -46,10 +45,7 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{
-    attempt::grace::ProtectedAddresses,
-    reports::tls::{CountSessions as _, TlsSessions},
-};
+use super::reports::tls::{CountSessions as _, TlsSessions};
 use crate::spf_of_sender::SendingHost;
 
 /// The partitions of this node.
@@ -82,21 +78,9 @@ pub trait Routing: Send + Sync + 'static {
     async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
         provenance::return_path(envelope).unwrap_or(ReturnPath::Plausible)
     }
-    /// Returns the number of the rule that suspends mail during the grace period of this version,
-    /// if there is one. See [`Self::protected_addresses`].
-    fn grace_rule(&self) -> Option<u64> {
-        None
-    }
-    /// Finds the final addresses of these recipients that must not fail during the grace period
-    /// after a push of the configuration, because the push has changed their routes.
-    ///
-    /// This allows a mistake to be rolled back without losing mail. Returns `None` if there is no
-    /// grace period, or if none of the routes has changed.
-    async fn protected_addresses(
-        &self,
-        _message: &QueuedMessage,
-        _recipient_indexes: &[u32],
-    ) -> Option<ProtectedAddresses> {
+    /// Returns the grace periods of recent changes, in which the failures that they cause are
+    /// temporary.
+    fn grace(&self) -> Option<&Grace> {
         None
     }
     fn options(&self) -> &Options;
@@ -109,6 +93,10 @@ pub trait Routing: Send + Sync + 'static {
     }
     /// Returns the retry rule for an address and a delivery error.
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
+    /// Like [`Self::retry`], with another configuration.
+    fn retry_under(&self, _: &Configuration, address: &str, error: &DeliveryError) -> RetryRule {
+        self.retry(address, error)
+    }
     /// Returns the SRS or BATV form of a sender, or `None` if the next hop gets it unchanged.
     ///
     /// SRS moves the sender of forwarded mail into our domain, so that it passes SPF. BATV signs
@@ -337,7 +325,7 @@ impl ConfiguredRouter {
         Self { sending_host: Some(Arc::new(host)), ..self }
     }
 
-    /// Follows the grace periods after pushes.
+    /// Follows the grace periods after changes.
     pub fn with_grace(self, grace: CurrentGrace) -> Self {
         Self { grace, ..self }
     }
@@ -406,7 +394,7 @@ fn requires_tls(envelope: &Envelope) -> bool {
 }
 
 /// Like [`context_of`], but also says whether the message must first go to its content filter.
-fn context_for_delivery(message: &QueuedMessage) -> MessageContext<'_> {
+pub(crate) fn context_for_delivery(message: &QueuedMessage) -> MessageContext<'_> {
     let awaits_filter = provenance::awaits_filter(&message.envelope);
     MessageContext { awaits_filter, ..context_of(message) }
 }
@@ -455,28 +443,8 @@ impl Routing for ConfiguredRouting {
         provenance::checked_return_path(&self.dns, envelope).await
     }
 
-    fn grace_rule(&self) -> Option<u64> {
-        self.grace.as_ref().map(|grace| grace.suspension.rule)
-    }
-
-    async fn protected_addresses(
-        &self,
-        message: &QueuedMessage,
-        recipient_indexes: &[u32],
-    ) -> Option<ProtectedAddresses> {
-        let grace = self.grace.clone()?;
-        let Some(baseline) = &grace.baseline else {
-            // Without an earlier configuration to compare with, all addresses are protected.
-            return Some(ProtectedAddresses { grace, keys: None });
-        };
-        let context = context_of(message);
-        let recipients = recipients_of(message, recipient_indexes);
-        let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
-        if changed.is_empty() {
-            return None;
-        }
-        let keys = Some(changed.iter().map(Target::key).collect());
-        Some(ProtectedAddresses { grace, keys })
+    fn grace(&self) -> Option<&Grace> {
+        self.grace.as_deref()
     }
 
     fn configuration(&self) -> Option<Arc<Configuration>> {
@@ -492,12 +460,21 @@ impl Routing for ConfiguredRouting {
     }
 
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule {
+        self.retry_under(&self.configuration, address, error)
+    }
+
+    fn retry_under(
+        &self,
+        configuration: &Configuration,
+        address: &str,
+        error: &DeliveryError,
+    ) -> RetryRule {
         let rule = self.rules.for_all.as_ref();
-        if let Some(rule) = rule.or_else(|| self.configuration.retry_rule(address, error)) {
+        if let Some(rule) = rule.or_else(|| configuration.retry_rule(address, error)) {
             return rule.clone();
         }
         let domain = AddrSpec::new(address).domain();
-        let is_own_domain = self.configuration.retries_longer(domain);
+        let is_own_domain = configuration.retries_longer(domain);
         if is_own_domain {
             self.rules.for_own_domains.clone()
         } else {

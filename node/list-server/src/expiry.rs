@@ -9,6 +9,7 @@ use ppsw_base::{Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, U
 use ppsw_control::{Plane, QueueAction, Verb};
 use ppsw_deliver::Deliverer;
 use ppsw_policy::{Configuration, Options};
+use ppsw_shared::grace::{CurrentGrace, Grace};
 use ppsw_spool::{
     queue::{Partition, QueuedMessage},
     ticks,
@@ -30,6 +31,7 @@ pub struct Expiry {
     pub plane: Plane,
     pub deliverer: Deliverer,
     pub configuration: watch::Receiver<Arc<Configuration>>,
+    pub grace: CurrentGrace,
     pub clock: Arc<dyn Clock>,
 }
 
@@ -90,9 +92,12 @@ impl Expiry {
     async fn expire_in_partition(&self, partition: &Partition, configuration: Arc<Configuration>) {
         let held = partition.held();
         let now = self.clock.now();
+        let grace = self.grace.get();
         let expired: Vec<(MessageId, QueueAction)> = blocking::run(move || {
             held.filter_map(|message| {
-                Some((message.id, action_if_expired(&message, &configuration, now)?))
+                let action = action_if_expired(&message, &configuration, now)?;
+                let is_protected = grace.as_ref().is_some_and(|it| protects(it, &message, now));
+                if is_protected { None } else { Some((message.id, action)) }
             })
             .collect()
         })
@@ -127,6 +132,14 @@ pub fn hold_limit(
     } else {
         Some((configuration.hold_expiry(reason)?, "hold_expiry"))
     }
+}
+
+/// Whether a hold may have expired only because a recent change has shortened its limit.
+fn protects(grace: &Grace, message: &QueuedMessage, now: UnixMs) -> bool {
+    grace.unknown().next().is_some()
+        || grace
+            .baselines()
+            .any(|(_, baseline)| action_if_expired(message, baseline, now).is_none())
 }
 
 /// Returns the operation that removes a held message, if its hold has expired.

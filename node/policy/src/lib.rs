@@ -53,6 +53,7 @@ pub use acl::{
     evaluate::{ContentNeeds, PartReader},
     explanation::{AskedCondition, Explanation, TriedRule},
     field_change::{FieldChange, FieldPattern},
+    observation::Observation,
     settings::Settings,
     tolerance::{Strictness, Tolerance},
     variables::Variables,

@@ -1,90 +1,103 @@
-//! The grace period after a push of a new configuration. While it lasts, failures that the push has
-//! caused are temporary, so that a mistake can be rolled back without losing mail.
+//! The grace periods after changes of the configuration. While one lasts, the failures that its
+//! change has caused are temporary, so that a mistake can be undone without losing mail.
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::sync::{Arc, Mutex};
 
-use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
-use ppsw_control::Suspension;
-use ppsw_mail::AddrSpec;
+use ppsw_base::{MutexExt as _, Reason, UnixMs};
+use ppsw_control::versions::Deferrals;
+pub use ppsw_control::versions::Party;
 use ppsw_policy::Configuration;
+use ppsw_proto::control as pb;
 
-/// Refusals for this many different people suggest a mistake. One person may simply have left.
-const ALARMING_PEOPLE_COUNT: usize = 2;
+/// The grace period of one change.
+#[derive(Debug)]
+pub struct Period {
+    pub until: UnixMs,
+    /// The configuration before the change, if this node has it.
+    pub baseline: Option<Arc<Configuration>>,
+    /// The number of the standing rule, if the period is one. That is so for a policy without the
+    /// option `grace_period`.
+    pub rule: Option<u64>,
+    /// Names the change for operators, as in "the push of version 7".
+    pub change: String,
+    pub deferrals: Arc<Deferrals>,
+}
 
-/// A time in which the failures that a push has caused are temporary.
+impl Period {
+    #[must_use]
+    pub fn new(
+        rule: &pb::StandingRule,
+        baseline: Option<Arc<Configuration>>,
+        deferrals: Arc<Deferrals>,
+    ) -> Self {
+        let pb::PushGrace { version, table, .. } = rule.grace.clone().unwrap_or_default();
+        let change = if table.is_empty() {
+            format!("the push of version {version}")
+        } else {
+            format!("the change of the table {table}")
+        };
+        let number = Some(rule.id).filter(|id| *id > 0);
+        Self { until: UnixMs(rule.until_ms), baseline, rule: number, change, deferrals }
+    }
+
+    /// Returns the reason that the queue stores for the mail that this period defers.
+    #[must_use]
+    pub const fn reason(&self) -> Reason {
+        match self.rule {
+            Some(rule) => Reason::Suspended { rule },
+            None => Reason::Grace { until: self.until },
+        }
+    }
+}
+
+/// The grace periods that are in force. There is at least one.
 #[derive(Debug)]
 pub struct Grace {
-    /// The explanation for the deferred mail, and the time at which the grace period ends.
-    pub suspension: Suspension,
-    /// The configuration before the push, if this node has it.
-    pub baseline: Option<Arc<Configuration>>,
-    /// The first few people whose mail the new version refuses.
-    refused_people: Mutex<BTreeSet<String>>,
-    /// Mail has failed on a route that the new version has given it.
-    has_bad_route: AtomicBool,
+    /// The newest first, because the last configuration that accepted some mail names the change
+    /// that refuses it.
+    periods: Vec<Arc<Period>>,
+    /// Changes whenever deferred mail may get another result.
+    pub revision: u64,
 }
 
 impl Grace {
-    /// Notes that mail for an address, or from a sender, would have been refused.
-    pub fn note_refusal(&self, address: &str) {
-        let mut refused_people = self.refused_people.locked();
-        if refused_people.len() < ALARMING_PEOPLE_COUNT {
-            refused_people.insert(person_of(address));
+    /// Returns the periods whose baselines this node has, the newest first.
+    pub fn baselines(&self) -> impl Iterator<Item = (&Arc<Period>, &Configuration)> {
+        self.periods.iter().filter_map(|period| Some((period, period.baseline.as_deref()?)))
+    }
+
+    /// Returns the periods whose baselines are missing, so that any failure may be a new one.
+    pub fn unknown(&self) -> impl Iterator<Item = &Arc<Period>> {
+        self.periods.iter().filter(|period| period.baseline.is_none())
+    }
+
+    /// Returns the end of the period that has deferred mail for this reason.
+    #[must_use]
+    pub fn end_for(&self, reason: Reason) -> Option<UnixMs> {
+        match reason {
+            Reason::Grace { until } => Some(until),
+            _ => Some(self.periods.iter().find(|period| period.reason() == reason)?.until),
         }
     }
-
-    pub fn note_bad_route(&self) {
-        self.has_bad_route.store(true, Ordering::Relaxed);
-    }
-
-    /// Whether the deferred failures are more than the departure of one person would cause.
-    pub fn has_deferred(&self) -> bool {
-        self.has_bad_route.load(Ordering::Relaxed)
-            || self.refused_people.locked().len() >= ALARMING_PEOPLE_COUNT
-    }
 }
 
-/// Returns an address without its case and its subaddress, so that its variants count as one.
-pub fn person_of(address: &str) -> String {
-    let address = AddrSpec::new(address);
-    let name = address.local().split('+').next().unwrap_or_default();
-    format!("{name}@{}", address.domain()).to_lowercase()
-}
-
-/// The grace period of this node. Clones share it.
-#[derive(Clone, Default)]
+/// The grace periods of this node. Clones share them.
+#[derive(Clone, Debug, Default)]
 pub struct CurrentGrace(Arc<Mutex<Option<Arc<Grace>>>>);
 
 impl CurrentGrace {
-    pub fn begin(&self, suspension: Suspension, baseline: Option<Arc<Configuration>>) {
-        let grace = Grace {
-            suspension,
-            baseline,
-            refused_people: Mutex::default(),
-            has_bad_route: AtomicBool::new(false),
-        };
-        self.replace(Some(Arc::new(grace)));
-    }
-
-    pub fn end(&self) {
-        self.replace(None);
-    }
-
-    /// Returns the grace period, unless there is none or it has expired.
-    pub fn get(&self) -> Option<Arc<Grace>> {
-        let grace = self.0.locked().clone();
-        grace.filter(|grace| SystemClock.now() < grace.suspension.until)
-    }
-
-    fn replace(&self, grace: Option<Arc<Grace>>) {
-        let old = std::mem::replace(&mut *self.0.locked(), grace);
+    /// Replaces all periods. They are given with the oldest first.
+    pub fn set(&self, periods: Vec<Period>, revision: u64) {
+        let periods: Vec<_> = periods.into_iter().rev().map(Arc::new).collect();
+        let grace = if periods.is_empty() { None } else { Some(Grace { periods, revision }) };
+        let old = std::mem::replace(&mut *self.0.locked(), grace.map(Arc::new));
         // It is dropped outside the lock, because freeing large tables takes a while.
         drop(old);
+    }
+
+    /// Returns the periods, unless there are none.
+    #[must_use]
+    pub fn get(&self) -> Option<Arc<Grace>> {
+        self.0.locked().clone()
     }
 }

@@ -82,10 +82,15 @@ impl Filtering {
 
     /// Waits for the result of a scanner.
     pub(super) async fn filter_result(&self, filter: &Filter) -> FilterResult {
-        match self.scans.iter().find(|scan| scan.filter() == filter) {
-            Some(scan) => scan.filter_result().await,
-            None => unchecked(filter, "the policy has changed while the message arrived"),
-        }
+        let result = self.result_of_scan(filter).await;
+        result.unwrap_or_else(|| {
+            unchecked(filter, "the policy has changed while the message arrived")
+        })
+    }
+
+    /// Like [`Self::filter_result`], but returns `None` if the filter has not been asked.
+    pub(super) async fn result_of_scan(&self, filter: &Filter) -> Option<FilterResult> {
+        Some(self.scans.iter().find(|scan| scan.filter() == filter)?.filter_result().await)
     }
 
     /// Lets a milter read the message.

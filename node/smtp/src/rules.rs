@@ -11,10 +11,8 @@ use ppsw_shared::grace::Grace;
 pub trait Rules: Send + Sync + 'static {
     fn current(&self) -> Arc<Configuration>;
 
-    /// Returns the current grace period, if any, and the running configuration. A grace period
-    /// follows the push of a new configuration. While it lasts, refusals that the push has caused
-    /// are temporary, so that a mistake can be rolled back without losing mail.
-    fn grace(&self) -> Option<(Arc<Grace>, Arc<Configuration>)> {
+    /// Returns the grace periods, in which the refusals that recent changes cause are temporary.
+    fn grace(&self) -> Option<Arc<Grace>> {
         None
     }
 

@@ -187,7 +187,7 @@ pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: 
 /// The configuration that is active now.
 pub(super) struct CurrentRules {
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
-    /// The grace period after a push, if any, in which new refusals are only temporary.
+    /// The grace periods after changes, in which new refusals are only temporary.
     pub(super) grace: CurrentGrace,
 }
 
@@ -196,7 +196,7 @@ impl Rules for CurrentRules {
         self.configuration.borrow().clone()
     }
 
-    fn grace(&self) -> Option<(Arc<Grace>, Arc<Configuration>)> {
-        Some((self.grace.get()?, self.configuration.borrow().clone()))
+    fn grace(&self) -> Option<Arc<Grace>> {
+        self.grace.get()
     }
 }

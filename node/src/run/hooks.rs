@@ -31,9 +31,10 @@ use ppsw_control::{
     Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
     DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
-    QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Suspension, Unanswered, Unconfigured,
+    QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
     flow::{evidence::ByStep, usual::Hours},
     versions::Files,
+    versions::GracePeriod,
 };
 use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
 use ppsw_dial::Dialer;
@@ -44,8 +45,14 @@ use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use ppsw_provision::{dns::DnsChecker, domains::Domains};
 use ppsw_shared::{
-    batv::BatvSenders, broadcast::Broadcast, grace::CurrentGrace, rates, received::ReceivedReports,
-    reputation, tickets::Tickets, traffic::Traffic,
+    batv::BatvSenders,
+    broadcast::Broadcast,
+    grace::{CurrentGrace, Period},
+    rates,
+    received::ReceivedReports,
+    reputation,
+    tickets::Tickets,
+    traffic::Traffic,
 };
 use ppsw_smtp::FrontEnd;
 use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage};
@@ -93,7 +100,7 @@ pub(super) struct Hooks {
     pub(super) received_reports: ReceivedReports,
     /// The running policy and tables.
     pub(super) live: Live,
-    /// The grace period after a policy push, if any, in which new refusals are only temporary.
+    /// The grace periods after changes, in which new refusals are only temporary.
     pub(super) grace: CurrentGrace,
     pub(super) lists: Lists,
     pub(super) tracer: Tracer,
@@ -332,6 +339,10 @@ impl QueueHooks for Hooks {
         self.services.get().and_then(|services| services.deliverer.expiry(message))
     }
 
+    fn not_before(&self, message: &QueuedMessage) -> Option<(UnixMs, &'static str)> {
+        self.services.get()?.deliverer.not_before(message)
+    }
+
     fn scheduler_state(&self, partition: PartitionId, message: MessageId) -> pb::SchedulerState {
         match self.services.get() {
             Some(Services { deliverer, .. }) => deliverer.scheduler_state(partition, message),
@@ -441,27 +452,20 @@ impl ConfigurationHooks for Hooks {
         let new = live::configuration_of(&*new).ok_or(Starting)?;
         let running = self.live.running().ok_or(Starting)?;
         let log = self.searcher.mail_log();
-        let baseline = self.grace.get().and_then(|grace| grace.baseline.clone());
 
         // The simulation never yields, so it needs a thread of its own.
         let impact = blocking::run(move || {
-            let assessment = Assessment::new(baseline.as_ref(), &running, &new);
+            let assessment = Assessment::new(&running, &new);
             futures::executor::block_on(assessment.run(&partitions, &log))
         });
         Ok(impact.await)
     }
 
-    /// Begins a grace period. `baseline` is the configuration from before the push.
-    fn begin_grace(&self, suspension: Suspension, baseline: Option<Arc<dyn Compiled>>) {
-        self.grace.begin(suspension, baseline.as_deref().and_then(live::configuration_of));
-    }
-
-    fn end_grace(&self) {
-        self.grace.end();
-    }
-
-    fn grace_has_deferred(&self) -> bool {
-        self.grace.get().is_some_and(|grace| grace.has_deferred())
+    fn set_grace(&self, periods: Vec<GracePeriod>, revision: u64) {
+        let periods = periods.into_iter().map(|GracePeriod { rule, baseline, deferrals }| {
+            Period::new(&rule, baseline.as_deref().and_then(live::configuration_of), deferrals)
+        });
+        self.grace.set(periods.collect(), revision);
     }
 
     fn diff(

@@ -3,10 +3,6 @@
 //! Two samples of recipients are run through both the running and the new version: one from the
 //! queue, and one from recent arrivals in the mail log. Those that would be refused or routed
 //! differently are counted.
-//!
-//! A push may be followed by a *grace period*, in which its new refusals are only temporary. During
-//! that time, the samples are also compared with the version before that push, the *baseline*.
-//! This shows whether the new version undoes its effects.
 
 use std::{
     net::SocketAddr,
@@ -16,7 +12,7 @@ use std::{
 
 use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_client::reply::printable;
-use ppsw_control::limits::IMPACT_ADDRESSES_MAX;
+use ppsw_control::{limits::IMPACT_ADDRESSES_MAX, versions::person_of};
 use ppsw_deliver::traits::{context_of, recipients_of};
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::{
@@ -26,7 +22,6 @@ use ppsw_policy::{
 };
 use ppsw_proto::control as pb;
 use ppsw_search::{Place, Since, newest_lines};
-use ppsw_shared::grace::person_of;
 use ppsw_spool::queue::Partition;
 use serde::Deserialize;
 
@@ -134,35 +129,16 @@ impl Sample {
     }
 }
 
-/// The baseline of a grace period, compared with the running version and with the new one.
-struct Baseline {
-    to_running: Comparison,
-    to_new: Comparison,
-}
-
 /// The check of one version on one node.
 pub(super) struct Assessment {
     /// The running version compared with the new one.
     running_to_new: Comparison,
-    /// Set during a grace period.
-    baseline: Option<Baseline>,
     impact: pb::PushImpact,
 }
 
 impl Assessment {
-    pub(super) fn new(
-        baseline: Option<&Arc<Configuration>>,
-        running: &Arc<Configuration>,
-        new: &Arc<Configuration>,
-    ) -> Self {
-        Self {
-            running_to_new: Comparison::new(running, new),
-            baseline: baseline.map(|old| Baseline {
-                to_running: Comparison::new(old, running),
-                to_new: Comparison::new(old, new),
-            }),
-            impact: pb::PushImpact::default(),
-        }
+    pub(super) fn new(running: &Arc<Configuration>, new: &Arc<Configuration>) -> Self {
+        Self { running_to_new: Comparison::new(running, new), impact: pb::PushImpact::default() }
     }
 
     /// Checks the oldest mail in `partitions`, and the newest in the mail log. Blocks.
@@ -271,17 +247,6 @@ impl Assessment {
                 add_address(&mut addresses.affected, &base_address);
             }
             None => {}
-        }
-
-        // Suppose that the last push dropped a domain by mistake. Its recipients are "repaired" if
-        // the new version treats them as the baseline did. Anybody whom it treats differently from
-        // the baseline is "unrepaired". The control plane can end the grace period early if the
-        // nodes find some of the first kind and none of the second.
-        let Some(baseline) = &self.baseline else { return };
-        if case.difference(&baseline.to_new).await.is_some() {
-            self.impact.unrepaired += 1;
-        } else if case.difference(&baseline.to_running).await.is_some() {
-            self.impact.repaired += 1;
         }
     }
 

@@ -596,6 +596,7 @@ impl Node<'_> {
     /// Starts the expiry and the rechecks of held mail.
     fn start_queue_upkeep(&self, front: &FrontEnd, deliverer: &Deliverer, tasks: &mut Tasks) {
         let expiry = Expiry {
+            grace: self.hooks.grace.clone(),
             plane: self.plane.clone(),
             deliverer: deliverer.clone(),
             configuration: self.configuration.clone(),

@@ -104,5 +104,7 @@ pub const BALANCER_LEVEL: u32 = 10;
 /// Requests that state the level of their sender, the level and the name of a machine at its
 /// admission, and the record that a removed node has erased the CA's key.
 pub const ADMISSION_LEVEL: u32 = 10;
+/// The option `grace_period`, and the replaced configurations that it keeps.
+pub const REPLACED_LEVEL: u32 = 10;
 /// Credentials with the role `pusher`.
 pub const PUSHER_LEVEL: u32 = 10;

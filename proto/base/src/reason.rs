@@ -1,6 +1,6 @@
 //! The facts behind the text that says why an address was not delivered.
 
-use crate::Status;
+use crate::{Status, UnixMs};
 
 /// Why an address was not delivered. Programs decide by this, and the text beside it is only for
 /// people.
@@ -21,6 +21,9 @@ pub enum Reason {
     Locked,
     /// A former leader has sent the message, and is still waiting for the answer.
     Unanswered,
+    /// It would have failed, but a recent change of the configuration may be the cause. The grace
+    /// period of that change ends at this time.
+    Grace { until: UnixMs },
 }
 
 impl Reason {
@@ -30,8 +33,18 @@ impl Reason {
             Self::Reply { status, .. } | Self::Local { status } | Self::Unreached { status } => {
                 Some(status)
             }
-            Self::Other | Self::Suspended { .. } | Self::Locked | Self::Unanswered => None,
+            Self::Other
+            | Self::Suspended { .. }
+            | Self::Locked
+            | Self::Unanswered
+            | Self::Grace { .. } => None,
         }
+    }
+
+    /// Whether the address waits for an operator, and not for its next hop.
+    #[must_use]
+    pub const fn is_pause(self) -> bool {
+        matches!(self, Self::Suspended { .. } | Self::Locked | Self::Grace { .. })
     }
 
     /// Reads a text that version 0.4.0 or an older one has stored or sent without a reason. The

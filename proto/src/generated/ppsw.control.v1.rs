@@ -1591,7 +1591,7 @@ pub struct Command {
     pub version: u32,
     #[prost(
         oneof = "command::Change",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 114, 115, 120, 121, 130, 200"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 24, 25, 26, 40, 41, 42, 43, 60, 61, 62, 63, 80, 81, 82, 100, 101, 102, 103, 104, 90, 91, 92, 110, 111, 112, 113, 114, 115, 120, 121, 130, 200"
     )]
     pub change: ::core::option::Option<command::Change>,
 }
@@ -1653,6 +1653,9 @@ pub mod command {
         AddStanding(super::AddStanding),
         #[prost(message, tag = "81")]
         CancelStanding(super::CancelStanding),
+        /// From feature level 10 on.
+        #[prost(message, tag = "82")]
+        ConfirmChanges(super::ConfirmChanges),
         /// 100 to 109: credentials and CAs.
         #[prost(message, tag = "100")]
         AddCredential(super::AddCredential),
@@ -1766,18 +1769,57 @@ pub struct StandingRule {
     #[prost(uint32, repeated, tag = "53")]
     pub unconfirmed_partitions: ::prost::alloc::vec::Vec<u32>,
 }
-/// The grace period after a push.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// The grace period after a change.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushGrace {
-    /// The version whose activation began it.
+    /// The version that the change has activated, or in which it has replaced tables.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     /// The version that was active before. 0: the nodes' own directories.
     #[prost(uint64, tag = "2")]
     pub baseline: u64,
-    /// Many recipients are known to be refused. Otherwise, they only take another route.
+    /// The period has deferred mail of several people. From 0.7.0 on, this is only set in reports.
     #[prost(bool, tag = "3")]
     pub refuses: bool,
+    /// The first of the tables that were replaced without a push. Empty for a push or a rollback.
+    #[prost(string, tag = "100")]
+    pub table: ::prost::alloc::string::String,
+}
+/// A configuration that a change has replaced, and that is kept for the grace period of this change. Feature level 10.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Replaced {
+    /// The generation that it had.
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+    /// The period. It has the number 0, because it is not among the standing rules.
+    #[prost(message, optional, tag = "2")]
+    pub period: ::core::option::Option<StandingRule>,
+    /// SHA-256 of its `Manifest`. Empty for the nodes' own directories.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub manifest: ::prost::bytes::Bytes,
+    /// SHA-256 of its `Listing`, if it had one.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub listing: ::prost::bytes::Bytes,
+    /// The replaced tables that had edits in the journal, with those edits applied.
+    #[prost(message, repeated, tag = "5")]
+    pub edited: ::prost::alloc::vec::Vec<FileRef>,
+}
+/// Ends the grace periods of the changes up to this generation. Feature level 10.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmChanges {
+    #[prost(uint64, tag = "1")]
+    pub generation: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConfirmReply {
+    /// The grace periods that have ended.
+    #[prost(message, repeated, tag = "1")]
+    pub ended: ::prost::alloc::vec::Vec<StandingRule>,
+    /// The members that have not reported in time that they have ended them too.
+    #[prost(uint64, repeated, tag = "2")]
+    pub behind: ::prost::alloc::vec::Vec<u64>,
 }
 /// The effect that a new version would have on samples of the mail.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1796,7 +1838,7 @@ pub struct PushImpact {
     /// The partitions from which the sample of the queue was taken.
     #[prost(uint32, repeated, tag = "5")]
     pub partitions: ::prost::alloc::vec::Vec<u32>,
-    /// During a grace period: the recipients that are treated as before it again, and those that still are not.
+    /// Only releases before 0.7.0 set these two.
     #[prost(uint64, tag = "6")]
     pub repaired: u64,
     #[prost(uint64, tag = "7")]
@@ -2220,7 +2262,7 @@ pub struct Token {
     pub by: ::prost::alloc::string::String,
 }
 /// Makes a version active: a new one, or one that is kept. Answered with `Activated`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Activate {
     /// Made up by whoever asks: asked again with it after a lost answer, nothing more happens.
     #[prost(bytes = "bytes", tag = "1")]
@@ -2233,6 +2275,9 @@ pub struct Activate {
     /// The grace period from now on. Any earlier one ends. From feature level 7 on.
     #[prost(message, optional, tag = "6")]
     pub grace: ::core::option::Option<StandingRule>,
+    /// Set if the new policy has `grace_period`.
+    #[prost(message, optional, tag = "100")]
+    pub replaced: ::core::option::Option<Replaced>,
     #[prost(oneof = "activate::Version", tags = "4, 5")]
     pub version: ::core::option::Option<activate::Version>,
 }
@@ -2279,6 +2324,9 @@ pub struct ChangePaths {
     /// From feature level 6 on.
     #[prost(message, optional, tag = "6")]
     pub relist: ::core::option::Option<Relist>,
+    /// Set if the policy has `grace_period`.
+    #[prost(message, optional, tag = "100")]
+    pub replaced: ::core::option::Option<Replaced>,
 }
 /// The tables that differ from the pushed version. Stored as a blob, because there can be too many for the state.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2384,6 +2432,9 @@ pub struct Versions {
     /// SHA-256 of a `Listing`, which takes the place of `changes` from feature level 6 on. Replies to operators have `changes`.
     #[prost(bytes = "bytes", tag = "7")]
     pub listing: ::prost::bytes::Bytes,
+    /// The oldest first. Some may have expired.
+    #[prost(message, repeated, tag = "100")]
+    pub replaced: ::prost::alloc::vec::Vec<Replaced>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Version {
@@ -2559,6 +2610,12 @@ pub struct FetchRequest {
 /// The version that a node runs.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TablesReport {
+    /// When the oldest grace period that the node applies has begun. 0 if there is none.
+    #[prost(uint64, tag = "100")]
+    pub grace_since_ms: u64,
+    /// The oldest grace period that has deferred mail of several people on this node.
+    #[prost(message, optional, tag = "101")]
+    pub alarming_grace: ::core::option::Option<StandingRule>,
     /// 0: the directory of its configuration file.
     #[prost(uint64, tag = "1")]
     pub version: u64,
@@ -4071,6 +4128,11 @@ pub struct QueueItem {
     /// When the retry rules give it up; 0: not known.
     #[prost(uint64, tag = "30")]
     pub given_up_ms: u64,
+    /// If something keeps it from failing: until when, and why.
+    #[prost(uint64, tag = "100")]
+    pub not_before_ms: u64,
+    #[prost(string, tag = "101")]
+    pub not_before_reason: ::prost::alloc::string::String,
     /// Why it is held, if its user is locked.
     #[prost(string, tag = "70")]
     pub lock: ::prost::alloc::string::String,
@@ -4670,6 +4732,9 @@ pub struct ActivatedEverywhere {
     /// A sentence about each person who keeps a mailbox without a password. Absent before 0.7.0.
     #[prost(string, repeated, tag = "74")]
     pub removed_passwords: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The policy of a push or a rollback does not have the option `grace_period`.
+    #[prost(bool, tag = "100")]
+    pub lacks_grace_period: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeftBehind {
@@ -5264,7 +5329,7 @@ pub struct StatusReply {
     /// Set while refusals and failures are softened.
     #[prost(message, optional, tag = "50")]
     pub soft_bounce: ::core::option::Option<StandingRule>,
-    /// Set during the grace period after a push.
+    /// The grace period that has deferred mail of several people, or else the newest one.
     #[prost(message, optional, tag = "51")]
     pub push_grace: ::core::option::Option<StandingRule>,
     /// The CA and credentials.
@@ -10120,6 +10185,28 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "CancelStanding"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends all grace periods, so that the failures which recent changes cause become permanent.
+        pub async fn confirm(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmRequest>,
+        ) -> std::result::Result<tonic::Response<super::ConfirmReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/Confirm",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Confirm"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn lock_user(
             &mut self,
             request: impl tonic::IntoRequest<super::LockUserRequest>,
@@ -11716,6 +11803,11 @@ pub mod admin_server {
             tonic::Response<super::CancelStandingReply>,
             tonic::Status,
         >;
+        /// Ends all grace periods, so that the failures which recent changes cause become permanent.
+        async fn confirm(
+            &self,
+            request: tonic::Request<super::ConfirmRequest>,
+        ) -> std::result::Result<tonic::Response<super::ConfirmReply>, tonic::Status>;
         async fn lock_user(
             &self,
             request: tonic::Request<super::LockUserRequest>,
@@ -12382,6 +12474,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelStandingSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/Confirm" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ConfirmRequest>
+                    for ConfirmSvc<T> {
+                        type Response = super::ConfirmReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::confirm(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -191,6 +191,9 @@ pub struct Reason {
     /// Only for a deferral. Releases before 0.6.0 ignore it.
     #[prost(message, optional, tag = "7")]
     pub obstacle: ::core::option::Option<Obstacle>,
+    /// It would have failed, but for a grace period that ends then. Feature level 10.
+    #[prost(uint64, tag = "8")]
+    pub grace_until_ms: u64,
 }
 /// The next hop at which an address waits. Only the verdict on the flow of mail reads it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -667,6 +670,9 @@ pub struct Attempt {
     /// If several addresses are left, the state of each. The fields above then describe the one that is due first.
     #[prost(message, repeated, tag = "10")]
     pub waits: ::prost::alloc::vec::Vec<Wait>,
+    /// When its last pause ends or has ended; 0 if it had none. Releases before 0.7.0 ignore it.
+    #[prost(uint64, tag = "11")]
+    pub paused_until_ms: u64,
 }
 /// Until when, and why, one of a recipient's addresses waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

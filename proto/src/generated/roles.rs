@@ -4,6 +4,7 @@
     ("AddStanding", NeededRole::Operator),
     ("ListStanding", NeededRole::Viewer),
     ("CancelStanding", NeededRole::Operator),
+    ("Confirm", NeededRole::Operator),
     ("LockUser", NeededRole::Operator),
     ("UnlockUser", NeededRole::Operator),
     ("ShowUser", NeededRole::Admin),

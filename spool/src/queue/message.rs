@@ -80,6 +80,9 @@ pub struct RecipientEntry {
     pub obstacle: Option<Box<Obstacle>>,
     /// When the next attempt is due.
     pub next_due: UnixMs,
+    /// When its last suspension, hold, lock or grace period has ended, or is looked at again. It is
+    /// zero if there was none. The recipient does not expire soon after this time.
+    pub paused_until: UnixMs,
     /// Finished addresses that this recipient led to (by aliases): delivered, failed and reported,
     /// or expanded. Once the recipient is finished, its own address is left out, and an empty set
     /// means that only this address was used.
@@ -107,6 +110,7 @@ impl RecipientEntry {
             reason: Reason::Other,
             obstacle: None,
             next_due: due,
+            paused_until: UnixMs(0),
             done: BTreeSet::new(),
             failed: BTreeSet::new(),
             waits: BTreeMap::new(),

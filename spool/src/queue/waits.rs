@@ -135,6 +135,7 @@ impl RecipientEntry {
 
     /// Sets the due time of all addresses that are not parked.
     fn wake_all(&mut self, due: UnixMs) {
+        self.paused_until = self.paused_until.min(due);
         if self.waits.is_empty() && !self.own_schedule().is_parked(due) {
             self.next_due = due;
         }
@@ -226,6 +227,11 @@ impl RecipientEntry {
         // This only means "tried and still open". If the outcome finishes the recipient, the caller
         // sets the final state afterwards.
         self.state = RecipientState::Deferred;
+        for result in results.iter().filter(|result| result.reason.is_pause()) {
+            if let AddressStatus::Deferred { next_due } = result.verdict {
+                self.paused_until = self.paused_until.max(next_due);
+            }
+        }
         let only_delivers = results.iter().all(|result| result.verdict == AddressStatus::Delivered);
         // The log does not store `has_siblings` for a delivery, so existing waits are the only sign
         // that there are other addresses. Recording such a result for the whole recipient would
@@ -274,6 +280,7 @@ impl RecipientEntry {
             if self.failed.is_empty() { RecipientState::Delivered } else { RecipientState::Failed };
         self.waits.clear();
         self.obstacle = None;
+        self.paused_until = UnixMs(0);
         // A recipient that the SMTP server accepted keeps its finished addresses, because other
         // recipients may lead to them, too. Its own address is implied.
         if self.expansion.is_some() {
@@ -350,6 +357,14 @@ impl QueuedMessage {
         self.warned |= outcome.warned;
     }
 
+    /// Notes that a hold ends at `due`, and makes all open addresses due then.
+    pub(super) fn end_hold(&mut self, due: UnixMs) {
+        for entry in self.recipients.iter_mut().filter(|entry| entry.is_open()) {
+            entry.paused_until = due;
+            entry.wake_all(due);
+        }
+    }
+
     /// Sets the due time of these addresses, or of all open ones if `addresses` is empty.
     pub(super) fn wake(&mut self, addresses: &[FinalAddress], due: UnixMs) {
         if addresses.is_empty() {
@@ -369,6 +384,7 @@ impl QueuedMessage {
                 entry.wake_all(due);
                 continue;
             }
+            entry.paused_until = entry.paused_until.min(due);
             match entry.waits.get_mut(address) {
                 Some(wait) => wait.wake(due),
                 // The first deferral of this address may be on its way to the log. Giving it a wait

@@ -22,6 +22,8 @@ pub(crate) enum PolicyCommand {
     Diff(super::Comparison),
     /// Check a directory, and activate it on all nodes as a new version. Same as `tables push`.
     Push(super::Push),
+    /// End the grace periods of all recent changes, so that the mail which they refuse fails now.
+    Confirm,
     /// Write a version into a directory as it was pushed, from the cluster or from a backup.
     Pull(Pull),
 }

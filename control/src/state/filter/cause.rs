@@ -69,7 +69,7 @@ impl Cause {
             Reason::Reply { status, .. }
             | Reason::Local { status }
             | Reason::Unreached { status } => Self::Deferred(status),
-            Reason::Suspended { .. } => Self::Suspended,
+            Reason::Suspended { .. } | Reason::Grace { .. } => Self::Suspended,
             Reason::Locked | Reason::Unanswered | Reason::Other => Self::Other,
         }
     }

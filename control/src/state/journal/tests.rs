@@ -20,7 +20,7 @@ fn state() -> State {
     state.settings.feature_level = JOURNAL_LEVEL;
     let version = pb::NewVersion { manifest: BlobHash::of(b"m").to_bytes(), ..Default::default() };
     let version = Some(pb::activate::Version::Push(version));
-    let push = pb::Activate { id: id(0), expected: 0, credit: credit(), version, grace: None };
+    let push = pb::Activate { id: id(0), expected: 0, credit: credit(), version, ..<_>::default() };
     assert!(matches!(state.apply(&encode_command(Change::Activate(push))), Reply::Value(_)));
     state
 }
@@ -82,7 +82,8 @@ fn new_file_replaces_only_edits_that_it_has_seen() {
     let mut reset = |relist| {
         let paths = vec![pb::PathChange { path: MEMBERS.to_owned(), ..Default::default() }];
         let (id, credit) = (id(9), credit());
-        let change = pb::ChangePaths { id, expected: 1, credit, source: 1, paths, relist };
+        let change =
+            pb::ChangePaths { id, expected: 1, credit, source: 1, paths, relist, replaced: None };
         matches!(state.apply(&encode_command(Change::ChangePaths(change))), Reply::Value(_))
     };
     assert!(!reset(None) && !reset(relist(None, "one", 0)));

@@ -25,6 +25,7 @@ fn push(n: u64, expected: u64) -> Change {
     let content = pb::NewVersion { manifest: hash(n), ..Default::default() };
     Change::Activate(pb::Activate {
         grace: None,
+        replaced: None,
         id: id(n),
         expected,
         credit: Some(credit(&format!("admin-{n}"))),
@@ -35,6 +36,7 @@ fn push(n: u64, expected: u64) -> Change {
 fn roll_back(n: u64, expected: u64, version: u64) -> Change {
     Change::Activate(pb::Activate {
         grace: None,
+        replaced: None,
         id: id(n),
         expected,
         credit: Some(credit("admin")),
@@ -51,6 +53,7 @@ fn change(n: u64, expected: u64, path: &str, content: Option<u64>) -> Change {
         source: pb::Source::Edit.into(),
         paths: vec![pb::PathChange { path: path.to_owned(), sha256, ..Default::default() }],
         relist: None,
+        replaced: None,
     })
 }
 

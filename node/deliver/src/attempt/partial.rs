@@ -52,8 +52,13 @@ impl PartialOutcomes<'_> {
             if recorded.contains(&index) || !matches!(sent.answer, RecipientResult::Delivered(_)) {
                 continue;
             }
-            let decision =
-                attempt_context.apply_retry_rules(address, sent.answer.clone(), sent.is_mx, None);
+            let decision = attempt_context.apply_retry_rules(
+                address,
+                sent.answer.clone(),
+                sent.is_mx,
+                None,
+                None,
+            );
             let Some(decision) = decision else { continue };
 
             let success_report = if sent.sends_dsn {

@@ -17,7 +17,7 @@
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
 use ppsw_base::{Expansion, Recipient, Ret, UnixMs};
@@ -33,12 +33,13 @@ use ppsw_policy::{
     limits::ROUTE_CHILDREN_MAX,
     route::{Destination, Protocol, RouteResult, Target},
 };
+use ppsw_shared::grace::Period;
 use ppsw_signing::provenance;
 use ppsw_spool::{
     limits::{EXPANDED_BYTES_MAX, RECIPIENT_OVERHEAD},
     queue::{Expand, FinalAddress, QueuedMessage, RecipientEntry, Schedule},
 };
-use tokio::task::coop::consume_budget;
+use tokio::{sync::OnceCell, task::coop::consume_budget};
 
 use super::{
     dsn_options::{
@@ -65,8 +66,9 @@ pub(crate) struct Plan {
     pub(crate) keys_by_recipient: BTreeMap<u32, Vec<String>>,
     /// The keys of the addresses that have received the message through any of its recipients.
     pub(crate) delivered_keys: HashSet<String>,
-    /// The addresses that must not fail during the grace period after a change of the policy.
-    pub(crate) protected: Option<ProtectedAddresses>,
+    /// The addresses that a grace period protects. They are looked for only if one is about to
+    /// fail, so that other mail does not pay for the comparison.
+    protected: OnceCell<ProtectedAddresses>,
 }
 
 /// The targets of the recipients that were due at some moment.
@@ -217,6 +219,20 @@ impl Plan {
         sent.chain(self.unsent.iter().map(|unsent| &unsent.address))
     }
 
+    /// Finds the addresses that grace periods protect, for [`Self::period_of`].
+    pub(crate) async fn find_protected(&self, message: &QueuedMessage, routing: &dyn Routing) {
+        let Some((grace, running)) = routing.grace().zip(routing.configuration()) else { return };
+        let recipients: BTreeSet<u32> =
+            self.addresses().flat_map(|address| &address.recipients).copied().collect();
+        let recipients = Vec::from_iter(recipients);
+        let find = || ProtectedAddresses::find(grace, &running, message, &recipients);
+        self.protected.get_or_init(find).await;
+    }
+
+    pub(crate) fn period_of(&self, address: &Address) -> Option<&Period> {
+        self.protected.get()?.period_of(&address.key)
+    }
+
     /// Moves an address that cannot be sent now into `unsent`. Returns any other address, together
     /// with its destination.
     fn keep_if_unsent(
@@ -274,9 +290,6 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
     let delivered_keys = delivered_keys(message);
     let mut plan = Plan { routed_at, delivered_keys, ..Plan::default() };
     super::duplicates::unify_spellings(&mut targets_by_recipient, &plan.delivered_keys);
-    if routing.grace_rule().is_some() {
-        plan.protected = routing.protected_addresses(message, &due).await;
-    }
 
     let mut deliveries = DeliveryGrouper::default();
     let mut expansions = Expansions::new(message);

@@ -30,8 +30,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Attempt,
     lease::Lease,
-    plan::{Delivery, Plan, UnsentReason},
-    result::{AddressResult, AnswerSource, AttemptContext, metric_label, success_report_kind},
+    plan::{Delivery, Plan, UnsentAddress, UnsentReason},
+    result::{AddressResult, AttemptContext, metric_label, success_report_kind},
     round::Round,
     transaction::{self, TransactionResult},
     transaction_order::TransactionOrder,
@@ -210,6 +210,11 @@ pub(super) async fn transmit(
     let plan = &round.plan;
     let mut progress = Progress::default();
     if !plan.unsent.is_empty() {
+        let is_routing_result =
+            |it: &UnsentAddress| !matches!(it.decision, UnsentReason::Suspended { .. });
+        if plan.unsent.iter().any(is_routing_result) {
+            Box::pin(plan.find_protected(message, routing)).await;
+        }
         let attempted = context.attempt_context(message, routing);
         progress.add(&attempted, unsent_results(&attempted, plan), clock.instant());
     }
@@ -326,11 +331,29 @@ impl Transactions<'_> {
         }));
     }
 
-    fn run(&self, index: usize, position: Position) -> impl Future<Output = TransactionResult> {
+    async fn run(&self, index: usize, position: Position) -> TransactionResult {
         let Self { attempt, message, routing, round, cancellation, .. } = *self;
         let delivery = &round.plan.deliveries[index];
         let fence = Lease { attempt, is_marked: &self.is_marked, cancellation, delivery };
-        transaction::run(message, routing, position, fence, &self.signatures, &self.wait_budget)
+        let result = transaction::run(
+            message,
+            routing,
+            position,
+            fence,
+            &self.signatures,
+            &self.wait_budget,
+        )
+        .await;
+        if let TransactionResult::Sent { answers, .. } = &result
+            && routing.grace().is_some()
+        {
+            let attempted = attempt.context.attempt_context(message, routing);
+            let mut answers = delivery.addresses.iter().zip(answers);
+            if answers.any(|(to, sent)| attempted.is_final(to, &sent.answer, sent.is_mx)) {
+                Box::pin(round.plan.find_protected(message, routing)).await;
+            }
+        }
+        result
     }
 
     /// Returns the results of a transaction that has ended. One that waits for its turn has none.
@@ -398,13 +421,14 @@ fn unsent_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressRes
         if status == Some(Status::OWNER_CHANGED) {
             counter!("ppsw_owner_changed_deferrals_total").increment(1);
         }
-        let Some(decision) = attempted.apply_retry_rules(to, answer, None, status) else {
+        let Some(decision) =
+            attempted.apply_retry_rules(to, answer, None, status, plan.period_of(to))
+        else {
             continue;
         };
-        let decision =
-            attempted.defer_if_protected(plan, &unsent.address, decision, AnswerSource::Routing);
         count_result(&decision.verdict, "none");
         let mut result = AddressResult::from_decision(unsent.address.clone(), decision);
+        result.grace_revision = attempted.grace_revision_for(result.reason);
         if matches!(unsent.decision, UnsentReason::Deferred(_)) {
             result.obstacle = attempted.routing_obstacle(&result);
         }
@@ -431,12 +455,11 @@ fn sent_results(
         // `blame` says how far a failure reaches, for example to the whole next hop or only to this
         // message. It is `None` if the answer says nothing against the next hop.
         let blame = attempted.blame(&delivery.destination, address, &sent);
-        let decision = attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status);
+        let period = plan.period_of(address);
+        let decision =
+            attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status, period);
         // A transaction that was stopped before its final dot leaves nothing to record.
-        let Some(decision) = decision else { continue };
-        // In the grace period after a push, a failure that the push may have caused is deferred.
-        let mut decision =
-            attempted.defer_if_protected(plan, address, decision, AnswerSource::Delivery);
+        let Some(mut decision) = decision else { continue };
         // `Reason::Local` is an error without a server's reply, and is unrelated to `is_local`. If
         // no host was reached at all, the queue records that, so that a later leader can probe the
         // host and retry as soon as it is back. After other errors, such as a connection that
@@ -474,6 +497,7 @@ fn sent_results(
             other_host_replies: sent.other_host_replies,
             ..AddressResult::from_decision(address.clone(), decision)
         };
+        result.grace_revision = attempted.grace_revision_for(result.reason);
         result.obstacle =
             blame.map(|it| attempted.obstacle(Some(&delivery.destination), &result, it));
         results.push(result);

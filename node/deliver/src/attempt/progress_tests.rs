@@ -64,6 +64,7 @@ fn message(address: &str, notify: &str) -> QueuedMessage {
         obstacle: None,
         reason: Reason::Other,
         next_due: UnixMs(0),
+        paused_until: UnixMs(0),
         done: BTreeSet::new(),
         expansion: None,
         failed: <_>::default(),

@@ -8,7 +8,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use metrics::counter;
-use ppsw_base::Reason;
+use ppsw_base::{MutexExt as _, Reason};
 use ppsw_spool::queue::{AddressStatus, AttemptOutcome, QueuedMessage};
 use ppsw_sys::limits::RECORD_DEADLINE;
 use tracing::{error, warn};
@@ -208,7 +208,9 @@ impl Attempt<'_> {
         if let Some(began) = result.began {
             self.running.note_deferral(began, next_due);
         }
-        if let Reason::Suspended { rule } = result.reason {
+        if let Some(revision) = result.grace_revision {
+            self.context.grace_revisions.locked().insert(revision);
+        } else if let Reason::Suspended { rule } = result.reason {
             self.context.suspending_rules().insert(rule);
         }
     }

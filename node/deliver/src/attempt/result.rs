@@ -2,11 +2,8 @@
 //!
 //! An answer from a host or from routing becomes a [`RetryDecision`]: delivered, failed, or
 //! deferred until a certain time. A temporary error becomes a failure when its retry rule has run
-//! out. Conversely, a failure is postponed while soft bounce is on, while this node stands in for
-//! another, for a young bounce, and during the grace period after a change of the policy.
+//! out. Conversely, a failure is postponed while [`super::not_before`] has a reason for that.
 //! An [`AddressResult`] adds the facts that the queue, the mail log and reports need.
-//!
-//! *Soft bounce* is a setting with which operators turn refusals into deferrals. See [`SoftBounce`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,18 +14,19 @@ use ppsw_client::{
 };
 use ppsw_control::ActiveRules;
 use ppsw_mail::{
-    message::{Status, bounce::Kind},
+    message::{Status, bounce::Kind, date::rfc3339},
     smtp::ServerReply,
 };
 use ppsw_policy::{
-    retry::{Cause, DeliveryError, RetryRule},
+    retry::{Cause, DeliveryError},
     route::Protocol,
 };
+use ppsw_shared::grace::Period;
 use ppsw_spool::queue::{AddressStatus, QueuedMessage};
 
 use super::{
-    grace::{expiry_extension, extra_wait_after_outage},
-    plan::{Address, Plan},
+    not_before::{Circumstances, Failure, Why},
+    plan::Address,
 };
 use crate::traits::Routing;
 
@@ -42,9 +40,6 @@ const UNREADABLE_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// After this many attempts, a throttled message follows the retry rules like any other.
 const THROTTLED_ATTEMPTS_MAX: u32 = 10;
-
-/// Shortest wait before an address is tried again that only soft bounce has kept from failing.
-const SOFT_BOUNCE_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// Retrying one member of an alias routes the whole alias, so its members should become due
 /// together. Their due times are rounded up to a step that grows by this much for every hundred
@@ -79,6 +74,8 @@ pub(crate) struct AddressResult {
     pub(crate) program_output: String,
     /// The answers of the other hosts that were asked.
     pub(crate) other_host_replies: Vec<(HostAddress, String)>,
+    /// The revision of the grace periods, if one of them has deferred the address.
+    pub(crate) grace_revision: Option<u64>,
 }
 
 impl AddressResult {
@@ -104,6 +101,7 @@ impl AddressResult {
             encryption: Encryption::default(),
             program_output: String::new(),
             other_host_replies: Vec::new(),
+            grace_revision: None,
         }
     }
 
@@ -122,30 +120,6 @@ pub(crate) struct RetryDecision {
     pub(crate) status: Status,
     pub(crate) reason: Reason,
     pub(crate) reply: Option<Arc<ServerReply>>,
-}
-
-/// The parts of a [`RetryDecision`] that depend on the retry rules.
-struct Judgement {
-    verdict: AddressStatus,
-    text: String,
-    status: Status,
-}
-
-/// The step of an attempt that has given an address its answer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum AnswerSource {
-    Routing,
-    Delivery,
-}
-
-/// Whether soft bounce is on, and for how long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SoftBounce {
-    Off,
-    /// The policy has the option. Mail expires as usual, or its sender would never hear of it.
-    Permanent,
-    /// A standing rule is in force. It ends by itself, so it may also keep mail from expiring.
-    Until(UnixMs),
 }
 
 /// An attempted message, with everything that judging its answers and writing reports need.
@@ -177,61 +151,32 @@ impl AttemptContext<'_> {
         if self.knows_age { self.age() } else { Duration::ZERO }
     }
 
-    fn soft_bounce(&self) -> SoftBounce {
-        match (self.active_rules)().soft_bounce_until(self.now) {
-            Some(end) => SoftBounce::Until(end),
-            None if self.routing.options().soft_bounce => SoftBounce::Permanent,
-            None => SoftBounce::Off,
-        }
-    }
-
-    /// Returns the wait before an address is tried again that soft bounce keeps from failing, or
-    /// `None` if soft bounce does not keep it.
-    fn soft_bounce_wait(&self, address: &Address, error: &DeliveryError) -> Option<Duration> {
-        match self.soft_bounce() {
-            SoftBounce::Off => None,
-            SoftBounce::Permanent => {
-                let wait = self.retry_wait(address, error)?;
-                // The longer wait must not delay the last attempt, which returns the message.
-                let lifetime = self.routing.retry(&address.rcpt.address, error).expires_after();
-                let time_left = lifetime.saturating_sub(self.known_age());
-                Some(wait.max(SOFT_BOUNCE_RETRY.min(time_left)))
-            }
-            SoftBounce::Until(_) => {
-                let wait = self.retry_wait(address, error).unwrap_or_default();
-                Some(wait.max(SOFT_BOUNCE_RETRY))
-            }
-        }
-    }
-
-    /// Whether this node has the message only because the node that accepted it has a fault. A
-    /// refusal may then be due to this node's IP address or resolver, so it does not count as
-    /// permanent.
-    fn is_standing_in(&self) -> bool {
-        (self.stands_in_for)(PartitionId::from(self.message.id.node))
-    }
-
     /// Whether the message is itself a bounce, so that nobody is told of its failure.
     pub(crate) fn is_bounce(&self) -> bool {
         self.message.envelope.sender.is_empty()
     }
 
     /// Returns the wait before the next attempt for an address, or `None` if its retries have
-    /// ended.
-    ///
-    /// The retry rule gives the wait, with two exceptions. If the rule has run out, but this node
-    /// was recently unable to deliver, the address gets a few more attempts, so that the outage
-    /// does not cost it its last chance. And after a throttling reply, the short wait of
-    /// [`throttled_wait`] applies if it ends sooner, or if the rule has run out.
+    /// ended. After a throttling reply, the short wait of [`throttled_wait`] applies if it ends
+    /// sooner than that of the retry rule, or if the rule has run out.
     fn retry_wait(&self, address: &Address, error: &DeliveryError) -> Option<Duration> {
-        let rule = self.routing.retry(&address.rcpt.address, error);
-        let mut by_rule = rule.next(self.known_age());
-        if by_rule.is_none() {
-            by_rule = extra_wait_after_outage(&rule, self.now.since(self.outage_end));
-        }
-        match (by_rule, throttled_wait(error.cause, address.schedule.attempts)) {
-            (Some(by_rule), Some(throttled)) => Some(by_rule.min(throttled)),
-            (by_rule, throttled) => by_rule.or(throttled),
+        let by_rule = self.routing.retry(&address.rcpt.address, error).next(self.known_age());
+        by_rule.into_iter().chain(throttled_wait(error.cause, address.schedule.attempts)).min()
+    }
+
+    /// Whether an answer is a refusal, or comes when the retries have ended.
+    pub(crate) fn is_final(
+        &self,
+        address: &Address,
+        answer: &RecipientResult,
+        mx: Option<bool>,
+    ) -> bool {
+        match answer {
+            RecipientResult::Failed(_) => true,
+            RecipientResult::Deferred { cause, .. } => {
+                self.retry_wait(address, &DeliveryError { cause: *cause, mx }).is_none()
+            }
+            _ => false,
         }
     }
 
@@ -248,27 +193,19 @@ impl AttemptContext<'_> {
         AddressStatus::Deferred { next_due: UnixMs(self.now.plus(wait).0.next_multiple_of(step)) }
     }
 
-    /// Turns a failure into a deferral with a temporary status code.
-    fn defer_instead_of_failing(&self, failure: RetryDecision, wait: Duration) -> RetryDecision {
-        RetryDecision {
-            verdict: self.retry_after(wait),
-            status: failure.status.in_class(4),
-            ..failure
-        }
-    }
-
     /// Judges an answer by the retry rules. Returns `None` if the transaction was stopped without a
     /// result, so that nothing may be recorded.
     ///
     /// `mx` tells whether the host came from an MX record, which a retry rule may depend on. It is
-    /// `None` if the answer concerns no host. `status` overrides the status code of a failure or
-    /// deferral.
+    /// `None` if the answer concerns no host. `local_status` overrides the status code of a failure
+    /// or deferral. `period` is the grace period of a change that has altered the address's route.
     pub(crate) fn apply_retry_rules(
         &self,
         address: &Address,
         answer: RecipientResult,
         mx: Option<bool>,
-        status: Option<Status>,
+        local_status: Option<Status>,
+        period: Option<&Period>,
     ) -> Option<RetryDecision> {
         let cause = match &answer {
             RecipientResult::Deferred { cause, .. } => *cause,
@@ -276,151 +213,111 @@ impl AttemptContext<'_> {
         };
         let error = DeliveryError { cause, mx };
         let reply = answer.diagnostic().and_then(|why| why.reply.clone());
-        let reason = reason_of(&answer, cause, status);
-
-        let Judgement { verdict, text, status } =
-            self.judge_answer(address, answer, &error, status)?;
-        let decision = RetryDecision { verdict, text: printable(&text), status, reason, reply };
-        if decision.verdict != AddressStatus::Failed {
-            return Some(decision);
-        }
-        Some(self.postpone_failure(decision, address, &error))
-    }
-
-    /// Judges an answer, before any failure is postponed. `local_status` overrides the status code
-    /// of a failure or deferral.
-    fn judge_answer(
-        &self,
-        address: &Address,
-        answer: RecipientResult,
-        error: &DeliveryError,
-        local_status: Option<Status>,
-    ) -> Option<Judgement> {
+        let reason = reason_of(&answer, cause, local_status);
         let remote_status = answer.diagnostic().and_then(|why| why.status);
-        let judgement = match answer {
+        let decision = |verdict, text: &str, status| RetryDecision {
+            verdict,
+            text: printable(text),
+            status,
+            reason,
+            reply,
+        };
+
+        Some(match answer {
             // This node had to stop before it handed the message over, for example because it has
             // lost the partition. The address stays as it is in the queue.
             RecipientResult::Fenced => return None,
-            RecipientResult::Delivered(diagnostic) => Judgement {
-                verdict: AddressStatus::Delivered,
-                text: diagnostic.text,
-                status: remote_status.unwrap_or(Status::SUCCESS),
-            },
-            RecipientResult::Failed(why) => Judgement {
-                verdict: AddressStatus::Failed,
-                text: why.text,
-                status: local_status.or(remote_status).unwrap_or(Status::UNDEFINED),
-            },
+            RecipientResult::Delivered(diagnostic) => {
+                let status = remote_status.unwrap_or(Status::SUCCESS);
+                decision(AddressStatus::Delivered, &diagnostic.text, status)
+            }
+            RecipientResult::Failed(why) => {
+                let status = local_status.or(remote_status).unwrap_or(Status::UNDEFINED);
+                let refusal = decision(AddressStatus::Failed, &why.text, status);
+                self.postpone(Failure::Refusal, &refusal, address, &error, period)
+                    .unwrap_or(refusal)
+            }
             RecipientResult::Unread(text) => {
                 // We could not read our own copy of the message. That says nothing about the
                 // recipient, so the address is deferred even if its retry rule has run out.
-                let wait = self.retry_wait(address, error).unwrap_or(UNREADABLE_RETRY);
-                Judgement {
-                    verdict: self.retry_after(wait),
-                    text,
-                    status: Status::SYSTEM.in_class(4),
-                }
+                let wait = self.retry_wait(address, &error).unwrap_or(UNREADABLE_RETRY);
+                decision(self.retry_after(wait), &text, Status::SYSTEM.in_class(4))
             }
             RecipientResult::Suspended { text, until, .. } => {
                 let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
-                Judgement {
-                    verdict: AddressStatus::Deferred { next_due },
-                    text,
-                    status: Status::NOT_ACCEPTING,
-                }
+                decision(AddressStatus::Deferred { next_due }, &text, Status::NOT_ACCEPTING)
             }
             RecipientResult::Deferred { why, .. } => {
-                self.retry_or_expire(address, why, error, local_status)
+                let status =
+                    local_status.or(remote_status).unwrap_or_else(|| default_status(cause));
+                if let Some(wait) = self.retry_wait(address, &error) {
+                    return Some(decision(
+                        self.retry_after_rounded(address, wait),
+                        &why.text,
+                        status,
+                    ));
+                }
+                let overdue = decision(AddressStatus::Failed, &why.text, status);
+                let period = period.or_else(|| self.period_with_longer_rule(address, &error));
+                self.postpone(Failure::Expiry, &overdue, address, &error, period)
+                    .unwrap_or_else(|| expired(overdue, remote_status))
             }
+        })
+    }
+
+    /// Returns the grace period of a change that has shortened the retry rule of an overdue address.
+    fn period_with_longer_rule(&self, address: &Address, error: &DeliveryError) -> Option<&Period> {
+        let (period, _) = self.routing.grace()?.baselines().find(|(_, baseline)| {
+            self.routing.retry_under(baseline, &address.rcpt.address, error).expires_after()
+                > self.age()
+        })?;
+        Some(period)
+    }
+
+    /// Returns a deferral in place of `decision` if the address may not fail yet.
+    fn postpone(
+        &self,
+        failure: Failure,
+        decision: &RetryDecision,
+        address: &Address,
+        error: &DeliveryError,
+        period: Option<&Period>,
+    ) -> Option<RetryDecision> {
+        let entries = address.recipients.iter();
+        let entries = entries.filter_map(|number| self.message.recipients.get(*number as usize));
+        let circumstances = Circumstances {
+            rule: self.routing.retry(&address.rcpt.address, error),
+            paused_until: entries.map(|entry| entry.paused_until).max().unwrap_or_default(),
+            grace_until: period.map(|period| period.until),
         };
-        Some(judgement)
-    }
-
-    /// Schedules the retry after a temporary error, or fails the address if its retries have ended.
-    fn retry_or_expire(
-        &self,
-        address: &Address,
-        why: Diagnostic,
-        error: &DeliveryError,
-        local_status: Option<Status>,
-    ) -> Judgement {
-        let Diagnostic { text, status: remote_status, .. } = why;
-        let status = local_status.or(remote_status).unwrap_or_else(|| default_status(error.cause));
-        if let Some(wait) = self.retry_wait(address, error) {
-            return Judgement { verdict: self.retry_after_rounded(address, wait), text, status };
-        }
-        if let SoftBounce::Until(_) = self.soft_bounce() {
-            let verdict = self.retry_after(SOFT_BOUNCE_RETRY);
-            return Judgement { verdict, text, status: status.in_class(4) };
-        }
-        // The address has expired. If the host gave a status code, such as 4.2.2 for a full
-        // mailbox, or the code is a permanent one, it tells the sender more than `EXPIRED` would.
-        let is_specific = remote_status.is_some() || status.is_permanent();
-        let status = if is_specific { status } else { Status::EXPIRED };
-        let text = format!("retry timeout exceeded; last: {text}");
-        Judgement { verdict: AddressStatus::Failed, text, status }
-    }
-
-    /// Returns a deferral if the address must not fail yet, and otherwise the failure itself.
-    fn postpone_failure(
-        &self,
-        failure: RetryDecision,
-        address: &Address,
-        error: &DeliveryError,
-    ) -> RetryDecision {
-        if let Some(wait) = self.soft_bounce_wait(address, error) {
-            return self.defer_instead_of_failing(failure, wait);
-        }
-        // The host may refuse only this node, and accept the mail from the node that we stand in
-        // for once that has recovered. The retry rule limits how long the mail waits for that.
-        if let Some(wait) = self.retry_wait(address, error)
-            && self.is_standing_in()
-        {
-            return self.defer_instead_of_failing(failure, wait);
-        }
-
-        let bounce_lifetime = self.routing.options().ignore_bounce_errors_after;
-        if self.is_bounce() && self.known_age() < bounce_lifetime {
-            // Nobody is told when a bounce fails, so it is kept for a while in case somebody
-            // repairs the table or the server that is at fault. As in Exim, it is tried again at
-            // intervals of `auto_thaw`, and dropped when it is too old.
-            let time_left = bounce_lifetime.saturating_sub(self.known_age());
-            let wait = self.routing.options().auto_thaw.min(time_left).max(Duration::from_secs(1));
-            return RetryDecision { verdict: self.retry_after(wait), ..failure };
-        }
-        failure
-    }
-
-    /// Turns a failure into a suspension if a recent change of the configuration may have caused
-    /// it.
-    ///
-    /// For a *grace period* after the change, the addresses whose routes it has altered are
-    /// *protected*, and the plan lists them. If somebody has deleted an alias by mistake, for
-    /// example, its mail waits, and a rollback still saves it.
-    pub(crate) fn defer_if_protected(
-        &self,
-        plan: &Plan,
-        address: &Address,
-        decision: RetryDecision,
-        source: AnswerSource,
-    ) -> RetryDecision {
-        let Some(protected) = &plan.protected else { return decision };
-        let Some(grace) = protected.grace_of(&address.key) else { return decision };
-        if decision.verdict != AddressStatus::Failed {
-            return decision;
-        }
-        match source {
-            AnswerSource::Routing => grace.note_refusal(&address.rcpt.address),
-            AnswerSource::Delivery => grace.note_bad_route(),
-        }
-        let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
-        RetryDecision {
-            verdict: AddressStatus::Deferred { next_due },
-            text: printable(&format!("{}: {}", grace.suspension.text, decision.text)),
+        let not_before = self.not_before(failure, &circumstances).next()?;
+        let wait = self.wait_for(not_before, &circumstances);
+        let mut deferral = RetryDecision {
+            verdict: self.retry_after_rounded(address, wait),
             status: decision.status.in_class(4),
-            reason: Reason::Suspended { rule: grace.suspension.rule },
-            reply: decision.reply,
+            ..decision.clone()
+        };
+        if let Some(period) = period.filter(|_| not_before.why == Why::Grace) {
+            self.note_protection(address, period);
+            deferral.text = printable(&format!("{}: {}", explanation(period), decision.text));
+            deferral.reason = period.reason();
         }
+        Some(deferral)
+    }
+
+    /// Notes whose mail a grace period has deferred. All members of an alias count as that alias.
+    fn note_protection(&self, address: &Address, period: &Period) {
+        let first = address.recipients.first();
+        let entry = first.and_then(|number| self.message.recipients.get(*number as usize));
+        if let Some(entry) = entry.filter(|_| period.baseline.is_some()) {
+            period.deferrals.note_recipient(&entry.recipient.address);
+        }
+    }
+
+    /// Returns the revision of the grace periods if `reason` is that of one of them.
+    pub(crate) fn grace_revision_for(&self, reason: Reason) -> Option<u64> {
+        let grace = self.routing.grace()?;
+        grace.end_for(reason).map(|_| grace.revision)
     }
 
     /// Whether an address is due, and still to be delivered.
@@ -432,46 +329,26 @@ impl AttemptContext<'_> {
                 && entry.schedule_of(&address.key).due <= self.now
         })
     }
+}
 
-    /// Returns when the message will be given up. `None` for a bounce whose last error has no
-    /// status code: permanent and temporary errors end it at different times.
-    pub(crate) fn expiry(&self) -> Option<UnixMs> {
-        let lifetime = self.longest_open_lifetime()?;
-        let earliest_after_outage = self.outage_end.plus(expiry_extension(lifetime));
-        let expiry = self.message.envelope.received.plus(lifetime).max(earliest_after_outage);
-        match self.soft_bounce() {
-            SoftBounce::Until(end) => Some(expiry.max(end)),
-            SoftBounce::Off | SoftBounce::Permanent => Some(expiry),
-        }
+/// Says why a grace period defers an address, and until when.
+fn explanation(period: &Period) -> String {
+    let Period { change, until, .. } = period;
+    match period.rule {
+        Some(rule) => format!("suspended by rule {rule} of {change}"),
+        None => format!("no bounce before {}, because {change} may be the cause", rfc3339(*until)),
     }
+}
 
-    /// Returns the age at which the last open recipient is given up. Returns `None` if there is no
-    /// such recipient, or for a bounce whose last error has no status code.
-    fn longest_open_lifetime(&self) -> Option<Duration> {
-        let mut longest_lifetime: Option<Duration> = None;
-        for entry in &self.message.recipients {
-            if !entry.is_open() {
-                continue;
-            }
-            let rule = self.routing.retry(&entry.recipient.address, &DeliveryError::default());
-            let lifetime = if self.is_bounce() && entry.reason.status()?.is_permanent() {
-                self.lifetime_of_refused_bounce(&rule)
-            } else {
-                rule.expires_after()
-            };
-            longest_lifetime = longest_lifetime.max(Some(lifetime));
-        }
-        longest_lifetime
-    }
-
-    /// Returns the age at which a bounce is dropped that its next hop refuses permanently.
-    fn lifetime_of_refused_bounce(&self, rule: &RetryRule) -> Duration {
-        let options = self.routing.options();
-        if options.soft_bounce {
-            options.ignore_bounce_errors_after.max(rule.expires_after())
-        } else {
-            options.ignore_bounce_errors_after
-        }
+/// Describes the failure of an address whose retries have ended.
+fn expired(last: RetryDecision, remote_status: Option<Status>) -> RetryDecision {
+    // If the host gave a status code, such as 4.2.2 for a full mailbox, or the code is a permanent
+    // one, it tells the sender more than `EXPIRED` would.
+    let is_specific = remote_status.is_some() || last.status.is_permanent();
+    RetryDecision {
+        text: printable(&format!("retry timeout exceeded; last: {}", last.text)),
+        status: if is_specific { last.status } else { Status::EXPIRED },
+        ..last
     }
 }
 

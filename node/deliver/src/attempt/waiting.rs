@@ -147,7 +147,7 @@ pub(crate) fn add_warnings_and_expiries(
         };
         let answer = RecipientResult::deferred(wait.reason.clone());
         if until_expiry.is_zero()
-            && let Some(decision) = attempted.apply_retry_rules(address, answer, None, None)
+            && let Some(decision) = attempted.apply_retry_rules(address, answer, None, None, None)
             && decision.verdict == AddressStatus::Failed
         {
             let RetryDecision { verdict, text, status, .. } = decision;

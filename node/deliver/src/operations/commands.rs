@@ -112,6 +112,14 @@ impl Deliverer {
         context.attempt_context(message, &*routing).expiry()
     }
 
+    /// Returns until when something keeps the message from failing, and the reason.
+    pub fn not_before(&self, message: &QueuedMessage) -> Option<(UnixMs, &'static str)> {
+        let context = &self.dispatcher.context;
+        let routing = context.deps.router.current();
+        let not_before = context.attempt_context(message, &*routing).latest_not_before()?;
+        Some((not_before.time, not_before.why.clause()))
+    }
+
     /// Lists or clears the *hints* about a name, or all hints if it is empty. Hints are the facts
     /// that this node remembers about destinations: hosts that are down, detours through other
     /// nodes, and slowdowns.

@@ -1,6 +1,6 @@
 //! Makes addresses due when the reason that the queue has recorded for them has ended: a
-//! suspension, the lock of a user, or a wrong clock. Each new leader does the same, so no ending is
-//! lost in a restart or a failover.
+//! suspension, the lock of a user, a grace period, or a wrong clock. Each new leader does the same,
+//! so no ending is lost in a restart or a failover.
 //!
 //! Searching a partition is expensive. So [`follow`] polls three counters: the leader's term, the
 //! endings of suspensions and locks, and the corrections of the clock. It searches a partition
@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{MessageId, PartitionId, Reason, UnixMs};
+use ppsw_base::{MessageId, MutexExt as _, PartitionId, Reason, UnixMs};
 use ppsw_client::waiters::Waiters;
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::retry::DeliveryError;
@@ -81,7 +81,8 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
         let now = context.deps.clock.now();
         let unlocked_now = refresh_locks(context, now);
         let has_suspension_ended = refresh_suspensions(context, now);
-        if !unlocked_now.is_empty() || has_suspension_ended {
+        let has_grace_changed = refresh_grace(context);
+        if !unlocked_now.is_empty() || has_suspension_ended || has_grace_changed {
             endings += 1;
         }
         unlocked.extend(unlocked_now.into_iter().map(|login| (login, endings)));
@@ -119,12 +120,17 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     }
 }
 
-/// Returns the numbers of the rules that suspend mail, including that of the grace period after a
-/// push of the configuration, during which rerouted mail is kept from failing.
+/// Returns the numbers of the rules that suspend mail.
 fn suspending(context: &DeliveryContext, now: UnixMs) -> BTreeSet<u64> {
-    let mut rules = BTreeSet::from_iter((context.deps.active_rules)().suspending(now));
-    rules.extend(context.deps.router.current().grace_rule());
-    rules
+    BTreeSet::from_iter((context.deps.active_rules)().suspending(now))
+}
+
+/// Returns whether there has been a change, or a period has ended, since a grace period deferred
+/// mail here.
+fn refresh_grace(context: &DeliveryContext) -> bool {
+    let current = context.deps.router.current().grace().map(|grace| grace.revision);
+    let mut revisions = context.grace_revisions.locked();
+    revisions.extract_if(.., |revision| Some(*revision) != current).count() > 0
 }
 
 /// Updates the locks for which mail may be waiting, and returns all logins of the users whose locks
@@ -237,6 +243,8 @@ impl Search {
         let user = &message.envelope.origin.authenticated;
         match schedule.reason {
             Reason::Suspended { rule } => !self.suspending.contains(&rule),
+            // Only another attempt can tell whether the address is still protected.
+            Reason::Grace { .. } => true,
             Reason::Locked => self.context.user_lock(user).is_none(),
             // A lock also prevents `queue retry`, so its end retries what was deferred before it.
             Reason::Other
@@ -259,7 +267,7 @@ impl Search {
     ) -> bool {
         let Some(routing) = &self.retry_rules else { return false };
         let longest_delay = match schedule.reason {
-            Reason::Suspended { .. } | Reason::Locked => SUSPENDED_RETRY,
+            Reason::Suspended { .. } | Reason::Locked | Reason::Grace { .. } => SUSPENDED_RETRY,
             Reason::Unanswered => return false,
             _ => {
                 let rule = routing.retry(AddrSpec::leading(address), &DeliveryError::default());

@@ -138,6 +138,16 @@ impl Reply {
         Self { code, enhanced, is_softened: true, ..self }
     }
 
+    /// Like [`Self::softened`], and adds a line that says why.
+    #[must_use]
+    pub fn softened_because(self, why: &str) -> Self {
+        if self.code < 500 {
+            return self;
+        }
+        let text = format!("{}\n{why}", self.text).into();
+        Self { text, ..self }.softened()
+    }
+
     /// Whether the reply would be permanent without [`Self::softened`].
     pub fn is_softened(&self) -> bool {
         self.is_softened

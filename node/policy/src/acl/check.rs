@@ -123,6 +123,10 @@ pub trait Checks: Debug + Send + Sync {
     /// Returns what a filter thinks of the message. `edits` are the changes that rules and filters
     /// have made before.
     async fn filter_result(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult;
+    /// Returns what a filter thinks of the message, unless it would have to be asked for that.
+    async fn known_filter_result(&self, _filter: &Arc<Filter>) -> Option<FilterResult> {
+        None
+    }
 }
 
 pub(crate) const CHECKS: [(&str, Check); 3] =

@@ -143,6 +143,23 @@ impl Connection {
         }
     }
 
+    /// Returns the facts of this connection, without anything that rules have set or concluded.
+    pub(crate) fn without_effects_of_rules(&self) -> Self {
+        Self {
+            has_speculative_state: false,
+            must_still_authenticate: false,
+            variables_without_name: Vec::new(),
+            variables: Variables::default(),
+            is_relay_host: false,
+            dkim_signing: None,
+            is_external: false,
+            unverified: None,
+            pending_actions: Pending::default(),
+            strictness: Strictness::default(),
+            ..self.clone()
+        }
+    }
+
     /// Whether the client may have a name that is not known.
     pub(crate) const fn lacks_client_name(&self) -> bool {
         self.is_name_unavailable && self.client_name.is_none()

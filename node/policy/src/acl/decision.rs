@@ -7,7 +7,7 @@ use ppsw_mail::smtp::{
     reply::{self, Reply},
 };
 
-use super::{field_change::FieldChange, settings::Settings};
+use super::{field_change::FieldChange, observation::Observation, settings::Settings};
 pub(crate) use crate::language::stage::STAGES;
 pub use crate::language::stage::Stage;
 use crate::{clients::ClientEvent, language::diagnostic::Place, rate::Charge, rewrite::RuleSet};
@@ -82,6 +82,10 @@ pub struct Decision {
     pub score: Option<i32>,
     /// A filter has found a virus, or may have (`data` only).
     pub suspects_virus: bool,
+    /// The answers of counters and other hosts that have gone into the verdict.
+    pub observed: Vec<Observation>,
+    /// Makes a permanent refusal temporary. The reply ends with this explanation.
+    pub reprieve: Option<String>,
 }
 
 /// An address with the parameters of its `MAIL` or `RCPT` command, such as `NOTIFY=NEVER`.
@@ -199,7 +203,11 @@ impl Decision {
         let reply = Reply::new(code, enhanced, text.to_owned()).caused_by(rule);
         // 421 says that the connection is closed (RFC 5321 §3.8).
         let closes = code == 421 || matches!(self.verdict, Verdict::Drop(_));
-        Some(if closes { reply.closing() } else { reply })
+        let reply = if closes { reply.closing() } else { reply };
+        Some(match &self.reprieve {
+            Some(why) => reply.softened_because(why),
+            None => reply,
+        })
     }
 }
 
@@ -225,6 +233,8 @@ impl Default for Decision {
             filtered: false,
             score: None,
             suspects_virus: false,
+            observed: Vec::new(),
+            reprieve: None,
         }
     }
 }

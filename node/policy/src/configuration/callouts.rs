@@ -37,7 +37,7 @@ pub enum Answer {
 
 /// Makes callouts. Tests have their own implementation.
 #[async_trait]
-pub trait Callouts: Send + Sync + 'static {
+pub trait Callouts: Send + Sync {
     /// Asks the hosts about an address. Returns within `maxwait` of the options.
     async fn ask(&self, question: CalloutRequest<'_>) -> Answer;
 

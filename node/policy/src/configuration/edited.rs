@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ppsw_base::Review;
 
 use super::Configuration;
-use crate::tables::{Parsed, TableError};
+use crate::tables::{Parsed, TableError, Tables};
 
 impl Configuration {
     /// Returns a configuration in which a table of a domain or list has another content.
@@ -39,7 +39,10 @@ impl Configuration {
     }
 
     fn with_parsed(&self, table: Parsed) -> Self {
-        let tables = self.tables().with([table]);
+        self.with_tables(self.tables().with([table]))
+    }
+
+    pub(super) fn with_tables(&self, tables: Tables) -> Self {
         Self {
             definitions: self.definitions.with_tables(tables),
             acls: Arc::clone(&self.acls),

@@ -12,6 +12,7 @@
 
 mod accounts;
 mod actions;
+mod baseline;
 mod bypasses;
 pub(crate) mod callouts;
 mod choices;
@@ -336,11 +337,13 @@ impl Configuration {
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) -> Decision {
-        let verifier = self.verifier(eval_context);
+        let callouts = baseline::Recorder::new(&*eval_context.callouts);
+        let verifier = RouteVerifier { callouts: &callouts, ..self.verifier(eval_context) };
         let listing = listing_for(stage, transaction);
         let context = eval_context.context(&verifier, listing.as_ref());
         let mut decision =
             evaluate::run(self.acls(), stage, connection, transaction, context).await;
+        decision.observed.extend(callouts.take());
 
         // An objection is a built-in check that overrides the rules. It refuses an accepted
         // recipient that cannot be rewritten, or in which a stranger has hidden a route to another

@@ -110,6 +110,8 @@ pub struct Options {
     pub allow_domain_literals: bool,
     /// Whether soft bounce, which makes permanent failures temporary, is on under this policy.
     pub soft_bounce: bool,
+    /// For how long the failures that a change causes are temporary, if the policy says so.
+    pub grace_period: Option<Duration>,
     /// The web pages that are offered to every user.
     pub user_pages: Vec<UserPage>,
     /// Whether users get a daily digest of their quarantine unless they turn it off.
@@ -161,7 +163,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 62] = [
+pub(crate) const NAMES: [&str; 63] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -224,7 +226,11 @@ pub(crate) const NAMES: [&str; 62] = [
     "hosts_treat_as_local",
     "allow_domain_literals",
     "soft_bounce",
+    "grace_period",
 ];
+
+/// The longest `grace_period`. Other servers give up after about five days.
+const GRACE_PERIOD_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
 
 /// Maximum number of patterns in `remote_sort_domains`. Each is compared with each destination of a
 /// message.
@@ -285,6 +291,7 @@ impl Default for Options {
             report_recipients: ["postmaster", "dmarc*", "tls*"].map(str::to_owned).into(),
             allow_domain_literals: false,
             soft_bounce: false,
+            grace_period: None,
             user_pages: Vec::new(),
             quarantine_digest: false,
             people_tables: PeopleTables::default(),
@@ -483,6 +490,7 @@ fn compile_single_value(setting: &Setting<'_>, options: &mut Options, errors: &m
         "hold_expiry" => set_if_valid(&mut options.hold_expiry, parse_expiry(entry, errors)),
         "allow_domain_literals" => options.allow_domain_literals = flag(entry, errors),
         "soft_bounce" => options.soft_bounce = flag(entry, errors),
+        "grace_period" => options.grace_period = parse_grace_period(entry, errors),
         "organisation" => options.organisation.read_name(entry, errors),
         "time_zone" => options.organisation.read_zone(entry, errors),
         _ => compile_text(setting, entry, options, errors),
@@ -617,6 +625,15 @@ fn parse_fields_to_sign(setting: &Setting<'_>, errors: &mut Errors) -> Vec<Strin
         let changes_in_transit = TRANSIT_FIELDS.iter().any(|name| name.eq_ignore_ascii_case(word));
         if is_name && !changes_in_transit { Some(word.to_owned()) } else { None }
     })
+}
+
+fn parse_grace_period(entry: &KdlEntry, errors: &mut Errors) -> Option<Duration> {
+    let period = duration(entry, errors)?;
+    if period > GRACE_PERIOD_MAX {
+        errors.at(entry.span(), "expected at most \"3d\", because senders give up soon after that");
+        return None;
+    }
+    Some(period)
 }
 
 /// Parses a time or `never`. Zero is refused, because other programs take it to mean never.

@@ -1,10 +1,7 @@
 //! Compares what two configurations do with the same mail. Both get the same assumed answers from
 //! the DNS and from other hosts, so every difference is due to the configurations.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use ppsw_mail::{message::Status, smtp::reply::Reply};
 
@@ -13,7 +10,7 @@ use super::{
     zone::OfflineDns,
 };
 use crate::{
-    Configuration, Stage,
+    AddressPlace, Configuration, Stage,
     accounts::history::NAMES,
     route::{Destination, MessageContext, QueuedRecipient, RouteResult, Target, route_recipients},
 };
@@ -55,41 +52,60 @@ pub async fn changed_targets(
         if old_targets.iter().all(|target| matches!(target.result, RouteResult::Fail(_))) {
             continue;
         }
-        let old_results: HashMap<_, _> =
-            old_targets.into_iter().map(|it| (it.key(), it.result)).collect();
-        new_targets.retain(|it| {
-            old_results.get(&it.key()).is_none_or(|old| may_harm_mail(old, &it.result))
+        let old_targets: HashMap<_, _> = old_targets.into_iter().map(|it| (it.key(), it)).collect();
+        new_targets.retain(|target| {
+            old_targets.get(&target.key()).is_none_or(|old_target| {
+                let before = Routed { configuration: old, target: old_target };
+                may_harm_mail(before, Routed { configuration: new, target }, context.sender)
+            })
         });
         changed.extend(new_targets);
     }
     changed
 }
 
-/// Whether a result has changed in a way that could harm mail. A former failure cannot get worse.
-fn may_harm_mail(old: &RouteResult, new: &RouteResult) -> bool {
-    match (old, new) {
+/// Whether a target has changed in a way that could harm mail. A former failure cannot get worse.
+fn may_harm_mail(old: Routed<'_>, new: Routed<'_>, sender: &str) -> bool {
+    match (&old.target.result, &new.target.result) {
         (RouteResult::Fail(_), _) => false,
-        (RouteResult::Deliver(old), RouteResult::Deliver(new)) => !connects_identically(old, new),
-        _ => std::mem::discriminant(old) != std::mem::discriminant(new),
+        (RouteResult::Deliver(from), RouteResult::Deliver(to)) => {
+            !from.gets_same_answers(to) || old.envelope(from, sender) != new.envelope(to, sender)
+        }
+        (from, to) => std::mem::discriminant(from) != std::mem::discriminant(to),
     }
 }
 
-/// Whether two destinations contact the same server in the same way. A renamed router or another
-/// limit does not change the server's answer.
-fn connects_identically(old: &Destination, new: &Destination) -> bool {
-    old.protocol == new.protocol
-        && hosts(old) == hosts(new)
-        && old.program.as_ref().map(|it| &it.words) == new.program.as_ref().map(|it| &it.words)
-        && old.tls == new.tls
-        && old.client.auth == new.client.auth
-        && old.client.certificate == new.client.certificate
-        && old.client.helo_name == new.client.helo_name
-        && old.client.source == new.client.source
-        && old.client.via == new.client.via
+/// A target, with the configuration that has led to it.
+#[derive(Clone, Copy)]
+struct Routed<'a> {
+    configuration: &'a Configuration,
+    target: &'a Target,
 }
 
-fn hosts(destination: &Destination) -> BTreeSet<(&str, u16)> {
-    destination.hosts.iter().map(|host| (host.name.as_str(), host.port)).collect()
+/// The ways in which the envelope that the next hop gets differs from the queued one.
+#[derive(PartialEq, Eq)]
+struct EnvelopeChanges<'a> {
+    errors_to: Option<&'a str>,
+    is_sender_tagged: bool,
+    sender: Option<String>,
+    recipient: Option<String>,
+}
+
+impl<'a> Routed<'a> {
+    fn envelope(self, destination: &Destination, sender: &str) -> EnvelopeChanges<'a> {
+        let Self { configuration, target } = self;
+        let rules = destination.client.changes.as_ref().and_then(|it| it.rewriting.as_ref());
+        let rewritten =
+            |address, place| Some(configuration.rewrite_with(rules?, address, place)?.new);
+        let is_forwarded = !target.parents.is_empty();
+        let tagged = configuration.tagged_sender(sender, "", &target.address, is_forwarded);
+        EnvelopeChanges {
+            errors_to: target.errors_to.as_deref(),
+            is_sender_tagged: tagged.is_some(),
+            sender: rewritten(sender, AddressPlace::EnvelopeSender),
+            recipient: rewritten(&target.address, AddressPlace::EnvelopeRecipient),
+        }
+    }
 }
 
 /// Whether a refusal is permanent, and comes before `DATA`.

@@ -6,7 +6,7 @@
 //! Two parties have a say in TLS. Our own policy sets a minimum level ([`Tls`]), and the receiving
 //! domain can raise it for its hosts by publishing DANE records or an MTA-STS policy ([`Demands`]).
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use sha2::{Digest as _, Sha256};
 
@@ -337,6 +337,38 @@ pub struct Destination {
     pub client: ClientOptions,
     /// The program for `Protocol::Pipe`.
     pub program: Option<Program>,
+}
+
+impl Destination {
+    /// Whether two destinations contact the same server in the same way. A renamed router or
+    /// another limit does not change the server's answer.
+    pub(crate) fn gets_same_answers(&self, other: &Self) -> bool {
+        let with_our_limits = ClientOptions {
+            connection_max_messages: self.client.connection_max_messages,
+            max_recipients: self.client.max_recipients,
+            // Nor does a new disclaimer or seal.
+            changes: self.client.changes.clone(),
+            arc_seal: self.client.arc_seal.clone(),
+            ..other.client.clone()
+        };
+        self.protocol == other.protocol
+            && self.host_names() == other.host_names()
+            && self.program.as_ref().map(Program::call) == other.program.as_ref().map(Program::call)
+            && self.tls == other.tls
+            && self.strip_nul == other.strip_nul
+            && self.client == with_our_limits
+    }
+
+    fn host_names(&self) -> BTreeSet<(&str, u16)> {
+        self.hosts.iter().map(|host| (host.name.as_str(), host.port)).collect()
+    }
+}
+
+impl Program {
+    /// Returns the words, the user, the node and the exit codes that mean "later".
+    fn call(&self) -> (&[String], Option<&str>, Option<&str>, &[i32]) {
+        (&self.words, self.user.as_deref(), self.via.as_deref(), &self.temp_errors)
+    }
 }
 
 impl Destination {

@@ -15,6 +15,7 @@
 //! - [`Tables::find`] returns a match of each kind, without choosing between them.
 //! - A [`Search`] tries ever less specific keys in several tables, as Postfix does.
 
+mod comparison;
 mod expression;
 pub mod line;
 pub(crate) mod local_part;

@@ -30,6 +30,10 @@ impl<T> Shards<T> {
         self.0[shard_of(name)].get(name).map(|table| &**table)
     }
 
+    pub(super) fn shared(&self, name: &str) -> Option<Arc<T>> {
+        self.0[shard_of(name)].get(name).cloned()
+    }
+
     pub(super) fn insert(&mut self, name: Box<str>, table: Arc<T>) {
         Arc::make_mut(&mut self.0[shard_of(&name)]).insert(name, table);
     }

@@ -99,9 +99,10 @@ impl MailTransaction {
     /// Checks the declared size, runs the rules for MAIL, and keeps their choices for the message.
     async fn check_sender(&mut self, driver: &mut impl Driver) -> Result<(), Reply> {
         let limit = driver.dialogue().personality.size_limit;
-        if self.parameters.size.is_some_and(|size| size > limit) {
+        if let Some(size) = self.parameters.size.filter(|size| *size > limit) {
             let text = format!("Message is larger than {limit} bytes");
-            return Err(Reply::new(552, reply::TOO_BIG, text));
+            let reply = Reply::new(552, reply::TOO_BIG, text);
+            return Err(driver.oversized(reply, &self.facts.sender, size));
         }
         driver.admit(&self.facts)?;
         let decision = driver.check(Stage::Mail, &self.facts).await;

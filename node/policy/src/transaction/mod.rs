@@ -62,6 +62,11 @@ pub trait Driver: Send {
         Ok(())
     }
 
+    /// Returns the reply to send if a message of this size exceeds the limit.
+    fn oversized(&self, reply: Reply, _sender: &str, _size: u64) -> Reply {
+        reply
+    }
+
     /// Makes the final decision about a recipient, or about the sender if `recipient` is `None`.
     /// `refusal` is set if the rules have refused. Returns a refusal, or `None` to accept.
     fn review(

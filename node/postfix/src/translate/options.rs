@@ -27,6 +27,9 @@ impl Site<'_> {
         self.translate_limits();
         let comment = "Postfix delivers to addresses such as user@[192.0.2.1].";
         self.out.options.push(commented(comment, "allow_domain_literals #true"));
+        let comment =
+            "After a change, defer what only the change refuses, so that a mistake can be undone.";
+        self.out.options.push(commented(comment, "grace_period \"1h\""));
         self.translate_lifetimes();
         self.translate_soft_bounce();
         self.review_notify_classes();

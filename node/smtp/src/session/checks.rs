@@ -78,6 +78,15 @@ impl Checks for MessageChecks {
         cached_results.push((Arc::clone(filter), milter_result));
         filter_result
     }
+
+    async fn known_filter_result(&self, filter: &Arc<Filter>) -> Option<FilterResult> {
+        if filter.protocol != Protocol::Milter {
+            return self.filtering.result_of_scan(filter).await;
+        }
+        let cached_results = self.milters.lock().await;
+        let (_, milter_result) = cached_results.iter().find(|(milter, _)| milter == filter)?;
+        Some(self.result_for_current_recipients(milter_result))
+    }
 }
 
 fn unreadable(filter: &Filter, why: &BodyError) -> FilterResult {

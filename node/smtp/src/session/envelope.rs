@@ -112,6 +112,10 @@ impl Driver for Session {
         Ok(())
     }
 
+    fn oversized(&self, reply: Reply, sender: &str, size: u64) -> Reply {
+        self.reprieve_size(reply, sender, size)
+    }
+
     /// Has the last word on RCPT, or on MAIL if `recipient` is `None`. `refusal` is the outcome of
     /// the checks so far. Returns the refusal to send, or `None` to accept the command.
     async fn review(
@@ -130,10 +134,6 @@ impl Driver for Session {
         };
 
         // The command is refused. Milters are told about the recipient, but cannot change that.
-        let address = recipient.map(|recipient| recipient.address.as_str());
-        // A refusal that a recent configuration change has caused is made temporary. The future is
-        // boxed, so that the future of every session does not grow.
-        let reply = Box::pin(self.soften_during_grace(reply, &mail.facts.sender, address)).await;
         if let Some(recipient) = recipient {
             self.ask_milters_about_recipient(mail, recipient, Some(&reply)).await;
         }

@@ -17,9 +17,7 @@ impl Session {
             // An empty arm leaves the extension out of the reply.
             match extension {
                 _ if self.dialogue.hides(extension) => {}
-                Extension::Size => {
-                    write!(text, "\n{keyword} {}", self.dialogue.personality.size_limit)?
-                }
+                Extension::Size => write!(text, "\n{keyword} {}", self.announced_size_limit())?,
                 // RFC 9422.
                 Extension::Limits => {
                     write!(

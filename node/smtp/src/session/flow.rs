@@ -114,13 +114,10 @@ impl Session {
         let reply = rejection.reply;
         // A node that sheds a flood does so without a rule, before it knows a sender.
         let is_shed = rejection.sender.is_none() && reply.rule().is_none();
-        if reply.code() >= 500 || is_shed {
+        // A softened reply is a permanent refusal that was made temporary. If a grace period has
+        // done that, it raises the alarm itself.
+        if reply.code() >= 500 || reply.is_softened() || is_shed {
             return Blame::Client;
-        }
-        // A softened reply is a permanent refusal that was made temporary.
-        if rejection.recipient.is_some() && reply.is_softened() {
-            // The configuration before the last push would have accepted the recipient.
-            return Blame::Ours;
         }
 
         // This is set if the last verification of an address has failed temporarily.
@@ -138,7 +135,7 @@ impl Session {
         }
 
         // Of the remaining replies, only those with a status of 4.3.x point to this system.
-        if subject != Some(SUBJECT_MAIL_SYSTEM) || reply.is_softened() {
+        if subject != Some(SUBJECT_MAIL_SYSTEM) {
             return Blame::Client;
         }
         let is_misconfigured = codes == Some(Status::CONFIGURATION.subject_and_detail());

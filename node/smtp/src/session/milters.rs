@@ -151,6 +151,7 @@ impl Session {
         self.front.events.note(&self.peer(), &refused.why);
         let verdict = refused.verdict;
         let codes = refused.codes;
-        Decision { verdict, codes, ..Decision::default() }.refusal(550, 451)
+        let reply = Decision { verdict, codes, ..Decision::default() }.refusal(550, 451)?;
+        Some(self.reprieve_milter(reply))
     }
 }

@@ -19,6 +19,7 @@ mod envelope;
 mod extensions;
 mod facts;
 pub(crate) mod flow;
+mod grace;
 mod greeting;
 mod inspection;
 mod milters;
@@ -488,18 +489,25 @@ impl Session {
     /// Runs the rules of a stage, and applies their effects besides the verdict.
     async fn run_rules(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
         let front = &self.front;
+        let grace_revision = front.rules.grace().map(|grace| grace.revision);
         let check = front.rules.check(
             stage,
             &mut self.dialogue.connection,
             transaction,
             &front.eval_context,
         );
-        let decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
+        let mut decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
             verdict: Verdict::Defer("Checks timed out, try again later".into()),
             codes: Codes { reply: None, enhanced: Some(reply::SYSTEM_LATER) },
             log: vec![format!("rules of {stage:?} took too long")],
             ..Decision::default()
         });
+
+        if matches!(decision.verdict, Verdict::Deny(_) | Verdict::Drop(_)) && stage < Stage::Quit {
+            // Boxed, so that the future of every session does not grow.
+            let reprieve = Box::pin(self.reprieve(stage, transaction, &decision, grace_revision));
+            decision.reprieve = reprieve.await;
+        }
 
         self.apply_side_effects(&decision);
         // A delay holds back our reply to slow the client down. At `notquit`, the session is

@@ -372,9 +372,17 @@ impl Session {
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.abort().await;
         let failure = receiving.content.failure().unwrap_or(&Failure::Limit(ExceededLimit::Size));
-        let reply = failure.reply().closing();
+        let reply = self.reply_to_failure(&receiving, failure, failure.reply().closing());
         self.log_content_rejection(&receiving, &reply);
         self.say(reply, State::Closed).await
+    }
+
+    /// Returns `reply`, or its temporary form if a recently lowered size limit is the cause.
+    fn reply_to_failure(&self, receiving: &Receiving, failure: &Failure, reply: Reply) -> Reply {
+        if *failure != Failure::Limit(ExceededLimit::Size) {
+            return reply;
+        }
+        self.reprieve_size(reply, &receiving.mail.facts.sender, receiving.content.size)
     }
 
     /// Handles complete content: the decision, the commit, and the reply.
@@ -397,7 +405,7 @@ impl Session {
                 if let Failure::Spool(error) = failure {
                     tracing::warn!(%error, "message rejected temporarily");
                 }
-                Err(failure.reply())
+                Err(self.reply_to_failure(&receiving, failure, failure.reply()))
             }
             None => self.decide(&mut receiving).await,
         };

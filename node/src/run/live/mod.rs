@@ -16,12 +16,13 @@ use std::{
     any::Any,
     collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use async_trait::async_trait;
 use ppsw_base::{
     MutexExt as _, Review,
-    levels::LABEL_LEVEL,
+    levels::{LABEL_LEVEL, REPLACED_LEVEL},
     people::{Cause, Entry, Moment},
 };
 use ppsw_config::TableSourceConfig;
@@ -334,6 +335,9 @@ impl Compiled for Prepared {
     }
 
     fn feature_level(&self) -> u32 {
+        if self.grace_period().is_some() {
+            return REPLACED_LEVEL;
+        }
         if self.configuration.uses_labels() { LABEL_LEVEL } else { 0 }
     }
 
@@ -388,6 +392,40 @@ impl Compiled for Prepared {
             }
             Some(_) => Vec::new(),
         }
+    }
+
+    fn grace_period(&self) -> Option<Duration> {
+        self.configuration.options().grace_period
+    }
+
+    fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
+        let configuration = self.configuration.as_baseline();
+        Some(Arc::new(Self { configuration, live: self.live.clone() }))
+    }
+
+    fn with_edits_of(
+        &self,
+        before: &dyn Compiled,
+        after: &dyn Compiled,
+        paths: &[String],
+    ) -> Option<Arc<dyn Compiled>> {
+        let before = configuration_of(before)?;
+        let after = configuration_of(after)?;
+        // Only the tables of domains and lists are edited, and their names are their paths.
+        let tables: Vec<&str> = paths.iter().map(String::as_str).collect();
+        let configuration = self.configuration.with_edits_of(&before, &after, &tables);
+        Some(Arc::new(Self { configuration, live: self.live.clone() }))
+    }
+
+    fn extra_bytes_of(&self, others: &[&dyn Compiled]) -> u64 {
+        let others: Vec<_> = others.iter().copied().filter_map(configuration_of).collect();
+        let tables: Vec<_> = others.iter().map(|other| other.tables()).collect();
+        self.configuration.tables().extra_bytes_of(&tables)
+    }
+
+    fn entries_unlike(&self, others: [&dyn Compiled; 2]) -> u64 {
+        let [Some(first), Some(second)] = others.map(configuration_of) else { return 0 };
+        self.configuration.tables().entries_unlike([first.tables(), second.tables()])
     }
 
     fn activate(&self) {

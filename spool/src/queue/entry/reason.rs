@@ -18,6 +18,7 @@ pub fn write_reason(reason: Reason) -> pb::Reason {
         Reason::Locked => pb::Reason { locked: true, ..status_only },
         Reason::Unreached { .. } => pb::Reason { unreached: true, ..status_only },
         Reason::Unanswered => pb::Reason { unanswered: true, ..status_only },
+        Reason::Grace { until } => pb::Reason { grace_until_ms: until.0, ..status_only },
     }
 }
 
@@ -84,6 +85,9 @@ pub fn read_reason(reason: Option<pb::Reason>, text: &str) -> Reason {
     if reason.unanswered {
         return Reason::Unanswered;
     }
+    if reason.grace_until_ms > 0 {
+        return Reason::Grace { until: UnixMs(reason.grace_until_ms) };
+    }
 
     let Some(status) = Status::from_number(reason.status) else { return Reason::Other };
     // The code is 0 unless the reason is the reply of a server.
@@ -107,6 +111,7 @@ mod tests {
             Reason::Local { status: Status::LOOP },
             Reason::Suspended { rule: 0 },
             Reason::Locked,
+            Reason::Grace { until: UnixMs(7) },
             Reason::Unanswered,
             Reason::Unreached { status: Status::NO_ANSWER },
         ] {

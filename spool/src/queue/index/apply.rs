@@ -358,7 +358,7 @@ impl Index {
                 message.state = MessageState::Queued;
                 message.envelope.quarantine = None;
                 if let Some(due) = due {
-                    message.wake(&[], due);
+                    message.end_hold(due);
                 }
             }
             Change::Wake { .. } if message.state == MessageState::Held => {

@@ -266,6 +266,7 @@ pub(super) fn tried() -> QueuedMessage {
         obstacle: None,
         reason: ppsw_base::Reason::Other,
         next_due: UnixMs(7),
+        paused_until: UnixMs(0),
         done: BTreeSet::new(),
         expansion: None,
         failed: <_>::default(),

@@ -347,6 +347,7 @@ fn largest_expansion_fits_into_a_carry() {
         obstacle: None,
         reason: ppsw_base::Reason::Other,
         next_due: UnixMs(1_795_464_000_000),
+        paused_until: UnixMs(0),
         done: BTreeSet::new(),
         expansion: Some(0),
         failed: <_>::default(),

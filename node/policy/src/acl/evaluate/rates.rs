@@ -9,6 +9,7 @@ use super::{Evaluation, Truth, refusal::SYSTEM};
 use crate::{
     acl::{
         decision::Stage,
+        observation::Observation,
         rate_key::{KeyFacts, RateKey, counter_name},
     },
     language::template::Template,
@@ -22,9 +23,10 @@ impl Evaluation<'_> {
     pub(super) async fn rate_over(&mut self, rate: Rate, key: &Template) -> Truth {
         // If a part of the key is unknown, nothing is counted.
         let Some(key) = counter_name(key, self) else { return Truth::No };
-        match self.charge_once(rate, key).await {
+        match self.charge_once(rate, &key).await {
             RateOutcome::Within => Truth::No,
             RateOutcome::Over => {
+                self.decision.observed.push(Observation::RateOver { rate, counter: key });
                 let seconds = rate.time.as_secs();
                 self.codes = Codes::default();
                 self.reason = Some(format!("More than {} in {seconds} s", rate.times));
@@ -59,14 +61,14 @@ impl Evaluation<'_> {
 
     /// Charges an event at most once per message, although the rules may run again for each group
     /// of its recipients.
-    async fn charge_once(&mut self, rate: Rate, key: String) -> RateOutcome {
+    async fn charge_once(&mut self, rate: Rate, key: &str) -> RateOutcome {
         let earlier_runs = self.transaction.earlier_acl_runs.as_deref();
-        if let Some(outcome) = earlier_runs.and_then(|runs| runs.rate_outcome(rate, &key)) {
+        if let Some(outcome) = earlier_runs.and_then(|runs| runs.rate_outcome(rate, key)) {
             return outcome;
         }
-        let outcome = self.charge(rate, &key).await;
+        let outcome = self.charge(rate, key).await;
         if let Some(earlier_runs) = earlier_runs {
-            earlier_runs.record_rate_outcome(rate, key, outcome);
+            earlier_runs.record_rate_outcome(rate, key.to_owned(), outcome);
         }
         outcome
     }
