@@ -31,7 +31,7 @@ pub struct TableSourceConfig {
     /// Domains by which to filter `entries`. An entry is kept only if its key is an address in a listed
     /// domain.
     pub key_domains: Option<Vec<String>>,
-    /// Empty the table if the command succeeds and prints no entries. By default, empty output is an error.
+    /// Empty even a table of more than four entries if the command succeeds and prints none.
     #[serde(default)]
     pub allow_empty: bool,
 }

@@ -38,8 +38,20 @@ fn io_error(program: &str, error: io::Error) -> CommandError {
     CommandError::Io { program: program.to_owned(), error }
 }
 
+/// What a command has printed before it exited successfully.
+pub(super) struct Printed {
+    pub(super) stdout: Vec<u8>,
+    /// The beginning of its standard error.
+    pub(super) stderr: String,
+}
+
 /// Runs a command, and returns its standard output if it exits successfully.
 pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, CommandError> {
+    run(command).await.map(|printed| printed.stdout)
+}
+
+/// Runs a command, and fails unless it exits successfully.
+pub(super) async fn run(command: &[String]) -> Result<Printed, CommandError> {
     let environment = [("PATH", "/usr/bin:/bin"), ("LANG", "C.UTF-8")];
     let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let launch = Launch { words: command.to_vec(), environment, purpose: Purpose::Command };
@@ -62,14 +74,14 @@ pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, CommandError> 
     };
 
     let status = status.map_err(|error| io_error(program, error))?;
+    let stderr = String::from_utf8_lossy(&stderr_bytes).trim().to_owned();
     if !status.success() {
-        let stderr = String::from_utf8_lossy(&stderr_bytes).trim().to_owned();
         return Err(CommandError::Failed { program: program.to_owned(), status, stderr });
     }
     if stdout_bytes.len() as u64 == OUTPUT_BYTES_MAX {
         return Err(CommandError::TooMuchOutput);
     }
-    Ok(stdout_bytes)
+    Ok(Printed { stdout: stdout_bytes, stderr })
 }
 
 /// Returns the first `bytes_max` bytes of a pipe, and discards the rest so that the command does

@@ -38,6 +38,14 @@ impl Configuration {
         faults
     }
 
+    /// Whether the values of the map at `path` are the recipients of its keys' mail. A router may
+    /// compute the table's name from the address, so this needs a `key` as an example.
+    #[must_use]
+    pub fn has_recipients(&self, path: &str, key: &str) -> bool {
+        let sample = Parsed::of(path, format!("{key} : value").as_bytes());
+        sample.is_ok_and(|sample| self.with_parsed(sample).routes().has_recipients(path))
+    }
+
     fn with_parsed(&self, table: Parsed) -> Self {
         self.with_tables(self.tables().with([table]))
     }
@@ -75,5 +83,34 @@ mod tests {
         assert_eq!(old.tables().lines(path).unwrap(), ["a@x.example"]);
         assert_eq!(new.tables().get("t", "k"), Some("v"));
         assert_eq!(old.with_table(path, b"\na@x;b@x\n", &review).unwrap_err()[0].line, 2);
+    }
+
+    #[tokio::test]
+    async fn entry_with_unknown_recipients_defers_its_mail() {
+        use crate::{
+            dns::FixedDns,
+            route::{MessageContext, RouteResult, route},
+        };
+
+        let policy = r#"routers {
+            redirect "exim" to="{table:exim:{local_part}}"
+            aliases "postfix" tables="postfix"
+        }"#;
+        let files = [
+            ("policy.kdl", policy),
+            ("tables/exim", "a :defer:\n"),
+            ("tables/postfix", "b@x.example :defer:\n"),
+        ];
+        let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).into();
+        assert_eq!(super::super::review::faults_of(&files), []);
+        let configuration = Configuration::from_files(&files).unwrap();
+        let context = MessageContext::default();
+        for address in ["a@x.example", "b@x.example"] {
+            let found = route(configuration.routes(), &FixedDns::default(), &context, address).await;
+            assert!(matches!(found[0].result, RouteResult::Defer(_)), "{found:?}");
+        }
+        for (table, expected) in [("exim", true), ("postfix", true), ("other", false)] {
+            assert_eq!(configuration.has_recipients(&format!("tables/{table}"), "k"), expected);
+        }
     }
 }

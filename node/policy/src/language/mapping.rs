@@ -12,6 +12,9 @@ use super::{
 };
 use crate::tables::Search;
 
+/// The value of an entry whose recipients are not known, so that its mail waits.
+pub const DEFER: &str = ":defer:";
+
 /// Tables whose values are addresses.
 #[derive(Debug)]
 pub(crate) struct Mapping {
@@ -27,6 +30,8 @@ pub(crate) enum Mapped {
     Addresses(Vec<NewAddress>),
     /// The text after `:fail:`.
     Fail(Wording),
+    /// The value is [`DEFER`].
+    Defer,
 }
 
 impl Mapping {
@@ -40,6 +45,9 @@ impl Mapping {
         let value = entry(&hit, address);
         if let Some(text) = failure(value.span().trim()) {
             return Some(Ok(Mapped::Fail(Wording::of(text))));
+        }
+        if value.span().strip_prefix(DEFER).is_some() {
+            return Some(Ok(Mapped::Defer));
         }
         let local_part = unquoted(AddrSpec::new(address.shown()).local());
         let suffix = hit.suffix.as_deref().unwrap_or_default();

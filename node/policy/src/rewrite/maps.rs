@@ -38,7 +38,7 @@ impl Replacer {
         match self {
             Self::Map(mapping) => match mapping.apply(candidate, candidate.address)? {
                 Ok(Mapped::Addresses(addresses)) => addresses.into_iter().next().map(Ok),
-                Ok(Mapped::Fail(_)) => None,
+                Ok(Mapped::Fail(_) | Mapped::Defer) => None,
                 Err(misfit) => Some(Err(misfit)),
             },
             Self::Masquerade { domains, except } => {

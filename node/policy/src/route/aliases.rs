@@ -24,6 +24,10 @@ impl AddressResolver<'_> {
             None => return declines("its tables have no such entry"),
             Some(Err(misfit)) => return misfits(&misfit),
             Some(Ok(Mapped::Fail(text))) => return fails(text),
+            Some(Ok(Mapped::Defer)) => {
+                let name = &router.name;
+                return RouterOutcome::Defer(format!("no usable address in the data of router {name}"));
+            }
             Some(Ok(Mapped::Addresses(addresses))) => addresses,
         };
         if addresses.is_empty() {

@@ -19,7 +19,7 @@ use super::{
     hosts::{HostOutcome, RouteOptions, Search},
     manual_route::ManualRoute,
     notes::Lookups,
-    redirect::{is_blackhole, is_plain, items},
+    redirect::{DEFER, is_blackhole, is_plain, items},
     router::{Action, NotFound, Router, Routes, To},
 };
 use crate::{
@@ -96,6 +96,15 @@ impl Routes<'_> {
         faults.found.sort_by_key(|fault| fault.line);
         faults.found.dedup();
         faults.found
+    }
+
+    /// Whether the values of the map at a path are the recipients of its keys' mail.
+    pub(crate) fn has_recipients(&self, path: &str) -> bool {
+        let table = path.strip_prefix("tables/").unwrap_or(path);
+        let uses = self.routers_using(table, NO_DOMAIN);
+        (path.starts_with("domains/") && path.ends_with("/aliases"))
+            || self.has_aliases(table)
+            || uses.iter().any(|(_, usage)| matches!(usage, TableUse::Redirects { .. }))
     }
 
     /// Finds errors in the tables whose paths `is_selected` selects.
@@ -371,7 +380,7 @@ impl Faults {
 
     /// Checks what the option `to` yields.
     fn check_redirection(&mut self, line: usize, data: &str, allow_fail: bool) {
-        if !is_blackhole(data) {
+        if !is_blackhole(data) && data != DEFER {
             self.check_addresses(line, data, allow_fail);
         }
     }

@@ -6,7 +6,7 @@ use super::{
     router::{Action, Routes},
 };
 use crate::{
-    language::mapping::{failure, targets},
+    language::mapping::{DEFER, failure, targets},
     tables::Search,
 };
 
@@ -57,10 +57,15 @@ impl Routes<'_> {
         }
     }
 
+    /// Whether an `aliases` router reads a table.
+    pub(super) fn has_aliases(&self, table: &str) -> bool {
+        self.meanings(table).contains(&ValueMeaning::Aliases)
+    }
+
     /// Describes why the value of one entry cannot have this meaning.
     fn value_fault(&self, meaning: ValueMeaning, key: &str, value: &str) -> Option<String> {
         match meaning {
-            ValueMeaning::Aliases if failure(value.into()).is_some() => None,
+            ValueMeaning::Aliases if value == DEFER || failure(value.into()).is_some() => None,
             ValueMeaning::Aliases => address_fault(key, value, AddressCount::AtLeastOne),
             ValueMeaning::Replacements => address_fault(key, value, AddressCount::ExactlyOne),
             ValueMeaning::RoutesOfSenders if value.eq_ignore_ascii_case("dunno") => None,

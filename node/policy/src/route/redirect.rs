@@ -1,8 +1,8 @@
 //! Parses the data of redirect routers. It may contain only addresses, and nothing that runs a
 //! program or writes a file.
 //!
-//! The data has the syntax of an alias file: addresses separated by commas, `:fail: text` or
-//! `:blackhole:`. One parser, [`parts`], serves two uses: [`items`] splits plain text, and
+//! The data has the syntax of an alias file: addresses separated by commas, `:fail: text`, [`DEFER`]
+//! or `:blackhole:`. One parser, [`parts`], serves two uses: [`items`] splits plain text, and
 //! [`Redirection`] reads a filled template, in which client input never counts as syntax.
 //!
 //! The *written* parts of a [`Span`] come from the administrator, and its *values* from
@@ -10,6 +10,7 @@
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
+pub use crate::language::mapping::DEFER;
 use crate::{
     files,
     language::{

@@ -1,9 +1,27 @@
 //! Turns the output of a source's command into the content of its table.
 
 use ppsw_config::TableSourceConfig;
+use ppsw_control::versions::removes_much;
 use ppsw_policy::{Configuration, tables::line};
 
-use super::{error::OutputError, ldif, sift, skipped::Skipped, templates};
+use super::{
+    entries::{self, Entry},
+    error::OutputError,
+    ldif, printed,
+    skipped::Skipped,
+    templates,
+    values::{self, Table},
+};
+use crate::command::Printed;
+
+/// The new content of a table.
+pub(super) struct Content {
+    pub(super) text: String,
+    /// The values that were left out.
+    pub(super) skipped: Skipped,
+    /// Whether the cluster must skip its guard against losses, which refuses to empty any table.
+    pub(super) force: bool,
+}
 
 /// Returns the path of a source's table.
 pub(super) fn path(source: &TableSourceConfig) -> String {
@@ -14,69 +32,94 @@ pub(super) fn path(source: &TableSourceConfig) -> String {
     }
 }
 
-/// Returns the new content and the rows that were left out of it. The content is empty only if the
-/// source has `allow_empty`.
+/// Returns the new content. It is empty if the command has found nothing.
 ///
 /// # Errors
 /// The output cannot be used as a whole.
 pub(super) fn from_output(
     source: &TableSourceConfig,
-    output: &[u8],
+    printed: &Printed,
     configuration: &Configuration,
-) -> Result<(String, Skipped), OutputError> {
-    let output = String::from_utf8_lossy(output);
-    let (text, mut skipped) = match (&source.entries, &source.ldif_key) {
-        (Some(entries), _) => templates::table(&output, entries, source.key_domains.as_deref())?,
-        (None, Some(key)) => ldif::table(&output, key, source.ldif_value.as_deref())?,
-        (None, None) => (output.to_string(), Skipped::default()),
-    };
-
-    let content = sift::usable(configuration, &path(source), &text, &mut skipped)?;
-    if rows(&content).next().is_some() {
-        if skipped.count == 0 {
-            check_some_key_stays(source, &content, configuration)?;
-        }
-        return Ok((content, skipped));
+) -> Result<Content, OutputError> {
+    let output = String::from_utf8_lossy(&printed.stdout);
+    let (text, skipped) = table(source, output.trim_start_matches('\u{feff}'), configuration)?;
+    if !text.is_empty() {
+        return Ok(Content { text, skipped, force: false });
     }
 
-    // No row is left. That empties the table only if the command has really found nothing.
+    // A shell pipeline succeeds even if its query has failed, and only the error message shows it.
+    if !printed.stderr.is_empty() && !source.allow_empty {
+        return Err(OutputError::OnlyErrors(printed.stderr.clone()));
+    }
+    let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
+    let present = configuration.tables().len(name) as u64;
+    if removes_much(present, present) && !source.allow_empty {
+        return Err(OutputError::Empty { present, table: name.to_owned() });
+    }
+    Ok(Content { text, skipped, force: true })
+}
+
+/// Returns the text of the table, and the values that were left out.
+fn table(
+    source: &TableSourceConfig,
+    output: &str,
+    configuration: &Configuration,
+) -> Result<(String, Skipped), OutputError> {
+    let generated = match (&source.entries, &source.ldif_key) {
+        (Some(entries), _) => {
+            Some(templates::table(output, entries, source.key_domains.as_deref())?)
+        }
+        (None, Some(key)) => Some(ldif::table(output, key, source.ldif_value.as_deref())?),
+        (None, None) => None,
+    };
+    let path = path(source);
+    let Some((name, kind)) = line::place(&path) else { return patterns(output, generated) };
+
+    let is_generated = generated.is_some();
+    let table = Table { configuration, path: &path, name, kind };
+    let (mut entries, mut skipped) = generated.unwrap_or_else(|| printed::table(output, table));
+    let text = values::usable(table, &mut entries, &mut skipped)?;
+
+    // The output may be an error message. The cluster limits how much a change may remove, but that
+    // would not protect a small table.
+    let tables = configuration.tables();
+    if entries.iter().any(|entry| tables.get(name, &entry.key).is_some()) {
+        return Ok((text, skipped));
+    }
+    if skipped.count > 0 && entries.iter().all(|entry| entry.is_stand_in) {
+        return Err(OutputError::NoUsableRows(skipped));
+    }
+    let present = tables.entries(name).count();
+    if !is_generated && (1..present).contains(&entries.len()) {
+        return Err(OutputError::NoKeyStays { present, table: name.to_owned() });
+    }
+    Ok((text, skipped))
+}
+
+/// Returns the text of a pattern table. Each rule affects those after it, so none is left out.
+fn patterns(
+    output: &str,
+    generated: Option<(Vec<Entry<'_>>, Skipped)>,
+) -> Result<(String, Skipped), OutputError> {
+    let (text, skipped) = match generated {
+        Some((mut entries, skipped)) => {
+            entries.retain(|entry| !entry.values.is_empty() || !entry.has_lost_values);
+            // A colon would become part of the value.
+            entries.iter_mut().for_each(|entry| entry.separator = " ");
+            (entries::text(&entries), skipped)
+        }
+        None => (output.to_owned(), Skipped::default()),
+    };
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(OutputError::NotUtf8);
+    }
+    if text.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with('#')) {
+        return Ok((text, skipped));
+    }
     if skipped.count > 0 {
         return Err(OutputError::NoUsableRows(skipped));
     }
-    if !source.allow_empty {
-        return Err(OutputError::Empty);
-    }
-    if !rows(&output).all(is_ldap_framing) {
-        return Err(OutputError::OnlyOtherText);
-    }
     Ok((String::new(), skipped))
-}
-
-/// Without `-LLL`, ldapsearch prints these lines even if it finds nothing.
-fn is_ldap_framing(row: &str) -> bool {
-    ["version:", "search:", "result:"].iter().any(|prefix| row.starts_with(prefix))
-}
-
-fn rows(text: &str) -> impl Iterator<Item = &str> {
-    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
-}
-
-/// Refuses an output that has fewer rows than the active table and none of its keys, such as an
-/// error message. The cluster limits how much a change may remove, but that would not protect a
-/// small table.
-fn check_some_key_stays(
-    source: &TableSourceConfig,
-    content: &str,
-    configuration: &Configuration,
-) -> Result<(), OutputError> {
-    let tables = configuration.tables();
-    let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
-    let present = tables.entries(name).count();
-    let mut keys = rows(content).map(|row| line::split(row).0);
-    if rows(content).count() < present && !keys.any(|key| tables.get(name, key).is_some()) {
-        return Err(OutputError::NoKeyStays { present, table: name.to_owned() });
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -87,29 +130,43 @@ mod tests {
 
     const RULES: &str = r#"
         acl "local" { rcpt { check sender-access="access"; accept } }
-        routers { redirect "virtual" to="{table:virtual:{local_part}}" }"#;
+        routers {
+            redirect "virtual" to="{table:virtual:{local_part}}"
+            aliases "postfix" tables="postfix"
+        }"#;
 
-    const ACTIVE: [(&str, &str); 5] = [
+    const ACTIVE: [(&str, &str); 8] = [
         (POLICY, RULES),
         ("tables/virtual", "kept old@x.example\ngone old@x.example\n"),
         ("tables/access", "kept REJECT\ngone REJECT\n"),
         ("lists/staff/members", "gone@x.example\n"),
         ("users/passwd", "carl $6$a$b\n"),
+        ("tables/postfix", ""),
+        ("tables/plain", "kept old\n"),
+        ("tables/large", "a\nb\nc\nd\ne\n"),
     ];
 
     const ROWS: &str = "entries = ['{1} {2}']";
     const LDIF: &str = "ldif_key = 'uid'\nldif_value = 'mail'";
     const LDIF_ENTRIES: &str = "entries = ['{uid} {mail}']";
 
-    /// Returns the sorted entries of the new table, and the number of skipped rows.
-    fn load(table: &str, settings: &str, output: &[u8]) -> Result<(String, usize), OutputError> {
+    fn content(table: &str, settings: &str, printed: &Printed) -> Result<Content, OutputError> {
         let settings = format!("table = '{table}'\ncommand = []\nevery = '1m'\n{settings}");
         let source: TableSourceConfig = toml::from_str(&settings).unwrap();
         let files = ACTIVE.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
-        let configuration = Configuration::from_files(&files.into()).unwrap();
-        let (content, skipped) = from_output(&source, output, &configuration)?;
-        let tables = Tables::from_files(&[(path(&source), content.into_bytes())].into()).unwrap();
-        let entries = tables.entries(table).map(|(key, value, _)| format!("{key}={value}"));
+        from_output(&source, printed, &Configuration::from_files(&files.into()).unwrap())
+    }
+
+    fn stdout(output: &[u8]) -> Printed {
+        Printed { stdout: output.to_vec(), stderr: String::new() }
+    }
+
+    /// Returns the sorted entries of the new table, and the number of skipped values.
+    fn load(table: &str, settings: &str, output: &[u8]) -> Result<(String, usize), OutputError> {
+        let Content { text, skipped, .. } = content(table, settings, &stdout(output))?;
+        let path = if table.contains('/') { table.to_owned() } else { format!("tables/{table}") };
+        let tables = Tables::from_files(&[(path, text.into_bytes())].into()).unwrap();
+        let entries = tables.values(table).map(|(key, value, _)| format!("{key}={value}"));
         let mut entries: Vec<String> = entries.collect();
         entries.extend_from_slice(tables.lines(table).unwrap_or_default());
         entries.sort();
@@ -117,13 +174,59 @@ mod tests {
     }
 
     #[test]
-    fn bad_row_affects_only_its_own_key() {
+    fn bad_value_costs_only_itself() {
+        let cases: [(&str, &[u8]); 7] = [
+            ("", b"kept a@x, c@@x, b@x"),
+            ("", b"kept a@x, j\xf6rg@x, b@x"),
+            ("", b"kept a@x\nKEPT c@@x\nkept b@x\nkept a@x"),
+            (ROWS, b"kept\ta@x\nkept\tc@@x\nkept\tb@x"),
+            (ROWS, b"kept\ta@x,c@@x,b@x"),
+            (ROWS, b"kept\ta@x # the boss\nkept\tb@x\nkept\t|/bin/sh"),
+            (LDIF, b"dn: a\nuid: kept\nmail: a@x\nmail: c@@x\nmail: b@x"),
+        ];
+        for (settings, output) in cases {
+            for table in ["virtual", "postfix", "domains/d.example/aliases"] {
+                let loaded = load(table, settings, output);
+                let shown = output.escape_ascii();
+                assert_eq!(loaded, Ok(("kept=a@x, b@x".to_owned(), 1)), "{table}: {shown}");
+            }
+        }
+        let members = load("lists/staff/members", "", b"a@x, c@@x\nb@x\n");
+        assert_eq!(members, Ok(("a@x b@x".to_owned(), 1)));
+    }
+
+    #[test]
+    fn indented_line_continues_an_entry_only_after_a_comma() {
+        let loaded = load("virtual", "", b"new a@x,\n c@@x,\n b@x\n d@x\n kept e@x\n");
+        assert_eq!(loaded, Ok(("kept=:defer: new=a@x, b@x".to_owned(), 3)));
+    }
+
+    #[test]
+    fn good_lines_stay_as_they_were_printed() {
+        let output = "b\ta@x\na: Anna <a@x>, b@x  # until=2030-01-31\n";
+        let content = content("domains/d.example/aliases", "", &stdout(output.as_bytes())).unwrap();
+        assert_eq!((&*content.text, content.force), (output, false));
+    }
+
+    #[test]
+    fn templates_fill_tables_of_networks_and_lists() {
+        let rows = b"192.0.2.0/24\tREJECT\n2001:db8::/32\tREJECT\n10.0.0.1/8\tREJECT\n";
+        let expected = "192.0.2.0/24=REJECT 2001:db8::/32=REJECT";
+        assert_eq!(load("access", ROWS, rows), Ok((expected.to_owned(), 1)));
+        let pattern = load("patterns/nets", ROWS, b"192.0.2.0/24\tREJECT\n");
+        assert_eq!(pattern, Ok(("192.0.2.0/24=REJECT".to_owned(), 0)));
+        let members = load("lists/staff/members", "entries = ['{1}']", b"b@x\na@x\n");
+        assert_eq!(members, Ok(("a@x b@x".to_owned(), 0)));
+    }
+
+    #[test]
+    fn key_without_a_usable_recipient_defers_its_mail() {
         let long = format!("KEY {}@x.example", "a".repeat(200_000));
         let cases: [(&str, &[u8]); 11] = [
             ("", b"KEY a@x.example."),
             ("", b"KEY j\xf6rg@x.example"),
             ("", b"KEY a@x.example\rroot b@x.example"),
-            ("", b"KEY a@x.example,\n  b@x.example."),
+            ("", b"KEY a@x.example. b@x.example"),
             ("", long.as_bytes()),
             (ROWS, b"KEY\ta@x.example."),
             (ROWS, b"KEY\ta\\n@x.example"),
@@ -139,7 +242,7 @@ mod tests {
             };
             let at = row.windows(3).position(|it| it == b"KEY").unwrap();
             for (key, expected) in
-                [("Kept", "kept=old@x.example new=new@x.example"), ("typo", "new=new@x.example")]
+                [("Kept", "kept=:defer: new=new@x.example"), ("a", "a=:defer: new=new@x.example")]
             {
                 let output = [&row[..at], key.as_bytes(), &row[at + 3..], good].concat();
                 let (entries, skipped) = load("virtual", settings, &output).unwrap();
@@ -161,6 +264,7 @@ mod tests {
     fn other_kinds_of_tables_lose_only_their_bad_rows() {
         let access = load("access", "", b"kept REJETC now\nnew REJECT\n");
         assert_eq!(access, Ok(("kept=REJECT new=REJECT".to_owned(), 1)));
+        assert_eq!(load("plain", "", b"kept \xff\nother \xff\n"), Ok(("kept=old".to_owned(), 2)));
         let networks = load("networks", "", b"10.0.0.1/8\n10.0.0.0/33\n192.0.2.0/24\n");
         assert_eq!(networks, Ok(("192.0.2.0/24=".to_owned(), 2)));
         let members = load("lists/staff/members", "", b"a@x.example;b@x\nc@x.example\n");
@@ -168,15 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn repeated_key_keeps_its_old_entry_or_else_its_first() {
-        let output = b"kept a@x\nKEPT b@x\nnew a@x\nnew b@x\ngone c@x\ngone c@x\n";
-        let (entries, skipped) = load("virtual", "", output).unwrap();
-        assert_eq!((&*entries.to_lowercase(), skipped), ("gone=c@x kept=old@x.example new=a@x", 2));
+    fn repeated_key_keeps_its_old_value_or_else_its_first() {
+        let output = b"kept a\nKEPT b\nnew a\nnew b\ngone c\ngone c\n";
+        assert_eq!(load("plain", "", output), Ok(("gone=c kept=old new=a".to_owned(), 2)));
     }
 
     #[test]
     fn bad_row_does_not_keep_a_password_alive() {
-        let loaded = load("users/passwd", "", b"carl * # gek\xfcndigt\n");
+        let loaded = load("users/passwd", "", b"carl gek\xfcndigt\n");
         assert_eq!(loaded, Ok(("carl=*".to_owned(), 1)));
     }
 
@@ -188,11 +291,18 @@ mod tests {
                 .to_string()
                 .contains("present keys")
         );
-        for (settings, output) in [(LDIF, "ldap_bind: no server\n"), (ROWS, "kept\t\\N\n")] {
+        for settings in [LDIF, LDIF_ENTRIES] {
             let settings = format!("allow_empty = true\n{settings}");
-            let why = load("virtual", &settings, output.as_bytes()).unwrap_err().to_string();
-            assert!(why.contains("other text"), "{why}");
+            let why = load("virtual", &settings, b"ldap_bind: no server\n").unwrap_err();
+            assert_eq!(why, OutputError::OnlyOtherText);
         }
+        let why = load("postfix", "", b"Error: cannot connect (timeout)\n").unwrap_err();
+        assert!(matches!(why, OutputError::NoUsableRows(_)), "{why}");
+
+        let complaint = Printed { stdout: Vec::new(), stderr: "cannot connect".to_owned() };
+        let why = content("postfix", ROWS, &complaint).err().unwrap().to_string();
+        assert!(why.contains("cannot connect"), "{why}");
+        assert!(content("postfix", "allow_empty = true", &complaint).is_ok());
     }
 
     #[test]
@@ -202,7 +312,8 @@ mod tests {
             let bad = (0..count).map(|number| format!("k{number} a@x.example.\n"));
             bad.chain(["new a@x\n".to_owned()]).collect::<String>()
         };
-        assert_eq!(load("virtual", "", output(500).as_bytes()), Ok(("new=a@x".to_owned(), 500)));
+        let (entries, skipped) = load("virtual", "", output(500).as_bytes()).unwrap();
+        assert_eq!((entries.matches(":defer:").count(), skipped), (500, 500));
         assert!(
             load("virtual", "", output(10_001).as_bytes())
                 .unwrap_err()
@@ -212,11 +323,29 @@ mod tests {
     }
 
     #[test]
-    fn table_becomes_empty_only_if_that_is_allowed_and_meant() {
-        for output in [&b""[..], b"# no rows\n"] {
-            assert!(load("virtual", "", output).unwrap_err().to_string().contains("allow_empty"));
-            assert_eq!(load("virtual", "allow_empty = true", output), Ok((String::new(), 0)));
+    fn query_without_rows_empties_a_small_table() {
+        for (settings, output) in [
+            ("", &b""[..]),
+            ("", b"# no rows\n"),
+            (ROWS, b""),
+            (ROWS, b"kept\t\\N\n"),
+            ("entries = ['{1} {2}']\nkey_domains = ['x.example']", b"a@y.example\tb@x\n"),
+            (LDIF, b"# extended LDIF\n\nsearch: 2\nresult: 0 Success\n"),
+            (LDIF_ENTRIES, b""),
+        ] {
+            for table in ["virtual", "postfix", "lists/staff/members", "patterns/new"] {
+                let content = content(table, settings, &stdout(output)).unwrap();
+                assert_eq!((&*content.text, content.force), ("", true), "{table}: {settings}");
+            }
+            let why = load("large", settings, output).unwrap_err().to_string();
+            assert!(why.contains("has 5") && why.contains("allow_empty"), "{why}");
+            let allowed = format!("allow_empty = true\n{settings}");
+            assert_eq!(load("large", &allowed, output), Ok((String::new(), 0)));
         }
+    }
+
+    #[test]
+    fn wrong_template_does_not_empty_a_table() {
         for (entry, output, expected) in [
             ("{1} {3}", "a\tb@x\n", "column 3"),
             ("{0} {1}", "a\tb@x\n", "column 0"),

@@ -27,10 +27,16 @@ pub(super) enum UpdateError {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum OutputError {
     #[error(
-        "the command has printed no entries. If the table may be empty, set \
-         `allow_empty = true` in its [[table_source]]"
+        "the command has printed no entries, but the table has {present}. If this is intended, \
+         use `ppswctl tables set {table} /dev/null --force`, or set `allow_empty = true` in its \
+         [[table_source]]"
     )]
-    Empty,
+    Empty { present: u64, table: String },
+    #[error(
+        "the command has printed no entries, and this on standard error. If it is harmless, set \
+         `allow_empty = true` in the [[table_source]]:\n{0}"
+    )]
+    OnlyErrors(String),
     #[error("expected entries or an empty output, found only other text")]
     OnlyOtherText,
     #[error("expected UTF-8")]

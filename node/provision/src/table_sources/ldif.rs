@@ -7,12 +7,12 @@
 //! A bad value is skipped, and noted in [`Skipped`]. An answer that may lack whole keys is an
 //! error, because mail for those would bounce.
 
-use std::collections::BTreeSet;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ppsw_policy::limits::TABLE_KEY_BYTES_MAX;
+use ppsw_policy::{limits::TABLE_KEY_BYTES_MAX, tables::line};
 
-use super::{error::OutputError, skipped::Skipped};
+use super::{entries::{self, Entry}, error::OutputError, skipped::Skipped};
 
 /// Attributes of Active Directory whose values begin with a type, as in `SMTP:a@example.org`.
 const TYPED_ADDRESSES: [&str; 2] = ["proxyAddresses", "targetAddress"];
@@ -33,8 +33,11 @@ const SYNONYMS: [[&str; 2]; 8] = [
 /// Attributes that an error names as examples.
 const NAMES_MAX: usize = 20;
 
-/// Returns one line for each value of `key_attribute`, with all values of `value_attribute`. The
-/// lines are sorted, because servers return entries in any order.
+/// Without `-LLL`, ldapsearch prints lines with these names even if it finds nothing.
+const FRAMING: [&str; 6] = ["version:", "search:", "result:", "ref:", "control:", "pagedresults:"];
+
+/// Returns each value of `key_attribute` with all values of `value_attribute`. The keys are sorted,
+/// because servers return entries in any order.
 ///
 /// # Errors
 /// The answer is incomplete, or none of its entries can be used.
@@ -42,12 +45,15 @@ pub(super) fn table(
     text: &str,
     key_attribute: &str,
     value_attribute: Option<&str>,
-) -> Result<(String, Skipped), OutputError> {
+) -> Result<(Vec<Entry<'static>>, Skipped), OutputError> {
     let mut builder = Builder { key_attribute, value_attribute, ..Builder::default() };
     for_each_entry(text, |dn, attributes| builder.add_entry(dn, attributes))?;
-    let Builder { mut lines, skipped, has_entries, has_keys, .. } = builder;
+    let Builder { mut rows, skipped, has_entries, has_keys, .. } = builder;
 
-    if has_entries && lines.is_empty() {
+    if !has_entries && rows.is_empty() {
+        check_nothing_was_found(text)?;
+    }
+    if has_entries && rows.is_empty() {
         let (setting, attribute) = match value_attribute {
             Some(attribute) if has_keys => ("ldif_value", attribute),
             _ => ("ldif_key", key_attribute),
@@ -60,17 +66,27 @@ pub(super) fn table(
         });
     }
 
-    lines.sort_unstable();
-    Ok((dedup_ignoring_case(lines).into_iter().map(|line| line + "\n").collect(), skipped))
+    rows.sort_unstable_by(|a, b| (&a.key, &a.values).cmp(&(&b.key, &b.values)));
+    Ok((entries::merged(rows), skipped))
 }
 
-/// The lines of a table while the entries are being read.
+/// Checks that a text without entries is the answer to a search, and not an error message.
+pub(super) fn check_nothing_was_found(text: &str) -> Result<(), OutputError> {
+    // A line that begins with a space continues the one before it.
+    let mut lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with([' ', '#']));
+    if lines.all(|line| FRAMING.iter().any(|name| line.starts_with(name))) {
+        return Ok(());
+    }
+    Err(OutputError::OnlyOtherText)
+}
+
+/// The rows of a table while the entries are being read.
 #[derive(Default)]
 struct Builder<'a> {
     key_attribute: &'a str,
     /// `None` for a table that has only keys.
     value_attribute: Option<&'a str>,
-    lines: Vec<String>,
+    rows: Vec<Entry<'static>>,
     skipped: Skipped,
     /// Whether any entry had a distinguished name. If not, an empty table is no error.
     has_entries: bool,
@@ -79,7 +95,7 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Adds a line for each valid key of an entry, unless the entry lacks the required values.
+    /// Adds a row for each valid key of an entry, unless the entry lacks the required values.
     fn add_entry(
         &mut self,
         dn: Option<&str>,
@@ -99,15 +115,16 @@ impl Builder<'_> {
                 continue;
             }
             self.has_keys = true;
-            if has_lost_values {
-                // If no usable value is left, the key will keep its old entry.
-                self.skipped.keys.insert(key.to_lowercase());
+            if values.as_ref().is_some_and(Vec::is_empty) && !has_lost_values {
+                continue;
             }
-            match &values {
-                None => self.lines.push(key),
-                Some(values) if values.is_empty() => {}
-                Some(values) => self.lines.push(format!("{key}: {}", values.join(", "))),
-            }
+            self.rows.push(Entry {
+                key: key.into(),
+                values: values.iter().flatten().cloned().map(Cow::Owned).collect(),
+                separator: ": ",
+                has_lost_values,
+                ..Entry::default()
+            });
         }
         Ok(())
     }
@@ -158,7 +175,7 @@ fn search_failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
 pub(super) fn is_key(text: &str) -> bool {
     (1..=TABLE_KEY_BYTES_MAX).contains(&text.len())
         && !text.starts_with('#')
-        && !text.contains(|c: char| c == ':' || c.is_whitespace())
+        && (!text.contains(|c: char| c == ':' || c.is_whitespace()) || line::net(text).is_some())
 }
 
 /// Keeps the first of the texts that differ only in case.
@@ -287,10 +304,10 @@ fn decode(content: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::table_sources::skipped::EXAMPLES_MAX;
+    use crate::table_sources::{entries, skipped::EXAMPLES_MAX};
 
     fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, super::OutputError> {
-        super::table(text, key, value).map(|(table, _)| table)
+        super::table(text, key, value).map(|(table, _)| entries::text(&table))
     }
 
     const ANSWER: &str = "dn: uid=zoe,dc=example\nuid: zoe\nmailHost: store-2.exa\n mple\n\n\
@@ -329,7 +346,9 @@ mod tests {
         ] {
             let members = ranges.iter().map(|range| format!("member;Range={range}: a\n"));
             let entry = format!("dn: cn=all\ncn: all\n{}", members.collect::<Vec<_>>().concat());
-            assert_eq!(table(&entry, "cn", Some("member")).is_ok(), is_complete, "{ranges:?}");
+            let (groups, _) = super::table(&entry, "cn", Some("member")).unwrap();
+            assert_eq!(groups[0].has_lost_values, !is_complete, "{ranges:?}");
+            assert_eq!(groups[0].values.len(), usize::from(is_complete), "{ranges:?}");
             assert_eq!(table(&entry, "member", None).is_ok(), is_complete, "{ranges:?}");
             assert_eq!(table(&entry, "cn", None).as_deref(), Ok("all\n"));
         }
@@ -344,7 +363,7 @@ mod tests {
              dn: cn=B\nmail: a@x\nproxyAddresses: smtp:a@x\n"
         );
         let (lines, skipped) = super::table(&text, "proxyAddresses", Some("mail")).unwrap();
-        assert_eq!(lines, "A@x: a@x\nu#EXT#@x: a@x\n");
+        assert_eq!(entries::text(&lines), "A@x: a@x\nu#EXT#@x: a@x\n");
         assert_eq!((skipped.count, skipped.examples.len()), (12, EXAMPLES_MAX));
     }
 

@@ -2,11 +2,13 @@
 //! server. The leader of the control group runs the commands, and mails problems to the postmaster.
 
 mod content;
+mod entries;
 mod error;
 mod ldif;
-mod sift;
+mod printed;
 mod skipped;
 mod templates;
+mod values;
 
 use std::{collections::HashMap, fmt::Write as _, sync::Arc, time::Duration};
 
@@ -82,7 +84,7 @@ impl ProblemKind {
             Self::BadRows => Wording {
                 subject: "has bad rows",
                 finding: "Some rows of its last output cannot be used",
-                consequence: "The rest of the table is up to date. A key without a usable value keeps its last entry.",
+                consequence: "The rest of the table is up to date. Mail for an alias without a usable address is deferred, and any other key without a usable value keeps its last one.",
             },
         }
     }
@@ -174,14 +176,12 @@ impl Sources {
 
     /// Runs the command, and replaces the table if it has changed.
     async fn update(&self, source: &TableSourceConfig) -> Result<Skipped, UpdateError> {
-        let output = super::command::output(&source.command).await?;
+        let output = super::command::run(&source.command).await?;
         let settings = source.clone();
         let configuration = self.configuration.borrow().clone();
-        let (text, skipped) =
+        let content::Content { text, skipped, force } =
             blocking::run(move || content::from_output(&settings, &output, &configuration)).await?;
 
-        // The text is empty only with `allow_empty`, which overrides the limit on removals.
-        let force = text.is_empty();
         let path = content::path(source);
         let file = NewContent { path, content: Some(text.into()), expected: Expected::Anything };
         let new = NewContents {

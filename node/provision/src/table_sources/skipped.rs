@@ -1,7 +1,5 @@
 //! Collects the rows of a source that its table cannot contain.
 
-use std::collections::BTreeSet;
-
 /// Limits for the description of skipped rows.
 pub(super) const EXAMPLES_MAX: usize = 10;
 const EXAMPLE_CHARS_MAX: usize = 300;
@@ -12,9 +10,6 @@ pub(super) struct Skipped {
     pub(super) count: usize,
     /// Descriptions of the first few skipped items, each with its entry and the reason.
     pub(super) examples: Vec<String>,
-    /// The keys of which a value was skipped. The source still lists them, so a key that is left
-    /// without any value keeps its entry from the previous table.
-    pub(super) keys: BTreeSet<String>,
 }
 
 impl Skipped {

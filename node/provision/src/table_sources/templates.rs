@@ -4,13 +4,13 @@
 //! attributes, or else the numbers of tab-separated columns.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
 };
 
 use ppsw_mail::AddrSpec;
 
-use super::{error::OutputError, ldif, skipped::Skipped};
+use super::{entries::{Entry, SEPARATOR}, error::OutputError, ldif, skipped::Skipped};
 use crate::command::OUTPUT_BYTES_MAX;
 
 /// The ways in which PostgreSQL and MySQL print a column without a value.
@@ -43,15 +43,16 @@ struct Builder<'a> {
     templates: Vec<EntryTemplate<'a>>,
     /// If this is set, only addresses in these domains become keys.
     domains: Option<&'a [String]>,
-    /// The values of each key. They are sorted, because servers return records in any order.
+    /// The values of each key. They are sorted, because servers return records in any order. A key
+    /// has none if all were skipped.
     table: BTreeMap<String, BTreeSet<String>>,
     skipped: Skipped,
     /// The estimated memory of the table so far.
     memory_bytes: usize,
 }
 
-/// Returns the text of the table, and the items that were skipped. As in Postfix, all values for
-/// one key are joined by commas.
+/// Returns the entries of the table, and the items that were skipped. As in Postfix, a key has the
+/// values of all its records.
 ///
 /// # Errors
 /// A template is malformed, the answer is incomplete, or the table would be too large.
@@ -59,7 +60,7 @@ pub(super) fn table(
     text: &str,
     entries: &[String],
     domains: Option<&[String]>,
-) -> Result<(String, Skipped), OutputError> {
+) -> Result<(Vec<Entry<'static>>, Skipped), OutputError> {
     let mut builder = Builder { domains, ..Builder::default() };
     let mut fields = BTreeSet::new();
     for entry in entries {
@@ -76,11 +77,14 @@ pub(super) fn table(
         builder.read_ldif(text, &fields)?;
     }
 
-    let mut content = String::new();
-    for (key, values) in builder.table {
-        content += &format!("{key} : {}\n", Vec::from_iter(values).join(", "));
-    }
-    Ok((content, builder.skipped))
+    let entries = builder.table.into_iter().map(|(key, values)| Entry {
+        key: key.into(),
+        has_lost_values: values.is_empty(),
+        values: values.into_iter().map(Cow::Owned).collect(),
+        separator: SEPARATOR,
+        ..Entry::default()
+    });
+    Ok((entries.collect(), builder.skipped))
 }
 
 /// Splits a template. Its braces must come in pairs, without nesting.
@@ -115,9 +119,12 @@ impl Builder<'_> {
             self.add_record(name, &record)
         })?;
 
+        if !has_entries {
+            return ldif::check_nothing_was_found(text);
+        }
+
         // If no entry has yielded anything, a field that never had a value is the likely cause.
-        if has_entries
-            && self.table.is_empty()
+        if self.table.is_empty()
             && let Some(field) = unseen_fields.first()
         {
             return Err(OutputError::MissingField {
@@ -202,13 +209,13 @@ impl Builder<'_> {
                 if self.domains.is_some_and(|domains| !is_address_in(&key, domains)) {
                     continue;
                 }
-                if !is_exact_key(&key) {
-                    self.skipped.add(name, "a name or a single address as the key", &key);
+                if !ldif::is_key(&key) {
+                    self.skipped.add(name, "a name, an address or a network as the key", &key);
                     continue;
                 }
                 if has_lost_values {
                     count_memory(&mut self.memory_bytes, key.len())?;
-                    self.skipped.keys.insert(key.to_lowercase());
+                    self.table.entry(key.to_lowercase()).or_default();
                 }
                 for value in &values {
                     count_memory(&mut self.memory_bytes, key.len() + value.len())?;
@@ -218,13 +225,6 @@ impl Builder<'_> {
         }
         Ok(())
     }
-}
-
-/// Whether a key is a name or a single IP address. A directory matches keys exactly, but in a
-/// table, a network would match all its addresses.
-fn is_exact_key(key: &str) -> bool {
-    let is_network = key.parse::<ipnet::IpNet>().is_ok();
-    !is_network && (ldif::is_key(key) || key.parse::<IpAddr>().is_ok())
 }
 
 fn is_address_in(key: &str, domains: &[String]) -> bool {
@@ -266,13 +266,13 @@ fn count_memory(memory_bytes: &mut usize, length: usize) -> Result<(), OutputErr
 #[cfg(test)]
 mod tests {
     use super::table;
+    use crate::table_sources::entries::text;
 
     #[test]
     fn rows_with_one_key_are_joined_and_odd_ones_are_skipped() {
-        let rows =
-            "Team\tb@x\nteam\ta@x\nnone\t\\N\nNULL\tc@x\nodd\tc@x\\nroot d@x\n0.0.0.0/0\tOK\n";
-        let (text, skipped) = table(rows, &["{1} {2}".to_owned()], None).unwrap();
-        assert_eq!(text, "team : a@x, b@x\n");
+        let rows = "Team\tb@x\nteam\ta@x\nnone\t\\N\nNULL\tc@x\nteam\tc@x\\nroot d@x\na b\tOK\n";
+        let (entries, skipped) = table(rows, &["{1} {2}".to_owned()], None).unwrap();
+        assert_eq!(text(&entries), "team : a@x, b@x\n");
         assert_eq!(skipped.count, 2);
     }
 
@@ -280,7 +280,7 @@ mod tests {
     fn keys_in_other_domains_are_left_out() {
         let ldif = "dn: uid=a\nuid: a\nmail: anna@X.example\nmail: anna@home.example\n\n";
         let entries = ["{mail} {uid}@store".to_owned()];
-        let (text, _) = table(ldif, &entries, Some(&["x.example".to_owned()])).unwrap();
-        assert_eq!(text, "anna@x.example : a@store\n");
+        let (entries, _) = table(ldif, &entries, Some(&["x.example".to_owned()])).unwrap();
+        assert_eq!(text(&entries), "anna@x.example : a@store\n");
     }
 }

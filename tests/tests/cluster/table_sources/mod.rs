@@ -173,7 +173,7 @@ fn rows_are_withdrawn_beside_a_bad_one_and_down_to_the_last() {
     };
     print(b"anna one\nben one\ncarl one\n");
     let source = format!(
-        "\n[[table_source]]\ntable = \"small\"\nevery = \"1s\"\nallow_empty = true\ncommand = [\"/bin/cat\", {printed:?}]\n"
+        "\n[[table_source]]\ntable = \"small\"\nevery = \"1s\"\ncommand = [\"/bin/cat\", {printed:?}]\n"
     );
     let file = cluster.node_dir(1).join("ppswd.toml");
     fs::write(&file, fs::read_to_string(&file).unwrap() + &source).unwrap();
@@ -199,4 +199,12 @@ fn rows_are_withdrawn_beside_a_bad_one_and_down_to_the_last() {
 
     print(b"");
     wait_for("the empty table", PATIENCE, || (!has("ben")).then_some(()));
+
+    // A silent command does not empty a larger table.
+    print(b"a\nb\nc\nd\ne\n");
+    wait_for("the larger table", PATIENCE, || has("e").then_some(()));
+    print(b"");
+    let failing = || cluster.figure(1, "ppsw_table_source_failing", "table=\"small\"");
+    wait_for("the failure", PATIENCE, || (failing() == Some(1.0)).then_some(()));
+    assert!(has("e"));
 }
