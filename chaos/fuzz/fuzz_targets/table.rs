@@ -3,10 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ppsw_policy::{
-    files::as_utf8,
-    tables::{Tables, tidy},
-};
+use ppsw_policy::{files::as_utf8, tables::Tables};
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     // Nodes store tables in UTF-8.
@@ -18,6 +15,5 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         let Ok(tables) = Tables::from_files(&files) else { continue };
         let name = path.strip_prefix("tables/").unwrap_or(path);
         let _ = (tables.get(name, "a"), tables.get_partial(name, "a.example"), tables.lines(name));
-        let _ = str::from_utf8(&data).map(|text| tidy(path, text));
     }
 });

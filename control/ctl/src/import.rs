@@ -73,10 +73,22 @@ impl Import {
         files::read_tree_with(dir, &mut |path, file| self.convert(path, file))
     }
 
-    /// Reads a directory with [`Self::read_tree`], prints the warnings, and fails on invalid rows.
+    /// Reads a directory like [`Self::read_tree`], prints the warnings, and fails on invalid rows.
     pub(crate) fn read_all(dir: &Path) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
+        Self::read_all_with(dir, |_, _| {})
+    }
+
+    /// Like [`Self::read_all`], but shows `on_file` each path and content before the conversion.
+    pub(crate) fn read_all_with(
+        dir: &Path,
+        mut on_file: impl FnMut(&str, &[u8]),
+    ) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
         let mut import = Self::default();
-        let files = import.read_tree(dir).map_err(|errors| {
+        let files = files::read_tree_with(dir, &mut |path, file| {
+            on_file(path, &file);
+            import.convert(path, file)
+        });
+        let files = files.map_err(|errors| {
             let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
             Failure::Usage(lines.join("\n"))
         })?;

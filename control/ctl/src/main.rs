@@ -60,6 +60,7 @@ mod policy;
 mod postfix;
 mod preview;
 mod pull;
+mod pushed_files;
 mod queue;
 mod replay;
 mod rolling;

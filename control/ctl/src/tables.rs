@@ -37,7 +37,8 @@ use crate::{
     impact::{Impact, Revived},
     import::Import,
     preview,
-    unpushed::{self, Side, normalize},
+    pushed_files::{Directory, warn_of_misread_line},
+    unpushed::{self, Side},
 };
 
 /// How many separately set tables a push names when it has left them as they are.
@@ -49,11 +50,12 @@ const LIVE_TABLES: u64 = 0;
 /// Uploads a directory, and activates it as a new version on all nodes.
 pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Result<(), Failure> {
     let Push { dir, reason, author, force, allow_open_relay } = options;
-    let files = unpushed::read(&dir)?;
+    let directory = Directory::read(&dir)?;
     // These only print warnings: about unusable password hashes, and those of `policy check`.
     // Errors are left to the node, which refuses the push.
-    crate::policy::warn_of_hashes(&files);
-    crate::policy::warn_before_push(&files).await;
+    crate::policy::warn_of_hashes(&directory.files);
+    crate::policy::warn_before_push(&directory.files).await;
+    let files = directory.for_cluster(admin).await?;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
     // `--force` also overrides the open-relay check, although the operator may have meant it only
@@ -141,7 +143,6 @@ pub(crate) async fn set(
         let path = table_path(place, table);
         let content = files::as_utf8(import.convert(&path, content))
             .map_err(|e| Failure::Usage(format!("{}:{}: {}", file.display(), e.line, e.what)))?;
-        let content = normalize(&path, content);
         contents.push((path, Some(Bytes::from(content))));
     }
     import.finish()?;
@@ -151,6 +152,8 @@ pub(crate) async fn set(
         return Err(Failure::Usage(format!("expected {}", names.join(" or "))));
     }
     check_name(place)?;
+    let tables = contents.iter().filter_map(|(path, content)| Some((path, content.as_ref()?)));
+    warn_of_misread_line(admin, tables.collect()).await?;
     let reason = reason.unwrap_or_else(|| format!("{place} set"));
     let author = String::new();
     print_activation(client::change(admin, contents, author, reason, force).await?, None, as_json)

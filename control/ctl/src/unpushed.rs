@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use ppsw_base::levels::REHEARSAL_LEVEL;
 use ppsw_control::{client, state::require_level};
-use ppsw_policy::{POLICY, offline::Simulator, tables::tidy};
+use ppsw_policy::{POLICY, offline::Simulator};
 use ppsw_proto::control::FileRef;
 
 use crate::{
@@ -72,7 +72,8 @@ fn is_directory(name: &str) -> bool {
 
 /// Sends a directory to the node without activating it, and returns the list of its files.
 pub(crate) async fn upload(admin: &mut Admin, dir: &Path) -> Result<Vec<FileRef>, Failure> {
-    let files = read(dir)?;
+    let files = Import::read_all(dir)?.into_iter().map(|(path, file)| (path, Bytes::from(file)));
+    let files: BTreeMap<String, Bytes> = files.collect();
     if !files.contains_key(POLICY) {
         return Err(Failure::Usage(format!(
             "{}: expected a directory with {POLICY}",
@@ -87,19 +88,4 @@ pub(crate) async fn upload(admin: &mut Admin, dir: &Path) -> Result<Vec<FileRef>
         require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
     }
     Ok(staged.files)
-}
-
-/// Reads a directory in the form in which nodes get it.
-pub(crate) fn read(dir: &Path) -> Result<BTreeMap<String, Bytes>, Failure> {
-    let files = Import::read_all(dir)?.into_iter().map(|(path, content)| {
-        let content = normalize(&path, content);
-        (path, Bytes::from(content))
-    });
-    Ok(files.collect())
-}
-
-/// Normalizes a table, so that nodes of all versions read it alike.
-pub(crate) fn normalize(path: &str, content: Vec<u8>) -> Vec<u8> {
-    let tidied = std::str::from_utf8(&content).ok().and_then(|text| tidy(path, text));
-    tidied.map_or(content, String::into_bytes)
 }

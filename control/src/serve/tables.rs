@@ -367,7 +367,7 @@ pub(super) async fn files_of(
     let mut hashes = if number == 0 {
         active.manifest.with(&active.listing.hashes())
     } else {
-        pushed_files(context, &active.state, number).await?
+        manifest_of(context, &active.state, number).await?.with(&BTreeMap::new())
     };
     hashes.retain(|path, _| wanted(path));
 
@@ -386,17 +386,17 @@ pub(super) async fn files_of(
     Ok(hashes)
 }
 
-/// Returns the hashes of the files of version `number` as it was pushed, by path.
-async fn pushed_files(
+/// Returns the list of the files of version `number` as it was pushed.
+async fn manifest_of(
     context: &Arc<Context>,
     state: &State,
     number: u64,
-) -> Result<BTreeMap<String, BlobHash>, Status> {
+) -> Result<Arc<Manifest>, Status> {
     let hash = state.versions.manifest(number);
     let hash = hash.ok_or_else(|| Status::not_found(Refusal::UnknownVersion(number)))?;
     let manifest = prepare::manifest(context, hash, None).await;
     let (manifest, _) = manifest.map_err(|error| status(error.into()))?;
-    Ok(manifest.with(&BTreeMap::new()))
+    Ok(manifest)
 }
 
 /// Converts an error into its gRPC status.
@@ -421,12 +421,12 @@ pub(super) async fn export(context: &Arc<Context>, path: &str) -> Result<Chunks,
 
 /// Returns the files of a version as they were pushed, in the form of a backup.
 pub(super) async fn pull(context: &Arc<Context>, version: u64) -> Result<Chunks, Status> {
-    // To `files_of`, 0 would mean the active files with all edits. No pushed version has this
-    // number.
+    // A client asks for the active version, whose number is 0 until the first push.
     if version == 0 {
         return Err(Status::failed_precondition(Refusal::NothingPushed));
     }
-    let hashes = files_of(context, version, |_| true).await?;
+    let active = ActiveFiles::of(context, context.state()).await.map_err(status)?;
+    let hashes = manifest_of(context, &active.state, version).await?.as_saved();
     let context = Arc::clone(context);
     let parts = stream::iter(hashes)
         .then(move |(path, hash)| backup::pushed_file(Arc::clone(&context), path, hash));

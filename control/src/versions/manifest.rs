@@ -16,11 +16,20 @@ use crate::{
 /// Format of the encoded manifest.
 const FORMAT_VERSION: u32 = 1;
 
-/// The files of a version, by path.
+/// Begins the path under which a list of files has an *original*: a file as its author has saved
+/// it, such as a spreadsheet, if the nodes get a converted form. Only a pull reads originals. A push
+/// skips hidden directories, so no file of an operator has such a path.
+pub const ORIGINAL_PREFIX: &str = ".original/";
+
+/// The hash of each file and its size in bytes, by path.
+type FileList = BTreeMap<String, (BlobHash, u64)>;
+
+/// The files of a version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
-    /// The hash of each file, and its size in bytes.
-    files: BTreeMap<String, (BlobHash, u64)>,
+    files: FileList,
+    /// The originals, by the paths of their converted forms.
+    originals: FileList,
 }
 
 impl Manifest {
@@ -29,6 +38,18 @@ impl Manifest {
     /// # Errors
     /// Returns a message for each invalid or duplicate file and each exceeded limit.
     pub(crate) fn new(refs: Vec<pb::FileRef>) -> Result<Self, Vec<String>> {
+        let mut files = Vec::new();
+        let mut originals = Vec::new();
+        for file in refs {
+            match file.path.strip_prefix(ORIGINAL_PREFIX).map(str::to_owned) {
+                Some(path) => originals.push(pb::FileRef { path, ..file }),
+                None => files.push(file),
+            }
+        }
+        Ok(Self { files: Self::checked(files)?, originals: Self::checked(originals)? })
+    }
+
+    fn checked(refs: Vec<pb::FileRef>) -> Result<FileList, Vec<String>> {
         let mut errors = Vec::new();
         let mut files = BTreeMap::new();
         if refs.len() > limits::VERSION_FILES_MAX {
@@ -59,14 +80,13 @@ impl Manifest {
             }
         }
 
-        let manifest = Self { files };
-        let bytes = manifest.bytes();
+        let bytes = total_bytes(&files);
         let max = limits::VERSION_BYTES_MAX;
         if bytes > max {
             errors.push(format!("{bytes} bytes; a version has at most {max}"));
         }
         errors.truncate(limits::REFUSAL_LINES_MAX);
-        if errors.is_empty() { Ok(manifest) } else { Err(errors) }
+        if errors.is_empty() { Ok(files) } else { Err(errors) }
     }
 
     /// Decodes a manifest.
@@ -85,8 +105,11 @@ impl Manifest {
 
     /// Encodes the manifest. The same files always result in the same bytes.
     pub(crate) fn encode(&self) -> Bytes {
-        let files = self.files.iter().map(|(path, (hash, bytes))| pb::FileRef {
-            path: path.clone(),
+        let files = self.files.iter().map(|(path, file)| (path.clone(), file));
+        let originals =
+            self.originals.iter().map(|(path, file)| (format!("{ORIGINAL_PREFIX}{path}"), file));
+        let files = files.chain(originals).map(|(path, (hash, bytes))| pb::FileRef {
+            path,
             sha256: hash.to_bytes(),
             bytes: *bytes,
         });
@@ -121,12 +144,25 @@ impl Manifest {
 
     /// Returns the total size of all files.
     pub(crate) fn bytes(&self) -> u64 {
-        self.files.values().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes))
+        total_bytes(&self.files)
     }
 
-    /// Returns the hashes of all files.
+    /// Returns the hashes of all files and originals.
     pub(crate) fn hashes(&self) -> impl Iterator<Item = BlobHash> + '_ {
-        self.files.values().map(|(hash, _)| *hash)
+        self.files.values().map(|(hash, _)| *hash).chain(self.original_hashes())
+    }
+
+    pub(crate) fn original_hashes(&self) -> impl Iterator<Item = BlobHash> + '_ {
+        self.originals.values().map(|(hash, _)| *hash)
+    }
+
+    /// Returns the hashes of the files as their authors have saved them, by path.
+    pub(crate) fn as_saved(&self) -> BTreeMap<String, BlobHash> {
+        let saved = self.files.iter().map(|(path, converted)| {
+            let (hash, _) = self.originals.get(path).unwrap_or(converted);
+            (path.clone(), *hash)
+        });
+        saved.collect()
     }
 
     /// Returns the hashes of all files by path, with `changes` applied.
@@ -136,6 +172,10 @@ impl Manifest {
         files.extend(changes.iter().map(|(path, hash)| (path.clone(), *hash)));
         files
     }
+}
+
+fn total_bytes(files: &FileList) -> u64 {
+    files.values().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes))
 }
 
 #[cfg(test)]
@@ -158,6 +198,18 @@ pub(crate) mod tests {
         let change = BTreeMap::from([("tables/t".to_owned(), BlobHash::of(b"c"))]);
         assert_eq!(one.with(&change)["tables/t"], BlobHash::of(b"c"));
         assert_eq!(one.with(&change)["policy.kdl"], BlobHash::of(b"a"));
+    }
+
+    #[test]
+    fn original_is_stored_but_not_compiled() {
+        let files = vec![file("tables/t", "a"), file(".original/tables/t", "\u{feff}a")];
+        let manifest = Manifest::decode(&Manifest::new(files).unwrap().encode()).unwrap();
+        assert_eq!(
+            manifest.with(&BTreeMap::new()),
+            [("tables/t".into(), BlobHash::of(b"a"))].into()
+        );
+        assert_eq!(manifest.as_saved()["tables/t"], BlobHash::of("\u{feff}a".as_bytes()));
+        assert_eq!((manifest.len(), manifest.hashes().count()), (1, 2));
     }
 
     #[test]

@@ -48,6 +48,7 @@ pub use active::active_files;
 pub use checks::removes_much;
 pub use grace::{Deferrals, GracePeriod, Party, person_of};
 pub use lines::apply_edits;
+pub use manifest::ORIGINAL_PREFIX;
 pub use pb::{LineEdit, TableEdit};
 
 pub use crate::state::{BlobHash, FileSet, is_table_path};

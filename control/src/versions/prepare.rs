@@ -85,7 +85,7 @@ pub(crate) async fn prepare(
         let (manifest, bytes) = manifest(context, file_set.manifest, preferred_node).await?;
         fetched += bytes;
         let files = manifest.with(&file_set.changes);
-        let hashes = files.values().copied().collect();
+        let hashes = files.values().copied().chain(manifest.original_hashes()).collect();
         fetched += transfer::fetch(context, hashes, preferred_node).await?;
         let separate = Some(file_set.changes.keys().cloned().collect());
         let files = Files { separate, ..compiler_input(context, files, review.clone()) };

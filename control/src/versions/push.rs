@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use ppsw_base::{Review, people::Cause};
+use ppsw_base::{Review, levels::ORIGINALS_LEVEL, people::Cause};
 use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, command::Change};
 use tokio::runtime::Handle;
 
@@ -95,6 +95,9 @@ async fn try_push(
         return Ok(Some(unchanged(state)));
     }
 
+    if manifest.original_hashes().next().is_some() {
+        state.require_level(ORIGINALS_LEVEL).map_err(VersionError::refused)?;
+    }
     files::store(context, vec![encoded]).await?;
     let changes = previous_files.map(|files| files.listing.hashes()).unwrap_or_default();
     let file_set = FileSet { manifest: hash, changes };

@@ -101,6 +101,8 @@ pub const KEPT_REVOCATION_LEVEL: u32 = 9;
 
 /// The service address and the kind of its balancer.
 pub const BALANCER_LEVEL: u32 = 10;
+/// The originals of the files that a push has converted.
+pub const ORIGINALS_LEVEL: u32 = 10;
 /// Requests that state the level of their sender, the level and the name of a machine at its
 /// admission, and the record that a removed node has erased the CA's key.
 pub const ADMISSION_LEVEL: u32 = 10;

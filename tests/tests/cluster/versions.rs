@@ -370,3 +370,44 @@ fn million_entries_are_pushed_while_mail_flows() {
     let rows = running(&cluster);
     assert!(rows.iter().all(|row| row == &rows[0]), "{rows:?}");
 }
+
+#[test]
+fn pull_returns_the_pushed_bytes() {
+    let mut cluster = Cluster::start();
+    let dir = copy(&cluster, "pushed");
+    append(&dir, ALIASES, "  sales :a@x.example #ticket 4711\nteam: a@x.example,\n  b@x.example");
+    let utf16 = "\u{feff}key value\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let saved: [(&str, Vec<u8>); 5] = [
+        (ALIASES, fs::read(dir.join(ALIASES)).unwrap()),
+        ("tables/odd", "key :value,\n  more\nlast\tline".into()),
+        ("tables/marked", "\u{feff}key value\rother value\r".into()),
+        ("tables/wide", utf16),
+        ("lists/sheet/members", "Name;Email\r\nAnna;anna@x.example\r\n".into()),
+    ];
+    fs::create_dir_all(dir.join("lists/sheet")).unwrap();
+    for (path, content) in &saved {
+        fs::write(dir.join(path), content).unwrap();
+    }
+    cluster.ctl_json(&["policy", "push", dir.to_str().unwrap(), "--reason", "as saved"]);
+    for (table, key, value) in [
+        (ALIASES, "sales", "a@x.example"),
+        (ALIASES, "team", "b@x.example"),
+        ("wide", "key", "value"),
+        ("lists/sheet/members", "anna@x.example", "anna@x.example"),
+    ] {
+        let (code, text) = cluster.ctl(&["tables", "get", table, key]);
+        assert!(code == 0 && text.contains(value) && !text.contains("ticket"), "{text}");
+    }
+
+    // The node that has taken the push is not the only one with the files.
+    cluster.kill(1);
+    let pulled = cluster.dir().join("pulled");
+    cluster.ctl_json(&["policy", "pull", pulled.to_str().unwrap()]);
+    for (path, content) in &saved {
+        assert_eq!(&fs::read(pulled.join(path)).unwrap(), content, "{path}");
+    }
+    let push = ["policy", "push", pulled.to_str().unwrap(), "--reason", "again"];
+    wait_for("an unchanged push", PATIENCE, || {
+        cluster.ctl(&push).1.contains("nothing to do").then_some(())
+    });
+}

@@ -106,7 +106,8 @@ mod tests {
         let configuration = Configuration::from_files(&files).unwrap();
         let context = MessageContext::default();
         for address in ["a@x.example", "b@x.example"] {
-            let found = route(configuration.routes(), &FixedDns::default(), &context, address).await;
+            let found =
+                route(configuration.routes(), &FixedDns::default(), &context, address).await;
             assert!(matches!(found[0].result, RouteResult::Defer(_)), "{found:?}");
         }
         for (table, expected) in [("exim", true), ("postfix", true), ("other", false)] {

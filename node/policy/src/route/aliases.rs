@@ -26,7 +26,9 @@ impl AddressResolver<'_> {
             Some(Ok(Mapped::Fail(text))) => return fails(text),
             Some(Ok(Mapped::Defer)) => {
                 let name = &router.name;
-                return RouterOutcome::Defer(format!("no usable address in the data of router {name}"));
+                return RouterOutcome::Defer(format!(
+                    "no usable address in the data of router {name}"
+                ));
             }
             Some(Ok(Mapped::Addresses(addresses))) => addresses,
         };

@@ -22,9 +22,9 @@ pub(crate) mod local_part;
 mod map;
 mod parse;
 mod patterns;
+mod plain;
 mod search;
 mod shards;
-mod tidy;
 
 use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, ops::Range, sync::Arc};
 
@@ -38,9 +38,9 @@ use shards::Shards;
 
 pub use expression::{BadExpression, Expression};
 pub(crate) use patterns::PatternRule;
+pub use plain::is_plain;
 pub(crate) use search::{Conventions, NULL_SENDER};
 pub use search::{Hit, Order, Parents, Search};
-pub use tidy::tidy;
 
 /// All tables of one version. Immutable, so readers share it.
 #[derive(Debug, Default)]

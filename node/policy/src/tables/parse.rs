@@ -18,7 +18,7 @@ use super::{
     line::{self, Kind, net, place},
     map::{Keys, Map},
     patterns::Patterns,
-    tidy::{is_plain, is_unicode_blank},
+    plain::{is_plain, is_unicode_blank},
 };
 use crate::{
     files::{self, POLICY},

@@ -12,7 +12,11 @@ use std::{borrow::Cow, collections::BTreeSet};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_policy::{limits::TABLE_KEY_BYTES_MAX, tables::line};
 
-use super::{entries::{self, Entry}, error::OutputError, skipped::Skipped};
+use super::{
+    entries::{self, Entry},
+    error::OutputError,
+    skipped::Skipped,
+};
 
 /// Attributes of Active Directory whose values begin with a type, as in `SMTP:a@example.org`.
 const TYPED_ADDRESSES: [&str; 2] = ["proxyAddresses", "targetAddress"];

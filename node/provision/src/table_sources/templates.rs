@@ -10,7 +10,12 @@ use std::{
 
 use ppsw_mail::AddrSpec;
 
-use super::{entries::{Entry, SEPARATOR}, error::OutputError, ldif, skipped::Skipped};
+use super::{
+    entries::{Entry, SEPARATOR},
+    error::OutputError,
+    ldif,
+    skipped::Skipped,
+};
 use crate::command::OUTPUT_BYTES_MAX;
 
 /// The ways in which PostgreSQL and MySQL print a column without a value.
