@@ -161,3 +161,11 @@ async fn refusal_stays_if_the_other_family_is_no_better_or_it_concerns_the_messa
         assert!(is_kept, "{answer:?}");
     }
 }
+
+#[tokio::test]
+async fn mail_waits_if_the_other_family_defers_it() {
+    let answer = answer_after(NO_PTR, Some("450 4.2.0 Greylisted")).await;
+    let waits =
+        matches!(&answer, RecipientResult::Deferred { why, .. } if why.text.contains("Greylisted"));
+    assert!(waits, "{answer:?}");
+}

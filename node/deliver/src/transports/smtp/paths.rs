@@ -105,7 +105,7 @@ impl Transmitter {
 
     /// Retries, over the other IP family, the recipients that were refused because of our address
     /// in `refused_family`, as when an IPv6 address lacks a PTR record. The first refusal stands
-    /// unless the retry has, or may have, delivered the mail.
+    /// unless the mail has arrived over the other family, or still may.
     async fn try_other_family(
         &self,
         transmission: &Transmission<'_>,
@@ -126,7 +126,7 @@ impl Transmitter {
         let retry_results =
             self.try_hosts(transmission, &others, Path::Direct, &blocked, started_at).await;
         for index in blocked {
-            if may_be_delivered(&retry_results[index]) {
+            if may_get_through(&retry_results[index]) {
                 replace_refusal(&mut results[index], &retry_results[index]);
             }
         }
@@ -395,9 +395,16 @@ fn blocked_family(result: &DeliveryAnswer) -> Option<AddressFamily> {
     if why.reply.as_ref()?.blocks_our_address() { Some(family) } else { None }
 }
 
-/// Whether no other path may be tried, because a server has the message or may have it.
-fn may_be_delivered(result: &DeliveryAnswer) -> bool {
-    matches!(outcome(result, Path::Direct), PathOutcome::Accepted | PathOutcome::Uncertain)
+/// Whether a server has the message, may have it, or may take it later on the same path.
+fn may_get_through(result: &DeliveryAnswer) -> bool {
+    match outcome(result, Path::Direct) {
+        PathOutcome::Accepted | PathOutcome::Uncertain => true,
+        // Waiting does not help if this machine lacks the IP family.
+        _ if is_without_route(&result.answer) => false,
+        // A 5xx reply to the whole session only defers the mail, but it is a refusal too.
+        _ => matches!(&result.answer, RecipientResult::Deferred { why, .. }
+            if why.reply.as_ref().is_none_or(|reply| reply.code < 500)),
+    }
 }
 
 /// Reduces an answer to what the search for a path needs to know.
