@@ -48,17 +48,18 @@ impl SendingHost {
         Self { name, local_addresses: Box::new(local_addresses), cached: Mutex::default() }
     }
 
-    /// Whether the sender's SPF record excludes this node. In any doubt, it does not.
-    pub(crate) async fn is_excluded(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
-        timeout(CHECK_TIMEOUT, self.fails_for_all_addresses(dns, sender)).await.unwrap_or(false)
+    /// Whether the sender's SPF record excludes this node, or may do so because the DNS does not
+    /// answer. The next hop may be able to read the record, and would then refuse the sender.
+    pub(crate) async fn may_be_excluded(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
+        timeout(CHECK_TIMEOUT, self.may_fail_for_all_addresses(dns, sender)).await.unwrap_or(true)
     }
 
-    async fn fails_for_all_addresses(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
+    async fn may_fail_for_all_addresses(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
         let own_addresses = self.public_addresses(&**dns).await;
         for client in own_addresses.iter().copied().take(ADDRESSES_MAX) {
             let sender = Sender { client, helo: self.name.clone(), address: sender.to_owned() };
             let result = SpfCheck::when_needed(Arc::clone(dns), sender).outcome().await;
-            if !matches!(result, AuthResult::Fail | AuthResult::SoftFail) {
+            if !matches!(result, AuthResult::Fail | AuthResult::SoftFail | AuthResult::TempError) {
                 return false;
             }
         }
@@ -71,15 +72,21 @@ impl SendingHost {
             return Arc::clone(&cached.list);
         }
         // Behind NAT, only the name leads to the public address.
-        let mut found = match (dns.addresses(&self.name).await, cached) {
-            (Err(DnsError::Temporary(_)), Some(cached)) => cached.list.to_vec(),
-            (answer, _) => answer.unwrap_or_default(),
+        let answer = dns.addresses(&self.name).await;
+        let has_failed = matches!(answer, Err(DnsError::Temporary(_)));
+        let mut found = match cached {
+            Some(cached) if has_failed => cached.list.to_vec(),
+            _ => answer.unwrap_or_default(),
         };
         found.extend((self.local_addresses)());
         found.retain(|address| !is_private(*address));
         found.sort_unstable();
         found.dedup();
         let list: Arc<[IpAddr]> = found.into();
+        // A failure does not show that the node has no address, so the next message asks again.
+        if has_failed && list.is_empty() {
+            return list;
+        }
         let expires = Instant::now() + ADDRESSES_LIFETIME;
         *self.cached.locked() = Some(PublicAddresses { list: Arc::clone(&list), expires });
         list
@@ -93,13 +100,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sender_is_excluded_only_if_no_known_address_may_send() {
+    async fn sender_is_kept_only_if_an_address_is_known_not_to_fail() {
         let public = "192.0.2.1";
         for (record, local, is_excluded) in [
             ("ip4:198.51.100.1 -all", public, true),
             ("ip4:198.51.100.1 ~all", public, true),
             ("ip4:198.51.100.1 ?all", public, false),
-            ("include:broken.example -all", public, false),
+            ("include:broken.example -all", public, true),
+            ("ip4:192.0.2.1 include:broken.example -all", public, false),
+            ("nonsense -all", public, false),
             ("ip4:192.0.2.1 -all", public, false),
             ("ip4:192.0.2.99 -all", "10.0.0.1", false),
             ("ip4:198.51.100.1 -all", "10.0.0.1", true),
@@ -111,7 +120,7 @@ mod tests {
             let dns: Arc<dyn Dns> = Arc::new(dns);
             let host =
                 SendingHost::new("node.example".to_owned(), move || vec![local.parse().unwrap()]);
-            let found = host.is_excluded(&dns, "a@far.example").await;
+            let found = host.may_be_excluded(&dns, "a@far.example").await;
             assert_eq!(found, is_excluded, "{record} from {local}");
         }
     }

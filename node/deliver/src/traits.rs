@@ -111,7 +111,7 @@ pub trait Routing: Send + Sync + 'static {
     ) -> Option<String> {
         None
     }
-    /// Whether a sender is outside our own domains, and has an SPF record that excludes this node.
+    /// Whether a sender is outside our own domains, and its SPF record may exclude this node.
     /// Our client has then probably forwarded the mail, so it needs SRS like mail that we forward.
     async fn fails_spf(&self, _sender: &str) -> bool {
         false
@@ -501,7 +501,7 @@ impl Routing for ConfiguredRouting {
         let Some(host) = &self.sending_host else { return false };
         // `can_tag` tests whether the sender's domain is one of the policy's `own_domains`.
         let is_ours = self.configuration.can_tag(sender);
-        !is_ours && host.is_excluded(&self.dns, sender).await
+        !is_ours && host.may_be_excluded(&self.dns, sender).await
     }
 
     fn verp_sender_for_member(&self, return_path: &str, member: &str) -> Option<String> {

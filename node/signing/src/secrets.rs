@@ -41,7 +41,9 @@ pub async fn follow(
                         .iter()
                         .map(|(number, secret)| PathSecret::new(*number, secret));
                     return_paths.set(secrets.collect());
-                    key_ring.send_replace(Some(Arc::new(KeyRing::new(signing_keys))));
+                    let mut ring = KeyRing::new(signing_keys);
+                    ring.has_path_secret = !path_secrets.is_empty();
+                    key_ring.send_replace(Some(Arc::new(ring)));
                 }
                 Err(error) => {
                     tracing::warn!(

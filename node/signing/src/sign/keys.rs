@@ -23,7 +23,11 @@ pub struct Keys {
 
 /// Keys by domain. A domain may have one of each algorithm.
 #[derive(Debug, Default)]
-pub struct KeyRing(HashMap<String, Vec<SigningKey>>);
+pub struct KeyRing {
+    by_domain: HashMap<String, Vec<SigningKey>>,
+    /// Whether the node has got a secret for return paths together with these keys.
+    pub(crate) has_path_secret: bool,
+}
 
 impl Default for Keys {
     /// Returns a handle that has no keys and never waits for any.
@@ -56,19 +60,30 @@ impl Keys {
             Ok(Err(_)) | Err(_) => Arc::default(),
         }
     }
+
+    /// Just after startup, waits for the secret that SRS needs. A new cluster has to make it first.
+    pub async fn await_path_secret(&self) {
+        if Instant::now() >= self.deadline {
+            return;
+        }
+        let mut keys = self.ring.clone();
+        let arrival = keys.wait_for(|ring| ring.as_ref().is_some_and(|ring| ring.has_path_secret));
+        // After the deadline, mail goes on without SRS, as it does without a signature.
+        let _ = timeout_at(self.deadline, arrival).await;
+    }
 }
 
 impl KeyRing {
     pub fn new(keys: Vec<SigningKey>) -> Self {
         let mut ring = Self::default();
         for key in keys {
-            ring.0.entry(key.domain.clone()).or_default().push(key);
+            ring.by_domain.entry(key.domain.clone()).or_default().push(key);
         }
         ring
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_domain.is_empty()
     }
 
     /// Returns the keys for authors in a domain: its own, or those of the nearest domain above it,
@@ -76,11 +91,27 @@ impl KeyRing {
     pub fn of(&self, author_domain: &str) -> &[SigningKey] {
         let mut domain = author_domain;
         loop {
-            if let Some(keys) = self.0.get(domain) {
+            if let Some(keys) = self.by_domain.get(domain) {
                 return keys;
             }
             let Some((_, parent)) = domain.split_once('.') else { return &[] };
             domain = parent;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn forwarded_mail_waits_for_the_first_path_secret() {
+        let (keys, sender) = Keys::new();
+        sender.send_replace(Some(Arc::default()));
+        assert!(keys.await_path_secret().now_or_never().is_none());
+        sender.send_replace(Some(Arc::new(KeyRing { has_path_secret: true, ..<_>::default() })));
+        assert!(keys.await_path_secret().now_or_never().is_some());
     }
 }
