@@ -35,5 +35,5 @@ pub use intake::{Incoming, Intake, StoredBody};
 pub use listener::Listener;
 pub use rules::Rules;
 pub use session::serve_from;
-pub use tls::{Certificates, TlsError, TlsErrors};
+pub use tls::{Certificates, Deleted, TlsError, TlsErrors};
 pub use wire::Transport;

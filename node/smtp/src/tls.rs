@@ -42,6 +42,7 @@ use super::{
 
 /// File with the CAs that may sign certificates of clients.
 const CLIENTS_FILE: &str = "clients.pem";
+const CLIENTS_NAME: &str = "clients";
 
 /// Why a certificate or key cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -112,6 +113,23 @@ struct Store {
     dir: PathBuf,
     /// Why the files that are there now could not be loaded.
     reload_error: Option<String>,
+    /// The names whose files are gone, but whose certificates are still in use.
+    deleted: BTreeSet<String>,
+}
+
+/// What a reload does with a certificate whose files are gone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deleted {
+    /// A file may be missing by accident, which must not turn TLS off.
+    Keep,
+    Remove,
+}
+
+/// A file that cannot be loaded. Without a `name`, the directory cannot be listed.
+struct LoadFailure {
+    /// The name of the file in lower case, without its extension.
+    name: Option<String>,
+    error: TlsError,
 }
 
 /// The keys of all names, for clients that ask for another name than that of the personality.
@@ -155,6 +173,107 @@ impl Identity {
 }
 
 impl Store {
+    /// Adds all usable certificates in `dir`, and returns the failures of the others.
+    fn load_directory(&mut self, dir: &Path) -> Vec<LoadFailure> {
+        let entries = match std::fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>)
+        {
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
+            Err(source) => {
+                let error = TlsError::Directory { dir: dir.to_owned(), source };
+                return vec![LoadFailure { name: None, error }];
+            }
+        };
+
+        let mut failures = Vec::new();
+        for file in entries.iter().map(std::fs::DirEntry::path) {
+            if let Some(name) = file.file_stem().and_then(|stem| stem.to_str())
+                && let Err(error) = self.load_file(&file, name)
+            {
+                failures.push(LoadFailure { name: Some(name.to_ascii_lowercase()), error });
+            }
+        }
+        failures
+    }
+
+    /// Loads the CAs for clients, or a chain with its key. Any other file is ignored.
+    fn load_file(&mut self, chain_file: &Path, name: &str) -> Result<(), TlsError> {
+        if chain_file.file_name().is_some_and(|name| name == CLIENTS_FILE) {
+            let cas = read_certificates(chain_file)?;
+            return self.trust_clients(cas).map_err(|error| TlsError::Clients {
+                file: chain_file.to_owned(),
+                what: error.to_string(),
+            });
+        }
+
+        let is_pem = chain_file.extension().is_some_and(|extension| extension == "pem");
+        let key_file = chain_file.with_extension("key");
+        if !is_pem || !key_file.exists() {
+            return Ok(());
+        }
+
+        let chain = read_certificates(chain_file)?;
+        let key = PrivateKeyDer::from_pem_file(&key_file)
+            .map_err(|source| TlsError::Pem { file: key_file.clone(), source })?;
+        self.add(name, chain, key)
+    }
+
+    /// Adds a certificate. Clients can ask for its name after [`Self::publish_keys`].
+    fn add(
+        &mut self,
+        name: &str,
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+    ) -> Result<(), TlsError> {
+        let key = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())
+            .map_err(|error| unusable(name, error))?;
+        let identity =
+            Identity::new(name, key, &self.keys).map_err(|error| unusable(name, error))?;
+        self.by_name.insert(name.to_ascii_lowercase(), identity);
+        Ok(())
+    }
+
+    fn trust_clients(&mut self, cas: Vec<CertificateDer<'static>>) -> Result<(), ClientCaError> {
+        let mut roots = RootCertStore::empty();
+        // A CA has no host name to match, hence the empty one.
+        let validities = cas.iter().map(|ca| Validity::of(ca, "")).collect();
+        for ca in cas {
+            roots.add(ca)?;
+        }
+        self.client_cas = Some(Authorities::new(roots)?);
+        self.client_ca_validities = validities;
+        Ok(())
+    }
+
+    /// Takes over what `old` has from files that have not been loaded this time.
+    fn inherit(&mut self, mut old: Self, failures: &[LoadFailure], deleted: Deleted) {
+        old.by_name.retain(|name, _| !old.shared.contains_key(name));
+        for (name, identity) in old.by_name.into_iter().chain(old.overridden_files) {
+            if !self.by_name.contains_key(&name) && self.keeps(&name, failures, deleted) {
+                self.by_name.insert(name, identity);
+            }
+        }
+        if self.client_cas.is_none()
+            && old.client_cas.is_some()
+            && self.keeps(CLIENTS_NAME, failures, deleted)
+        {
+            self.client_cas = old.client_cas;
+            self.client_ca_validities = old.client_ca_validities;
+        }
+        self.share(old.shared);
+    }
+
+    /// Decides whether the old content of a file stays in use, and notes if the file is gone.
+    fn keeps(&mut self, name: &str, failures: &[LoadFailure], deleted: Deleted) -> bool {
+        if failures.iter().any(|failure| failure.name.as_deref().is_none_or(|it| it == name)) {
+            return true;
+        }
+        if deleted == Deleted::Keep {
+            self.deleted.insert(name.to_owned());
+        }
+        deleted == Deleted::Keep
+    }
+
     /// Replaces the shared certificates. A name that loses its shared one falls back to its file.
     fn share(&mut self, shared: BTreeMap<String, CertifiedKey>) {
         // Go back to the files alone, and then put the new shared certificates over them.
@@ -171,6 +290,11 @@ impl Store {
             }
         }
         self.shared = shared;
+        self.publish_keys();
+    }
+
+    /// Lets clients ask for each of the present names.
+    fn publish_keys(&self) {
         let keys =
             self.by_name.iter().map(|(name, identity)| (name.clone(), Arc::clone(&identity.key)));
         *self.keys.write_locked() = keys.collect();
@@ -204,79 +328,29 @@ impl Certificates {
     /// clients in `clients.pem`, if it exists. A missing `dir` counts as empty.
     pub fn load(dir: &Path) -> Result<Self, TlsErrors> {
         let certificates = Self::default();
-        let errors = certificates.load_directory(dir);
-        if !errors.is_empty() {
-            return Err(TlsErrors { dir: dir.to_owned(), errors });
-        }
-        certificates.store.write_locked().dir = dir.to_owned();
+        certificates.reload(dir, Deleted::Remove)?;
         Ok(certificates)
     }
 
-    /// Adds all usable certificates in `dir`, and returns the errors of the others.
-    fn load_directory(&self, dir: &Path) -> Vec<TlsError> {
-        let entries = match std::fs::read_dir(dir) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
-            Err(source) => return vec![TlsError::Directory { dir: dir.to_owned(), source }],
-        };
+    /// Loads the current content of `dir` for new handshakes. A certificate whose files have an
+    /// error stays as it was, and does not hold up the others.
+    pub fn reload(&self, dir: &Path, deleted: Deleted) -> Result<(), TlsErrors> {
+        // The certificates that stay refer to the same keys for SNI as the new ones.
+        let keys = Arc::clone(&self.store.read_locked().keys);
+        let mut new = Store { keys, dir: dir.to_owned(), ..Store::default() };
+        let failures = new.load_directory(dir);
 
-        let mut errors = Vec::new();
-        for entry in entries {
-            match entry {
-                Ok(entry) => {
-                    if let Err(error) = self.load_file(&entry.path()) {
-                        errors.push(error);
-                    }
-                }
-                Err(source) => errors.push(TlsError::Directory { dir: dir.to_owned(), source }),
-            }
-        }
-        errors
-    }
-
-    /// Loads the CAs for clients, or a chain with its key. Any other file is ignored.
-    fn load_file(&self, chain_file: &Path) -> Result<(), TlsError> {
-        if chain_file.file_name().is_some_and(|name| name == CLIENTS_FILE) {
-            let cas = read_certificates(chain_file)?;
-            return self.trust_clients(cas).map_err(|error| TlsError::Clients {
-                file: chain_file.to_owned(),
-                what: error.to_string(),
-            });
-        }
-
-        let Some(name) = chain_file.file_stem().and_then(|stem| stem.to_str()) else {
-            return Ok(());
-        };
-        let is_pem = chain_file.extension().is_some_and(|extension| extension == "pem");
-        let key_file = chain_file.with_extension("key");
-        if !is_pem || !key_file.exists() {
-            return Ok(());
-        }
-
-        let chain = read_certificates(chain_file)?;
-        let key = PrivateKeyDer::from_pem_file(&key_file)
-            .map_err(|source| TlsError::Pem { file: key_file.clone(), source })?;
-        self.add(name, chain, key)
-    }
-
-    /// Loads the current content of `dir` for new handshakes. After an error, the old certificates
-    /// stay in use.
-    pub fn reload(&self, dir: &Path) -> Result<(), TlsErrors> {
-        let new = match Self::load(dir) {
-            Ok(new) => new,
-            Err(errors) => {
-                let mut store = self.store.write_locked();
-                store.reload_error = Some(errors.to_string());
-                return Err(errors);
-            }
-        };
-        // The new store contains only the files. The cluster's certificates are carried over under
-        // the same lock as the swap, so that no handshake finds a store without them.
-        let mut new = std::mem::take(&mut *new.store.write_locked());
+        // One lock covers the whole swap, so that no handshake finds a certificate missing.
         let mut store = self.store.write_locked();
-        new.share(std::mem::take(&mut store.shared));
+        new.inherit(std::mem::take(&mut *store), &failures, deleted);
         *store = new;
-        Ok(())
+        if failures.is_empty() {
+            return Ok(());
+        }
+        let errors = failures.into_iter().map(|failure| failure.error).collect();
+        let errors = TlsErrors { dir: dir.to_owned(), errors };
+        store.reload_error = Some(errors.to_string());
+        Err(errors)
     }
 
     /// Replaces the certificates of the cluster, whose names are in lower case.
@@ -304,6 +378,13 @@ impl Certificates {
         }
 
         let dir = store.dir.display();
+        for name in store.deleted.iter().filter(|name| !store.shared.contains_key(*name)) {
+            let problem = format!(
+                "{name}.pem or its key is gone from {dir}, and the old one stays in use until ppswd is \
+                 reloaded or restarted: restore the file, or run `systemctl reload ppswd`"
+            );
+            report.push(describe_missing("", problem));
+        }
         for name in login_names {
             if !store.by_name.contains_key(&name.to_ascii_lowercase()) {
                 let problem = format!(
@@ -343,34 +424,19 @@ impl Certificates {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<(), TlsError> {
-        let key = CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider())
-            .map_err(|error| unusable(name, error))?;
         let mut store = self.store.write_locked();
-        let identity =
-            Identity::new(name, key, &store.keys).map_err(|error| unusable(name, error))?;
-        let name = name.to_ascii_lowercase();
-        store.keys.write_locked().insert(name.clone(), Arc::clone(&identity.key));
-        store.by_name.insert(name, identity);
+        store.add(name, chain, key)?;
+        store.publish_keys();
         Ok(())
     }
 
     /// Sets the CAs that may sign certificates of clients.
+    #[cfg(test)]
     pub(super) fn trust_clients(
         &self,
         cas: Vec<CertificateDer<'static>>,
     ) -> Result<(), ClientCaError> {
-        let mut roots = RootCertStore::empty();
-        // A CA has no host name to match, hence the empty one.
-        let client_ca_validities = cas.iter().map(|ca| Validity::of(ca, "")).collect();
-        for ca in cas {
-            roots.add(ca)?;
-        }
-        let client_cas = Authorities::new(roots)?;
-
-        let mut store = self.store.write_locked();
-        store.client_cas = Some(client_cas);
-        store.client_ca_validities = client_ca_validities;
-        Ok(())
+        self.store.write_locked().trust_clients(cas)
     }
 
     /// Whether clients can be asked for certificates, because there is a CA to verify them.
@@ -517,7 +583,10 @@ mod tests {
         let wrong = Certificates::load(dir.path()).unwrap_err().to_string();
         assert!(wrong.contains("lonely.key: "), "{wrong}");
         assert!(wrong.contains("Smtp.example.org.key is not the key of"), "{wrong}");
-        assert!(certificates.reload(dir.path()).is_err() && certificates.has("smtp.example.org"));
+        assert!(
+            certificates.reload(dir.path(), Deleted::Remove).is_err()
+                && certificates.has("smtp.example.org")
+        );
         assert!(
             certificates.report(&login_names, UnixMs(0))[0]
                 .problem
@@ -560,6 +629,32 @@ mod tests {
     }
 
     #[test]
+    fn each_certificate_is_reloaded_by_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let renew = |name: &str| {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            write(&dir.path().join(format!("{name}.pem")), &made.cert.pem());
+            write(&dir.path().join(format!("{name}.key")), &made.signing_key.serialize_pem());
+        };
+        ["broken", "deleted", "renewed"].into_iter().for_each(renew);
+        let certificates = Certificates::load(dir.path()).unwrap();
+        let before = certificates.chains();
+        write(&dir.path().join("broken.key"), "rubbish");
+        std::fs::remove_file(dir.path().join("deleted.pem")).unwrap();
+        renew("renewed");
+        assert!(certificates.reload(dir.path(), Deleted::Keep).is_err());
+        let after = certificates.chains();
+        assert!(after[..2] == before[..2] && after[2] != before[2]);
+        let report = certificates.report(&BTreeSet::new(), UnixMs(0));
+        assert!(
+            report.iter().any(|info| info.problem.starts_with("deleted.pem or its key is gone"))
+        );
+
+        assert!(certificates.reload(dir.path(), Deleted::Remove).is_err());
+        assert!(certificates.has("broken") && !certificates.has("deleted"));
+    }
+
+    #[test]
     fn certificates_are_replaced_and_stay_if_the_new_ones_are_bad() {
         let dir = tempfile::tempdir().unwrap();
         let renew = |name: &str| {
@@ -575,26 +670,26 @@ mod tests {
         renew("a.example");
         renew("b.example");
         assert!(Arc::ptr_eq(&before, &config()), "nobody has asked for it yet");
-        certificates.reload(dir.path()).unwrap();
+        certificates.reload(dir.path(), Deleted::Remove).unwrap();
         let after = config();
         assert!(!Arc::ptr_eq(&before, &after) && shared.has("b.example"));
         write(&dir.path().join("a.example.key"), "rubbish");
-        assert!(certificates.reload(dir.path()).is_err());
+        assert!(certificates.reload(dir.path(), Deleted::Remove).is_err());
         assert!(Arc::ptr_eq(&after, &config()));
         // The same holds for the CAs of clients.
         renew("a.example");
         let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
         write(&dir.path().join("clients.pem"), &ca.cert.pem());
         assert!(!shared.know_clients());
-        certificates.reload(dir.path()).unwrap();
+        certificates.reload(dir.path(), Deleted::Remove).unwrap();
         assert!(shared.know_clients() && !shared.has("clients"));
         for bad in ["", "-----BEGIN CERTIFICATE-----\nMAAA\n-----END CERTIFICATE-----\n"] {
             write(&dir.path().join("clients.pem"), bad);
-            let error = certificates.reload(dir.path()).unwrap_err().to_string();
+            let error = certificates.reload(dir.path(), Deleted::Remove).unwrap_err().to_string();
             assert!(error.contains("clients.pem") && shared.know_clients(), "{error}");
         }
         std::fs::remove_file(dir.path().join("clients.pem")).unwrap();
-        certificates.reload(dir.path()).unwrap();
+        certificates.reload(dir.path(), Deleted::Remove).unwrap();
         assert!(!shared.know_clients());
     }
 

@@ -41,17 +41,11 @@ impl CertificateFiles {
             tokio::time::sleep(POLL_INTERVAL).await;
             let dir = self.dir.clone();
             let current = ppsw_sys::blocking::run(move || read_stamps(&dir)).await;
-            if self.is_renewed_in(&current) && previous.as_ref() == Some(&current) {
+            if current != self.stamps && previous.as_ref() == Some(&current) {
                 return;
             }
             previous = Some(current);
         }
-    }
-
-    /// Whether files have changed and none is gone. A file may be missing by accident, which
-    /// must not turn TLS off, so a removal takes effect only with SIGHUP.
-    fn is_renewed_in(&self, current: &Stamps) -> bool {
-        *current != self.stamps && self.stamps.keys().all(|path| current.contains_key(path))
     }
 }
 
@@ -75,22 +69,4 @@ fn read_stamps(dir: &Path) -> Stamps {
         stamps.insert(path, stamp);
     }
     stamps
-}
-
-#[cfg(test)]
-mod tests {
-    use ppsw_sys::files;
-
-    use super::*;
-
-    #[test]
-    fn missing_key_is_no_renewal() {
-        let dir = tempfile::tempdir().unwrap();
-        files::write(&dir.path().join("a.key"), b"").unwrap();
-        let noted = CertificateFiles::note(dir.path());
-        files::write(&dir.path().join("a.pem"), b"").unwrap();
-        assert!(noted.is_renewed_in(&read_stamps(dir.path())));
-        files::remove(&dir.path().join("a.key")).unwrap();
-        assert!(!noted.is_renewed_in(&read_stamps(dir.path())));
-    }
 }

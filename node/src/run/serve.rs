@@ -15,7 +15,7 @@ use ppsw_observe::{
     maillog::{Format, MailLog},
 };
 use ppsw_policy::route::own;
-use ppsw_smtp::FrontEnd;
+use ppsw_smtp::{Deleted, FrontEnd};
 use ppsw_spool::log::SpaceLimits;
 use ppsw_sys::{lock, net, systemd};
 use tokio::signal::unix::{SignalKind, signal};
@@ -145,10 +145,10 @@ async fn run_until_stop(
             _ = hangup.recv() => {
                 log.reopen();
                 reload(config, plane, live).await;
-                certificate_files = reload_certificates(config, live, front, plane);
+                certificate_files = reload_certificates(config, live, front, plane, Deleted::Remove);
             }
             () = certificate_files.changed() => {
-                certificate_files = reload_certificates(config, live, front, plane);
+                certificate_files = reload_certificates(config, live, front, plane, Deleted::Keep);
             }
             why = plane.removed() => return Err(Stop::Removed(why).into()),
             why = plane.failed() => return Err(Stop::of_plane(config, plane, &why)),
@@ -166,9 +166,10 @@ fn reload_certificates(
     live: &Live,
     front: &FrontEnd,
     plane: &Plane,
+    deleted: Deleted,
 ) -> CertificateFiles {
     let certificate_files = CertificateFiles::note(&config.certificates);
-    let reloaded = front.certificates.reload(&config.certificates);
+    let reloaded = front.certificates.reload(&config.certificates, deleted);
     match &reloaded {
         Ok(()) => tracing::info!("certificates reloaded"),
         Err(error) => tracing::error!(%error, "cannot reload certificates; keeping the old ones"),

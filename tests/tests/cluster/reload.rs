@@ -254,7 +254,34 @@ fn ca_and_client() -> (String, ClientIdentity) {
 }
 
 #[test]
-fn unusable_certificates_change_nothing() {
+fn renewal_is_noticed_after_a_deletion() {
+    let mut node = Node::start(&policy("no"));
+    node.wait_log("tls_try_verify_hosts has no effect");
+    let renew = |node: &Node, name: &str| {
+        let made = rcgen::generate_simple_self_signed(["node.example".to_owned()]).unwrap();
+        node.write(&format!("certs/{name}.pem"), &made.cert.pem());
+        node.write(&format!("certs/{name}.key"), &made.signing_key.serialize_pem());
+        made.cert.der().clone()
+    };
+    renew(&node, "old.example");
+    renew(&node, "localhost");
+    node.reload();
+    node.wait_log("certificates reloaded");
+
+    std::fs::remove_file(node.dir.path().join("certs/old.example.pem")).unwrap();
+    let renewed = renew(&node, "localhost");
+    wait_for("the new certificate", Duration::from_secs(30), || {
+        let mut client = node.client();
+        client.start_tls_showing(None).unwrap();
+        let shown = client.server_certificate().unwrap();
+        client.quit();
+        (shown == renewed).then_some(())
+    });
+    node.process.stop();
+}
+
+#[test]
+fn unusable_certificates_keep_their_old_content() {
     let mut node = Node::start(&policy("no"));
     node.wait_log("tls_try_verify_hosts has no effect");
     let server = |node: &Node| {
@@ -292,7 +319,7 @@ fn unusable_certificates_change_nothing() {
     node.reload();
     let log = node.wait_log("cannot reload certificates; keeping the old ones");
     assert!(log.contains("clients.pem"), "{log}");
-    assert_eq!(seen(&node, &own), known);
+    assert_eq!(seen(&node, &own), (second.clone(), known.1));
 
     // Valid files replace the server's certificate and the CA. Now only clients of the new CA are
     // recognised.
