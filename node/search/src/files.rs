@@ -78,17 +78,24 @@ pub(crate) struct EventFile {
 /// Opens the files that may have events of the period. Returns them, the newest first, and an error
 /// message for each file that cannot be searched.
 pub(crate) fn open(place: &Place, since: Since) -> (Vec<EventFile>, Vec<String>) {
-    let mut listed = list(place);
+    open_all(place, since).unwrap_or_else(|error| {
+        (Vec::new(), vec![format!("{} was not searched: {error}", place.dir.display())])
+    })
+}
+
+/// Like [`open`], but fails if the directory cannot be listed.
+fn open_all(place: &Place, since: Since) -> io::Result<(Vec<EventFile>, Vec<String>)> {
+    let mut listed = list(place)?;
     for _ in 0..LISTINGS_MAX {
         let opened = open_listed(&listed, since);
-        let listed_again = list(place);
+        let listed_again = list(place)?;
         if listed_again == listed {
-            return opened;
+            return Ok(opened);
         }
         listed = listed_again;
     }
     // The directory keeps changing, so settle for the latest listing, which may miss a file.
-    open_listed(&listed, since)
+    Ok(open_listed(&listed, since))
 }
 
 /// Returns about the last `bytes` of the lines of a period, also from rotated files, and problems
@@ -121,18 +128,22 @@ pub fn newest_lines(
 /// Returns the paths and inodes of the files in a place.
 ///
 /// The inodes let [`open`] notice a rotation, after which the same names can belong to other files.
-/// A directory that cannot be read counts as empty.
-fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
+/// A directory that does not exist has no files.
+fn list(place: &Place) -> io::Result<BTreeSet<(PathBuf, u64)>> {
     let mut listed = BTreeSet::new();
-    let Ok(entries) = fs::read_dir(&place.dir) else { return listed };
-    for entry in entries.flatten() {
-        if entry.file_name().to_string_lossy().starts_with(place.prefix)
-            && let Ok(metadata) = fs::metadata(entry.path())
-        {
-            listed.insert((entry.path(), metadata.ino()));
+    let entries = match fs::read_dir(&place.dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(listed),
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(place.prefix) {
+            // An error is reported when the file is opened.
+            let inode = fs::metadata(entry.path()).map_or(0, |metadata| metadata.ino());
+            listed.insert((entry.path(), inode));
         }
     }
-    listed
+    Ok(listed)
 }
 
 /// Opens the files of one directory listing. Returns the files and error messages of [`open`].
@@ -380,6 +391,18 @@ mod tests {
         assert!(problems[1].contains("log.d was not searched: expected a regular file"));
         let (files, _) = open(&place, since(u64::from(u32::MAX)));
         assert_eq!(files.len(), 0, "all are too old");
+    }
+
+    #[test]
+    fn log_that_cannot_be_read_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let problems = |path: PathBuf| open(&Place { dir: path, prefix: "log" }, since(0)).1;
+        // Root ignores permissions, but not a link that leads to itself.
+        let link = dir.path().join("log");
+        std::os::unix::fs::symlink(&link, &link).unwrap();
+        assert!(problems(link)[0].contains("log was not searched"));
+        assert!(problems(dir.path().to_owned())[0].contains("log was not searched"));
+        assert_eq!(problems(dir.path().join("not written yet")), [""; 0]);
     }
 
     #[test]
