@@ -108,6 +108,8 @@ enum WordHosts {
 
 const OWN_ADDRESS_REASON: &str = "5.4.6 remote host address is the local host";
 const OWN_MX_REASON: &str = "5.4.6 lowest numbered MX record points to local host";
+const OWN_BACKUP_REASON: &str =
+    "5.4.6 the local host is a backup MX, and no better MX host has a usable address";
 
 impl Search<'_> {
     /// Finds the hosts of a manual route.
@@ -444,7 +446,7 @@ impl Resolved {
             // Even if this machine is listed, a better host may appear once the DNS answers.
             HostOutcome::TemporaryFailure(why)
         } else if self.own_rank.is_some() {
-            HostOutcome::Own(OWN_MX_REASON.to_owned())
+            HostOutcome::Own(OWN_BACKUP_REASON.to_owned())
         } else if has_mx {
             HostOutcome::NoMailHost(
                 "all relevant MX records point to non-existent hosts".to_owned(),
@@ -571,6 +573,8 @@ mod tests {
             .with_mx("six.here.example", 10, "loop.example")
             .with_mx("backup.here.example", 10, "far.example")
             .with_mx("backup.here.example", 20, "loop.example")
+            .with_mx("orphan.here.example", 10, "gone.example")
+            .with_mx("orphan.here.example", 20, "loop.example")
             .with_mx("partner.example", 10, "far.example")
             .with_mx("partner.example", 20, "loop.example")
             .with_mx("parked.example", 10, "loop.example")
@@ -579,6 +583,10 @@ mod tests {
             .with_address("far.example", address("203.0.113.77"));
         for (to, expected) in [
             ("a@six.here.example", "== lowest numbered MX record points to local host"),
+            (
+                "a@orphan.here.example",
+                "== the local host is a backup MX, and no better MX host has a usable address",
+            ),
             ("a@backup.here.example", "here far.example:9"),
             ("a@partner.example", "relay far.example:9"),
             ("a@hops.example", "hops far.example:9"),

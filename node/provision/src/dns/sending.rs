@@ -125,8 +125,11 @@ async fn spf_source_problems(
     let mut unauthorized_sources = Vec::new();
     for source in &site.sources {
         let query = Query { client: source.address, helo: domain, sender };
-        if spf::check(&lookup, query).await.result != SpfResult::Pass {
-            unauthorized_sources.push(source);
+        let checked = spf::check(&lookup, query).await;
+        match checked.result {
+            SpfResult::Pass => {}
+            SpfResult::TempError => return Err(DnsError::Temporary(checked.why)),
+            _ => unauthorized_sources.push(source),
         }
     }
     // The failure may be a false alarm. If the record allows a node by name, as in

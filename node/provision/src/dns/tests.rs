@@ -69,6 +69,15 @@ async fn private_addresses_are_neither_passed_nor_suggested() {
 }
 
 #[tokio::test]
+async fn failed_query_does_not_mean_that_spf_excludes_a_node() {
+    let dns = FixedDns::default()
+        .with_text(DOMAIN, "v=spf1 exists:%{i}.spf.example -all")
+        .broken(&format!("{PUBLIC}.spf.example"));
+    let checked = sending::spf(&dns, &site(&[[PUBLIC, PUBLIC, MX]]), DOMAIN).await;
+    assert!(checked.is_err());
+}
+
+#[tokio::test]
 async fn printed_records_extend_the_present_ones() {
     let dns = FixedDns::default()
         .with_address(MX, ip("203.0.113.99"))
