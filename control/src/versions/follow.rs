@@ -330,9 +330,14 @@ impl Retention {
         let generation = Some(state.versions.generation);
         if self.complete_generation != generation && is_due(self.last_fetch, FETCH_INTERVAL, now) {
             self.last_fetch = Some(now);
-            let referenced = referenced_blobs(context, state).await.into_iter().flatten().collect();
-            match transfer::fetch(context, referenced, None).await {
-                Ok(_) => self.complete_generation = generation,
+            let Some(referenced) = referenced_blobs(context, state).await else { return };
+            match transfer::fetch(context, referenced.iter().copied().collect(), None).await {
+                // A manifest that has only arrived now names further blobs, for the next fetch.
+                Ok(_) => {
+                    if referenced_blobs(context, state).await == Some(referenced) {
+                        self.complete_generation = generation;
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(why = error.to_string(), "cannot fetch blobs of older versions")
                 }
