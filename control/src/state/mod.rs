@@ -210,6 +210,7 @@ impl State {
     /// The step that the operator must take first.
     pub(crate) fn require_level(&self, level: u32) -> Result<(), Refusal> {
         check_level(&self.settings, level)
+            .map_err(|too_low| if self.known() { too_low } else { Refusal::FeatureLevelUnknown })
     }
 
     /// Returns the configured name of a present or former member. Empty if it is not known.

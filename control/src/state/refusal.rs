@@ -21,6 +21,11 @@ pub(crate) enum Refusal {
          seconds"
     )]
     FeatureLevelTooLow,
+    #[error(
+        "this node has not heard from a majority of the cluster yet: start the nodes that are down, \
+         and try again"
+    )]
+    FeatureLevelUnknown,
     #[error("expected {field} of at most {max} bytes without control characters")]
     InvalidText { field: &'static str, max: usize },
     #[error("expected {field} of at most {max} bytes")]

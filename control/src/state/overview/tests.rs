@@ -71,7 +71,9 @@ fn features_are_enabled_when_every_member_supports_them() {
     let mut without_3 = state.clone();
     without_3.removals.insert(3, pb::Removal { forced: true, ..pb::Removal::default() });
     assert_eq!(common_level(&without_3, &silent), Some(1), "node 3 is lost for good");
-    assert!(state.require_level(1).is_err());
+    assert_eq!(state.require_level(1), Err(crate::state::Refusal::FeatureLevelTooLow));
+    let unknown = State::default().require_level(1);
+    assert_eq!(unknown, Err(crate::state::Refusal::FeatureLevelUnknown));
     state.settings.feature_level = 1;
     assert_eq!(common_level(&state, &with([1, 1, 1])), None);
     assert_eq!(state.require_level(1), Ok(()));

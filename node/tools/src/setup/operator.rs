@@ -17,10 +17,15 @@ const CREDENTIAL_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
 
 /// Moves away a credential that the cluster refuses, such as that of an earlier installation.
 pub(super) fn set_aside_if_refused(config: &NodeConfig, node: NodeId) {
-    // The query only tests whether the cluster accepts the credential.
-    if !files::exists(Path::new(ADMIN_DIR)) || run_ppswctl(config, &["tables", "versions"]).is_ok()
-    {
+    if !files::exists(Path::new(ADMIN_DIR)) {
         return;
+    }
+    // The query only tests whether the cluster accepts the credential.
+    let Err(error) = run_ppswctl(config, &["tables", "versions"]) else { return };
+    if !shows_bad_credential(&error) {
+        return say(&format!(
+            "Warning: the credential in {ADMIN_DIR} could not be tested. {error}"
+        ));
     }
     let aside = format!("{ADMIN_DIR}.before-node-{node}");
     match fs::rename(ADMIN_DIR, &aside) {
@@ -29,6 +34,12 @@ pub(super) fn set_aside_if_refused(config: &NodeConfig, node: NodeId) {
             say(&format!("Warning: {ADMIN_DIR} does not work, and cannot be moved: {error}."))
         }
     }
+}
+
+/// Whether `ppswctl` was refused (exit code 1) or could not read its credential (2). Other failures,
+/// such as a timeout, say nothing about the credential.
+const fn shows_bad_credential(error: &CommandError) -> bool {
+    matches!(error, CommandError::Failed { code: Some(1 | 2), .. })
 }
 
 /// Creates an administrator's credential, unless there is one. This gives root no new power,
@@ -89,4 +100,17 @@ pub(super) fn run_ppswctl(config: &NodeConfig, arguments: &[&str]) -> Result<Str
 pub(super) fn ppswctl_command() -> Command {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name("ppswctl"));
     Command::new(beside.filter(|path| files::exists(path)).unwrap_or_else(|| "ppswctl".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreachable_cluster_says_nothing_about_a_credential() {
+        for (script, is_bad) in [("exit 1", true), ("exit 3", false), ("exit 4", false)] {
+            let error = output(Command::new("sh").args(["-c", script])).unwrap_err();
+            assert_eq!(shows_bad_credential(&error), is_bad, "{script}");
+        }
+    }
 }

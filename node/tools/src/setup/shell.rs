@@ -18,7 +18,7 @@ pub(super) enum CommandError {
     #[error("cannot run {name}: {error}")]
     NotStarted { name: String, error: io::Error },
     #[error("{name} has failed:\n{output}")]
-    Failed { name: String, output: String },
+    Failed { name: String, code: Option<i32>, output: String },
 }
 
 /// Runs a program, and returns its trimmed standard output.
@@ -32,7 +32,7 @@ pub(super) fn output(command: &mut Command) -> Result<String, CommandError> {
     if !finished.status.success() {
         let output = [finished.stderr, finished.stdout].concat();
         let output = String::from_utf8_lossy(&output).trim().to_owned();
-        return Err(CommandError::Failed { name, output });
+        return Err(CommandError::Failed { name, code: finished.status.code(), output });
     }
     Ok(String::from_utf8_lossy(&finished.stdout).trim().to_owned())
 }
