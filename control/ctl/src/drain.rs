@@ -201,6 +201,10 @@ pub(crate) async fn undrain(
     }
 
     undrain_and_wait(cluster, node, time_limit).await?;
+    let latest = poll_status(cluster).await.unwrap_or_default();
+    if let Some(doubt) = doubt_about_disk(names::node_status(&latest, node)) {
+        note!("ppswctl: warning: {} {doubt}; see `ppswctl status`", names::label_of(&status, node));
+    }
     let report = Undrained {
         node,
         state: "up",
@@ -209,6 +213,23 @@ pub(crate) async fn undrain(
     };
     crate::print(&report, as_json);
     Ok(())
+}
+
+/// Says why a node's disk may not work. A node can lead its partition for a while with a disk that
+/// hangs.
+fn doubt_about_disk(node: Option<&NodeStatus>) -> Option<&'static str> {
+    let Some(node) = node.filter(|node| node.report.is_some()) else {
+        return Some("has not answered, so its disk was not tested");
+    };
+    // A node of an old release has no probe.
+    let probe = node.probe.as_ref()?;
+    if probe.is_missing {
+        Some("has not answered the test of its disk in time")
+    } else if probe.stores {
+        None
+    } else {
+        Some("could not write to its disk in time")
+    }
 }
 
 /// Undrains a node, and waits until it leads its own partition, unless it is a witness.
@@ -387,5 +408,25 @@ impl fmt::Display for Undrained {
         } else {
             writeln!(f, "{}: back in service, leads its own partition", self.name)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_proto::control::{NodeReport, ProbeReply};
+
+    use super::*;
+
+    #[test]
+    fn disk_is_in_doubt_unless_its_probe_has_succeeded() {
+        let doubt = |stores, is_missing| {
+            let probe = Some(ProbeReply { stores, is_missing, ..ProbeReply::default() });
+            let report = Some(NodeReport::default());
+            doubt_about_disk(Some(&NodeStatus { report, probe, ..NodeStatus::default() }))
+        };
+        assert_eq!(doubt(true, false), None);
+        assert!(doubt(false, false).unwrap().contains("could not write"));
+        assert!(doubt(false, true).unwrap().contains("has not answered"));
+        assert!(doubt_about_disk(None).unwrap().contains("not tested"));
     }
 }

@@ -58,7 +58,8 @@ pub(crate) async fn events(
             if options.duration.is_zero() {
                 return Ok(());
             }
-            // Any node can continue. It starts with the events since the last one shown.
+            // Any node can continue.
+            request = continuation(request, now);
             admin = reconnect(cluster).await?;
         }
     };
@@ -82,9 +83,14 @@ async fn print_until_disconnected(
         request.since_ms = after_newest_ms.unwrap_or(0).max(request.since_ms);
         print_page(&page, as_json);
     }
-    // If no event has been shown yet, the next connection shows no past ones either.
-    request.last = 0;
     Ok(())
+}
+
+/// Returns the request for the next connection. It starts after the last event shown, or else at
+/// the time when the command has started.
+const fn continuation(request: EventsRequest, started_ms: u64) -> EventsRequest {
+    let since_ms = if request.since_ms == 0 { started_ms } else { request.since_ms };
+    EventsRequest { since_ms, ..request }
 }
 
 async fn reconnect(cluster: &Cluster) -> Result<Admin, Failure> {
@@ -240,5 +246,12 @@ mod tests {
         };
         assert!(line("ppsw-2.example.edu").ends_with(" node-2 (ppsw-2.example.edu) ready"));
         assert!(line("").ends_with(" node-2 ready") && line("node-2").ends_with(" node-2 ready"));
+    }
+
+    #[test]
+    fn next_connection_leaves_no_gap() {
+        let since =
+            |since_ms| continuation(EventsRequest { since_ms, ..<_>::default() }, 7).since_ms;
+        assert_eq!([since(0), since(5), since(9)], [7, 5, 9]);
     }
 }
