@@ -74,6 +74,7 @@ helo_name = "out.example.org"
 table = "users/stores"
 command = ["/usr/bin/ldapsearch", "-x", "-LLL", "-E", "pr=500/noprompt", "-H", "ldaps://ldap.example.org", "-b", "dc=example,dc=org", "uid", "mailHost"]
 every = "1h"
+refresh_on_miss = true
 ldif_key = "uid"
 ldif_value = "mailHost"
 

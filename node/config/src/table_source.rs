@@ -21,6 +21,10 @@ pub struct TableSourceConfig {
     /// Interval between runs.
     #[serde(deserialize_with = "values::period")]
     pub every: Duration,
+    /// Also run the command before mail is refused for a key that the table lacks, so that a new user
+    /// gets mail at once. Such runs are at least three seconds apart in the whole cluster.
+    #[serde(default)]
+    pub refresh_on_miss: bool,
     /// Attribute that holds the table's keys. If set, the output is parsed as LDIF (`ldapsearch -LLL`).
     pub ldif_key: Option<String>,
     /// LDIF attribute that holds the values. Not needed for lists.
