@@ -56,7 +56,7 @@ use ppsw_mail::{
 };
 use ppsw_manage::{Decision, Site};
 use ppsw_observe::maillog::MailLog;
-use ppsw_policy::{Configuration, dns::Dns, rate::Rates};
+use ppsw_policy::{Configuration, dns::Dns, rate::Rates, tables::Awaited};
 use ppsw_signing::{
     provenance::{is_from_outside, is_verified_post, kind_of},
     sign,
@@ -176,6 +176,10 @@ impl ListProgram for Lists {
         };
         let name = name.to_ascii_lowercase();
         let list = List { name: &name, domain };
+        if let Some(awaited) = awaited_table(&configuration, &list) {
+            let now = program.deps.clock.now();
+            return ListResult::from(retry_later(message, now, awaited.to_string()));
+        }
         if purpose == Purpose::Post
             && let Some(answer) = refusal_by_envelope(&configuration, &list, message)
         {
@@ -240,6 +244,12 @@ impl ListProgram for Lists {
 fn list_names(configuration: &Configuration) -> impl Iterator<Item = &str> {
     let tables = configuration.tables().names();
     tables.filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"))
+}
+
+/// Returns a table of a list that its source has yet to fill. Until then, it is unknown who may post.
+fn awaited_table(configuration: &Configuration, list: &List<'_>) -> Option<Awaited> {
+    let mut tables = ["members", "moderators", "managers", "bans", "settings"].into_iter();
+    tables.find_map(|table| configuration.tables().awaited(&list.table(table)))
 }
 
 /// Refuses or discards a post without reading it, if its envelope is enough to decide.

@@ -326,6 +326,19 @@ impl Rewrites {
                 .any(|rule| rule.flags.places & HEADER_PLACES != 0 && rule.set == *set)
     }
 
+    /// Returns the tables in which the rules of a block look up the addresses of a header.
+    pub(crate) fn header_tables(&self, set: &RuleSet) -> Vec<&str> {
+        let mut tables = Vec::new();
+        let rules = self.rules.iter().filter(|rule| rule.set == *set);
+        for rule in rules.filter(|rule| rule.flags.places & HEADER_PLACES != 0) {
+            if let Pattern::Replacer(Replacer::Map(mapping)) = &rule.pattern {
+                tables.extend(mapping.search.tables.iter().map(|table| &**table));
+            }
+            tables.extend(rule.to.iter().flat_map(Template::table_names));
+        }
+        tables
+    }
+
     /// Applies the rule `qualify` of a block to a header. Returns `None` if nothing changes.
     pub(crate) fn qualified(&self, set: &RuleSet, header: &[u8]) -> Option<Vec<u8>> {
         let (_, domain) = self.qualify.iter().find(|(block, _)| block == set)?;

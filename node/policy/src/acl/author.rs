@@ -64,6 +64,16 @@ impl<'a> User<'a> {
     /// Returns the reason why the user may write as `author`, if there is one. An address that the
     /// policy has made from one of theirs is theirs too.
     pub(crate) async fn owns(&self, author: &str, verifier: &dyn Verifier) -> Option<Ownership> {
+        let search = Box::pin(self.find_ownership(author, verifier));
+        let (ownership, misses) = self.definitions.tables.watch_async(search).await;
+        // One reason is enough, whatever other tables might add.
+        if ownership.is_none() {
+            misses.pass_on();
+        }
+        ownership
+    }
+
+    async fn find_ownership(&self, author: &str, verifier: &dyn Verifier) -> Option<Ownership> {
         let change = self.rewritten.iter().find(|change| change.new.eq_ignore_ascii_case(author));
         if let Some(change) = change
             && let Some(ownership) = self.owns_as_given(&change.old, verifier).await

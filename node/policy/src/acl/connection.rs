@@ -13,7 +13,10 @@ use super::{
     tolerance::Strictness, variables::Variables,
 };
 pub use crate::language::endpoints::Service;
-use crate::{accounts::ApplicationPassword, language::endpoints::Endpoints, rewrite::Rewriting};
+use crate::{
+    accounts::ApplicationPassword, language::endpoints::Endpoints, rewrite::Rewriting,
+    tables::Awaited,
+};
 
 /// Addresses that stand for unknown clients in simulations. Most are documentation addresses (RFC
 /// 5737, RFC 3849), but lists of bad networks contain those, so one is not.
@@ -226,6 +229,8 @@ pub struct Transaction {
     pub user_domain: Option<String>,
     /// Checks of the content (`data` only).
     pub content_checks: Option<Arc<dyn Checks>>,
-    /// Set if the rules run several times for this message (`data` only).
+    /// The table for lack of which the envelope or the header could not be rewritten (`data` only).
+    pub awaited_table: Option<Awaited>,
+    /// Set if the rules may run several times for this command.
     pub earlier_acl_runs: Option<Arc<super::repeated::EarlierRuns>>,
 }

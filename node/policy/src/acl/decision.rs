@@ -1,6 +1,6 @@
 //! The decisions of rules.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use ppsw_mail::smtp::{
     codes::{Class, Codes},
@@ -86,6 +86,8 @@ pub struct Decision {
     pub observed: Vec<Observation>,
     /// Makes a permanent refusal temporary. The reply ends with this explanation.
     pub reprieve: Option<String>,
+    /// The tables with `refresh_on_miss` that lack a key which could have changed the verdict.
+    pub missed_tables: Vec<Arc<str>>,
 }
 
 /// An address with the parameters of its `MAIL` or `RCPT` command, such as `NOTIFY=NEVER`.
@@ -180,6 +182,12 @@ impl Edit {
 }
 
 impl Decision {
+    /// Whether the mail is refused for good, or thrown away.
+    #[must_use]
+    pub const fn is_irrevocable(&self) -> bool {
+        matches!(self.verdict, Verdict::Deny(_) | Verdict::Drop(_) | Verdict::Discard)
+    }
+
     /// Returns the reply, if the decision refuses. The given reply codes are defaults, for a
     /// decision that has no code of its own.
     #[must_use]
@@ -235,6 +243,7 @@ impl Default for Decision {
             suspects_virus: false,
             observed: Vec::new(),
             reprieve: None,
+            missed_tables: Vec::new(),
         }
     }
 }

@@ -17,7 +17,7 @@
 //! Many branches concern a client whose host name is unknown because of a temporary DNS failure.
 //! Rules that might not have run if the name were known are *speculative*, and must do nothing
 //! irreversible. [`client_name`] explains this, and [`waiver`] has the exception for the site's own
-//! clients.
+//! clients. [`sources`] deals with the keys that are missing from a table with a source.
 
 mod access;
 mod accounts;
@@ -37,6 +37,7 @@ mod offline;
 mod rates;
 mod refusal;
 mod restrictions;
+mod sources;
 mod verify;
 mod waiver;
 mod why;
@@ -77,7 +78,7 @@ use crate::{
         slots::Domain,
         template::{Facts, Placeholder, Template},
     },
-    tables::Tables,
+    tables::{Misses, Tables},
 };
 
 /// Maximum delay that rules may add to one command, far below the 5 minutes that clients wait (RFC
@@ -237,6 +238,9 @@ async fn decide(
     }
     let verdict = match rules {
         _ if must_still_authenticate => Some(evaluation.defer_for_client_name()),
+        Some(rules) if acls.definitions.tables.has_sources() => {
+            Box::pin(evaluation.stage_with_sources(rules)).await
+        }
         Some(rules) => evaluation.evaluate_rules(rules).await,
         // A stage without rules accepts, except that recipients need a rule that accepts them.
         None if stage == Stage::Rcpt => None,
@@ -351,11 +355,14 @@ impl Evaluation<'_> {
     /// Returns the verdict of the first rule that decides, if any does.
     fn evaluate_rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
         async move {
+            let mut earlier_misses = Misses::default();
             for rule in rules {
                 let outer_notes = self.begin_note();
                 let was_in_warn_rule = self.is_in_warn_rule;
                 self.is_in_warn_rule |= rule.verb == Verb::Warn;
-                let verdict = if self.lacks_client_name() {
+                let verdict = if self.tables().has_sources() {
+                    Box::pin(self.rule_with_sources(rule, &mut earlier_misses)).await
+                } else if self.lacks_client_name() {
                     // Boxed, so that other clients do not pay for the size of this future.
                     Box::pin(self.rule_without_name(rule)).await
                 } else {
@@ -369,6 +376,7 @@ impl Evaluation<'_> {
                     return verdict;
                 }
             }
+            earlier_misses.pass_on();
             None
         }
         .boxed()
@@ -420,8 +428,12 @@ impl Evaluation<'_> {
         let mut endpass = false;
         let mut needs_name = false;
         let mut truth = Truth::Yes;
+        let mut misses = Misses::default();
         for step in &rule.steps {
             match step {
+                Step::Test(test) if self.tables().has_sources() => {
+                    truth = Box::pin(self.test_with_sources(rule, test, &mut misses)).await;
+                }
                 Step::Test(test) if self.has_fast_path(test) => {
                     truth =
                         Truth::of(self.evaluate_simple_condition(&test.condition) != test.negated);
@@ -442,16 +454,19 @@ impl Evaluation<'_> {
         if needs_name && truth == Truth::Yes {
             truth = Truth::NeedsName;
         }
+        misses.pass_on();
         StepsOutcome { truth, endpass }
     }
 
     /// Whether a test can do without `evaluate_test`, which allocates. An explanation cannot,
     /// because only that method takes notes.
     fn has_fast_path(&self, test: &Test) -> bool {
-        self.explanation_notes.is_none()
-            && !self.lacks_client_name()
-            && test.is_plain
-            && self.guessed_fact(test).is_none()
+        self.explanation_notes.is_none() && self.is_simple(test)
+    }
+
+    /// Whether `evaluate_simple_condition` gives the result of a test.
+    fn is_simple(&self, test: &Test) -> bool {
+        !self.lacks_client_name() && test.is_plain && self.guessed_fact(test).is_none()
     }
 
     fn apply_modifier(&mut self, rule: &Rule, step: &Step) {
@@ -472,6 +487,8 @@ impl Evaluation<'_> {
             }
             // The rule has run without the client's host name, and might not have matched with it.
             Step::LockUser(_) if self.check_state.waiver.is_used => {}
+            // An earlier rule might have accepted, if its table were loaded.
+            Step::LockUser(_) if self.check_state.has_skipped_rule => {}
             Step::LockUser(reason) => self.decision.lock_user = Some(reason.fill_reply(self)),
             Step::Delay(delay) => {
                 let text = delay.fill_reply(self);

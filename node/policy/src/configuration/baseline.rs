@@ -35,12 +35,11 @@ const STAGES_OF_MAIL: [Stage; 5] =
 impl Configuration {
     /// Returns this configuration for use as a baseline.
     ///
-    /// A configuration that still awaits its users defers every address, and would thus protect
+    /// A configuration that still awaits users or a source defers every address, and would thus protect
     /// any that a stranger has made up. As a baseline, it knows only those in its files.
     #[must_use]
     pub fn as_baseline(&self) -> Arc<Self> {
-        let mut baseline = self.with_tables(self.tables().with([]));
-        baseline.definitions.awaited_tables = OnceLock::new();
+        let mut baseline = self.with_tables(self.tables().without_sources());
         baseline.definitions.awaits_users = OnceLock::from(false);
         Arc::new(baseline)
     }
@@ -111,7 +110,12 @@ fn facts_in(
         }
     }
     let content_checks = facts.content_checks.clone().map(|it| Arc::new(KnownChecks(it)) as _);
-    Transaction { content_checks, earlier_acl_runs: Some(Arc::new(rates)), ..facts }
+    Transaction {
+        content_checks,
+        earlier_acl_runs: Some(Arc::new(rates)),
+        awaited_table: None,
+        ..facts
+    }
 }
 
 /// Passes questions on to other hosts, and notes the answers that could lead to a refusal.

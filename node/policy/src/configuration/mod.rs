@@ -50,6 +50,9 @@ pub(crate) mod spam_limits;
 mod touched;
 mod trust;
 mod turnover;
+mod unknown;
+#[cfg(test)]
+mod unknown_tests;
 mod verifier;
 #[cfg(test)]
 mod warning_tests;
@@ -96,6 +99,7 @@ use crate::{
 };
 use callouts::Callouts;
 use compile::Compiled;
+use futures::FutureExt as _;
 use ppsw_mail::{AddrSpec, canonical, message::AddressField};
 use verifier::RouteVerifier;
 
@@ -252,7 +256,6 @@ impl Configuration {
             option_lists: option_lists.into(),
             lists: lists.into(),
             return_paths,
-            awaited_tables: OnceLock::new(),
             awaits_users: OnceLock::new(),
             has_records: OnceLock::new(),
             takes_scram: OnceLock::new(),
@@ -331,6 +334,31 @@ impl Configuration {
 
     /// Runs the rules of the connection's personality for one stage.
     pub async fn check(
+        &self,
+        stage: Stage,
+        connection: &mut Connection,
+        transaction: &Transaction,
+        eval_context: &EvaluationContext,
+    ) -> Decision {
+        if !self.tables().awaits_any() && transaction.awaited_table.is_none() {
+            return self.decide(stage, connection, transaction, eval_context).await;
+        }
+        // These futures are boxed, so that they do not enlarge that of every check.
+        let pending_actions = connection.pending_actions.clone();
+        let deciding = self.decide(stage, connection, transaction, eval_context).boxed();
+        let (mut decision, misses) = self.tables().watch_async(deciding).await;
+        let objection =
+            self.defer_if_unknown(stage, &mut decision, misses, connection, transaction);
+        if let Some(objection) = objection.boxed().await {
+            // An order to discard or redirect the message must not outlast the deferred command.
+            connection.pending_actions = pending_actions;
+            objection.apply(&mut decision);
+        }
+        decision
+    }
+
+    /// The part of [`Self::check`] that precedes the deferral for an awaited table.
+    async fn decide(
         &self,
         stage: Stage,
         connection: &mut Connection,
@@ -423,6 +451,27 @@ impl Configuration {
 
     /// Like [`Self::check`], but also explains the decision.
     pub async fn explain(
+        &self,
+        stage: Stage,
+        connection: &mut Connection,
+        transaction: &Transaction,
+        eval_context: &EvaluationContext,
+    ) -> (Decision, Explanation) {
+        let pending_actions = connection.pending_actions.clone();
+        let deciding =
+            self.decide_and_explain(stage, connection, transaction, eval_context).boxed();
+        let ((mut decision, mut explanation), misses) = self.tables().watch_async(deciding).await;
+        let objection =
+            self.defer_if_unknown(stage, &mut decision, misses, connection, transaction);
+        if let Some(objection) = objection.boxed().await {
+            connection.pending_actions = pending_actions;
+            objection.explain(&mut explanation);
+            objection.apply(&mut decision);
+        }
+        (decision, explanation)
+    }
+
+    async fn decide_and_explain(
         &self,
         stage: Stage,
         connection: &mut Connection,
@@ -633,12 +682,6 @@ impl Configuration {
     pub fn set_return_paths(&self, paths: ReturnPaths) {
         // A repeated call passes the same secrets, so its failure does not matter.
         let _ = self.definitions.return_paths.set(paths);
-    }
-
-    /// Names the tables whose sources have not filled them yet. An address that routers seek in one of
-    /// them is deferred instead of failed.
-    pub fn await_tables(&self, tables: Vec<String>) {
-        self.definitions.awaited_tables.get_or_init(|| tables);
     }
 
     /// Whether mail of a user gets tagged return paths (`tag-sender` in `users/settings`).

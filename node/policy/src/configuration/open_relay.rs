@@ -204,6 +204,11 @@ impl Configuration {
     /// Returns one example for each personality that relays for strangers. Sends nothing over the
     /// network.
     pub async fn open_relays(&self) -> Vec<OpenRelay> {
+        // A relay that only waits for a table is open as soon as that has been loaded.
+        self.tables().assume_absent(Box::pin(self.find_open_relays())).await
+    }
+
+    async fn find_open_relays(&self) -> Vec<OpenRelay> {
         let mut found = Vec::new();
         for personality in &self.personality_names() {
             let mut finding = self.open_by_rules(personality).await;

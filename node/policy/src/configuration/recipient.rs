@@ -6,6 +6,7 @@
 //!
 //! A [`Listing`] records whether the policy explicitly lists such a local part.
 
+use futures::FutureExt as _;
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 
 use super::{Configuration, EvaluationContext};
@@ -17,6 +18,7 @@ use crate::{
     },
     language::{diagnostic::Place, listing::Listing},
     route::{MessageContext, Onward, onward},
+    tables::Awaited,
 };
 
 /// The system is not configured correctly (X.3.5).
@@ -34,6 +36,14 @@ pub(super) struct Objection {
 }
 
 impl Objection {
+    pub(super) fn for_awaited_table(awaited: &Awaited) -> Self {
+        Self {
+            verdict: Verdict::Defer(format!("Please try later: {awaited}")),
+            status: NOT_CONFIGURED,
+            rule: "defer what depends on a table that has not been loaded from its source",
+        }
+    }
+
     pub(super) fn apply(self, decision: &mut Decision) {
         decision.verdict = self.verdict;
         decision.rule = Some(Place { line: 0, text: self.rule.into() });
@@ -72,7 +82,9 @@ impl Configuration {
 
         if !decision.unchecked_routes.is_empty() {
             // Boxed, so that this rare case does not enlarge the future of every check.
-            return Box::pin(self.hold_for_routes(decision, connection, transaction, eval_context))
+            return self
+                .hold_for_routes(decision, connection, transaction, eval_context)
+                .boxed()
                 .await;
         }
 
@@ -83,14 +95,9 @@ impl Configuration {
             return Some(Objection { verdict, status: BAD_SYNTAX, rule });
         }
         // Without a listing, the local part has no route, and there is nothing more to check.
-        Box::pin(self.check_untrusted_route(
-            recipient,
-            connection,
-            transaction,
-            eval_context,
-            listing?,
-        ))
-        .await
+        self.check_untrusted_route(recipient, connection, transaction, eval_context, listing?)
+            .boxed()
+            .await
     }
 
     /// Holds a message instead of giving it a recipient whose route would be refused in `RCPT`. The

@@ -6,7 +6,10 @@
 //! The basic test is a comparison. If the rules accept a recipient from this client, but refuse it
 //! from made-up unknown clients (*strangers*), then they trust the client for who it is.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+};
 
 use ppsw_base::SenderKind;
 
@@ -230,7 +233,9 @@ impl Configuration {
             is_simulation: true,
             ..eval_context.context(&verifier, None)
         };
-        evaluate::run(self.acls(), stage, connection, &transaction, context).await
+        // A deferral of the made-up strangers would make any client look trusted.
+        let run = pin!(evaluate::run(self.acls(), stage, connection, &transaction, context));
+        self.tables().assume_absent(run).await
     }
 
     pub(super) fn simulated_verifier(&self) -> RouteVerifier<'_> {

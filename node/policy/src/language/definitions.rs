@@ -29,8 +29,6 @@ pub(crate) struct Definitions {
     pub(crate) lists: Arc<[List]>,
     /// Set before the configuration is used for mail.
     pub(crate) return_paths: OnceLock<ReturnPaths>,
-    /// The tables that their sources have not filled yet.
-    pub(crate) awaited_tables: OnceLock<Vec<String>>,
     /// Caches whether the policy is still waiting for its first user.
     pub(crate) awaits_users: OnceLock<bool>,
     /// Caches whether users can log in with SCRAM-SHA-256.
@@ -57,7 +55,6 @@ impl Definitions {
             option_lists: Arc::clone(&self.option_lists),
             lists: Arc::clone(&self.lists),
             return_paths: self.return_paths.clone(),
-            awaited_tables: self.awaited_tables.clone(),
             awaits_users: OnceLock::new(),
             takes_scram: self.takes_scram.clone(),
             has_records: OnceLock::new(),

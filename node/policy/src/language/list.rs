@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     accounts::ORIGIN,
-    tables::{Expression, Search, Tables, line::folded, local_part::without_suffix},
+    tables::{Expression, Misses, Search, Tables, line::folded, local_part::without_suffix},
 };
 
 /// The kind of items in a list.
@@ -106,13 +106,44 @@ impl List {
     /// Whether the list contains the subject. If no item matches, it does so only if the last item
     /// is negated: `!a.example` alone contains every other domain.
     pub(crate) fn holds(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
-        for item in &self.items {
-            if item.matcher.matches(subject, world) {
-                item.matcher.report_exact_entry(subject, world);
-                return !item.negated;
-            }
+        if world.tables.has_sources() {
+            return self.holds_with_sources(subject, world);
         }
-        self.items.last().is_some_and(|item| item.negated)
+        let decider = self.items.iter().find(|item| item.matcher.takes(subject, world));
+        self.result_of(decider)
+    }
+
+    /// Like [`Self::holds`], but passes on only the misses that could change the result. A subject
+    /// that a later item contains is in the list, whether an earlier table has it or not.
+    fn holds_with_sources(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
+        let mut may_include = Misses::default();
+        let mut may_exclude = Misses::default();
+        let decider = self.items.iter().find(|item| {
+            let (is_match, misses) = world.tables.watch(|| item.matcher.takes(subject, world));
+            if !is_match {
+                let open = if item.negated { &mut may_exclude } else { &mut may_include };
+                open.add(misses);
+            } else if item.matcher.tables().is_empty() {
+                // An entry of a table is certain, but a named list can match because of a miss.
+                misses.pass_on();
+            }
+            is_match
+        });
+        let is_contained = self.result_of(decider);
+        if is_contained {
+            may_exclude.pass_on()
+        } else {
+            may_include.pass_on()
+        }
+        is_contained
+    }
+
+    /// Whether the list contains a subject for which this is the first item that matches.
+    fn result_of(&self, decider: Option<&Item>) -> bool {
+        match decider {
+            Some(item) => !item.negated,
+            None => self.items.last().is_some_and(|item| item.negated),
+        }
     }
 
     /// Whether the list contains a host whose name is not known, or `None` if the name matters.
@@ -200,6 +231,15 @@ impl Matcher {
             Self::Placeholder(template) => Some(template),
             _ => None,
         }
+    }
+
+    /// Whether this matches. If so, it also reports an entry that names the subject exactly.
+    fn takes(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
+        let is_match = self.matches(subject, world);
+        if is_match {
+            self.report_exact_entry(subject, world);
+        }
+        is_match
     }
 
     /// After a match, calls [`Facts::found_entry`] if this names the subject exactly.

@@ -25,14 +25,23 @@ impl Definitions {
     /// Fills in the text of a condition `lookup`. As in a search, an entry for the whole recipient
     /// comes before one that lacks the suffix.
     pub(crate) fn look_up(&self, text: &Template, facts: &dyn Facts) -> Option<String> {
-        text.fill(facts).or_else(|| {
-            if !self.options.is_delimiter_everywhere || !reads_local_part(text) {
-                return None;
-            }
-            let address = facts.placeholder(Placeholder::Address);
-            let delimiters = self.delimiters_in(AddrSpec::new(&address).local())?;
-            text.fill(&WithoutSuffix { facts, delimiters })
-        })
+        let (whole, mut misses) = self.tables.watch(|| text.fill(facts));
+        let found = whole.or_else(|| {
+            let found = self.look_up_without_suffix(text, facts)?;
+            misses.cover(|_| true);
+            Some(found)
+        });
+        misses.pass_on();
+        found
+    }
+
+    fn look_up_without_suffix(&self, text: &Template, facts: &dyn Facts) -> Option<String> {
+        if !self.options.is_delimiter_everywhere || !reads_local_part(text) {
+            return None;
+        }
+        let address = facts.placeholder(Placeholder::Address);
+        let delimiters = self.delimiters_in(AddrSpec::new(&address).local())?;
+        text.fill(&WithoutSuffix { facts, delimiters })
     }
 
     /// Returns the delimiters if they apply to conditions, and a local part contains one.

@@ -131,6 +131,9 @@ impl AddressResolver<'_> {
         if router.no_verify && self.verify {
             return Err("not for verification");
         }
+        if self.routes.definitions.tables.has_sources() {
+            return self.unmet_with_sources(router, &view).map_or(Ok(view), Err);
+        }
         for (condition, source_text) in &router.conditions {
             if !self.holds(condition, &view) {
                 return Err(source_text);
@@ -294,6 +297,7 @@ impl AddressResolver<'_> {
             To::Text(template) => template.value(view),
             To::Lines(name) => {
                 let name = table_name(name, view)?;
+                self.routes.definitions.tables.need_whole(&name);
                 let lines = self.routes.definitions.tables.lines(&name);
                 if let Some(notes) = view.notes {
                     let found = lines
@@ -559,6 +563,9 @@ impl AddressResolver<'_> {
             && let Some(misfit) = self.untrusted_route_error(view.address, view)
         {
             return Err(misfit);
+        }
+        if let Some(changes) = &transport.client.changes {
+            self.need_tables_of(changes, view);
         }
         if let Some(set) = transport.client.changes.as_ref().and_then(|it| it.rewriting.as_ref()) {
             let Routes { rewrites, definitions, .. } = self.routes;

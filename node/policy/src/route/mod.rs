@@ -30,6 +30,7 @@ mod reason;
 pub mod redirect;
 mod resolver;
 pub(crate) mod router;
+mod sources;
 mod target;
 mod trace;
 mod trail;

@@ -110,7 +110,13 @@ impl AddressResolver<'_> {
             Ok(hops) => hops,
             Err(error) => return outcome_for_bad_value(router, &error),
         };
-        let policies = match tls_policies(options, view, &hops, transport.tls) {
+        let tables = &self.routes.definitions.tables;
+        let (policies, misses) = tables.watch(|| tls_policies(options, view, &hops, transport.tls));
+        // The TLS policy matters only for a connection, and no entry can prevent a failure.
+        if !self.verify || self.calls_out {
+            misses.only_unknown().pass_on();
+        }
+        let policies = match policies {
             Ok(policies) => policies,
             Err(error) => return outcome_for_bad_value(router, &error),
         };

@@ -57,9 +57,6 @@ pub(crate) const ROUTE_CONCURRENT: usize = 32;
 /// Reason for all addresses while a node has no policy.
 const NO_ROUTERS: &str = "the policy has no routers yet";
 
-/// Reason for an address that a table source may still provide.
-const TABLE_AWAITED: &str = "the table of addresses has not been loaded from its source yet";
-
 /// Reason for an address while the policy waits for its first user.
 const USERS_AWAITED: &str = "the policy has no users yet";
 
@@ -103,20 +100,24 @@ pub(super) enum Forwards {
 struct LookupCache<K, V>(Mutex<HashMap<K, Arc<OnceCell<V>>>>);
 
 /// The result of a step for an address, or for one of its copies.
-struct StepResult {
+pub(super) struct StepResult {
     /// Index of the router that made this copy. `None` for the address itself.
     copy_router: Option<usize>,
     errors_to: Option<Arc<str>>,
-    output: RouterOutput,
+    pub(super) output: RouterOutput,
     /// Status code of the reason, if the address cannot be delivered.
     status: Status,
 }
 
 impl StepResult {
     /// Returns a final result that does not come from a router.
-    fn unrouted(address: &Address, result: RouteResult, status: Status) -> Self {
+    pub(super) fn unrouted(address: &Address, result: RouteResult, status: Status) -> Self {
         let output = RouterOutput::Final(result);
         Self { copy_router: None, errors_to: address.errors_to.clone(), output, status }
+    }
+
+    pub(super) const fn is_failure(&self) -> bool {
+        matches!(self.output, RouterOutput::Final(RouteResult::Fail(_)))
     }
 
     /// Defers an address that was not routed before the deadline.
@@ -440,45 +441,37 @@ impl<'a> AddressResolver<'a> {
         if self.expands { format!("{status} {why}") } else { why }
     }
 
-    /// Turns failures into deferrals if the routers have looked for the address in a table that has
-    /// not been filled yet. A missing entry then does not mean that the user is unknown, and a
-    /// failure would bounce valid mail.
-    fn defer_if_table_awaited(&self, address: &Address, results: &mut [StepResult]) {
+    /// Turns failures into deferrals if the routers have looked for the address among the users of
+    /// a new site, whose administrator has yet to enter them (`await_users`).
+    fn defer_if_users_awaited(&self, address: &Address, results: &mut [StepResult]) {
+        let definitions = self.routes.definitions;
         for result in results {
-            if matches!(result.output, RouterOutput::Final(RouteResult::Fail(_)))
-                && let Some(why) = self.reason_to_await(address)
+            if result.is_failure()
+                && definitions.awaits_users()
+                && self.searched_tables(address).iter().any(|table| definitions.lists_users(table))
             {
-                result.output = RouterOutput::Final(RouteResult::Defer(why.to_owned()));
+                result.output = RouterOutput::Final(RouteResult::Defer(USERS_AWAITED.to_owned()));
                 result.status = Status::CONFIGURATION;
             }
         }
     }
 
-    /// Says why an address may still appear in one of the tables that are searched for it.
-    ///
-    /// Either a *source*, such as a command that queries LDAP, has yet to fill the table for the
-    /// first time, or the administrator of a new site has yet to enter the users.
-    fn reason_to_await(&self, address: &Address) -> Option<&'static str> {
-        let definitions = self.routes.definitions;
-        let unfilled = definitions.awaited_tables.get().map_or(&[][..], Vec::as_slice);
-        let awaits_users = definitions.awaits_users();
-        if unfilled.is_empty() && !awaits_users {
-            return None;
-        }
-
-        let searched = self.searched_tables(address);
-        if searched.iter().any(|table| unfilled.contains(table)) {
-            return Some(TABLE_AWAITED);
-        }
-        if awaits_users && searched.iter().any(|table| definitions.lists_users(table)) {
-            return Some(USERS_AWAITED);
-        }
-        None
-    }
-
     /// Asks the routers about an address, in order. Returns a result for each copy, and last the
     /// one for the address itself. `tried` receives the route trace.
     async fn step(
+        &self,
+        address: &Address,
+        tried: Option<&mut Vec<TriedRouter>>,
+    ) -> Vec<StepResult> {
+        if self.routes.definitions.tables.has_sources() {
+            // Boxed, so that other sites do not pay for the size of this future.
+            return Box::pin(self.step_with_sources(address, tried)).await;
+        }
+        self.ask_routers(address, tried).await
+    }
+
+    /// The part of [`Self::step`] that takes the tables as they are.
+    pub(super) async fn ask_routers(
         &self,
         address: &Address,
         tried: Option<&mut Vec<TriedRouter>>,
@@ -550,14 +543,14 @@ impl<'a> AddressResolver<'a> {
             let copy_router = if is_copy { Some(index) } else { None };
             results.push(StepResult { copy_router, errors_to, output, status });
             if !is_copy {
-                self.defer_if_table_awaited(address, &mut results);
+                self.defer_if_users_awaited(address, &mut results);
                 return results;
             }
             declines = DeclineReasons::default();
         }
 
         results.push(self.fail_unrouteable(address, last_router, declines));
-        self.defer_if_table_awaited(address, &mut results);
+        self.defer_if_users_awaited(address, &mut results);
         results
     }
 
@@ -633,7 +626,12 @@ impl<'a> AddressResolver<'a> {
                 Verified::No(why) | Verified::Later(why) | Verified::Unresolved(why) => Some(why),
             }
         });
-        match self.errors_to_faults.get(text.clone(), verification).await {
+        let fault = if self.shares_lookups() {
+            self.errors_to_faults.get(text.clone(), verification).await
+        } else {
+            verification.await
+        };
+        match fault {
             None => Some(text.as_str().into()),
             Some(why) => {
                 if let Some(notes) = view.notes {
@@ -660,7 +658,7 @@ impl<'a> AddressResolver<'a> {
             _ => false,
         };
         // A verification follows one address, so it has nobody to share with.
-        if is_shared && !self.verify {
+        if is_shared && !self.verify && self.shares_lookups() {
             self.hosts.get((index, key.to_owned()), search).await
         } else {
             search.await

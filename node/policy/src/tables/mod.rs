@@ -14,6 +14,9 @@
 //! - [`Tables::lookup`] falls back to networks instead, and also reads pattern tables.
 //! - [`Tables::find`] returns a match of each kind, without choosing between them.
 //! - A [`Search`] tries ever less specific keys in several tables, as Postfix does.
+//!
+//! A key that is missing from a table with a source may be unknown instead of absent. Each lookup
+//! records that, as the module `sources` explains.
 
 mod comparison;
 mod expression;
@@ -25,8 +28,15 @@ mod patterns;
 mod plain;
 mod search;
 mod shards;
+mod sources;
 
-use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, ops::Range, sync::Arc};
+use std::{
+    borrow::Cow,
+    collections::BTreeMap,
+    net::IpAddr,
+    ops::Range,
+    sync::{Arc, OnceLock},
+};
 
 use ppsw_base::ascii;
 use ppsw_mail::{AddrSpec, canonical_address, canonical_path};
@@ -35,12 +45,14 @@ use line::folded;
 use map::Map;
 use patterns::Patterns;
 use shards::Shards;
+use sources::Sources;
 
 pub use expression::{BadExpression, Expression};
 pub(crate) use patterns::PatternRule;
 pub use plain::is_plain;
 pub(crate) use search::{Conventions, NULL_SENDER};
 pub use search::{Hit, Order, Parents, Search};
+pub use sources::{Awaited, Lookup, Misses, TableSource};
 
 /// All tables of one version. Immutable, so readers share it.
 #[derive(Debug, Default)]
@@ -50,6 +62,8 @@ pub struct Tables {
     /// suffix such as `+x`, and the domains in which a bare local part is tried too. This is `None`
     /// until the policy has been compiled.
     conventions: Option<Arc<dyn Conventions>>,
+    /// Set before the tables are used for mail, if a missing key can be other than absent.
+    sources: OnceLock<Arc<Sources>>,
 }
 
 /// A parsed file. All versions with the same file share it.
@@ -151,7 +165,7 @@ impl Tables {
     pub(crate) fn with(&self, parsed: impl IntoIterator<Item = Parsed>) -> Self {
         let mut tables = self.tables.clone();
         parsed.into_iter().for_each(|file| tables.insert(file.name, file.table));
-        Self { tables, conventions: self.conventions.clone() }
+        Self { tables, conventions: self.conventions.clone(), sources: self.sources.clone() }
     }
 
     pub(crate) fn with_conventions(self, conventions: Arc<dyn Conventions>) -> Self {
@@ -167,6 +181,14 @@ impl Tables {
     /// longest prefix, the first pattern, or the line of a list. Returns `None` if the table does
     /// not exist.
     pub fn find(&self, table: &str, key: &str) -> Option<Vec<TableMatch<'_>>> {
+        let found = self.matches(table, key);
+        if found.as_ref().is_none_or(Vec::is_empty) {
+            self.note_miss(table);
+        }
+        found
+    }
+
+    fn matches(&self, table: &str, key: &str) -> Option<Vec<TableMatch<'_>>> {
         let map = match &self.table(table)?.entries {
             Entries::Map(map) => map,
             Entries::Patterns(patterns) => return Some(patterns.find(key).into_iter().collect()),
@@ -196,13 +218,16 @@ impl Tables {
     /// `domains/botolph.cam.ac.uk/aliases`, `users/cyrus`. For an entry without a value, returns
     /// `Some("")`.
     pub fn get(&self, table: &str, key: &str) -> Option<&str> {
-        let map = self.map(table)?;
-        map.get(&map.form(key))
+        self.noted(table, self.map(table).and_then(|map| map.get(&map.form(key))))
     }
 
     /// Looks up a whole key in a map or a pattern table. In a map, an IP address also matches the
     /// longest prefix.
     pub fn lookup(&self, table: &str, key: &str) -> Option<TableMatch<'_>> {
+        self.noted(table, self.best_match(table, key))
+    }
+
+    fn best_match(&self, table: &str, key: &str) -> Option<TableMatch<'_>> {
         match &self.table(table)?.entries {
             Entries::Map(map) => match map.entry(&map.form(key)) {
                 Some(entry) => Some(TableMatch::new("exact", entry)),
@@ -239,15 +264,16 @@ impl Tables {
     /// Returns the value of the most specific entry for a domain: the domain itself, `*.domain`,
     /// `*.parent`, and so on, up to `*`.
     pub fn get_partial(&self, table: &str, domain: &str) -> Option<&str> {
-        let map = self.map(table)?;
-        let domain = map.form(domain);
-        let entry = map.entry(&domain).or_else(|| best_wildcard(map, &domain))?;
-        Some(entry.value)
+        let entry = self.map(table).and_then(|map| {
+            let domain = map.form(domain);
+            map.entry(&domain).or_else(|| best_wildcard(map, &domain))
+        });
+        Some(self.noted(table, entry)?.value)
     }
 
     /// Returns the value of the longest prefix that contains `address`.
     pub fn get_net(&self, table: &str, address: IpAddr) -> Option<&str> {
-        self.map(table)?.net(address).map(|entry| entry.value)
+        Some(self.noted(table, self.map(table).and_then(|map| map.net(address)))?.value)
     }
 
     /// Whether `self` and `other` share one parsed file for a table. Contents are not compared.
@@ -257,12 +283,16 @@ impl Tables {
 
     /// Whether the table exists. It may be empty.
     pub fn has(&self, table: &str) -> bool {
-        self.table(table).is_some()
+        self.noted(table, self.table(table)).is_some()
     }
 
     /// Returns the lines of a list, such as `lists/punting/members` or `domains/…/managers`.
     pub fn lines(&self, table: &str) -> Option<&[String]> {
-        self.list(table).map(|list| &*list.lines)
+        let lines = self.list(table).map(|list| &*list.lines);
+        if lines.is_none_or(<[String]>::is_empty) {
+            self.note_miss(table);
+        }
+        lines
     }
 
     /// The names of all tables, in any order.
@@ -295,7 +325,11 @@ impl Tables {
 
     /// Number of entries of a map or lines of a list. 0 if the table does not exist.
     pub fn len(&self, table: &str) -> usize {
-        self.table(table).map_or(0, Table::len)
+        let len = self.table(table).map_or(0, Table::len);
+        if len == 0 {
+            self.note_miss(table);
+        }
+        len
     }
 
     fn map(&self, table: &str) -> Option<&Map> {

@@ -7,7 +7,7 @@ use ppsw_mail::{
     local_part::{quoted, unquoted},
 };
 
-use super::{TableMatch, Tables, local_part::split_suffix};
+use super::{TableMatch, Tables, local_part::split_suffix, sources::canonical_name};
 
 /// The key of the null sender.
 pub(crate) const NULL_SENDER: &str = "<>";
@@ -122,6 +122,20 @@ impl Tables {
 
     /// Like [`Self::search`], but reports the table, the key and the result of each lookup.
     pub fn search_with<'a>(
+        &'a self,
+        search: &'a Search,
+        key: &str,
+        on_lookup: impl FnMut(&str, &str, Option<&TableMatch<'_>>),
+    ) -> Option<Hit<'a>> {
+        let (hit, mut misses) = self.watch(|| self.first_hit(search, key, on_lookup));
+        if let Some(hit) = &hit {
+            misses.cover(|table| canonical_name(table) == canonical_name(hit.table));
+        }
+        misses.pass_on();
+        hit
+    }
+
+    fn first_hit<'a>(
         &'a self,
         search: &'a Search,
         key: &str,

@@ -24,7 +24,7 @@ use ppsw_mail::{
 use super::{Dialogue, Driver, MailTransaction, user};
 use crate::{
     AddressPlace, Configuration, ContentNeeds, Options, Rewriting, RuleSet, Stage, Verdict,
-    configuration::outgoing::SignedNames,
+    configuration::outgoing::SignedNames, tables::Awaited,
 };
 
 /// Longest accepted header, which is buffered so that it can be changed. Same as Exim's
@@ -113,7 +113,8 @@ impl MailTransaction {
         if is_reinjection {
             self.kind = SenderKind::Stranger;
         } else {
-            self.rewrite_envelope(&policy);
+            let ((), misses) = policy.tables().watch(|| self.rewrite_envelope(&policy));
+            self.facts.awaited_table = misses.unknown();
         }
 
         self.facts.id = Some(id);
@@ -226,6 +227,8 @@ pub struct EditedHeader {
     pub added: String,
     pub fields: Vec<u8>,
     pub rewritten: Vec<Rewriting>,
+    /// The table for lack of which an address could not be rewritten.
+    pub awaited_table: Option<Awaited>,
     pub facts: HeaderFacts,
     /// The value of the first [`TICKET_FIELD`], which identifies a message that a content filter
     /// returns. All such fields are removed.
@@ -247,7 +250,9 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             // absence identifies our own clients.
             let is_submitted = !self.spares_signed || self.fix_up.is_some();
             drop_fields(&mut header.fields, policy.options(), is_submitted);
-            self.rewrite_addresses(policy, rule_set, &mut header);
+            let ((), misses) =
+                policy.tables().watch(|| self.rewrite_addresses(policy, rule_set, &mut header));
+            header.awaited_table = misses.unknown();
         }
         if let Some(inputs) = &self.fix_up {
             self.apply_fix_ups(inputs, &mut header);

@@ -314,6 +314,9 @@ impl Credentials {
         service: &'static str,
         (client, server): (IpAddr, Option<IpAddr>),
     ) -> Answer {
+        if policy.is_login_unknown(&self.user) {
+            return Answer::Unavailable;
+        }
         let user = self.user.clone();
         let options = policy.options();
         let answer = if !options.has_login_server() || policy.password_hash(&user).is_some() {

@@ -318,6 +318,9 @@ impl Session {
     /// An unknown user gets a made-up challenge, the *decoy*, and fails only at the proof. The
     /// reply therefore does not reveal which users exist.
     async fn send_scram_challenge(&mut self, first: ClientFirst) -> Result<State, Lost> {
+        if self.policy().is_login_unknown(&first.user) {
+            return self.defer_login().await;
+        }
         let login = self.policy().login_for(&first.user);
         let user = login.as_ref().unwrap_or(&first.user);
         let hash = self.policy().password_hash(user).map(str::to_owned);
@@ -407,13 +410,15 @@ impl Session {
                 self.accept_login(mechanism, user, hash.into()).await
             }
             Answer::Wrong => self.refuse_login(mechanism, &user, Some(guess)).await,
-            // An outage must not look like a wrong password. After a 535, mail programs forget the
-            // stored password, and servers bounce their mail.
-            Answer::Unavailable | Answer::UnavailableForUser => {
-                let text = "Passwords cannot be checked now, try again later";
-                self.say(Reply::new(454, reply::POLICY_LATER, text), State::Ready).await
-            }
+            Answer::Unavailable | Answer::UnavailableForUser => self.defer_login().await,
         }
+    }
+
+    /// Says that a password cannot be checked. An outage must not look like a wrong password: after
+    /// a 535, mail programs forget the stored password, and servers bounce their mail.
+    async fn defer_login(&mut self) -> Result<State, Lost> {
+        let text = "Passwords cannot be checked now, try again later";
+        self.say(Reply::new(454, reply::POLICY_LATER, text), State::Ready).await
     }
 
     /// Refuses a login. The reply is the same for a wrong password and for a locked user.

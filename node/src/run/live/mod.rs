@@ -34,7 +34,7 @@ use ppsw_policy::{
     Configuration, POLICY, Problem,
     limits::CONFIGURATION_ERRORS_MAX,
     return_path::ReturnPaths,
-    tables::{Parsed, SharedTable, Tables},
+    tables::{Parsed, SharedTable, TableSource, Tables},
 };
 use ppsw_proto::control as pb;
 use tokio::sync::{oneshot, watch};
@@ -56,8 +56,8 @@ struct Shared {
     /// The secrets for SRS and BATV addresses. All configurations share them, so that a bounce is
     /// still recognised after a push.
     return_paths: ReturnPaths,
-    /// The tables that have a `[[table_source]]`.
-    sourced_tables: Vec<String>,
+    /// The settings of the commands that fill tables.
+    sources: Vec<TableSourceConfig>,
 }
 
 /// Weak references to parsed files, by path and content.
@@ -109,8 +109,7 @@ impl Running {
 
 impl Live {
     pub(super) fn new(sources: &[TableSourceConfig]) -> Self {
-        let sourced_tables = sources.iter().map(|source| source.table.clone()).collect();
-        Self(Arc::new(Shared { sourced_tables, ..Shared::default() }))
+        Self(Arc::new(Shared { sources: sources.to_vec(), ..Shared::default() }))
     }
 
     pub(super) fn return_paths(&self) -> ReturnPaths {
@@ -245,13 +244,13 @@ impl Live {
         .map_err(CompileError::Wrong)?;
         // `separate` is `None` for files that will not become active, as in a dry run.
         if let Some(set_without_push) = &files.separate {
-            // A table source is a command that fills a table, for example from LDAP. Until it has
-            // run, the pushed file may lack valid users, so routers must defer the addresses that
-            // they seek there instead of failing them. We can tell that it has run because it
-            // always sets its table without a push, even if its output equals the pushed file.
-            let mut unfilled_tables = self.0.sourced_tables.clone();
-            unfilled_tables.retain(|table| !set_without_push.contains(&table_path(table)));
-            configuration.await_tables(unfilled_tables);
+            // A source that has succeeded has set its table without a push, even if its output
+            // equals the pushed file.
+            configuration.tables().set_sources(self.0.sources.iter().map(|source| TableSource {
+                table: source.table.as_str().into(),
+                is_awaited: !set_without_push.contains(&table_path(&source.table)),
+                refreshes_on_miss: source.refresh_on_miss,
+            }));
         }
 
         let mut cache = self.0.table_cache.locked();

@@ -18,6 +18,7 @@ use crate::{
         },
         decision::{Stage, Verdict},
         rule::Rule,
+        tolerance::Tolerance,
     },
     dns::DnsError,
     language::{
@@ -32,6 +33,20 @@ use crate::{
 
 /// Stands for the name of a client that has none.
 pub(super) const UNKNOWN: &str = "unknown";
+
+/// The texts to search for, in order.
+#[derive(Default)]
+struct Keys {
+    texts: Vec<String>,
+    /// The DNS has failed to give the real ones.
+    are_unknown: bool,
+}
+
+impl From<Vec<String>> for Keys {
+    fn from(texts: Vec<String>) -> Self {
+        Self { texts, are_unknown: false }
+    }
+}
 
 /// Returns the entry for the first key that has one. `lacks_client_name` is set if the keys
 /// describe a client whose host name the DNS has failed to give.
@@ -128,11 +143,23 @@ impl Evaluation<'_> {
             return self.apply_action(rule, action.as_str().into(), key).await;
         }
 
-        let keys = self.lookup_keys(key).await;
+        let Keys { texts: keys, are_unknown } = self.lookup_keys(key).await;
         let tables = &self.acls.definitions.tables;
         let lacks_client_name = key == Key::Client && self.lacks_client_name();
-        let Some(hit) = find_entry(tables, search, &keys, lacks_client_name) else {
+        let (hit, mut misses) =
+            tables.watch(|| find_entry(tables, search, &keys, lacks_client_name));
+        // An entry for a domain usually refuses the recipients that the table does not name. For
+        // other keys, an exception is too rare to make every blocked sender wait for the source.
+        if let Some(hit) = hit.as_ref().filter(|_| key != Key::Address(EnvelopeRole::Recipient)) {
+            misses.cover(|table| table == hit.table);
+            misses = misses.only_unknown();
+        }
+        misses.pass_on();
+        let Some(hit) = hit else {
             self.explain_effect(|| format!("no entry for {}", keys.join(" or ")));
+            if are_unknown && matches!(key, Key::Mx(_)) {
+                return Box::pin(self.defer_for_mail_hosts()).await;
+            }
             return None;
         };
         let table = hit.table;
@@ -140,6 +167,9 @@ impl Evaluation<'_> {
         if lacks_client_name && found.key == UNKNOWN {
             // With its name, the client would not have matched, so no refusal may be permanent.
             self.assume_no_name();
+        }
+        if are_unknown && key == Key::ReverseClient && hit.key == UNKNOWN {
+            self.forbid_refusal("Your host name cannot be looked up now, please try later");
         }
         self.explain_effect(|| {
             format!("{table}, line {}: {} {}", found.line, found.key, found.value)
@@ -162,15 +192,29 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Returns the texts to search for, in order.
-    async fn lookup_keys(&self, key: Key) -> Vec<String> {
+    /// Keeps mail from passing a table of mail hosts while the DNS does not name them. The site's
+    /// own clients are exempt, because they often cannot retry.
+    async fn defer_for_mail_hosts(&mut self) -> Option<Verdict> {
+        if self.connection.strictness.allows(Tolerance::Dns)
+            && self.context.verifier.is_own_client(self.connection, &self.transaction.sender).await
+        {
+            return None;
+        }
+        let text = "The mail hosts of the domain cannot be looked up now, please try later";
+        self.defer_if_permit(Refusal::new(451, "4.4.3", text.to_owned()))
+    }
+
+    async fn lookup_keys(&self, key: Key) -> Keys {
         match key {
             Key::ReverseClient => {
-                let name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
-                vec![name, self.connection.client.ip().to_canonical().to_string()]
+                let name = self.reverse_name().await;
+                let are_unknown = matches!(name, Err(DnsError::Temporary(_)));
+                let name = name.unwrap_or_else(|_| UNKNOWN.to_owned());
+                let address = self.connection.client.ip().to_canonical().to_string();
+                Keys { texts: vec![name, address], are_unknown }
             }
             Key::Mx(role) => self.mail_hosts(role).await,
-            Key::Client | Key::Helo | Key::Address(_) | Key::Login => self.given_keys(key),
+            Key::Client | Key::Helo | Key::Address(_) | Key::Login => self.given_keys(key).into(),
         }
     }
 
@@ -199,13 +243,13 @@ impl Evaluation<'_> {
     }
 
     /// Returns the name of each mail host of the sender or recipient, followed by its addresses.
-    async fn mail_hosts(&self, role: EnvelopeRole) -> Vec<String> {
+    async fn mail_hosts(&self, role: EnvelopeRole) -> Keys {
         let mailbox = AddrSpec::new(self.envelope_address(role).unwrap_or_default());
         if let Some(address) = domain_literal(mailbox.domain()) {
-            return vec![address.to_string()];
+            return vec![address.to_string()].into();
         }
         if mailbox.domain().is_empty() || self.context.is_simulation {
-            return Vec::new();
+            return Keys::default();
         }
 
         let domain = mailbox.canonical_domain();
@@ -213,20 +257,26 @@ impl Evaluation<'_> {
         let hosts = match dns.mx(&domain).await {
             Ok(hosts) => hosts.into_iter().map(|mx| mx.host).collect(),
             Err(DnsError::NoRecord) => vec![domain.into_owned()],
-            Err(DnsError::NoName | DnsError::Temporary(_)) => Vec::new(),
+            Err(DnsError::NoName) => Vec::new(),
+            Err(DnsError::Temporary(_)) => return Keys { texts: Vec::new(), are_unknown: true },
         };
 
         let hosts = hosts.into_iter().filter(|host| !host.is_empty()).take(limits::MX_HOSTS_MAX);
         let lookups = hosts.map(|host| async move {
-            let addresses = dns.addresses(&host).await.unwrap_or_default();
+            let addresses = dns.addresses(&host).await;
+            let are_unknown = matches!(addresses, Err(DnsError::Temporary(_)));
+            let addresses = addresses.unwrap_or_default();
             let addresses = addresses.iter().take(limits::HOST_ADDRESSES_MAX);
             let mut keys = Vec::with_capacity(1 + addresses.len());
             keys.push(host);
             keys.extend(addresses.map(IpAddr::to_string));
-            keys
+            Keys { texts: keys, are_unknown }
         });
         let lookups: Vec<_> = lookups.collect();
-        futures::future::join_all(lookups).await.concat()
+        let hosts = futures::future::join_all(lookups).await;
+        // Many domains have one host that is broken for good, which must not delay their mail.
+        let are_unknown = !hosts.is_empty() && hosts.iter().all(|host| host.are_unknown);
+        Keys { texts: hosts.into_iter().flat_map(|host| host.texts).collect(), are_unknown }
     }
 
     /// Refuses a sender that does not belong to the user.

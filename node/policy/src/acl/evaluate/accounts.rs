@@ -159,7 +159,7 @@ impl Evaluation<'_> {
         let Some(rate) = password.rate() else { return false };
         // The leading NUL keeps this counter apart from those named after a client or a user.
         let key = format!("\0password {}", password.id());
-        self.charge(rate, &key).await == RateOutcome::Within
+        self.charge_once(rate, &key).await == RateOutcome::Within
     }
 
     /// Refuses a message unless the password may use every address in its `From` field.

@@ -45,6 +45,10 @@ pub(super) struct CheckState {
     pub(super) waiver: ClientNameWaiver,
     /// A speculative rule wanted to discard or redirect the message, so the command is deferred.
     pub(super) is_withheld: bool,
+    /// An `accept` rule was skipped, because it depends on an awaited table.
+    pub(super) has_skipped_rule: bool,
+    /// A rule that has called the current one may refuse because its ACL accepts.
+    pub(super) is_inverted: bool,
     /// The message is discarded, so no further rule runs.
     pub(super) discards: bool,
     /// A refusal closes the connection.

@@ -26,9 +26,10 @@ use crate::{
 };
 
 const NAME_UNAVAILABLE: &str = "Your host name cannot be looked up now, please try later";
+const TABLE_AWAITED: &str = "Please try later: a table has not been loaded from its source yet";
 
 /// Whether a step may be left out when its `accept` rule is skipped.
-fn is_skippable(step: &Step) -> bool {
+pub(super) fn is_skippable(step: &Step) -> bool {
     matches!(step, Step::Test(_) | Step::Log(_) | Step::Control(_))
 }
 
@@ -154,7 +155,10 @@ impl Evaluation<'_> {
     }
 
     pub(super) fn defer_for_client_name(&mut self) -> Verdict {
-        self.reason = Some(NAME_UNAVAILABLE.to_owned());
+        // The rules after one that lacks a table are speculative too, as `super::sources` explains.
+        let why =
+            if self.connection.is_name_unavailable { NAME_UNAVAILABLE } else { TABLE_AWAITED };
+        self.reason = Some(why.to_owned());
         self.codes = Codes::of(DIRECTORY);
         Verdict::Defer(self.refusal_text(None, Class::Later))
     }

@@ -20,6 +20,7 @@ use crate::{
         slots::TableName,
         template::{Placeholder, found},
     },
+    tables::Misses,
 };
 
 impl Evaluation<'_> {
@@ -118,10 +119,22 @@ impl Evaluation<'_> {
     /// `any` and `No` for `all`. A temporary failure or a discard also ends the group.
     async fn evaluate_group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
         let mut result = decisive.negated();
+        let mut earlier_misses = Misses::default();
         for test in tests {
-            let truth = self.evaluate_test(test).await;
-            if truth == decisive || truth == Truth::Later || self.check_state.discards {
+            let (truth, misses) = self.watched_test(test).await;
+            // A later member may still decide the group without an awaited table.
+            if misses.unknown().is_some() && !self.check_state.discards {
+                earlier_misses.add(misses);
+                continue;
+            }
+            if truth == decisive {
+                misses.pass_on();
                 return truth;
+            }
+            earlier_misses.add(misses);
+            if truth == Truth::Later || self.check_state.discards {
+                result = truth;
+                break;
             }
             // A later member can still decide the group without the client's name: `any` holds if
             // one member does, whatever this one would have given.
@@ -129,6 +142,7 @@ impl Evaluation<'_> {
                 result = truth;
             }
         }
+        earlier_misses.pass_on();
         result
     }
 

@@ -41,7 +41,7 @@ impl Evaluation<'_> {
     }
 
     /// Counts an event if it is within the rate.
-    pub(super) async fn charge(&mut self, rate: Rate, key: &str) -> RateOutcome {
+    async fn charge(&mut self, rate: Rate, key: &str) -> RateOutcome {
         let charge = Charge::new(rate, key);
         let outcome = self.context.rates.charge(charge).await;
         // A `warn` rule cannot defer. If the event were not counted, the rule would never match.
@@ -59,9 +59,9 @@ impl Evaluation<'_> {
         outcome
     }
 
-    /// Charges an event at most once per message, although the rules may run again for each group
-    /// of its recipients.
-    async fn charge_once(&mut self, rate: Rate, key: &str) -> RateOutcome {
+    /// Charges an event at most once, although the rules may run again for each group of recipients,
+    /// or with refreshed tables.
+    pub(super) async fn charge_once(&mut self, rate: Rate, key: &str) -> RateOutcome {
         let earlier_runs = self.transaction.earlier_acl_runs.as_deref();
         if let Some(outcome) = earlier_runs.and_then(|runs| runs.rate_outcome(rate, key)) {
             return outcome;

@@ -6,7 +6,7 @@ use futures::future::join_all;
 
 use super::{
     super::{
-        access::restriction::EnvelopeRole,
+        access::{action::Refusal, restriction::EnvelopeRole},
         callout::CalloutOptions,
         condition::Verify,
         connection::Unverified,
@@ -108,7 +108,7 @@ impl Evaluation<'_> {
 
     /// Checks the name in HELO. It must be a literal of the client's address, the verified name of
     /// the client, or a name that resolves to its address.
-    async fn verify_helo(&self) -> Truth {
+    async fn verify_helo(&mut self) -> Truth {
         let client = self.connection.client.ip().to_canonical();
         let Some(helo) = self.connection.helo.clone() else { return Truth::No };
         if let Some(address) = domain_literal(&helo) {
@@ -118,10 +118,22 @@ impl Evaluation<'_> {
         if name.is_some_and(|name| name.eq_ignore_ascii_case(&helo)) {
             return Truth::Yes;
         }
-        // A temporary DNS failure counts as a wrong name. Policies should not refuse mail for a
-        // wrong HELO alone.
-        let addresses = self.context.dns.addresses(&helo).await.unwrap_or_default();
-        Truth::of(addresses.iter().any(|address| address.to_canonical() == client))
+        let addresses = self.context.dns.addresses(&helo).await;
+        if matches!(addresses, Err(DnsError::Temporary(_))) {
+            self.forbid_refusal("Your HELO name cannot be looked up now, please try later");
+        }
+        Truth::of(
+            addresses.unwrap_or_default().iter().any(|address| address.to_canonical() == client),
+        )
+    }
+
+    /// Makes a refusal by the current ACL temporary, because a rule goes on without an answer of the
+    /// DNS. A client must not gain that by breaking its DNS where the rule cannot refuse.
+    pub(super) fn forbid_refusal(&mut self, text: &str) {
+        if !self.is_in_warn_rule && !self.check_state.warns_only {
+            let deferral = Box::new(Refusal::new(451, "4.4.3", text.to_owned()));
+            self.check_state.defer_if_reject.get_or_insert(deferral);
+        }
     }
 
     /// Checks forward-confirmed reverse DNS: one of the client's PTR names must resolve to its

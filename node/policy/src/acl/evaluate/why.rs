@@ -44,10 +44,13 @@ impl Evaluation<'_> {
             Truth::No => "no",
             Truth::Later | Truth::NeedsName => "later",
         };
+        // The lookups for the explanation must not count as those of the condition.
+        let tables = &self.acls.definitions.tables;
+        let (why, _) = tables.watch(|| self.explain_condition(&test.condition));
         outer_notes.conditions.push(AskedCondition {
             text: test.text.clone(),
             answer,
-            why: bounded(&self.explain_condition(&test.condition)),
+            why: bounded(&why),
             conditions: inner_notes.conditions,
             rules: inner_notes.rules,
         });

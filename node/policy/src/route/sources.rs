@@ -1,0 +1,97 @@
+//! Defers an address whose route depends on a table that its source has not filled yet, and decides
+//! which other misses could turn a failure into a delivery.
+
+use ppsw_mail::message::Status;
+
+use super::{
+    address::{Address, View},
+    ask::RouterOutput,
+    destination::Changes,
+    resolver::{AddressResolver, StepResult},
+    router::{Action, Router, Routes},
+    target::{RouteResult, TriedRouter},
+};
+use crate::{rewrite::AddressPlace, tables::Misses};
+
+impl AddressResolver<'_> {
+    /// Asks the routers about an address, and passes on the misses that could change the results.
+    pub(super) async fn step_with_sources(
+        &self,
+        address: &Address,
+        tried: Option<&mut Vec<TriedRouter>>,
+    ) -> Vec<StepResult> {
+        let tables = &self.routes.definitions.tables;
+        let (results, misses) =
+            tables.watch_async(Box::pin(self.ask_routers(address, tried))).await;
+        let fails = results.iter().any(StepResult::is_failure);
+        let awaited = if fails { misses.against_refusal() } else { misses.unknown() };
+        if let Some(awaited) = awaited {
+            misses.pass_on();
+            // An address that is valid by the other tables counts like one whose DNS fails, so
+            // that the mail of the site's own clients can wait in the queue.
+            let status =
+                if self.verify && !fails { Status::DIRECTORY } else { Status::CONFIGURATION };
+            let result = RouteResult::Defer(awaited.to_string());
+            return vec![StepResult::unrouted(address, result, status)];
+        }
+
+        // An address that is delivered has no part in the failure of another recipient.
+        let redirects = results.iter().any(|it| matches!(it.output, RouterOutput::Children(_)));
+        if fails || redirects || !self.expands {
+            misses.pass_on();
+        }
+        results
+    }
+
+    /// Returns the text of the first condition of a router that does not hold. A condition that is
+    /// certainly false makes the misses of the others irrelevant.
+    pub(super) fn unmet_with_sources<'b>(
+        &self,
+        router: &'b Router,
+        view: &View<'_>,
+    ) -> Option<&'b str> {
+        let tables = &self.routes.definitions.tables;
+        let mut unmet = None;
+        let mut open = Misses::default();
+        for (condition, source_text) in &router.conditions {
+            // The later conditions are tested only for their misses, so they record no entries.
+            let later = View { listing: None, keys: None, notes: None, ..*view };
+            let view = if unmet.is_some() { &later } else { view };
+            let (holds, misses) = tables.watch(|| self.holds(condition, view));
+            if !holds {
+                unmet = unmet.or(Some(&**source_text));
+                if misses.is_empty() {
+                    return unmet;
+                }
+            }
+            open.add(misses);
+        }
+        // No key could make this router save the address.
+        if unmet.is_some() && matches!(router.action, Action::Fail { .. }) {
+            open = open.only_unknown();
+        }
+        open.pass_on();
+        unmet
+    }
+
+    /// Makes the route of a message depend on the tables in which its transport looks when it sends.
+    pub(super) fn need_tables_of(&self, changes: &Changes, view: &View<'_>) {
+        let Routes { rewrites, definitions, .. } = self.routes;
+        let tables = &definitions.tables;
+        if !self.expands || !tables.awaits_any() {
+            return;
+        }
+        // The header is not known here, so any key of these tables may be needed.
+        let searches = changes.header_checks.iter().chain(&changes.disclaimers);
+        searches.flat_map(|search| &search.tables).for_each(|table| tables.need_whole(table));
+        if let Some(set) = &changes.rewriting {
+            rewrites.header_tables(set).into_iter().for_each(|table| tables.need_whole(table));
+            rewrites.apply_set(set, definitions, view.context.sender, AddressPlace::EnvelopeSender);
+        }
+    }
+
+    /// Whether addresses may share the result of a search. Only the first would see its misses.
+    pub(super) fn shares_lookups(&self) -> bool {
+        !self.routes.definitions.tables.awaits_any()
+    }
+}
