@@ -48,6 +48,7 @@ use crate::{
     levels, limits,
     pki::{self, PkiError},
     secrets::vault::{Vault, VaultError},
+    source_runs::Schedule,
     state::{
         ControlMachine, State,
         filter::{Filter, Selections},
@@ -137,6 +138,8 @@ pub(crate) struct Context {
     pub(crate) drain_progress: watch::Sender<pb::DrainProgress>,
     /// Versions of policy and tables on this node.
     pub(crate) store: VersionStore,
+    /// The extra runs of table sources that nodes and operators have asked for.
+    pub(crate) source_runs: Schedule,
     /// The node ran a pushed version when it stopped.
     pub(crate) has_run_version: bool,
     /// Why other nodes cannot start yet, according to their last answers.

@@ -52,6 +52,7 @@ pub mod secrets;
 mod serve;
 pub mod slowed;
 mod sockets;
+pub mod source_runs;
 pub mod state;
 mod tally;
 pub mod token;

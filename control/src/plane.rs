@@ -7,6 +7,7 @@
 //! for example to stop taking SMTP sessions, go through [`NodeHooks`].
 
 mod help_desk;
+mod refresh;
 mod start;
 mod substitutes;
 
@@ -209,6 +210,7 @@ impl Plane {
             started,
             drain_progress: watch::Sender::default(),
             store,
+            source_runs: <_>::default(),
             has_run_version: last_version.is_some(),
             obstacles: Mutex::default(),
             kept: Mutex::default(),
@@ -436,8 +438,7 @@ impl Plane {
     /// This is never true of a witness.
     #[must_use]
     pub fn leads_control(&self) -> bool {
-        let control = &self.context.control;
-        control.leads() && control.has_lease() && !self.context.is_witness()
+        self.context.leads_control()
     }
 
     /// Returns the state of the control group, as far as this node knows it.

@@ -62,6 +62,7 @@ mod preview;
 mod pull;
 mod pushed_files;
 mod queue;
+mod refresh;
 mod replay;
 mod rolling;
 mod route;
@@ -581,6 +582,7 @@ async fn run_tables(
             let (directory, name) = tables::place(&table);
             tables::set(admin, directory, &[(name, Some(file))], reason, force, json).await?;
         }
+        TablesCommand::Refresh { tables } => refresh::refresh(admin, tables, json).await?,
         TablesCommand::Reset { table, reason } => {
             let (directory, name) = tables::place(&table);
             tables::reset(admin, directory, &[name], reason, json).await?;

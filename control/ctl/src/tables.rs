@@ -346,13 +346,13 @@ impl fmt::Display for Activated<'_> {
 
 /// A node that does not run the new generation yet.
 #[derive(Serialize)]
-struct Behind<'a> {
-    node: u64,
-    why: &'a str,
+pub(crate) struct Behind<'a> {
+    pub(crate) node: u64,
+    pub(crate) why: &'a str,
 }
 
 impl<'a> Behind<'a> {
-    fn new(lagging: &'a pb::LeftBehind) -> Self {
+    pub(crate) fn new(lagging: &'a pb::LeftBehind) -> Self {
         Self { node: lagging.node, why: &lagging.why }
     }
 }

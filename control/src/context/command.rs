@@ -141,7 +141,7 @@ impl Context {
 
     /// Returns the leader of the control group. Returns `None` if this node has no vote, because a
     /// former voter may remember a leader that is gone.
-    fn known_leader(&self) -> Option<NodeId> {
+    pub(crate) fn known_leader(&self) -> Option<NodeId> {
         self.control.leader().filter(|_| self.has_control_vote())
     }
 

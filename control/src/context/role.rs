@@ -12,6 +12,11 @@ impl Context {
         self.options.location.witness
     }
 
+    /// Whether this node does the work that falls to the leader of the control group.
+    pub(crate) fn leads_control(&self) -> bool {
+        self.control.leads() && self.control.has_lease() && !self.is_witness()
+    }
+
     /// Explains why the cluster cannot learn that this node is a witness.
     pub(super) fn unknown_as_witness(&self) -> Option<String> {
         let state = self.state();

@@ -25,6 +25,7 @@ use crate::{
     secrets,
     state::{check_filter_supported, operate::QueueAction},
     token::{self, Token},
+    versions::refresh,
 };
 
 /// Default lifetime of a join token: long enough to set up a machine.
@@ -613,6 +614,14 @@ impl Admin for Service {
         _: Request<pb::TablesStatusRequest>,
     ) -> Result<Response<pb::TablesStatusReply>, Status> {
         Ok(Response::new(tables::tables_status(&self.0).await))
+    }
+
+    async fn refresh_tables(
+        &self,
+        request: Request<pb::RefreshTablesRequest>,
+    ) -> Result<Response<pb::RefreshTablesReply>, Status> {
+        let hides_output = caller_role(&request) != Some(pki::Role::Admin);
+        refresh::for_operator(&self.0, request.get_ref(), hides_output).await.map(Response::new)
     }
 
     type TraceStream = BoxStream<'static, Result<pb::TracePage, Status>>;

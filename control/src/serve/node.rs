@@ -321,6 +321,20 @@ impl Node for Service {
         Ok(Response::new(pb::AwaitEditReply {}))
     }
 
+    async fn refresh_on_miss(
+        &self,
+        request: Request<pb::MissRequest>,
+    ) -> Result<Response<pb::MissReply>, Status> {
+        request.into_inner().answer(&self.0).await.map(Response::new)
+    }
+
+    async fn run_sources(
+        &self,
+        request: Request<pb::RefreshTablesRequest>,
+    ) -> Result<Response<pb::RefreshTablesReply>, Status> {
+        request.into_inner().answer(&self.0).await.map(Response::new)
+    }
+
     /// Gets a version of the policy and tables ready for activation.
     async fn prepare(
         &self,

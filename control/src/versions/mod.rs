@@ -31,6 +31,7 @@ mod members;
 pub(crate) mod people;
 pub(crate) mod prepare;
 pub(crate) mod push;
+pub(crate) mod refresh;
 pub(crate) mod reissued;
 pub(crate) mod store;
 pub(crate) mod transfer;

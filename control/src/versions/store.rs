@@ -207,6 +207,12 @@ impl VersionStore {
         let _ = self.running.subscribe().wait_for(|running| running.edit >= number).await;
     }
 
+    /// Waits until this node runs a generation or a later one.
+    pub(crate) async fn until_generation(&self, generation: u64) {
+        // The sender lives in `self`, so this only ends with a value.
+        let _ = self.running.subscribe().wait_for(|running| running.generation >= generation).await;
+    }
+
     /// Reports that it is known which configuration this node has to run.
     pub(crate) fn settle(&self) {
         // Only the first call wakes the waiting tasks.

@@ -110,3 +110,5 @@ pub const ADMISSION_LEVEL: u32 = 10;
 pub const REPLACED_LEVEL: u32 = 10;
 /// Credentials with the role `pusher`.
 pub const PUSHER_LEVEL: u32 = 10;
+/// Requests to the leader to run table sources.
+pub const REFRESH_LEVEL: u32 = 10;

@@ -4743,6 +4743,116 @@ pub struct LeftBehind {
     #[prost(string, tag = "2")]
     pub why: ::prost::alloc::string::String,
 }
+/// Says that mail is about to fail for good, because tables with `refresh_on_miss` lack a key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Only a run that began at most this long ago settles the question.
+    #[prost(uint64, tag = "2")]
+    pub age_ms: u64,
+    /// How long the caller can wait for such a run.
+    #[prost(uint64, tag = "3")]
+    pub wait_ms: u64,
+    /// A text that is the same when the mail is tried again, on whichever node.
+    #[prost(string, tag = "4")]
+    pub mail: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissReply {
+    #[prost(enumeration = "miss_reply::Freshness", tag = "1")]
+    pub freshness: i32,
+    /// The generation that has the fresh tables.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+}
+/// Nested message and enum types in `MissReply`.
+pub mod miss_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Freshness {
+        /// A source has not finished in time.
+        Late = 0,
+        /// The last run of a source has failed.
+        Failing = 1,
+        Fresh = 2,
+        /// The sources have not run in time, but they have since this mail was first deferred.
+        FreshForRetry = 3,
+    }
+    impl Freshness {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Late => "LATE",
+                Self::Failing => "FAILING",
+                Self::Fresh => "FRESH",
+                Self::FreshForRetry => "FRESH_FOR_RETRY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "LATE" => Some(Self::Late),
+                "FAILING" => Some(Self::Failing),
+                "FRESH" => Some(Self::Fresh),
+                "FRESH_FOR_RETRY" => Some(Self::FreshForRetry),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefreshTablesRequest {
+    /// Empty for all tables that have a source.
+    #[prost(string, repeated, tag = "1")]
+    pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RefreshTablesReply {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: ::prost::alloc::vec::Vec<SourceRun>,
+    /// The generation that has the results, or 0 if no source has succeeded.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// The nodes that run that generation, and those that do not yet. Only `RefreshTables` fills these in.
+    #[prost(uint64, repeated, tag = "3")]
+    pub running: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "4")]
+    pub behind: ::prost::alloc::vec::Vec<LeftBehind>,
+}
+/// The result of one run of a table source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceRun {
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    /// Why the table was not updated. Empty after a success.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// The error may quote the output of the command.
+    #[prost(bool, tag = "3")]
+    pub may_quote_output: bool,
+    #[prost(bool, tag = "4")]
+    pub changed: bool,
+    /// The number of rows and values that were left out.
+    #[prost(uint64, tag = "5")]
+    pub skipped: u64,
+    /// After a success, the generation that has the output.
+    #[prost(uint64, tag = "6")]
+    pub generation: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Refusal {
     #[prost(string, repeated, tag = "1")]
@@ -7314,6 +7424,53 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "AwaitEdit"));
             self.inner.unary(req, path, codec).await
         }
+        /// Answers when table sources have run after a miss. `UNAVAILABLE` unless this node runs them. From feature level 10 on.
+        pub async fn refresh_on_miss(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MissRequest>,
+        ) -> std::result::Result<tonic::Response<super::MissReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/RefreshOnMiss",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "RefreshOnMiss"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Runs table sources now. `UNAVAILABLE` unless this node is the one that runs them. From feature level 10 on.
+        pub async fn run_sources(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RefreshTablesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshTablesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/RunSources",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "RunSources"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Answers when this node obeys a standing rule. Releases before 0.6.0 answer UNIMPLEMENTED.
         pub async fn await_rule(
             &mut self,
@@ -7875,6 +8032,19 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::AwaitEditRequest>,
         ) -> std::result::Result<tonic::Response<super::AwaitEditReply>, tonic::Status>;
+        /// Answers when table sources have run after a miss. `UNAVAILABLE` unless this node runs them. From feature level 10 on.
+        async fn refresh_on_miss(
+            &self,
+            request: tonic::Request<super::MissRequest>,
+        ) -> std::result::Result<tonic::Response<super::MissReply>, tonic::Status>;
+        /// Runs table sources now. `UNAVAILABLE` unless this node is the one that runs them. From feature level 10 on.
+        async fn run_sources(
+            &self,
+            request: tonic::Request<super::RefreshTablesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshTablesReply>,
+            tonic::Status,
+        >;
         /// Answers when this node obeys a standing rule. Releases before 0.6.0 answer UNIMPLEMENTED.
         async fn await_rule(
             &self,
@@ -9234,6 +9404,94 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AwaitEditSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/RefreshOnMiss" => {
+                    #[allow(non_camel_case_types)]
+                    struct RefreshOnMissSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::MissRequest>
+                    for RefreshOnMissSvc<T> {
+                        type Response = super::MissReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MissRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::refresh_on_miss(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RefreshOnMissSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/RunSources" => {
+                    #[allow(non_camel_case_types)]
+                    struct RunSourcesSvc<T: Node>(pub Arc<T>);
+                    impl<
+                        T: Node,
+                    > tonic::server::UnaryService<super::RefreshTablesRequest>
+                    for RunSourcesSvc<T> {
+                        type Response = super::RefreshTablesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RefreshTablesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::run_sources(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RunSourcesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -11635,6 +11893,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "TablesStatus"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs table sources now, and waits until the nodes run the result.
+        pub async fn refresh_tables(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RefreshTablesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshTablesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/RefreshTables",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "RefreshTables"));
+            self.inner.unary(req, path, codec).await
+        }
         /// SMTP dialogue of all nodes, or of one, as it happens.
         pub async fn trace(
             &mut self,
@@ -12182,6 +12465,14 @@ pub mod admin_server {
             request: tonic::Request<super::TablesStatusRequest>,
         ) -> std::result::Result<
             tonic::Response<super::TablesStatusReply>,
+            tonic::Status,
+        >;
+        /// Runs table sources now, and waits until the nodes run the result.
+        async fn refresh_tables(
+            &self,
+            request: tonic::Request<super::RefreshTablesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshTablesReply>,
             tonic::Status,
         >;
         /// Server streaming response type for the Trace method.
@@ -15229,6 +15520,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TablesStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/RefreshTables" => {
+                    #[allow(non_camel_case_types)]
+                    struct RefreshTablesSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RefreshTablesRequest>
+                    for RefreshTablesSvc<T> {
+                        type Response = super::RefreshTablesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RefreshTablesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::refresh_tables(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RefreshTablesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

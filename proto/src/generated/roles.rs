@@ -67,6 +67,7 @@
     ("Pull", NeededRole::Admin),
     ("Get", NeededRole::Admin),
     ("TablesStatus", NeededRole::Viewer),
+    ("RefreshTables", NeededRole::Operator),
     ("Trace", NeededRole::Admin),
     ("Events", NeededRole::Viewer),
     ("FindImported", NeededRole::Admin),

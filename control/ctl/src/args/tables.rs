@@ -97,6 +97,12 @@ pub(crate) enum TablesCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Run table sources now, and wait until the nodes use the result. Exit code 1: a source has failed.
+    Refresh {
+        /// Table names, as in `[[table_source]]` [default: all that have a source].
+        #[arg(value_name = "TABLE", value_parser = NonEmpty::new())]
+        tables: Vec<String>,
+    },
     /// Use the table of the pushed version again.
     Reset {
         #[arg(value_parser = NonEmpty::new())]

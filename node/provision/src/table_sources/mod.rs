@@ -6,6 +6,7 @@ mod entries;
 mod error;
 mod ldif;
 mod printed;
+mod run;
 mod skipped;
 mod templates;
 mod values;
@@ -19,7 +20,8 @@ use ppsw_config::TableSourceConfig;
 use ppsw_control::flow::FlowRecords;
 use ppsw_control::{
     Plane,
-    versions::{Expected, NewContent, NewContents, VersionError},
+    source_runs::SourceRuns,
+    versions::{ActivationOutcome, Expected, NewContent, NewContents, VersionError},
 };
 use ppsw_deliver::reports::own_mail::OwnMail;
 use ppsw_mail::message::{bounce::wrap, plain};
@@ -33,7 +35,10 @@ use tokio::{
 };
 
 use self::{error::UpdateError, skipped::Skipped};
-use crate::domains::{Notification, Writer};
+use crate::{
+    command::Printed,
+    domains::{Notification, Writer},
+};
 
 /// Interval between notifications about the same table.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
@@ -98,45 +103,59 @@ impl Sources {
             "1 if the last update of this table has failed, on the node that runs the updates."
         );
 
+        let runs =
+            self.sources.iter().map(|it| SourceRuns::new(it.table.clone(), it.refresh_on_miss));
+        let runs: Vec<SourceRuns> = runs.collect();
+        self.plane.set_sources(runs.clone());
+
         // Wait for the cluster's feature level. Otherwise the first run in a new cluster could
         // fail, and the next may be an hour away.
         let deadline = Instant::now() + FEATURE_LEVEL_WAIT;
         while !self.plane.supports(PATTERNS_LEVEL) && Instant::now() < deadline {
             sleep(FEATURE_LEVEL_POLL).await;
         }
-        join_all(self.sources.iter().map(|source| self.keep_table_updated(source))).await;
+        let sources = self.sources.iter().zip(&runs);
+        join_all(sources.map(|(source, runs)| self.keep_table_updated(source, runs))).await;
         // Without any source, there is nothing to do.
         std::future::pending::<()>().await;
     }
 
-    /// Updates one table at its interval. While a kind of problem lasts, the postmaster is notified
-    /// of it once per [`REMINDER_INTERVAL`]. Never returns.
-    async fn keep_table_updated(&self, source: &TableSourceConfig) {
+    /// Updates one table at its interval, and when `runs` asks for it. While a kind of problem lasts,
+    /// the postmaster is notified of it once per [`REMINDER_INTERVAL`]. Never returns.
+    async fn keep_table_updated(&self, source: &TableSourceConfig, runs: &SourceRuns) {
+        let mut last_output = None;
         let mut notified_at: HashMap<ProblemKind, UnixMs> = HashMap::new();
         let mut job = OnLeader::every(source.every, || self.may_update()).starting_now();
         let table = &source.table;
         let failing = gauge!("ppsw_table_source_failing", "table" => table.clone());
         loop {
             // A node that is not in charge of the updates forgets its earlier failures.
-            job.turn_or(|| {
+            let turn = job.turn_or(|| {
                 notified_at.clear();
                 failing.set(0.0);
-            })
-            .await;
-            let result = self.update(source).await;
+            });
+            tokio::select! {
+                () = turn => {}
+                () = self.extra_turn(table, runs) => {}
+            }
+            let result = self.run(source, runs, &mut last_output).await;
             failing.set(f64::from(u8::from(result.is_err())));
             self.record_flow_status(table, result.is_ok());
 
-            let (problem, why) = match result {
-                Ok(Skipped { count: 0, .. }) => {
-                    notified_at.clear();
+            // With extra runs, a source that fails now and then must not cause more mail than without.
+            let now = self.clock.now();
+            let (problem, why) = match &*result {
+                Ok((Skipped { count: 0, .. }, _)) => {
+                    notified_at.retain(|_, at| now.since(*at) < source.every);
                     continue;
                 }
-                Ok(skipped) => {
+                Ok((skipped, _)) => {
                     let count = skipped.count;
                     let examples = skipped.examples.join("; ");
                     tracing::warn!(table, count, examples, "values of a table source are skipped");
-                    notified_at.remove(&ProblemKind::UpdateFailed);
+                    notified_at.retain(|kind, at| {
+                        *kind == ProblemKind::BadRows || now.since(*at) < source.every
+                    });
                     (ProblemKind::BadRows, skipped.explain(format!("Skipped: {count}")))
                 }
                 Err(error) => {
@@ -146,7 +165,6 @@ impl Sources {
                 }
             };
 
-            let now = self.clock.now();
             if notified_at.get(&problem).is_none_or(|last| now.since(*last) >= REMINDER_INTERVAL) {
                 match self.notify_postmaster(source, problem, &why).await {
                     Ok(()) => {
@@ -174,9 +192,12 @@ impl Sources {
         }
     }
 
-    /// Runs the command, and replaces the table if it has changed.
-    async fn update(&self, source: &TableSourceConfig) -> Result<Skipped, UpdateError> {
-        let output = super::command::run(&source.command).await?;
+    /// Replaces the table by the output of its command, if that changes it.
+    async fn update(
+        &self,
+        source: &TableSourceConfig,
+        output: Printed,
+    ) -> Result<(Skipped, ActivationOutcome), UpdateError> {
         let settings = source.clone();
         let configuration = self.configuration.borrow().clone();
         let content::Content { text, skipped, force } =
@@ -193,7 +214,7 @@ impl Sources {
             force,
         };
         match self.plane.change(new).await {
-            Ok(_) => Ok(skipped),
+            Ok(outcome) => Ok((skipped, outcome)),
             Err(VersionError::Refused { lines, forcible: true }) => Err(UpdateError::NeedsForce {
                 reasons: lines.join("\n"),
                 table: source.table.clone(),

@@ -43,6 +43,7 @@ pub(crate) const CASES: &[Case] = &[
     ("tables-rollback", tables::rollback),
     ("tables-status", tables::status),
     ("tables-set", tables::set),
+    ("tables-refresh", tables::refresh),
     ("tables-reset", tables::reset),
     ("lists-set", tables::lists_set),
     ("lists-list", tables::lists_list),

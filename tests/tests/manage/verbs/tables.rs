@@ -169,6 +169,17 @@ pub(crate) fn set(stage: &mut Stage) {
     );
 }
 
+/// This cluster has no sources. `cluster::table_sources` has the tests with some.
+pub(crate) fn refresh(stage: &mut Stage) {
+    stage.failure(1, &["tables", "refresh"], "");
+    // The cluster may have nodes that are too old for the call.
+    if stage.human(1, &["tables", "refresh"], &[]).contains("no table has a source") {
+        let refresh = ["tables", "refresh", "nocallout"];
+        stage.human(1, &refresh, &["nocallout: expected a table that has a [[table_source]]"]);
+        stage.json(1, &refresh, &["tables", "generation", "nodes", "behind"]);
+    }
+}
+
 pub(crate) fn reset(stage: &mut Stage) {
     if stage.lacks_features() {
         return stage.failure(1, &["tables", "reset", "nocallout"], "");

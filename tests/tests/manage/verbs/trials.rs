@@ -200,6 +200,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("tables export", "domainlist", Administrator, Shows("cam.ac.uk")),
         trial("tables status", "", Viewer, Shows("does not answer")),
         trial("tables set", "nocallout {members} --force", Administrator, UNPREPARED),
+        trial("tables refresh", "", Operator, Fails(3, "nodes 2, 3 are down")),
         trial("tables reset", "nocallout", Administrator, UNPREPARED),
         trial("lists list", "", Viewer, Shows("punting")),
         trial("lists set", "punting --members {members} --force", Administrator, UNPREPARED),
