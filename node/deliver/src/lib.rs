@@ -17,6 +17,7 @@ pub mod attempt;
 pub mod content;
 mod context;
 mod deliverer;
+mod fresh_routes;
 mod host_cache;
 pub mod operations;
 pub mod reports;

@@ -36,6 +36,7 @@ use ppsw_proto::control as pb;
 use ppsw_shared::{
     batv::BatvSenders,
     grace::{CurrentGrace, Grace},
+    refresh::Refresher,
 };
 use ppsw_signing::provenance;
 use ppsw_spool::queue::{AttemptOutcome, Created, QueuedMessage, Replica, Spool};
@@ -46,7 +47,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::reports::tls::{CountSessions as _, TlsSessions};
-use crate::spf_of_sender::SendingHost;
+use crate::{fresh_routes, spf_of_sender::SendingHost};
 
 /// The partitions of this node.
 pub trait Queues: Send + Sync + 'static {
@@ -254,6 +255,7 @@ pub struct ConfiguredRouter {
     rules: Arc<RetryRules>,
     sts: Option<(StsPolicies, TlsSessions)>,
     batv_senders: BatvSenders,
+    refresher: Option<Arc<Refresher>>,
     sending_host: Option<Arc<SendingHost>>,
     grace: CurrentGrace,
 }
@@ -279,6 +281,7 @@ struct ConfiguredRouting {
     rules: Arc<RetryRules>,
     sts: Option<(StsPolicies, TlsSessions)>,
     batv_senders: BatvSenders,
+    refresher: Option<Arc<Refresher>>,
     sending_host: Option<Arc<SendingHost>>,
     grace: Option<Arc<Grace>>,
 }
@@ -301,6 +304,7 @@ impl ConfiguredRouter {
             rules,
             sts: None,
             batv_senders: BatvSenders::default(),
+            refresher: None,
             sending_host: None,
             grace: CurrentGrace::default(),
         }
@@ -317,6 +321,12 @@ impl ConfiguredRouter {
     #[must_use]
     pub fn with_batv_senders(self, batv_senders: BatvSenders) -> Self {
         Self { batv_senders, ..self }
+    }
+
+    /// Refreshes the tables with `refresh_on_miss` before a key that they lack fails an address.
+    #[must_use]
+    pub fn with_refresher(self, refresher: Arc<Refresher>) -> Self {
+        Self { refresher: Some(refresher), ..self }
     }
 
     /// Uses SRS for all senders of our own clients whose SPF records exclude this host.
@@ -368,6 +378,7 @@ impl Router for ConfiguredRouter {
             rules: Arc::clone(&self.rules),
             sts: self.sts.clone(),
             batv_senders: self.batv_senders.clone(),
+            refresher: self.refresher.clone(),
             sending_host: self.sending_host.clone(),
         })
     }
@@ -406,7 +417,17 @@ impl Routing for ConfiguredRouting {
         let context = context_for_delivery(message);
         let recipients = recipients_of(message, recipient_indexes);
         let routes = self.configuration.routes();
-        let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
+        let mut routed = match &self.refresher {
+            Some(refresher) if self.configuration.tables().refreshes_any() => {
+                let request = fresh_routes::Request {
+                    dns: &*self.dns,
+                    context: &context,
+                    recipients: &recipients,
+                };
+                Box::pin(request.route(refresher, &self.configuration)).await
+            }
+            _ => route_recipients(routes, &*self.dns, &context, &recipients).await,
+        };
         if let Some(sources) = self.tls_policy_sources(envelope)
             && let Some((sts, sessions)) = &self.sts
         {

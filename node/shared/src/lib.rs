@@ -12,6 +12,7 @@ pub mod password_uses;
 pub mod rate_file;
 pub mod rates;
 pub mod received;
+pub mod refresh;
 pub mod reputation;
 pub mod tickets;
 pub mod traffic;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ppsw_policy::{Configuration, Connection, Decision, EvaluationContext, Stage, Transaction};
-use ppsw_shared::grace::Grace;
+use ppsw_shared::{grace::Grace, refresh::Refresher};
 
 /// Provides the current configuration, which may change between two commands.
 #[async_trait]
@@ -13,6 +13,11 @@ pub trait Rules: Send + Sync + 'static {
 
     /// Returns the grace periods, in which the refusals that recent changes cause are temporary.
     fn grace(&self) -> Option<Arc<Grace>> {
+        None
+    }
+
+    /// Returns the means to refresh tables after a miss. A dry run has none.
+    fn refresher(&self) -> Option<Arc<Refresher>> {
         None
     }
 

@@ -10,7 +10,10 @@ use ppsw_base::{Clock as _, SystemClock};
 use ppsw_config::NodeConfig;
 use ppsw_control::{Plane, expiry, versions::active_files};
 use ppsw_policy::Configuration;
-use ppsw_shared::grace::{CurrentGrace, Grace};
+use ppsw_shared::{
+    grace::{CurrentGrace, Grace},
+    refresh::Refresher,
+};
 use ppsw_smtp::{Certificates, Rules};
 use tokio::sync::watch;
 
@@ -186,12 +189,17 @@ pub(super) fn warn_of_certificates(configuration: &Configuration, certificates: 
 
 /// The configuration that is active now.
 pub(super) struct CurrentRules {
+    pub(super) refresher: Arc<Refresher>,
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
     /// The grace periods after changes, in which new refusals are only temporary.
     pub(super) grace: CurrentGrace,
 }
 
 impl Rules for CurrentRules {
+    fn refresher(&self) -> Option<Arc<Refresher>> {
+        Some(Arc::clone(&self.refresher))
+    }
+
     fn current(&self) -> Arc<Configuration> {
         self.configuration.borrow().clone()
     }

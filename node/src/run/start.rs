@@ -56,6 +56,7 @@ use ppsw_shared::{
     cache::{Persistent, StateCache},
     rate_file::RateFile,
     rates,
+    refresh::Refresher,
     traffic::Traffic,
 };
 use ppsw_signing::{secrets, sign};
@@ -310,6 +311,7 @@ impl Node<'_> {
             .with_retry(config.retry.as_ref())
             .with_grace(hooks.grace.clone())
             .with_sending_host(host)
+            .with_refresher(Refresher::new(plane.clone(), self.configuration.clone()))
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_batv_senders(hooks.tagged.clone());
         let deps = DeliveryDeps {
@@ -373,6 +375,7 @@ impl Node<'_> {
             cluster_tag: LoopGuard::new(&self.plane.cluster_id()).greeting_tag(),
             host_name: self.host_name(),
             rules: Arc::new(CurrentRules {
+                refresher: Refresher::new(plane.clone(), self.configuration.clone()),
                 configuration: self.configuration.clone(),
                 grace: self.hooks.grace.clone(),
             }),

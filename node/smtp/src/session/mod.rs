@@ -25,6 +25,7 @@ mod inspection;
 mod milters;
 mod owners;
 mod receive;
+mod refresh;
 mod refusal;
 mod reinjection;
 mod srs_reply;
@@ -146,6 +147,7 @@ struct Session {
     /// A milter's last refusal of a sender or recipient, for the commands that follow it.
     milter_refusal: Option<Reply>,
     auth_failures: u32,
+    refreshes: refresh::Refreshes,
     /// Verb of the current command: a metric label.
     verb: &'static str,
 }
@@ -220,6 +222,7 @@ impl Session {
             milters: None,
             milter_refusal: None,
             auth_failures: 0,
+            refreshes: <_>::default(),
             verb: "connect",
         }
     }
@@ -486,22 +489,27 @@ impl Session {
         self.wire.send(&reply).await
     }
 
-    /// Runs the rules of a stage, and applies their effects besides the verdict.
-    async fn run_rules(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
+    /// Runs the rules of a stage once, within their time limit.
+    async fn check_in_time(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
         let front = &self.front;
-        let grace_revision = front.rules.grace().map(|grace| grace.revision);
         let check = front.rules.check(
             stage,
             &mut self.dialogue.connection,
             transaction,
             &front.eval_context,
         );
-        let mut decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
+        timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
             verdict: Verdict::Defer("Checks timed out, try again later".into()),
             codes: Codes { reply: None, enhanced: Some(reply::SYSTEM_LATER) },
             log: vec![format!("rules of {stage:?} took too long")],
             ..Decision::default()
-        });
+        })
+    }
+
+    /// Runs the rules of a stage, and applies their effects besides the verdict.
+    async fn run_rules(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
+        let grace_revision = self.front.rules.grace().map(|grace| grace.revision);
+        let mut decision = self.check_with_fresh_tables(stage, transaction).await;
 
         if matches!(decision.verdict, Verdict::Deny(_) | Verdict::Drop(_)) && stage < Stage::Quit {
             // Boxed, so that the future of every session does not grow.

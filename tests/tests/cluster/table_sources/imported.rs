@@ -24,13 +24,13 @@ INSERT INTO alias VALUES ('team', 'a.example', 'anna@a.example', true),
     ('team', 'a.example', NULL, true), ('odd', 'a.example', E'x\\nteam@a.example y', true)";
 
 /// A server that listens only on a socket in its directory.
-struct Postgres {
-    dir: tempfile::TempDir,
+pub(super) struct Postgres {
+    pub(super) dir: tempfile::TempDir,
     programs: PathBuf,
 }
 
 impl Postgres {
-    fn start() -> Self {
+    pub(super) fn start() -> Self {
         let versions = fs::read_dir("/usr/lib/postgresql").unwrap();
         let mut folders = versions.map(|version| version.unwrap().path().join("bin"));
         let programs = folders.find(|folder| folder.join("initdb").exists()).unwrap();
@@ -44,7 +44,7 @@ impl Postgres {
         server
     }
 
-    fn run(&self, program: &str, arguments: &[&str]) -> bool {
+    pub(super) fn run(&self, program: &str, arguments: &[&str]) -> bool {
         let mut command = Command::new("runuser");
         command.args(["-u", "postgres", "--"]).arg(self.programs.join(program));
         command.args(arguments).current_dir(&self.dir).status().unwrap().success()

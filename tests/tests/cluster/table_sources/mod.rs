@@ -1,6 +1,7 @@
 //! Tables that come from an LDAP server and from a command.
 
 mod imported;
+mod misses;
 
 use std::{
     fs,
@@ -66,6 +67,11 @@ impl Slapd {
         let change = format!(
             "dn: uid={user},dc=example\nchangetype: modify\nreplace: mailHost\nmailHost: {store}\n"
         );
+        self.modify(&change);
+    }
+
+    /// Applies a change in LDIF.
+    fn modify(&self, change: &str) {
         let file = self.dir.path().join("change.ldif");
         fs::write(&file, change).unwrap();
         let done = Command::new("ldapmodify")

@@ -1,0 +1,308 @@
+//! Keys that a table with a source lacks: before its first run, with `refresh_on_miss`, and
+//! `ppswctl tables refresh`.
+
+use std::{
+    fs,
+    net::IpAddr,
+    path::PathBuf,
+    thread,
+    time::{Duration, Instant},
+};
+
+use ppsw_tests::{
+    client::{Client, Reply},
+    cluster::{Cluster, PATIENCE},
+    wait_for,
+};
+
+use super::{LDAP, Slapd, imported::Postgres};
+
+const POLICY: &str = r#"
+qualify_domain "a.example"
+domains "local" "a.example" { table "domains" }
+personality "mx" name="mx.a.example"
+rewrite { map "canonical" flags="f" }
+acl "mx" {
+    rcpt {
+        deny senders="blocked@far.example"
+        deny senders="once@far.example" rate-over="1/1h" per="{sender}"
+        require domains="+local" message="Relaying denied"
+        require verify="recipient"
+        accept
+    }
+}
+routers {
+    redirect "aliases" domains="+local" to="{table:aliases:{local_part}}"
+    manualroute "users" domains="+local" lookup="{table:users:{local_part}}" route="SINK" transport="smtp"
+    fail "unknown" domains="+local" message="No such user"
+    manualroute "others" route="SINK" transport="smtp"
+}
+transports { smtp "smtp" }
+"#;
+
+const SENDER: &str = "s@far.example";
+
+/// A cluster whose sources record their runs.
+struct Site {
+    cluster: Cluster,
+    nodes: u64,
+}
+
+impl Site {
+    fn start(nodes: u64) -> Self {
+        let cluster = Cluster::start_with(&["--nodes", &nodes.to_string()]);
+        let dir = cluster.dir().join("site");
+        fs::create_dir_all(dir.join("tables")).unwrap();
+        let policy = POLICY.replace("SINK", &cluster.file.sink.smtp.to_string());
+        fs::write(dir.join("policy.kdl"), policy).unwrap();
+        for table in ["domains", "aliases", "canonical"] {
+            fs::write(dir.join("tables").join(table), "").unwrap();
+        }
+        fs::write(dir.join("tables/users"), "anna yes\npostmaster yes\n").unwrap();
+        let push = ["tables", "push", dir.to_str().unwrap(), "--force", "--reason", "test"];
+        let (code, said) = cluster.ctl(&push);
+        assert_eq!(code, 0, "{said}");
+        Self { cluster, nodes }
+    }
+
+    /// Returns the file that [`Self::file_source`] prints.
+    fn rows(&self, table: &str) -> PathBuf {
+        self.cluster.dir().join(format!("{table}.rows"))
+    }
+
+    fn set_rows(&self, table: &str, rows: &str) {
+        let new = self.rows("new");
+        fs::write(&new, rows).unwrap();
+        fs::rename(new, self.rows(table)).unwrap();
+    }
+
+    fn runs(&self, table: &str) -> u64 {
+        fs::metadata(self.rows(table).with_extension("runs")).map_or(0, |file| file.len())
+    }
+
+    /// Returns the settings of a source that runs a shell command.
+    fn source(&self, table: &str, command: &str) -> String {
+        let runs = self.rows(table).with_extension("runs");
+        let script = format!("echo >>{}; {command}", runs.display());
+        format!(
+            "\n[[table_source]]\ntable = {table:?}\nevery = \"1h\"\nrefresh_on_miss = true\n\
+             command = [\"/bin/sh\", \"-c\", {script:?}]\n"
+        )
+    }
+
+    fn file_source(&self, table: &str) -> String {
+        self.source(table, &format!("cat {}", self.rows(table).display()))
+    }
+
+    fn restart_with(&mut self, sources: &str) {
+        for id in 1..=self.nodes {
+            let file = self.cluster.node_dir(id).join("ppswd.toml");
+            fs::write(&file, fs::read_to_string(&file).unwrap() + sources).unwrap();
+            self.cluster.kill(id);
+            self.cluster.restart(id);
+            self.cluster.wait_ready(id);
+        }
+    }
+
+    fn refresh_all(&self) {
+        wait_for("the sources", PATIENCE, || {
+            (self.cluster.ctl(&["tables", "refresh"]).0 == 0).then_some(())
+        });
+    }
+
+    fn connect(&self, node: u64, client: u8) -> Client {
+        let source = IpAddr::from([127, 200, 0, client]);
+        let mut client = Client::connect_from(source, self.cluster.node(node).mx).unwrap();
+        client.ehlo().unwrap();
+        client
+    }
+
+    fn send(&self, node: u64, sender: &str, recipient: &str) -> Reply {
+        let content = format!("From: {sender}\r\nSubject: hello\r\n\r\nHello\r\n");
+        self.connect(node, 1).send(sender, &[recipient], content.as_bytes()).unwrap()
+    }
+
+    fn wait_for_mail(&self, recipient: &str) {
+        let mut maildir = self.cluster.maildir();
+        wait_for(&format!("mail for {recipient}"), PATIENCE, || {
+            maildir
+                .messages()
+                .any(|it| it.recipients.iter().any(|to| to == recipient))
+                .then_some(())
+        });
+    }
+
+    fn generation(&self) -> u64 {
+        self.cluster.ctl_json(&["tables", "get", "users", "anna"])["generation"].as_u64().unwrap()
+    }
+
+    /// Sends 100 unknown addresses a second to all nodes, and returns the codes of the replies.
+    fn flood(&self, seconds: u32) -> Vec<u16> {
+        let start = Instant::now();
+        let session = |number: u32| {
+            let mut client =
+                self.connect(u64::from(number) % self.nodes + 1, 2 + (number % 4) as u8);
+            client.command(&format!("MAIL FROM:<{SENDER}>")).unwrap().want(250).unwrap();
+            let commands: String =
+                (0..10).map(|it| format!("RCPT TO:<x{number}-{it}@a.example>\r\n")).collect();
+            client.send_raw(commands.as_bytes()).unwrap();
+            Vec::from_iter((0..10).map(|_| client.reply().unwrap().code))
+        };
+        thread::scope(|scope| {
+            let mut sessions = Vec::new();
+            for number in 0..seconds * 10 {
+                thread::sleep(
+                    (Duration::from_millis(100) * number).saturating_sub(start.elapsed()),
+                );
+                sessions.push(scope.spawn(move || session(number)));
+            }
+            sessions.into_iter().flat_map(|session| session.join().unwrap()).collect()
+        })
+    }
+}
+
+#[test]
+#[ignore = "needs OpenLDAP and PostgreSQL"]
+fn new_accounts_get_mail_during_a_dictionary_attack() {
+    let mut site = Site::start(3);
+    let slapd = Slapd::start(&["anna", "postmaster"]);
+    let postgres = Postgres::start();
+    let socket = postgres.dir.path().to_str().unwrap();
+    let search = format!("ldapsearch -x -LLL -H ldap://{LDAP} -b dc=example '(mailHost=*)'");
+    let query = "COPY (SELECT name, min(target) FROM alias WHERE name <> 'odd' GROUP BY 1 ORDER BY 1) TO STDOUT";
+    let sources = site.source("users", &search)
+        + "ldif_key = \"uid\"\nldif_value = \"mailHost\"\n"
+        + &site.source("aliases", &format!("psql -h {socket} -U postgres -c \"{query}\""));
+    site.restart_with(&sources);
+    site.refresh_all();
+
+    let tables = ["users", "aliases"];
+    let runs_before = tables.map(|table| site.runs(table));
+    let generation = site.generation();
+    let start = Instant::now();
+    let codes = thread::scope(|scope| {
+        let flood = scope.spawn(|| site.flood(15));
+        // At least two of the nodes do not lead.
+        for node in 1..=3 {
+            thread::sleep(Duration::from_secs(1));
+            slapd.modify(&format!(
+                "dn: uid=new{node},dc=example\nchangetype: add\nobjectClass: inetOrgPerson\n\
+                 objectClass: inetLocalMailRecipient\ncn: new\nsn: new\nmailHost: store\n"
+            ));
+            let row =
+                format!("INSERT INTO alias VALUES ('hello{node}', '', 'new{node}@a.example')");
+            assert!(postgres.run("psql", &["-h", socket, "-c", &row]));
+            let reply = site.send(node, SENDER, &format!("hello{node}@a.example"));
+            assert_eq!(reply.code, 250, "node {node}: {reply:?}");
+        }
+        flood.join().unwrap()
+    });
+    let seconds = start.elapsed().as_secs();
+
+    for (table, before) in tables.into_iter().zip(runs_before) {
+        let runs = site.runs(table) - before;
+        println!("{table}: {runs} queries in {seconds} s");
+        assert!((3..=seconds / 3 + 1).contains(&runs), "{table}: {runs} queries in {seconds} s");
+    }
+    let count = |code| codes.iter().filter(|it| **it == code).count();
+    println!("{} refused, {} deferred", count(550), count(451));
+    assert!(count(550) > 1_000 && count(550) + count(451) == 1_500, "{codes:?}");
+    assert_eq!(site.generation(), generation + 6, "only real changes make generations");
+    (1..=3).for_each(|node| site.wait_for_mail(&format!("new{node}@a.example")));
+}
+
+#[test]
+fn miss_refreshes_only_before_a_permanent_failure() {
+    let mut site = Site::start(1);
+    site.set_rows("users", "anna yes\npostmaster yes\n");
+    site.set_rows("aliases", "team anna@a.example, carl@a.example\n");
+    site.restart_with(&(site.file_source("users") + &site.file_source("aliases")));
+    site.refresh_all();
+
+    let runs = site.runs("users") + site.runs("aliases");
+    assert_eq!(site.send(1, SENDER, "anna@a.example").code, 250);
+    assert_eq!(site.send(1, SENDER, "x@far.example").code, 550);
+    assert_eq!(site.send(1, "blocked@far.example", "x@a.example").code, 550);
+    site.wait_for_mail("anna@a.example");
+    thread::sleep(Duration::from_secs(4));
+    assert_eq!(site.runs("users") + site.runs("aliases"), runs);
+
+    // The rules run twice, but the recipient counts once.
+    site.set_rows("users", "anna yes\npostmaster yes\nben yes\n");
+    assert_eq!(site.send(1, "once@far.example", "ben@a.example").code, 250);
+    assert_eq!(site.send(1, "once@far.example", "ben@a.example").code, 550);
+
+    // The members of an alias are looked up only when the message is in the queue.
+    site.set_rows("users", "anna yes\npostmaster yes\nben yes\ncarl yes\n");
+    assert_eq!(site.send(1, SENDER, "team@a.example").code, 250);
+    site.wait_for_mail("carl@a.example");
+
+    fs::remove_file(site.rows("users")).unwrap();
+    let reply = site.send(1, SENDER, "dora@a.example");
+    assert!(reply.code == 451 && reply.text.contains("cannot be read"), "{reply:?}");
+    assert_eq!(site.send(1, SENDER, "ben@a.example").code, 250);
+}
+
+#[test]
+fn new_domain_gets_mail_for_its_new_user() {
+    let mut site = Site::start(1);
+    site.set_rows("users", "anna yes\npostmaster yes\n");
+    site.set_rows("domains", "b.example\n");
+    site.restart_with(&(site.file_source("users") + &site.file_source("domains")));
+    site.refresh_all();
+    site.set_rows("users", "anna yes\npostmaster yes\nben yes\n");
+    site.set_rows("domains", "b.example\nc.example\n");
+    assert_eq!(site.send(1, SENDER, "ben@c.example").code, 250);
+    assert_eq!(site.send(1, SENDER, "ben@d.example").code, 550);
+}
+
+#[test]
+#[ignore = "waits for a slow source"]
+fn slow_source_gives_the_retry_a_final_answer_on_another_node() {
+    let mut site = Site::start(3);
+    site.set_rows("users", "anna yes\npostmaster yes\n");
+    let slow = site.rows("slow");
+    let command = format!("cat {}; [ ! -e {slow:?} ] || sleep 7", site.rows("users").display());
+    site.restart_with(&site.source("users", &command));
+    site.refresh_all();
+    fs::write(slow, "").unwrap();
+
+    // The session waits once for all its recipients.
+    let start = Instant::now();
+    let recipients = Vec::from_iter((0..100).map(|number| format!("x{number}@a.example")));
+    let reply = site.connect(1, 1).envelope(SENDER, &recipients).unwrap();
+    assert!(reply.code == 451 && reply.text.contains("not answered yet"), "{reply:?}");
+    assert!(start.elapsed() < Duration::from_secs(20));
+
+    site.refresh_all();
+    site.set_rows("users", "anna yes\npostmaster yes\nben yes\n");
+    assert_eq!(site.send(2, SENDER, "x0@a.example").code, 550);
+    assert_eq!(site.send(3, SENDER, "ben@a.example").code, 451);
+    site.refresh_all();
+    assert_eq!(site.send(1, SENDER, "ben@a.example").code, 250);
+}
+
+#[test]
+fn mail_waits_for_the_first_run_and_an_operator_can_order_one() {
+    let mut site = Site::start(1);
+    site.restart_with(&site.file_source("canonical"));
+    let reply = site.send(1, SENDER, "anna@a.example");
+    assert!(reply.code == 451 && reply.text.contains("canonical has not been loaded"), "{reply:?}");
+    assert_eq!(site.send(1, SENDER, "x@far.example").code, 550);
+    let (code, said) = site.cluster.ctl(&["tables", "refresh", "canonical"]);
+    assert!(code == 1 && said.contains("No such file"), "{said}");
+
+    // The source is tried again long before its interval has passed.
+    site.set_rows("canonical", "root@a.example anna@a.example\n");
+    wait_for("the first run", PATIENCE, || {
+        (site.send(1, SENDER, "anna@a.example").code == 250).then_some(())
+    });
+
+    site.set_rows("canonical", "root@a.example ben@a.example\n");
+    for changed in [true, false] {
+        let reply = site.cluster.ctl_json(&["tables", "refresh"]);
+        assert!(reply["tables"][0]["changed"] == changed && reply["nodes"][0] == 1, "{reply}");
+        let (_, said) = site.cluster.ctl(&["tables", "get", "canonical", "root@a.example"]);
+        assert!(said.contains("ben@a.example"), "{said}");
+    }
+}
