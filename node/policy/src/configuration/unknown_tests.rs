@@ -12,7 +12,7 @@ use crate::{
 const ROUTERS: &str = r#"
     redirect "aliases" domains="a.example" to="{table:aliases:{local_part}}"
     manualroute "users" domains="a.example" route="{table:users:{local_part}}" transport="smtp"
-    fail "unknown" domains="a.example"
+    fail "unknown" domains="a.example" message="No such user"
     manualroute "relay" route="192.0.2.25" transport="smtp"
 "#;
 
@@ -143,7 +143,9 @@ async fn routers_defer_only_what_depends_on_an_awaited_table() {
     let with_tls = format!(r#"{next_hop} tls-tables="tls""#);
     let generic = r#"manualroute "out" route="192.0.2.25" transport="generic""#;
     let list = format!("redirect \"p\" local-parts=\"p\" to-lines=\"lists/p/members\"\n{ROUTERS}");
-    let narrow = format!("fail \"f\" local-parts=\"+users\" domains=\"c.example\"\n{ROUTERS}");
+    let narrow = format!(
+        "fail \"f\" local-parts=\"+users\" domains=\"c.example\" message=\"No\"\n{ROUTERS}"
+    );
     for (routers, awaited, address, is_deferred) in [
         (ROUTERS, "aliases", "anna@a.example", true),
         (ROUTERS, "users", "ben@a.example", true),
