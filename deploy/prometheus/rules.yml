@@ -661,13 +661,13 @@ groups:
   - name: ppswitch-tables
     rules:
       - alert: PpswPushRefusesMail
-        # A push concerns all nodes, and every minute counts.
+        # A change concerns all nodes, and every minute counts.
         expr: max(ppsw_push_grace_remaining_seconds) > 0
         labels:
           severity: critical
         annotations:
-          summary: "the last push refuses mail, which begins to bounce in {{ $value | humanizeDuration }}"
-          description: "`ppswctl tables rollback` saves that mail."
+          summary: "a recent change refuses mail, which begins to bounce in {{ $value | humanizeDuration }}"
+          description: "`ppswctl status` names the change. Undo it to save that mail, or run `ppswctl policy confirm`."
           runbook_url: file:///usr/share/doc/ppswitch/runbook.md#ppswpushrefusesmail
       - alert: PpswTablesBehind
         # The node knows what is active, and does not run it.

@@ -2,7 +2,7 @@
 //!
 //! Each change keeps the configuration that it replaces, as a *baseline*. Until the period ends,
 //! mail that fails under the running configuration, but would not have failed under a baseline, is
-//! deferred. That gives an operator time to undo a mistake.
+//! deferred. That gives an operator time to undo a mistake (docs/reference/grace.md).
 //!
 //! This file begins and ends periods. [`baselines`] has the configurations that a node holds for
 //! them, and [`deferrals`] notes whether the deferred mail looks like a mistake.
