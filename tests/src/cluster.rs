@@ -440,7 +440,7 @@ impl Cluster {
         wait_for("the sink", PATIENCE, || std::net::TcpStream::connect(sink.smtp).ok());
     }
 
-    /// Pushes the files in `DIR/config` to the nodes.
+    /// Pushes the files in `DIR/config` to the nodes, and confirms the change.
     pub fn apply_config(&self) {
         let dir = self.dir().join("config").display().to_string();
         // Try again while a leader is being elected. Pushing the same files twice is harmless.
@@ -450,6 +450,17 @@ impl Cluster {
                 println!("push: {text}");
             }
             (code == 0).then_some(())
+        });
+        self.confirm();
+    }
+
+    /// Ends the grace periods that the option `grace_period` has begun, so that the refusals of the
+    /// running configuration are permanent.
+    pub fn confirm(&self) {
+        wait_for("a confirmation", PATIENCE, || {
+            let (code, text) = self.ctl(&["policy", "confirm"]);
+            // A released node has neither the option nor the call.
+            (code == 0 || text.contains("older")).then_some(())
         });
     }
 

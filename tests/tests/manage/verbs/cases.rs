@@ -35,6 +35,7 @@ pub(crate) const CASES: &[Case] = &[
     ("session", tables::session),
     ("policy-push", tables::policy_push),
     ("tables-push", tables::push),
+    ("policy-confirm", tables::policy_confirm),
     ("tables-versions", tables::versions),
     ("tables-diff", tables::diff),
     ("policy-diff", tables::policy_diff),

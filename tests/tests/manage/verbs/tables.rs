@@ -40,6 +40,16 @@ pub(crate) fn policy_push(stage: &mut Stage) {
     assert_eq!(stage.json(0, &push, &["version", "generation"])["changed"], false);
 }
 
+/// The push before this case has begun a grace period.
+pub(crate) fn policy_confirm(stage: &mut Stage) {
+    if stage.is_mixed() {
+        return;
+    }
+    let confirmed = stage.json(0, &["policy", "confirm"], &["ended", "behind"]);
+    assert!(confirmed["ended"][0]["until"].is_string(), "{confirmed}");
+    stage.human(0, &["policy", "confirm"], &["nothing to do"]);
+}
+
 pub(crate) fn policy_pull(stage: &mut Stage) {
     if stage.predates_0_6() {
         return;

@@ -190,6 +190,7 @@ pub(crate) const TRIALS: &[Trial] = {
             Shows("Nothing was accepted or sent."),
         ),
         trial("policy push", "{other} --reason x", Administrator, UNPREPARED),
+        trial("policy confirm", "", Operator, NO_MAJORITY),
         trial("policy diff", "1 active", Administrator, Shows("")),
         trial("policy pull", "{pulled}", Administrator, Shows("of version")),
         trial("tables push", "{other} --reason x", Administrator, UNPREPARED),

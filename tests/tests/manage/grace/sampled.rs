@@ -1,11 +1,11 @@
-//! Neither a wrong push nor an outage of the cluster bounces the queue.
+//! Without the option `grace_period`, a sample decides whether a push may bounce mail at once.
 
-use std::{fs, thread::sleep, time::Duration};
+use std::fs;
 
 use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
-    hops::{mainlog, queue, retry},
+    hops::{change_policy, mainlog, queue, retry},
     wait_for,
 };
 use serde_json::Value;
@@ -13,10 +13,10 @@ use serde_json::Value;
 const CONTENT: &[u8] = b"From: a@example.org\r\nSubject: x\r\n\r\nx\r\n";
 const ALIAS: &str = "webmaster@botolph.cam.ac.uk";
 const LINE: &str = "webmaster: spqr1@hermes.cam.ac.uk\n";
-const BACKLOG: usize = 12;
+pub(super) const BACKLOG: usize = 12;
 
 /// Queues mail on all nodes, and leaves the sink down.
-fn backlog(cluster: &mut Cluster) {
+pub(super) fn backlog(cluster: &mut Cluster) {
     cluster.kill_sink();
     for node in (1..=3).cycle().take(BACKLOG) {
         send_message(cluster.node(node).smart, "a@example.org", &[ALIAS], CONTENT).unwrap();
@@ -43,11 +43,7 @@ fn push(cluster: &Cluster, line: &str) -> Value {
 
 fn start() -> Cluster {
     let cluster = Cluster::start();
-    let dir = cluster.dir().join("config").display().to_string();
-    // A comparison is refused until a new cluster knows what all its nodes can do.
-    wait_for("the feature level", PATIENCE, || {
-        (cluster.ctl(&["tables", "diff", &dir]).0 == 0).then_some(())
-    });
+    change_policy(&cluster, &[("grace_period \"1h\"", "")]);
     assert_eq!(push(&cluster, LINE)["push_grace"], Value::Null);
     cluster
 }
@@ -60,13 +56,13 @@ fn reply_to(cluster: &Cluster, recipient: &str) -> u16 {
 }
 
 fn wait_for_gauge(cluster: &Cluster, is_on: bool) {
-    wait_for("the gauge of all nodes", PATIENCE, || {
+    wait_for("the gauge", PATIENCE, || {
         let left = |node| cluster.figure(node, "ppsw_push_grace_remaining_seconds", "");
-        (1..=3).all(|node| left(node).is_some_and(|left| (left > 0.0) == is_on)).then_some(())
+        ((1..=3).any(|node| left(node).is_some_and(|left| left > 0.0)) == is_on).then_some(())
     });
 }
 
-fn failures(cluster: &Cluster) -> usize {
+pub(super) fn failures(cluster: &Cluster) -> usize {
     mainlog(cluster).matches(" ** ").count()
 }
 
@@ -126,7 +122,9 @@ fn wrong_rollback_is_guarded_after_the_logs_were_rotated() {
     };
     let rolled = roll_back(version - 1);
     assert_eq!(rolled["impact"]["recent"]["refused"], BACKLOG, "{rolled}");
+    wait_for_gauge(&cluster, false);
     assert_eq!(reply_to(&cluster, "u0@botolph.cam.ac.uk"), 450);
+    assert_eq!(reply_to(&cluster, "u1@botolph.cam.ac.uk"), 450);
     wait_for_gauge(&cluster, true);
     assert_eq!(roll_back(version)["push_grace"], Value::Null);
     wait_for_gauge(&cluster, false);
@@ -139,17 +137,16 @@ fn wrong_route_is_corrected_or_confirmed() {
         backlog(cluster);
         let pushed = push(cluster, "webmaster: fail1@example.org\n");
         assert_eq!(pushed["impact"]["queued"]["rerouted"], BACKLOG, "{pushed}");
-        wait_for_gauge(cluster, false);
         cluster.restart_sink();
         retry(cluster);
         wait_for_errors(cluster, "of the push of version");
-        wait_for_gauge(cluster, true);
         pushed["push_grace"]["rule"].to_string()
     };
     misroute(&mut cluster);
-    assert_eq!(push(&cluster, LINE)["push_grace"], Value::Null);
+    push(&cluster, LINE);
     wait_for_empty_queue(&cluster);
     assert_eq!(failures(&cluster), 0);
+    cluster.ctl_json(&["policy", "confirm"]);
 
     let rule = misroute(&mut cluster);
     cluster.ctl_json(&["queue", "cancel", &rule]);
@@ -157,22 +154,16 @@ fn wrong_route_is_corrected_or_confirmed() {
 }
 
 #[test]
-fn overdue_mail_is_retried_after_an_outage() {
-    let mut cluster = Cluster::start();
-    backlog(&mut cluster);
-    for node in 1..=3 {
-        cluster.kill(node);
-        cluster.configure(node, "retry = \"F,15s,1s\"");
-    }
-    sleep(Duration::from_secs(15));
-    (1..=3).for_each(|node| cluster.restart(node));
-    (1..=3).for_each(|node| cluster.wait_ready(node));
-    wait_for("further attempts", PATIENCE, || {
-        // The next attempts were planned by the default rule. Repeated, because leaders may still change.
-        cluster.ctl(&["queue", "retry", "--all"]);
-        let count = queue(&cluster).iter().filter(|one| one.attempts > 2).count();
-        (count == BACKLOG).then_some(())
-    });
-    assert_eq!(failures(&cluster), 0);
-    wait_for("the expiry", PATIENCE, || (failures(&cluster) >= BACKLOG).then_some(()));
+fn small_change_bounces_at_once_and_suggests_the_option() {
+    let cluster = start();
+    let dir = cluster.dir().join("config");
+    fs::write(dir.join("domains/botolph.cam.ac.uk/aliases"), "postmaster: a@example.org\n")
+        .unwrap();
+    let (_, said) =
+        cluster.ctl(&["policy", "push", dir.to_str().unwrap(), "--reason", "x", "--force"]);
+    assert!(
+        said.contains("add `grace_period \"1h\"`") && !said.contains("deferred until"),
+        "{said}"
+    );
+    assert_eq!(reply_to(&cluster, ALIAS), 550);
 }

@@ -1,0 +1,168 @@
+//! The option `grace_period`: what it defers, what it says, whom it wakes, and when it ends.
+
+use std::{net::Ipv4Addr, thread::sleep, time::Duration};
+
+use ppsw_tests::{
+    client::Client,
+    cluster::{Cluster, PATIENCE},
+    hops::{mainlog, queue},
+    wait_for,
+};
+
+use super::site::{Fate, INSIDE, Mail, OUTSIDE, Servers, Site};
+
+fn start() -> (Site, Servers) {
+    let servers = Servers::start();
+    (Site::new(Cluster::start_with(&["--nodes", "1"]), &servers), servers)
+}
+
+fn code_for(site: &Site, user: &str) -> u16 {
+    site.offer(&Mail::from_outside(user)).code
+}
+
+fn is_alarmed(site: &Site) -> bool {
+    let (_, status) = site.cluster.ctl(&["status"]);
+    status.contains("Mail of several people has been deferred")
+}
+
+#[test]
+fn only_new_refusals_are_deferred_until_the_change_is_confirmed() {
+    let (site, _servers) = start();
+    site.edit("tables/aliases", "office", "ofice");
+    assert!(site.push().contains("otherwise `ppswctl policy confirm`"));
+
+    let reply = site.offer(&Mail::from_outside("office"));
+    assert_eq!(reply.code, 450);
+    assert!(
+        reply.text.contains("No such user") && reply.text.contains("try again until 20"),
+        "{reply:?}"
+    );
+    wait_for("the reason in the log", PATIENCE, || {
+        let (_, log) = site.cluster.ctl(&["log", "--rejected"]);
+        log.contains("A recent change of our configuration").then_some(())
+    });
+    assert_eq!(code_for(&site, "nobody"), 550);
+    assert_eq!(
+        site.offer(&Mail::new(OUTSIDE, "spammer@far.example", "anna@example.edu")).code,
+        550
+    );
+    assert_eq!(code_for(&site, "ofice"), 250);
+
+    assert!(site.confirm().contains("confirmed version"));
+    assert_eq!(code_for(&site, "office"), 550);
+    assert!(site.confirm().contains("nothing to do"));
+}
+
+#[test]
+fn each_change_is_covered_for_its_own_period() {
+    let (site, servers) = start();
+    site.edit("policy.kdl", "\"1h\"", "\"10s\"");
+    site.cluster.apply_config();
+    // Only the second of these four configurations knows Dora.
+    site.edit("tables/stores", "carl", &format!("dora {}\ncarl", servers.store.address));
+    site.set("stores");
+    site.edit("tables/stores", "dora", "door");
+    assert!(site.set("stores").contains("the change of stores"));
+    site.edit("tables/aliases", "anna", "ben");
+    site.set("aliases");
+    assert_eq!(code_for(&site, "dora"), 450);
+    wait_for("the end of the period", PATIENCE, || (code_for(&site, "dora") == 550).then_some(()));
+}
+
+#[test]
+fn leaver_and_spammer_wake_nobody_but_lost_users_do() {
+    let (site, _servers) = start();
+    site.edit("tables/stores", "carl", "# carl");
+    site.edit("policy.kdl", "require domains", "deny senders=\"*@spam.example\"\nrequire domains");
+    site.push();
+    for (number, user) in (1..).zip(["anna", "ben", "office"]) {
+        let client = Ipv4Addr::new(127, 200, number, 1);
+        let spam =
+            Mail::new(client, &format!("{number}@spam.example"), &format!("{user}@example.edu"));
+        assert_eq!(site.offer(&spam).code, 450);
+        let letter = Mail::new(client, &format!("a@{number}.example"), "carl@example.edu");
+        assert_eq!(site.offer(&letter).code, 450);
+    }
+    assert!(!is_alarmed(&site));
+
+    let good = site.version();
+    site.write("tables/stores", "");
+    site.push();
+    assert!(!is_alarmed(&site), "nothing has been deferred yet");
+    assert_eq!([code_for(&site, "anna"), code_for(&site, "ben")], [450, 450]);
+    assert!(is_alarmed(&site));
+    wait_for("the gauge", PATIENCE, || {
+        site.cluster.figure(1, "ppsw_push_grace_remaining_seconds", "").filter(|left| *left > 0.0)
+    });
+    // A later change must not hide which one is to blame.
+    site.edit("tables/blocked", "spammer", "scammer");
+    site.push();
+    assert_eq!([code_for(&site, "anna"), code_for(&site, "ben")], [450, 450]);
+    assert!(site.cluster.ctl(&["status"]).1.contains(&format!("`ppswctl tables rollback {good}`")));
+
+    site.run(&["tables", "rollback", &good, "--reason", "a mistake"]);
+    assert!(!is_alarmed(&site));
+    assert_eq!(code_for(&site, "anna"), 250);
+}
+
+#[test]
+fn queue_shows_why_mail_does_not_bounce_and_until_when() {
+    let (site, servers) = start();
+    site.edit(
+        "tables/stores",
+        &servers.store.address.to_string(),
+        &servers.wrong.address.to_string(),
+    );
+    site.set("stores");
+    let mail = Mail::from_outside("anna");
+    let reply = site.offer(&mail);
+    let explanation = "because the change of the table stores may be the cause: ";
+    wait_for("the deferral", PATIENCE, || {
+        mainlog(&site.cluster).contains(explanation).then_some(())
+    });
+    let shown = site.run(&["queue", "show", reply.text.rsplit_once("id=").unwrap().1]);
+    assert!(
+        shown.contains("because a change of the configuration is in its grace period"),
+        "{shown}"
+    );
+    assert!(shown.contains("No such user here"), "{shown}");
+
+    // The correction wakes the mail, which would otherwise wait for a quarter of an hour.
+    site.run(&["tables", "reset", "stores"]);
+    assert_eq!(site.fate(&servers, &mail, reply), Fate::Delivered);
+}
+
+#[test]
+fn shorter_retry_rule_expires_nothing_until_it_is_confirmed() {
+    let (site, servers) = start();
+    site.edit("policy.kdl", &servers.provider.address.to_string(), "127.0.0.1:1");
+    site.cluster.apply_config();
+    let mail = Mail::new(INSIDE, "anna@example.edu", "friend@far.example");
+    let reply = site.offer(&mail);
+    site.write("policy.kdl", &(site.read("policy.kdl") + "retry { rule \"F,2s,1s\"; }\n"));
+    site.push();
+    sleep(Duration::from_secs(3));
+    wait_for("the protection", PATIENCE, || {
+        site.cluster.ctl(&["queue", "retry", "--all"]);
+        queue(&site.cluster)[0].last_error.starts_with("no bounce before").then_some(())
+    });
+    site.confirm();
+    assert_eq!(site.fate(&servers, &mail, reply), Fate::Failed);
+}
+
+#[test]
+fn lower_size_limit_is_announced_only_when_it_is_confirmed() {
+    let (site, _servers) = start();
+    let replies = |size: u32| {
+        let mut client = Client::connect(site.cluster.node(1).mx).unwrap();
+        let offered = client.ehlo().unwrap().text;
+        let reply = client.command(&format!("MAIL FROM:<a@far.example> SIZE={size}")).unwrap();
+        (offered.contains("SIZE 512000"), reply.code)
+    };
+    site.edit("policy.kdl", "500K", "1K");
+    site.push();
+    assert_eq!([replies(2_000), replies(600_000)], [(true, 452), (true, 552)]);
+    assert_eq!(code_for(&site, "anna"), 452);
+    site.confirm();
+    assert_eq!(replies(2_000), (false, 552));
+}
