@@ -1,6 +1,6 @@
 //! Tests that a setting needs attention only in a configuration in which it has an effect.
 
-use super::{complete, imported, open, text};
+use super::{complete, imported, mentions, open, text};
 
 const AGENTS: &str =
     "smtp inet n - y - - smtpd\nsmtp unix - - y - - smtp\nrelay unix - - y - - smtp\n";
@@ -141,5 +141,23 @@ fn programs_need_attention_if_they_would_get_other_input() {
     assert!(result.needs.iter().any(|need| need.contains("/bin/rt")));
     for words in ["flags=FR argv=/bin/rt", "argv=/bin/rt ${user}", "size=9 argv=/bin/rt"] {
         assert_eq!(open(&imported(lines, &[("master.cf", &master_cf(words))])), ["master.cf:4"]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn permit_mx_backup_needs_attention_only_if_it_can_let_mail_in() {
+    let recipients = "smtpd_recipient_restrictions = permit_mynetworks permit_mx_backup reject";
+    let result = complete(recipients, &[]);
+    assert!(mentions(&result, "main.cf:5", "permit_mx_backup"), "{:#?}", result.findings);
+
+    for more in [
+        "smtpd_relay_restrictions =",
+        "smtpd_relay_restrictions = warn_if_reject reject_unauth_destination",
+        "smtpd_relay_restrictions = check_client_access inline:{192.0.2.1=OK} reject_unauth_destination",
+        "smtpd_sasl_auth_enable = yes\nsmtpd_sasl_type = dovecot",
+    ] {
+        let result = imported(&format!("{recipients}\n{more}"), &[]);
+        assert!(open(&result).contains(&"main.cf:5".to_owned()), "{more}: {:#?}", result.findings);
     }
 }

@@ -16,6 +16,7 @@ mod leftovers;
 mod lists;
 mod local;
 mod logins;
+mod mx_backup;
 mod node_files;
 mod options;
 mod output;

@@ -206,8 +206,10 @@ impl Site<'_> {
                 continue;
             }
             has_relay_control |= !only_warns && word.ends_with("_unauth_destination");
-            if word == "permit_mx_backup" && has_relay_control {
-                // Only mail for our own domains gets here, and it permits all of that.
+            if word == "permit_mx_backup"
+                && (has_relay_control || self.is_mx_backup_overruled(text, context))
+            {
+                // Only mail for our own domains can be accepted here, and it permits all of that.
                 word = "permit_auth_destination";
             }
 

@@ -327,7 +327,7 @@ impl<'a> Site<'a> {
 
     /// Returns a list of restrictions. A configuration without any relay control can only be that
     /// of an older Postfix, so it gets the default of those versions.
-    fn restriction_list(&self, parameters: Parameters<'_>, name: &str) -> String {
+    pub(super) fn restriction_list(&self, parameters: Parameters<'_>, name: &str) -> String {
         let text = parameters.text(name);
         if name != "smtpd_relay_restrictions" || parameters.is_set(name) || !text.is_empty() {
             return text;
