@@ -147,6 +147,9 @@ impl<'a> Translation<'a> {
 impl fmt::Display for Translation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { imported, out, node_files_dir, .. } = self;
+        if let Some(recommendation) = imported.recommendation {
+            writeln!(f, "{recommendation}")?;
+        }
         for finding in &imported.findings {
             writeln!(f, "{finding}")?;
         }

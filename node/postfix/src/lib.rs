@@ -28,6 +28,8 @@ pub struct Imported {
     pub files: BTreeMap<String, Vec<u8>>,
     /// The files for [`Choices::node_directory`], by their names. They may contain secrets.
     pub node_files: BTreeMap<String, Vec<u8>>,
+    /// A way that is easier than to resolve the findings, if there is one.
+    pub recommendation: Option<&'static str>,
     /// Everything that was not translated, beginning with what needs attention.
     pub findings: Vec<Finding>,
     /// The listeners, files and servers that each node needs.
@@ -52,7 +54,11 @@ pub async fn import(
     let review::Translation { mut files, node_files, report } =
         review::translate(directory, choices).await?;
     let needs = report.needs();
+    let recommendation = report.recommendation();
     let findings = report.into_findings();
-    files.insert(REPORT.to_owned(), report::document(&findings, &needs).into_bytes());
-    Ok(Imported { files, node_files, findings, needs })
+    files.insert(
+        REPORT.to_owned(),
+        report::document(recommendation, &findings, &needs).into_bytes(),
+    );
+    Ok(Imported { files, node_files, recommendation, findings, needs })
 }

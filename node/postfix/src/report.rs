@@ -1,6 +1,10 @@
 //! Findings: the parts of a configuration that the policy does not reproduce.
 
-use std::{cell::RefCell, collections::BTreeSet, fmt};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    fmt,
+};
 
 /// A place in the configuration of Postfix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +64,7 @@ pub(crate) struct Report {
     findings: RefCell<BTreeSet<Finding>>,
     blockers: RefCell<BTreeSet<String>>,
     needs: RefCell<BTreeSet<String>>,
+    recommendation: Cell<Option<&'static str>>,
 }
 
 impl Report {
@@ -101,6 +106,18 @@ impl Report {
         self.needs.borrow().iter().cloned().collect()
     }
 
+    /// Records a way that is easier than to resolve the findings.
+    pub(crate) fn recommend(&self, text: &'static str) {
+        self.recommendation.set(Some(text));
+    }
+
+    /// Returns the recommendation, unless nothing needs attention.
+    pub(crate) fn recommendation(&self) -> Option<&'static str> {
+        let findings = self.findings.borrow();
+        let is_open = findings.iter().any(|finding| finding.severity == Severity::Attention);
+        self.recommendation.get().filter(|_| is_open)
+    }
+
     /// Returns the findings, those that need attention first.
     pub(crate) fn into_findings(self) -> Vec<Finding> {
         self.findings.into_inner().into_iter().collect()
@@ -108,11 +125,18 @@ impl Report {
 }
 
 /// Writes the findings and the needs of the nodes as a page in Markdown.
-pub(crate) fn document(findings: &[Finding], needs: &[String]) -> String {
+pub(crate) fn document(
+    recommendation: Option<&str>,
+    findings: &[Finding],
+    needs: &[String],
+) -> String {
     let mut text = "# Import from Postfix\n\n\
         `ppswctl import postfix` wrote this directory. It translated every parameter and table line that is not listed here.\n\
         The guide \"From Postfix\" (docs/guides/from-postfix.md) describes the switch, and links to the differences that always remain.\n"
         .to_owned();
+    if let Some(recommendation) = recommendation {
+        text.push_str(&format!("\n{recommendation}\n"));
+    }
     for (severity, title) in [(Severity::Attention, "Needs attention"), (Severity::Note, "Notes")] {
         let mut items = String::new();
         for finding in findings.iter().filter(|finding| finding.severity == severity) {

@@ -1,6 +1,7 @@
 //! Tests of what is reported. `tests/tests/delivery/from_postfix` compares the behaviour with Postfix.
 
 mod content;
+mod directories;
 mod effects;
 mod guards;
 mod keywords;

@@ -20,6 +20,9 @@ use crate::report::{Origin, Report};
 /// Types that `postmap` builds from a text file, and `texthash`, which reads that file itself.
 pub(crate) const INDEXED: [&str; 7] = ["hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"];
 
+/// Types whose answers come from a program, through a socket.
+pub(crate) const SERVERS: [&str; 2] = ["socketmap", "tcp"];
+
 /// The pattern that matches every key.
 pub(crate) const ANYTHING: &str = "/^/";
 
@@ -66,15 +69,20 @@ pub(crate) enum TableError {
     File(#[from] Unreadable),
     #[error("tables of the type {0} have no source file")]
     Type(String),
-    #[error("{0}")]
-    Query(String),
+    #[error("{reason}")]
+    Query { reason: String, advice: &'static str },
 }
 
 impl TableError {
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::File(_) => "Copy the source file into the directory, and import again.",
-            Self::Type(_) | Self::Query(_) => {
+            Self::Query { advice, .. } => advice,
+            Self::Type(kind) if SERVERS.contains(&kind.as_str()) => {
+                "A server computes its answers, and cannot be asked for all keys. \
+                 Write them to a file, name that as texthash:FILE or pcre:FILE, and import again."
+            }
+            Self::Type(_) => {
                 "Export its entries to a file, name that as texthash:FILE, and import again; \
                  `table_source` can keep it current (docs/guides/ldap.md)."
             }

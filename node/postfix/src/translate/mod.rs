@@ -16,6 +16,7 @@ mod leftovers;
 mod lists;
 mod local;
 mod logins;
+mod mailbox_server;
 mod mx_backup;
 mod node_files;
 mod options;
@@ -87,5 +88,6 @@ pub(crate) fn translate(
     site.translate_services();
     site.write_key_tables();
     site.report_leftovers(&settings);
+    site.review_mailboxes();
     Ok(site.out)
 }

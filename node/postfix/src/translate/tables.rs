@@ -72,7 +72,7 @@ impl Site<'_> {
         let origin = parameters.origin(name);
         let mut names = Vec::new();
         for spec in parameters.words(name) {
-            if self.is_srs_table(name, &spec) {
+            if self.is_srs_table(name, &spec) || self.replaces_tls_resolver(name, &spec) {
                 continue;
             }
             match self.translate_table(&spec, role, name, &origin) {
@@ -124,7 +124,7 @@ impl Site<'_> {
             return Ok(name.clone());
         }
         if directories::TYPES.contains(&kind) {
-            let name = self.directory_table(kind, source, role, origin)?;
+            let name = self.directory_table(spec, role, parameter, origin)?;
             self.tables.insert((identity, role), name.clone());
             return Ok(name);
         }
@@ -448,7 +448,7 @@ pub(super) fn describe_missing(parameter: &str, spec: &str, error: &TableError) 
         TableError::Type(kind) if type_and_name(spec).1.contains(['{', '=']) => {
             format!("{parameter}: {kind}:{{…}} was not translated: {error}")
         }
-        TableError::Type(_) | TableError::Query(_) => {
+        TableError::Type(_) | TableError::Query { .. } => {
             format!("{parameter}: {spec} was not translated: {error}")
         }
     }

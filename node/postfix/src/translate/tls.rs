@@ -18,7 +18,7 @@ use super::{
 use crate::{
     read::{
         parameters::Parameters,
-        table::{self, Entry, Key, Syntax},
+        table::{self, Entry, Key, SERVERS, Syntax, type_and_name},
         text::{assignment, unbraced, words},
     },
     report::Origin,
@@ -28,6 +28,10 @@ use crate::{
 pub(super) const NO_NAME: &str = "unfinished.invalid";
 
 const NO_NAME_ADVICE: &str = "Its mail waits until you replace unfinished.invalid by a name in the certificate (`tls-match` in docs/reference/routing.md).";
+
+/// Parts of a table's name by which postfix-mta-sts-resolver and postfix-tlspol are recognized: their
+/// default ports, and their usual names for hosts and sockets.
+const RESOLVER_MARKS: [&str; 5] = [":8461:", ":8642:", "mta-sts", "mta_sts", "tlspol"];
 
 /// The files and directories in which systems keep the public CAs.
 const PUBLIC_CAS: [&str; 14] = [
@@ -407,6 +411,38 @@ impl Site<'_> {
         let table = self.out.own_table("tls_per_site", lines);
         self.tables.insert(key, table.clone());
         table
+    }
+
+    /// Reports a server in `smtp_tls_policy_maps`, which is usually a resolver for MTA-STS. Returns
+    /// false for any other table.
+    pub(super) fn replaces_tls_resolver(&self, parameter: &str, spec: &str) -> bool {
+        let (kind, address) = type_and_name(spec);
+        if parameter != "smtp_tls_policy_maps" || !SERVERS.contains(&kind) {
+            return false;
+        }
+        let origin = self.main.origin(parameter);
+        if !RESOLVER_MARKS.iter().any(|mark| address.contains(mark)) {
+            let what =
+                format!("{parameter}: {spec} was not translated: a server computes its answers");
+            let advice = "If it resolves MTA-STS or DANE, remove it, because both are built in unless smtp_tls_security_level is none. \
+                          Otherwise write its answers to a file, and name that as texthash:FILE. Then import again.";
+            self.report.blocker(&origin, &what, advice);
+            return true;
+        }
+
+        let what = format!("{parameter}: {spec} is taken for a resolver of MTA-STS or DANE");
+        let agents = self.services.iter().filter(|service| service.program == "smtp");
+        let mut clients = agents.map(|service| self.main.with(&service.overrides));
+        if clients.any(|client| {
+            security_level(client, "smtp") == "none" && client.has_word(parameter, spec)
+        }) {
+            let advice = "Both are built in, but do not apply to a transport without TLS. \
+                          Set smtp_tls_security_level = may, and import again.";
+            self.report.blocker(&origin, &what, advice);
+        } else {
+            self.report.note(&origin, &what, "It was left out, because both are built in.");
+        }
+        true
     }
 
     /// Translates an entry of the obsolete `smtp_tls_per_site`. Postfix also looks up MX hosts

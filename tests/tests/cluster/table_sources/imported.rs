@@ -18,7 +18,7 @@ virtual_alias_maps = proxy:pgsql:/etc/postfix/aliases.cf
 transport_maps = ldap:/etc/postfix/stores.cf
 ";
 
-const ROWS: &str = "CREATE TABLE alias (name text, domain text, target text, active bool);
+pub(super) const ROWS: &str = "CREATE TABLE alias (name text, domain text, target text, active bool);
 INSERT INTO alias VALUES ('team', 'a.example', 'anna@a.example', true),
     ('team', 'a.example', 'ben@a.example', true), ('team', 'a.example', 'gone@a.example', false),
     ('team', 'a.example', NULL, true), ('odd', 'a.example', E'x\\nteam@a.example y', true)";
@@ -30,7 +30,7 @@ pub(super) struct Postgres {
 }
 
 impl Postgres {
-    pub(super) fn start() -> Self {
+    pub(super) fn start(rows: &str) -> Self {
         let versions = fs::read_dir("/usr/lib/postgresql").unwrap();
         let mut folders = versions.map(|version| version.unwrap().path().join("bin"));
         let programs = folders.find(|folder| folder.join("initdb").exists()).unwrap();
@@ -40,7 +40,7 @@ impl Postgres {
         assert!(server.run("initdb", &["--no-sync", "--no-locale", "--auth=trust", "data"]));
         let options = format!("-k {dir} -h ''");
         assert!(server.run("pg_ctl", &["-D", "data", "-l", "log", "-o", &options, "start"]));
-        assert!(server.run("psql", &["-h", dir, "-c", ROWS]));
+        assert!(server.run("psql", &["-h", dir, "-c", rows]));
         server
     }
 
@@ -62,7 +62,7 @@ impl Drop for Postgres {
 fn imported_queries_fill_their_tables() {
     let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let slapd = Slapd::start(&["anna", "ben"]);
-    let postgres = Postgres::start();
+    let postgres = Postgres::start(ROWS);
     let socket = postgres.dir.path().display();
     let sql = |query| {
         format!("hosts = unix:{socket}\nuser = postgres\npassword = hush\nquery = {query}\n")

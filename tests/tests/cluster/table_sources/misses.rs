@@ -166,7 +166,7 @@ impl Site {
 fn new_accounts_get_mail_during_a_dictionary_attack() {
     let mut site = Site::start(3);
     let slapd = Slapd::start(&["anna", "postmaster"]);
-    let postgres = Postgres::start();
+    let postgres = Postgres::start(super::imported::ROWS);
     let socket = postgres.dir.path().to_str().unwrap();
     let search = format!("ldapsearch -x -LLL -H ldap://{LDAP} -b dc=example '(mailHost=*)'");
     let query = "COPY (SELECT name, min(target) FROM alias WHERE name <> 'odd' GROUP BY 1 ORDER BY 1) TO STDOUT";

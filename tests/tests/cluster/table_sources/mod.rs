@@ -1,5 +1,6 @@
 //! Tables that come from an LDAP server and from a command.
 
+mod answers;
 mod imported;
 mod misses;
 

@@ -1,13 +1,18 @@
-//! Translates `ldap:`, `mysql:` and `pgsql:` tables into a `[[table_source]]`.
+//! Translates `ldap:`, `mysql:`, `pgsql:` and `sqlite:` tables into a `[[table_source]]`.
 //!
 //! Postfix asks for one key at a time. Here, the query is turned into one that lists all keys.
-//! Only forms for which both give the same answers are translated.
+//! Only forms for which both give the same answers are translated, apart from a few usual ones
+//! whose difference the report names.
 
+mod error;
 mod ldap;
 mod query;
 mod sql;
 
-use self::query::{QueryError, Settings};
+use self::{
+    error::QueryError,
+    query::{Export, Purpose, Settings},
+};
 use super::{
     output::table_name,
     site::{Role, Site},
@@ -15,18 +20,17 @@ use super::{
 use crate::{
     read::{
         source,
-        table::{Entry, Key, TableError},
+        table::{Entry, Key, TableError, type_and_name},
     },
     report::Origin,
 };
 
-pub(super) const TYPES: [&str; 3] = ["ldap", "mysql", "pgsql"];
+pub(super) const TYPES: [&str; 4] = ["ldap", "mysql", "pgsql", "sqlite"];
 
-impl From<QueryError> for TableError {
-    fn from(error: QueryError) -> Self {
-        Self::Query(error.to_string())
-    }
-}
+const SENDER_LOGINS: &str = "smtpd_sender_login_maps";
+
+const CATCH_ALL_ADVICE: &str = "Its keys have the form @domain, and are tried last. \
+    Postfix could prefer this table to an earlier one's entry for @domain, or for the address without its suffix.";
 
 /// The value that the copy of a table stores for each key.
 enum Values {
@@ -59,44 +63,96 @@ impl Site<'_> {
     /// Writes an empty table with its `[[table_source]]` as a comment, and returns its name.
     pub(super) fn directory_table(
         &mut self,
-        kind: &str,
-        path: &str,
+        spec: &str,
         role: Role,
+        parameter: &str,
         origin: &Origin,
     ) -> Result<String, TableError> {
-        let Some(values) = Values::for_role(role) else {
-            return Err(TableError::Type(kind.to_owned()));
-        };
-        // For Postfix, only a name that begins with `/` or `.` is a file with the table's settings.
-        if !path.starts_with(['/', '.']) {
-            return Err(TableError::Type(kind.to_owned()));
-        }
-
-        let file = source::open(self.directory, path)?;
-        let settings = Settings::read(&file.text);
-        let export = match kind {
-            "ldap" => ldap::export(&settings)?,
-            "mysql" => sql::from_mysql(&settings, role.has_only_keys())?,
-            _ => sql::from_postgresql(&settings, role.has_only_keys())?,
-        };
-        let format = match values {
+        let (kind, path) = type_and_name(spec);
+        let (settings, mut export) = self.export_of(spec, role)?;
+        let format = match Values::for_role(role).ok_or(QueryError::Values)? {
             Values::Ignored => "OK".to_owned(),
             Values::Unchanged => settings.result_format().to_owned(),
             Values::Routes => self.format_of_routes(settings.result_format(), origin),
         };
-        let source_options = export.section(&settings, &format)?;
+        let mut source_options = export.section(&settings, &format, self.purpose(role))?;
+        if export.finds_whole_domains() && !role.has_only_keys() {
+            export.advice.extend(self.review_catch_alls(spec, role, parameter)?);
+        }
+        if self.can_refuse_on_miss(spec, role, parameter) {
+            source_options.insert_str(0, "refresh_on_miss = true\n");
+        }
         let table = self.add_empty_table(path, &source_options);
 
         let what = format!(
             "{kind}:{path} becomes a copy that is empty until it is loaded, and then up to five minutes old"
         );
-        let password_advice = export.password_advice;
-        let advice = format!(
-            "Add the table_source in the comments of {table} to each node's ppswd.toml.{password_advice} \
-             docs/guides/ldap.md lists the differences from a live lookup."
-        );
-        self.report.blocker(origin, &what, &advice);
+        let mut advice = vec![format!(
+            "Add the table_source in the comments of {table} to each node's ppswd.toml."
+        )];
+        advice.append(&mut export.advice);
+        advice.push("docs/guides/ldap.md lists the differences from a live lookup.".to_owned());
+        self.report.blocker(origin, &what, &advice.join(" "));
         Ok(table_name(&table).to_owned())
+    }
+
+    /// Reads the settings of a table, and inverts its query.
+    fn export_of(&self, spec: &str, role: Role) -> Result<(Settings, Export), TableError> {
+        let (kind, path) = type_and_name(spec);
+        // For Postfix, only a name that begins with `/` or `.` is a file with the table's settings.
+        if !TYPES.contains(&kind) || !path.starts_with(['/', '.']) {
+            return Err(TableError::Type(kind.to_owned()));
+        }
+        let settings = Settings::read(&source::open(self.directory, path)?.text);
+        let purpose = self.purpose(role);
+        let export = match kind {
+            "ldap" => ldap::export(&settings, purpose)?,
+            "mysql" => sql::from_mysql(&settings, purpose)?,
+            "sqlite" => sql::from_sqlite(&settings, purpose)?,
+            _ => sql::from_postgresql(&settings, purpose)?,
+        };
+        Ok((settings, export))
+    }
+
+    fn purpose(&self, role: Role) -> Purpose {
+        Purpose {
+            keys_only: role.has_only_keys(),
+            has_catch_alls: matches!(
+                role,
+                Role::Members | Role::Plain | Role::VirtualAliases | Role::RelayHosts
+            ),
+            has_plus_suffixes: self.main.text("recipient_delimiter") == "+",
+        }
+    }
+
+    /// Compares a table for whole domains with the others of its parameter. Postfix finds its
+    /// entries with the first key of a search, but the policy only with the last. Returns the advice
+    /// about the difference that remains, if there is one.
+    fn review_catch_alls(
+        &self,
+        spec: &str,
+        role: Role,
+        parameter: &str,
+    ) -> Result<Option<String>, QueryError> {
+        let specs = self.main.words(parameter);
+        for later in specs.iter().skip_while(|other| *other != spec).skip(1) {
+            if !self.export_of(later, role).is_ok_and(|(_, export)| export.finds_whole_domains()) {
+                return Err(QueryError::HidesTables);
+            }
+        }
+        Ok((specs != [spec]).then(|| CATCH_ALL_ADVICE.to_owned()))
+    }
+
+    /// Whether mail can be refused for good because the table lacks a key. In the other tables, a
+    /// miss is the normal case.
+    fn can_refuse_on_miss(&self, spec: &str, role: Role, parameter: &str) -> bool {
+        match role {
+            Role::Members | Role::VirtualAliases | Role::LocalAliases => true,
+            Role::Hosts => parameter == "mynetworks",
+            // The parameters with this role share one copy, which the first of them asks for.
+            Role::Plain => parameter == SENDER_LOGINS || self.main.has_word(SENDER_LOGINS, spec),
+            _ => false,
+        }
     }
 
     /// Adds a table that has only its `[[table_source]]`, as a comment. Returns the table's path.

@@ -1,39 +1,20 @@
 //! The parts that queries of LDAP and of SQL have in common.
 //!
 //! A Postfix query compares fields of a record with the lookup key (`%s`), its local part (`%u`) or
-//! its domain (`%d`). Each such comparison is parsed into a [`KeyComparison`]. An [`Export`]
-//! reverses the lookup: it lists all records, and builds their keys from the compared fields. In
-//! its templates for table entries, such as `{user}@{domain} {maildrop}`, braces enclose the name
-//! of a field.
+//! its domain (`%d`). Its condition is first multiplied out into [`Alternatives`], because each of
+//! those can take its keys from other fields. An [`Export`] then lists the records of all
+//! alternatives. In its templates for table entries, such as `{user}@{domain} {maildrop}`, braces
+//! enclose the name of a field.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::error::QueryError;
 use crate::read::text::{assignment, logical_lines, words};
 
 /// Limits of a query, which keep its analysis short.
 pub(super) const QUERY_BYTES_MAX: usize = 3_000;
 pub(super) const DEPTH_MAX: usize = 20;
-
-/// The reason why the query of a table cannot be turned into one that lists all keys.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum QueryError {
-    #[error("its setting {0} has no equivalent")]
-    UnknownSetting(String),
-    #[error("its setting domain is not a plain list")]
-    DomainList,
-    #[error("its result_format has more than one %s, or another placeholder")]
-    ResultFormat,
-    #[error("its query finds a user in every domain, because the file has no setting domain")]
-    NoDomain,
-    #[error("its query does more than compare fields with %s, or with %u and %d")]
-    TooComplex,
-    #[error("it logs in with SASL or follows referrals")]
-    SaslOrReferrals,
-    #[error("its server is given as a URI, which may contain a password")]
-    ServerUri,
-    #[error(transparent)]
-    Toml(#[from] toml::ser::Error),
-}
+pub(super) const ALTERNATIVES_MAX: usize = 32;
 
 /// The file that describes a table.
 pub(super) struct Settings(BTreeMap<String, String>);
@@ -60,6 +41,15 @@ impl Settings {
         self.get("result_format").or_else(|| self.get("result_filter")).unwrap_or("%s")
     }
 
+    /// Returns the domains to whose addresses the table is confined, if it is.
+    pub(super) fn domains(&self) -> Result<Vec<&str>, QueryError> {
+        let domains = words(self.get("domain").unwrap_or_default());
+        if domains.iter().any(|domain| domain.contains([':', '/', '!', '{', '}'])) {
+            return Err(QueryError::DomainList);
+        }
+        Ok(domains)
+    }
+
     /// Fails for a setting that is not among the known ones, because it might change the result.
     pub(super) fn reject_unknown(&self, known: &str) -> Result<(), QueryError> {
         let common = ["domain", "result_format", "result_filter", "expansion_limit"];
@@ -72,65 +62,98 @@ impl Settings {
     }
 }
 
-/// The part of the key with which a field is compared.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The use that the policy makes of a table.
+#[derive(Clone, Copy)]
+pub(super) struct Purpose {
+    /// Whether the values do not matter.
+    pub(super) keys_only: bool,
+    /// Whether a search for an address ends with the key `@domain`.
+    pub(super) has_catch_alls: bool,
+    /// Whether `+` is the only character that begins a suffix.
+    pub(super) has_plus_suffixes: bool,
+}
+
+/// A part of the lookup key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyPart {
     Whole,
     Local,
     Domain,
 }
 
-impl KeyPart {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        match text {
-            "%s" | "%u@%d" => Some(Self::Whole),
-            "%u" => Some(Self::Local),
-            "%d" => Some(Self::Domain),
-            _ => None,
+/// A condition in disjunctive normal form: it holds if all terms of one alternative hold.
+pub(super) type Alternatives<T> = Vec<Vec<T>>;
+
+/// Returns the condition that holds if any of the operands does.
+pub(super) fn any_of<T>(
+    operands: impl IntoIterator<Item = Result<Alternatives<T>, QueryError>>,
+) -> Result<Alternatives<T>, QueryError> {
+    let mut alternatives = Vec::new();
+    for operand in operands {
+        alternatives.extend(operand?);
+        if alternatives.len() > ALTERNATIVES_MAX {
+            return Err(QueryError::TooComplex);
         }
     }
+    Ok(alternatives)
 }
 
-/// A part of the lookup key, and the fields of which at least one must be equal to it.
-pub(super) type KeyComparison = (KeyPart, Vec<String>);
-
-/// Combines the alternatives of an "or". Returns `None` unless all compare the same part.
-pub(super) fn merge_alternatives(
-    alternatives: impl Iterator<Item = Option<KeyComparison>>,
-) -> Option<KeyComparison> {
-    let alternatives: Vec<KeyComparison> = alternatives.collect::<Option<_>>()?;
-    let part = alternatives.first()?.0;
-    if alternatives.iter().any(|(other, _)| *other != part) {
-        return None;
+/// Returns the condition that holds if all of the operands do.
+pub(super) fn all_of<T: Clone>(
+    operands: impl IntoIterator<Item = Result<Alternatives<T>, QueryError>>,
+) -> Result<Alternatives<T>, QueryError> {
+    let mut alternatives = vec![Vec::new()];
+    for operand in operands {
+        let operand = operand?;
+        if alternatives.len() * operand.len() > ALTERNATIVES_MAX {
+            return Err(QueryError::TooComplex);
+        }
+        for terms in std::mem::take(&mut alternatives) {
+            alternatives.extend(operand.iter().map(|more| [&terms[..], &more[..]].concat()));
+        }
     }
-    let fields = alternatives.into_iter().flat_map(|(_, fields)| fields).collect();
-    Some((part, fields))
+    Ok(alternatives)
 }
 
 /// A command that lists all records of a table.
+#[derive(Debug, Default)]
 pub(super) struct Export {
     pub(super) command: Vec<String>,
-    /// A key finds a record if all of these hold.
-    pub(super) matches: Vec<KeyComparison>,
-    /// The fields that are returned.
+    /// The templates that the records fill, each with the part of the key that it yields.
+    pub(super) keys: BTreeSet<(KeyPart, String)>,
+    /// The fields that are returned. There are none if only the keys count.
     pub(super) results: Vec<String>,
-    /// A sentence about the password, which is never copied, or nothing.
-    pub(super) password_advice: String,
+    /// Sentences about what the command needs on a node, and about where the copy can answer
+    /// differently from Postfix.
+    pub(super) advice: Vec<String>,
 }
 
 impl Export {
+    /// Whether the table has keys of the form `@domain` in place of all addresses of a domain.
+    pub(super) fn finds_whole_domains(&self) -> bool {
+        self.keys.iter().any(|(part, _)| *part == KeyPart::Domain)
+    }
+
     /// Writes the settings of the `[[table_source]]`. In `format`, `%s` stands for a result.
-    pub(super) fn section(&self, settings: &Settings, format: &str) -> Result<String, QueryError> {
-        let domains = words(settings.get("domain").unwrap_or_default());
-        if domains.iter().any(|domain| domain.contains([':', '/', '!', '{', '}'])) {
-            return Err(QueryError::DomainList);
-        }
+    pub(super) fn section(
+        &self,
+        settings: &Settings,
+        format: &str,
+        purpose: Purpose,
+    ) -> Result<String, QueryError> {
+        let domains = settings.domains()?;
         if format.replacen("%s", "", 1).contains(['%', '{', '}']) {
             return Err(QueryError::ResultFormat);
+        }
+        if self.finds_whole_domains() {
+            self.check_whole_domains(&domains, purpose)?;
         }
 
         let mut entries = BTreeSet::new();
         for key in self.key_templates(&domains)? {
+            if purpose.keys_only {
+                entries.insert(format!("{key} {format}"));
+            }
             for result in &self.results {
                 entries.insert(format!("{key} {}", format.replace("%s", &placeholder(result))));
             }
@@ -145,35 +168,39 @@ impl Export {
         Ok(toml::to_string_pretty(&section)?)
     }
 
-    /// Returns the templates of the keys.
-    fn key_templates(&self, domains: &[&str]) -> Result<Vec<String>, QueryError> {
-        let mut matches = self.matches.clone();
-        // Sorting puts the local part before the domain, as the patterns below expect.
-        matches.sort();
-        match matches.as_slice() {
-            [(KeyPart::Whole, fields)] => {
-                Ok(fields.iter().map(|field| placeholder(field)).collect())
-            }
-            [(KeyPart::Local, local_part_fields), (KeyPart::Domain, fields)] => Ok(fields
-                .iter()
-                .flat_map(|field| address_templates(local_part_fields, &placeholder(field)))
-                .collect()),
-            [(KeyPart::Local, _)] if domains.is_empty() => Err(QueryError::NoDomain),
-            [(KeyPart::Local, local_part_fields)] => Ok(domains
-                .iter()
-                .flat_map(|domain| address_templates(local_part_fields, domain))
-                .collect()),
-            _ => Err(QueryError::TooComplex),
+    /// Fails unless the key `@domain` can stand for all addresses of a domain.
+    fn check_whole_domains(&self, domains: &[&str], purpose: Purpose) -> Result<(), QueryError> {
+        if !purpose.has_catch_alls {
+            return Err(QueryError::WholeDomain("this kind of table has no key for just those"));
         }
+        if !domains.is_empty() {
+            return Err(QueryError::WholeDomain("is also confined by the setting domain"));
+        }
+        // Postfix would join both results, but a search ends at the first key that it finds.
+        if !purpose.keys_only && self.keys.iter().any(|(part, _)| *part != KeyPart::Domain) {
+            return Err(QueryError::WholeDomain("adds its result to those of single addresses"));
+        }
+        Ok(())
+    }
+
+    /// Returns the templates of the whole keys.
+    fn key_templates(&self, domains: &[&str]) -> Result<Vec<String>, QueryError> {
+        let mut templates = Vec::new();
+        for (part, template) in &self.keys {
+            match part {
+                KeyPart::Whole => templates.push(template.clone()),
+                KeyPart::Domain => templates.push(format!("@{template}")),
+                KeyPart::Local if domains.is_empty() => return Err(QueryError::NoDomain),
+                KeyPart::Local => {
+                    templates.extend(domains.iter().map(|domain| format!("{template}@{domain}")));
+                }
+            }
+        }
+        Ok(templates)
     }
 }
 
 /// Returns `{FIELD}`, which stands for the value of a field in a template.
-fn placeholder(field: &str) -> String {
+pub(super) fn placeholder(field: &str) -> String {
     format!("{{{field}}}")
-}
-
-/// Returns the template `{FIELD}@domain` for each of the fields in `local_part_fields`.
-fn address_templates(local_part_fields: &[String], domain: &str) -> Vec<String> {
-    local_part_fields.iter().map(|local| format!("{{{local}}}@{domain}")).collect()
 }
