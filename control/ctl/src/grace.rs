@@ -52,7 +52,7 @@ impl Grace {
 impl fmt::Display for Grace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let undo = match self.baseline {
-            _ if self.table.is_some() => "a corrected table".to_owned(),
+            _ if self.table.is_some() => "restoring the table".to_owned(),
             0 => "a corrected push".to_owned(),
             version => format!("`ppswctl tables rollback {version}`"),
         };

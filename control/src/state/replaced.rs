@@ -35,12 +35,13 @@ impl Versions {
         }
     }
 
-    /// Lets one configuration stand in for its successor, where that prolongs its period least. The
-    /// newest one always stays.
+    /// Lets one configuration stand in for its successor, where the two cover the shortest time
+    /// together. The newest one always stays.
     fn merge_closest(&mut self) {
-        let end = |index: usize| span_of(&self.replaced[index]).1;
+        let start = |index: usize| span_of(&self.replaced[index]).0;
         let successors = 1..self.replaced.len() - 1;
-        let Some(index) = successors.min_by_key(|index| end(*index).since(end(index - 1))) else {
+        let Some(index) = successors.min_by_key(|index| start(index + 1).since(start(index - 1)))
+        else {
             return;
         };
         let (_, until) = span_of(&self.replaced.remove(index));

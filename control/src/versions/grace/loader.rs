@@ -83,7 +83,7 @@ fn next_to_load(entries: Vec<Entry>, now: UnixMs) -> Option<(Key, pb::Replaced)>
 }
 
 /// Returns the files of a baseline.
-async fn file_set(
+pub(super) async fn file_set(
     context: &Arc<Context>,
     replaced: &pb::Replaced,
 ) -> Result<FileSet, VersionError> {

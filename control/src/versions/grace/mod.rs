@@ -26,12 +26,15 @@ pub use self::{
 use super::{
     VersionError,
     files::{self, ActiveFiles},
+    prepare,
 };
 use crate::{
     context::{CommandError, Context},
     limits,
-    state::{BlobHash, State, is_bookkeeping},
+    state::{BlobHash, FileSet, State, is_bookkeeping, replaced::span_of},
 };
+
+const PASSWORDS: &str = "users/passwd";
 
 /// How long a confirmation waits for the members, so that it is in force when the command returns.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,16 +79,16 @@ pub(super) async fn replaced_tables(
     files: &ActiveFiles,
     paths: &[&str],
     period: Duration,
+    now: UnixMs,
 ) -> Result<Option<pb::Replaced>, VersionError> {
     let state = &files.state;
     let paths: Vec<&str> = paths.iter().copied().filter(|path| !is_bookkeeping(path)).collect();
     let Some(first) = paths.first() else { return Ok(None) };
-    let Some(mut replaced) = replaced_by(state, state.versions.active, period, context.now())
-    else {
+    let Some(mut replaced) = replaced_by(state, state.versions.active, period, now) else {
         return Ok(None);
     };
     if let Some(grace) = replaced.period.as_mut().and_then(|period| period.grace.as_mut()) {
-        first.strip_prefix("tables/").unwrap_or(first).clone_into(&mut grace.table);
+        table_name(first).clone_into(&mut grace.table);
     }
     for path in paths {
         if !files.is_edited(path) {
@@ -98,6 +101,44 @@ pub(super) async fn replaced_tables(
         files::store(context, vec![content]).await?;
     }
     Ok(Some(replaced))
+}
+
+fn table_name(path: &str) -> &str {
+    path.strip_prefix("tables/").unwrap_or(path)
+}
+
+/// Returns when a change was made, if `new` undoes it within its grace period. That is so if the
+/// tables at `paths` have their earlier contents again, byte for byte, and so have the passwords.
+pub(super) async fn undone_by(
+    context: &Arc<Context>,
+    files: &ActiveFiles,
+    new: &FileSet,
+    paths: &[&str],
+) -> Option<UnixMs> {
+    let first = paths.iter().find(|path| !is_bookkeeping(path)).map(|path| table_name(path))?;
+    // People who return with their passwords are recognised by those.
+    if paths.contains(&PASSWORDS) {
+        return None;
+    }
+    let mut candidates = Vec::from_iter(files.state.versions.replaced_at(context.now()));
+    candidates.retain(|replaced| {
+        let grace = replaced.period.as_ref().and_then(|period| period.grace.as_ref());
+        grace.is_some_and(|grace| grace.table == first)
+    });
+    for replaced in candidates.into_iter().rev() {
+        let Ok(old) = loader::file_set(context, replaced).await else { continue };
+        let Ok((manifest, _)) = prepare::manifest(context, old.manifest, None).await else {
+            continue;
+        };
+        let is_same = |path: &str| {
+            old.changes.get(path).copied().or_else(|| manifest.get(path))
+                == new.changes.get(path).copied().or_else(|| files.manifest.get(path))
+        };
+        if paths.iter().copied().chain([PASSWORDS]).all(is_same) {
+            return Some(span_of(replaced).0);
+        }
+    }
+    None
 }
 
 /// Returns the grace periods that are in force, with their baselines, the oldest first.
