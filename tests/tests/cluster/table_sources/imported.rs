@@ -18,7 +18,8 @@ virtual_alias_maps = proxy:pgsql:/etc/postfix/aliases.cf
 transport_maps = ldap:/etc/postfix/stores.cf
 ";
 
-pub(super) const ROWS: &str = "CREATE TABLE alias (name text, domain text, target text, active bool);
+pub(super) const ROWS: &str =
+    "CREATE TABLE alias (name text, domain text, target text, active bool);
 INSERT INTO alias VALUES ('team', 'a.example', 'anna@a.example', true),
     ('team', 'a.example', 'ben@a.example', true), ('team', 'a.example', 'gone@a.example', false),
     ('team', 'a.example', NULL, true), ('odd', 'a.example', E'x\\nteam@a.example y', true)";

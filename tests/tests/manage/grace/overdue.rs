@@ -5,7 +5,7 @@ use std::{thread::sleep, time::Duration};
 use ppsw_tests::{
     client::send_message,
     cluster::{Cluster, PATIENCE},
-    hops::{queue, retry},
+    hops::{add_to_zone, queue, retry},
     wait_for,
 };
 
@@ -39,22 +39,23 @@ fn overdue_mail_is_retried_after_a_suspension_a_hold_or_a_lock() {
     cluster.configure(1, "retry = \"F,10s,5s\"");
     cluster.restart(1);
     cluster.wait_ready(1);
+    add_to_zone(&cluster, "a MX 10 sink.example.org.\n", "a");
     cluster.kill_sink();
     let content = b"From: spqr1@cam.ac.uk\r\nSubject: x\r\n\r\nx\r\n";
-    for to in ["suspended@example.org", "held@example.net"] {
+    for to in ["suspended@a.example.org", "held@example.org"] {
         send_message(cluster.node(1).smart, "spqr1@cam.ac.uk", &[to], content).unwrap();
     }
     let mut client = ppsw_tests::client::Client::connect_tls(cluster.node(1).submissions).unwrap();
     client.ehlo().unwrap();
     client.auth_plain("spqr1", cluster.password("spqr1")).unwrap();
-    client.send("spqr1@cam.ac.uk", &["locked@example.net"], content).unwrap().want(250).unwrap();
-    cluster.ctl_json(&["suspend", "example.org", "--reason", "a test"]);
-    cluster.ctl_json(&["queue", "hold", "--recipient", "held@example.net", "--reason", "a test"]);
+    client.send("spqr1@cam.ac.uk", &["locked@example.org"], content).unwrap().want(250).unwrap();
+    cluster.ctl_json(&["suspend", "a.example.org", "--reason", "a test"]);
+    cluster.ctl_json(&["queue", "hold", "--recipient", "held@example.org", "--reason", "a test"]);
     cluster.ctl_json(&["user", "lock", "spqr1", "--reason", "a test"]);
     sleep(Duration::from_secs(12));
 
-    cluster.ctl_json(&["queue", "release", "--recipient", "held@example.net"]);
-    cluster.ctl_json(&["resume", "example.org"]);
+    cluster.ctl_json(&["queue", "release", "--recipient", "held@example.org"]);
+    cluster.ctl_json(&["resume", "a.example.org"]);
     cluster.ctl_json(&["user", "unlock", "spqr1"]);
     let list = wait_for("an attempt after each pause", PATIENCE, || {
         retry(&cluster);

@@ -106,6 +106,22 @@ fn leaver_and_spammer_wake_nobody_but_lost_users_do() {
 }
 
 #[test]
+fn user_who_returns_after_a_confirmation_is_a_new_person() {
+    let (site, servers) = start();
+    site.run(&["suspend", "*", "--reason", "to fill the queue"]);
+    site.offer(&Mail::from_outside("anna"));
+    site.edit("tables/stores", "anna", "# anna");
+    site.set("stores");
+    site.confirm();
+    site.write_correct_files(&servers);
+    site.set("stores");
+    site.run(&["resume", "*"]);
+    wait_for("withheld mail", PATIENCE, || {
+        queue(&site.cluster)[0].last_error.contains("passed to another person").then_some(())
+    });
+}
+
+#[test]
 fn queue_shows_why_mail_does_not_bounce_and_until_when() {
     let (site, servers) = start();
     site.edit(

@@ -203,7 +203,7 @@ impl Site {
 
     /// Waits for the end of a message that has got `reply`. A deferred one is sent again.
     pub(super) fn fate(&self, servers: &Servers, mail: &Mail, mut reply: Reply) -> Fate {
-        wait_for(&format!("the end of {mail:?}"), PATIENCE, || {
+        wait_for(&format!("the end of {mail:?}"), PATIENCE / 8, || {
             if reply.code / 100 == 4 {
                 reply = self.offer(mail);
             }
