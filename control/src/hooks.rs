@@ -580,6 +580,10 @@ pub trait Compiled: Any + Send + Sync {
     fn grace_period(&self) -> Option<Duration> {
         None
     }
+    /// Whether the table at a path has a source that has never succeeded.
+    fn awaits(&self, _path: &str) -> bool {
+        false
+    }
     /// Returns the form in which the configuration is kept for a grace period, if that differs.
     fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
         None

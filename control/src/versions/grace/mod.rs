@@ -24,7 +24,7 @@ pub use self::{
     deferrals::{Deferrals, Party, person_of},
 };
 use super::{
-    VersionError,
+    VersionError, edit,
     files::{self, ActiveFiles},
     prepare,
 };
@@ -82,7 +82,11 @@ pub(super) async fn replaced_tables(
     now: UnixMs,
 ) -> Result<Option<pb::Replaced>, VersionError> {
     let state = &files.state;
-    let paths: Vec<&str> = paths.iter().copied().filter(|path| !is_bookkeeping(path)).collect();
+    let running = edit::running(context)?;
+    // An empty file that only waits for its source says nothing about which mail should pass.
+    let is_placeholder = |path: &str| running.awaits(path) && running.entries_of(path) == 0;
+    let mut paths = paths.to_vec();
+    paths.retain(|path| !is_bookkeeping(path) && !is_placeholder(path));
     let Some(first) = paths.first() else { return Ok(None) };
     let Some(mut replaced) = replaced_by(state, state.versions.active, period, now) else {
         return Ok(None);

@@ -397,6 +397,10 @@ impl Compiled for Prepared {
         self.configuration.options().grace_period
     }
 
+    fn awaits(&self, path: &str) -> bool {
+        self.configuration.tables().awaited(path).is_some()
+    }
+
     fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
         let configuration = self.configuration.as_baseline();
         Some(Arc::new(Self { configuration, live: self.live.clone() }))
