@@ -52,9 +52,9 @@ impl Grace {
 impl fmt::Display for Grace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let undo = match self.baseline {
-            _ if self.table.is_some() => "restoring the table".to_owned(),
+            _ if self.table.is_some() => "setting the earlier content again".to_owned(),
             0 => "a corrected push".to_owned(),
-            version => format!("`ppswctl tables rollback {version}`"),
+            version => format!("`ppswctl tables rollback {version} --reason WHY`"),
         };
         // Nodes before 0.7.0 have only the periods that are rules, and cannot confirm.
         let end = match self.rule {
@@ -67,7 +67,11 @@ impl fmt::Display for Grace {
              mail; otherwise `ppswctl {end}` lets it fail now",
             self.change(),
             self.until
-        )
+        )?;
+        if self.table.as_ref().is_some_and(|table| table.starts_with("lists/")) {
+            writeln!(f, "the list already distributes and rejects posts by the new content")?;
+        }
+        Ok(())
     }
 }
 
@@ -113,7 +117,10 @@ mod tests {
                 .to_string()
         };
         let push = text(7, None);
-        assert!(push.contains("if they are a mistake, `ppswctl tables rollback 2`"), "{push}");
+        assert!(
+            push.contains("if they are a mistake, `ppswctl tables rollback 2 --reason WHY`"),
+            "{push}"
+        );
         assert!(push.contains("otherwise `ppswctl queue cancel 7`"), "{push}");
         let table = text(0, Some("blocked"));
         assert!(table.contains("the change of blocked") && !table.contains("rollback"), "{table}");

@@ -28,7 +28,7 @@ const PUSH: Advice = Advice {
     runbook: "PpswPushRefusesMail",
 };
 const TABLE: Advice = Advice {
-    next_step: "If the change was a mistake, correct the table or its source. Otherwise, run `ppswctl policy confirm`.",
+    next_step: "If the change was a mistake, correct the source of the table, or undo it with `ppswctl tables set` or `ppswctl tables reset`. Otherwise, run `ppswctl policy confirm`.",
     runbook: "PpswPushRefusesMail",
 };
 const NO_USERS: Advice = Advice {

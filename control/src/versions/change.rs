@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_base::{Review, UnixMs, levels::JOURNAL_LEVEL, people::Cause};
+use ppsw_base::{Review, UnixMs, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
     files::{self, ActiveFiles},
     grace,
     listing::Listing,
-    people, push,
+    people,
 };
 use crate::{
     context::Context,
@@ -123,10 +123,7 @@ async fn try_change(
 
     let replaced: Vec<&str> = contents.keys().copied().collect();
     // Record the users who come or go, so that a new user inherits nothing from a former namesake.
-    // A table cannot be rolled back, so undoing its change must bring back the same people.
-    let undone = grace::undone_by(context, files, &file_set, &replaced).await;
-    let cause =
-        undone.map_or(Cause::Change, |at| Cause::Rollback { pushed_ms: at.0.saturating_sub(1) });
+    let cause = grace::cause_of_replacing(state, &replaced, context.now());
     let removed_passwords =
         people::before_files(context, files, &compiled, &replaced, credit, cause).await?;
 
@@ -153,9 +150,6 @@ async fn try_change(
     });
     let entries = compiled.entries();
     let done = activate::everywhere(context, state, &file_set, &blobs, command).await?;
-    if done.is_some() && undone.is_some() {
-        push::restore_former_owners(context, compiled, "the table", credit).await?;
-    }
     let done =
         done.map(|done| pb::ActivatedEverywhere { entries, removed_passwords, grace, ..done });
     Ok(done.map(ActivationOutcome::Activated))

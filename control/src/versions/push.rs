@@ -233,22 +233,22 @@ async fn try_roll_back(
     if let Some(queued) = activated.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
         queued.withheld = 0;
     }
-    restore_former_owners(context, compiled, &format!("version {version}"), credit).await?;
+    restore_former_owners(context, compiled, version, credit).await?;
     let activated = pb::ActivatedEverywhere { kept, entries, revived: Some(revived), ..activated };
     Ok(Some(ActivationOutcome::Activated(activated)))
 }
 
-/// Gives user names back to those who had them in the files that have become active again.
-pub(super) async fn restore_former_owners(
+/// Gives user names back to those who had them in a version that has become active again.
+async fn restore_former_owners(
     context: &Arc<Context>,
     compiled: Arc<dyn Compiled>,
-    what: &str,
+    version: u64,
     credit: &pb::Credit,
 ) -> Result<(), VersionError> {
     let recorded = people::record(context, compiled, Vec::new(), credit, Cause::RolledBack);
     recorded.await.map_err(|error| {
         VersionError::Unable(format!(
-            "{what} is active, but names that have changed hands since then may \
+            "version {version} is active, but names that have changed hands since then may \
              need `ppswctl user restore`: {error}"
         ))
     })

@@ -142,6 +142,19 @@ fn protects(grace: &Grace, message: &QueuedMessage, now: UnixMs) -> bool {
             .any(|(_, baseline)| action_if_expired(message, baseline, now).is_none())
 }
 
+/// Returns the end of the last grace period whose change has shortened the hold of a message.
+pub fn hold_grace_until(
+    message: &QueuedMessage,
+    running: &Configuration,
+    grace: &Grace,
+) -> Option<UnixMs> {
+    let (limit, _) = hold_limit(message, running)?;
+    let was_longer =
+        |baseline: &Configuration| hold_limit(message, baseline).is_none_or(|(old, _)| old > limit);
+    let periods = grace.baselines().filter(|(_, baseline)| was_longer(baseline));
+    periods.map(|(period, _)| period.until).max()
+}
+
 /// Returns the operation that removes a held message, if its hold has expired.
 fn action_if_expired(
     message: &QueuedMessage,

@@ -50,6 +50,9 @@ impl Period {
     }
 }
 
+/// Why mail does not fail yet, as words that follow "because".
+pub const GRACE_CLAUSE: &str = "a change of the configuration is in its grace period";
+
 /// The grace periods that are in force. There is at least one.
 #[derive(Debug)]
 pub struct Grace {

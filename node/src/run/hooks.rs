@@ -39,7 +39,10 @@ use ppsw_control::{
 use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
 use ppsw_dial::Dialer;
 use ppsw_dns::Resolver;
-use ppsw_list_server::{Lists, expiry::hold_limit};
+use ppsw_list_server::{
+    Lists,
+    expiry::{hold_grace_until, hold_limit},
+};
 use ppsw_observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
@@ -47,7 +50,7 @@ use ppsw_provision::{dns::DnsChecker, domains::Domains};
 use ppsw_shared::{
     batv::BatvSenders,
     broadcast::Broadcast,
-    grace::{CurrentGrace, Period},
+    grace::{CurrentGrace, GRACE_CLAUSE, Period},
     rates,
     received::ReceivedReports,
     reputation,
@@ -340,6 +343,12 @@ impl QueueHooks for Hooks {
     }
 
     fn not_before(&self, message: &QueuedMessage) -> Option<(UnixMs, &'static str)> {
+        if message.state == MessageState::Held
+            && let Some((running, grace)) = self.live.running().zip(self.grace.get())
+            && let Some(until) = hold_grace_until(message, &running, &grace)
+        {
+            return Some((until, GRACE_CLAUSE));
+        }
         self.services.get()?.deliverer.not_before(message)
     }
 

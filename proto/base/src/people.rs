@@ -21,6 +21,9 @@ pub enum Cause {
     RolledBack,
     /// Single tables change, which no rollback undoes.
     Change,
+    /// Like [`Self::Change`], but the table has been in a grace period since this time. The change
+    /// may thus repair a mistake that has removed people.
+    ChangeInGrace { since_ms: u64 },
 }
 
 /// An entry of a table that is to be set, or without a value to be removed.

@@ -125,6 +125,7 @@ fn push_runs_everywhere_and_can_be_rolled_back() {
     let (code, text) = cluster.ctl(&["tables", "rollback", "1", "--reason", "too hasty"]);
     assert_eq!(code, 0, "{text}");
     assert_eq!(running(&cluster), [(Some(1), Some(4)); 3]);
+    cluster.confirm();
     assert!((1..=3).all(|node| answer(&cluster, node, ours) == 550));
     assert_eq!(cluster.ctl(&["tables", "rollback", "17", "--reason", "no such"]).0, 1);
     let history = cluster.ctl_json(&["tables", "versions"])["history"].clone();

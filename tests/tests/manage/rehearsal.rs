@@ -43,6 +43,7 @@ fn policy_is_tried_before_and_after_its_push() {
     directory_is_explained(&cluster, &dir);
     cluster.ctl_json(&["tables", "push", &dir, "--reason", "a test"]);
     assert_eq!(cluster.ctl_json(&["tables", "diff", &dir])["files"], json!([]));
+    cluster.confirm();
     rejections_are_found(&cluster);
     soft_bounce_keeps_mail(&cluster);
     own_logs_are_replayed(&cluster, &dir);

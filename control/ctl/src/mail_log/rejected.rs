@@ -17,7 +17,7 @@ pub(super) fn format_lines(event: &Event) -> Vec<String> {
     let heading = format!("not accepted{sender}");
 
     let verb = if event.soft_bounce {
-        "deferred by soft bounce"
+        "deferred by soft bounce or a grace period"
     } else if is_permanent(event) {
         "rejected"
     } else {

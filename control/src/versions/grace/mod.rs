@@ -15,7 +15,7 @@ pub(super) mod sampled;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use ppsw_base::{NodeId, UnixMs};
+use ppsw_base::{NodeId, UnixMs, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::time::sleep;
 
@@ -26,12 +26,11 @@ pub use self::{
 use super::{
     VersionError, edit,
     files::{self, ActiveFiles},
-    prepare,
 };
 use crate::{
     context::{CommandError, Context},
     limits,
-    state::{BlobHash, FileSet, State, is_bookkeeping, replaced::span_of},
+    state::{BlobHash, State, is_bookkeeping},
 };
 
 const PASSWORDS: &str = "users/passwd";
@@ -111,38 +110,16 @@ fn table_name(path: &str) -> &str {
     path.strip_prefix("tables/").unwrap_or(path)
 }
 
-/// Returns when a change was made, if `new` undoes it within its grace period. That is so if the
-/// tables at `paths` have their earlier contents again, byte for byte, and so have the passwords.
-pub(super) async fn undone_by(
-    context: &Arc<Context>,
-    files: &ActiveFiles,
-    new: &FileSet,
-    paths: &[&str],
-) -> Option<UnixMs> {
-    let first = paths.iter().find(|path| !is_bookkeeping(path)).map(|path| table_name(path))?;
-    // People who return with their passwords are recognised by those.
-    if paths.contains(&PASSWORDS) {
-        return None;
+/// Returns the cause with which the replacement of the tables at `paths` is recorded for people.
+pub(super) fn cause_of_replacing(state: &State, paths: &[&str], now: UnixMs) -> Cause {
+    let first = paths.iter().find(|path| !is_bookkeeping(path)).map(|path| table_name(path));
+    let periods = state.versions.replaced_at(now).filter_map(|replaced| replaced.period.as_ref());
+    let of_table = periods.filter(|it| it.grace.as_ref().map(|it| it.table.as_str()) == first);
+    match of_table.map(|period| period.since_ms).min() {
+        // People who return with their passwords are recognised by those.
+        Some(since_ms) if !paths.contains(&PASSWORDS) => Cause::ChangeInGrace { since_ms },
+        _ => Cause::Change,
     }
-    let mut candidates = Vec::from_iter(files.state.versions.replaced_at(context.now()));
-    candidates.retain(|replaced| {
-        let grace = replaced.period.as_ref().and_then(|period| period.grace.as_ref());
-        grace.is_some_and(|grace| grace.table == first)
-    });
-    for replaced in candidates.into_iter().rev() {
-        let Ok(old) = loader::file_set(context, replaced).await else { continue };
-        let Ok((manifest, _)) = prepare::manifest(context, old.manifest, None).await else {
-            continue;
-        };
-        let is_same = |path: &str| {
-            old.changes.get(path).copied().or_else(|| manifest.get(path))
-                == new.changes.get(path).copied().or_else(|| files.manifest.get(path))
-        };
-        if paths.iter().copied().chain([PASSWORDS]).all(is_same) {
-            return Some(span_of(replaced).0);
-        }
-    }
-    None
 }
 
 /// Returns the grace periods that are in force, with their baselines, the oldest first.

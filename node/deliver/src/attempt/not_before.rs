@@ -52,7 +52,7 @@ impl Why {
             Self::Clock => "the other nodes have not confirmed the clock",
             Self::Outage => "the node could not deliver for a while",
             Self::Pause => "it has been suspended, held or locked",
-            Self::Grace => "a change of the configuration is in its grace period",
+            Self::Grace => ppsw_shared::grace::GRACE_CLAUSE,
             Self::SoftBounceRule => "soft bounce is on",
             Self::SoftBounceOption => "the policy has the option soft_bounce",
             Self::StandingIn => "this node stands in for one that has a fault",

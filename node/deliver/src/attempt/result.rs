@@ -309,8 +309,10 @@ impl AttemptContext<'_> {
     fn note_protection(&self, address: &Address, period: &Period) {
         let first = address.recipients.first();
         let entry = first.and_then(|number| self.message.recipients.get(*number as usize));
-        if let Some(entry) = entry.filter(|_| period.baseline.is_some()) {
-            period.deferrals.note_recipient(&entry.recipient.address);
+        if let Some((entry, baseline)) = entry.zip(period.baseline.as_ref()) {
+            period
+                .deferrals
+                .note_recipient(&baseline.main_address_behind(&entry.recipient.address));
         }
     }
 

@@ -109,7 +109,8 @@ impl Reply {
     /// Marks the reply as the last one of its session.
     #[must_use]
     pub fn closing(self) -> Self {
-        Self { closes: true, ..self }
+        // The code is the same as if the reply had been softened afterwards.
+        Self { closes: true, code: if self.is_softened { 421 } else { self.code }, ..self }
     }
 
     /// Records the rule that has caused the reply.

@@ -53,6 +53,12 @@ impl Configuration {
         self.with_tables(self.tables().with(edited)).as_baseline()
     }
 
+    /// Returns the main address of the one person to whom an address has led, or else that address.
+    #[must_use]
+    pub fn main_address_behind(&self, address: &str) -> String {
+        self.routes().mailbox(address).map_or_else(|| address.to_owned(), |mailbox| mailbox.address)
+    }
+
     /// Whether this baseline would have refused a command permanently too, or would not have let
     /// the client get so far. `observed` comes from the decision of the running configuration.
     pub async fn would_refuse(

@@ -77,3 +77,27 @@ fn mail_that_the_old_release_has_withheld_is_freed_if_the_mailbox_stayed() {
     assert_eq!(site.delivers(&mail), KIM);
     assert!(site.running.doubtful_arrivals().is_empty());
 }
+
+#[test]
+fn only_a_return_within_the_grace_period_and_with_the_same_password_is_a_repair() {
+    for (old, new, is_in_period, is_repair) in [
+        (None, None, true, true),
+        (None, None, false, false),
+        (None, Some("$6$new"), true, false),
+        (Some("$6$old"), None, true, false),
+        (Some("$6$old"), Some("$6$new"), true, false),
+    ] {
+        let mut site = Site::with(&[KIM, LEE]);
+        if let Some(hash) = old {
+            site.set(PASSWORDS, KIM, hash).push();
+        }
+        let mail = site.accept(KIM);
+        let left_ms = site.unset(BOXES, KIM).unset(PASSWORDS, KIM).activate(Cause::Change).now_ms;
+        if let Some(hash) = new {
+            site.set(PASSWORDS, KIM, hash);
+        }
+        let since_ms = if is_in_period { left_ms } else { left_ms + 1 };
+        site.set(BOXES, KIM, "ok").activate(Cause::ChangeInGrace { since_ms });
+        assert_eq!(site.delivers(&mail) == KIM, is_repair, "{old:?} {new:?} {is_in_period}");
+    }
+}

@@ -348,7 +348,10 @@ impl Turnover<'_> {
 
         // If nothing identifies a returning person, the empty id stands for a new one.
         let known_holder = self.holder_at_rollback_target(history).or(moved_holder);
-        let id = known_holder.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
+        let id = known_holder
+            .or_else(|| self.holder_of_password(history, new))
+            .or_else(|| self.holder_lost_in_grace(history, new))
+            .unwrap_or_default();
         let period = self.new_period(history, new, id);
         history.begin_period(&new.address, period);
     }
@@ -368,7 +371,10 @@ impl Turnover<'_> {
             void_grants,
             held_grants,
             presence: self.after.routes().standing(new),
-            survives_rollback: self.moment.cause == Cause::Change,
+            survives_rollback: matches!(
+                self.moment.cause,
+                Cause::Change | Cause::ChangeInGrace { .. }
+            ),
             ..Period::default()
         }
     }
@@ -435,6 +441,20 @@ impl Turnover<'_> {
         let period =
             history.periods.iter().rfind(|it| it.password_digest == password_digest(hash))?;
         Some(period.id.clone())
+    }
+
+    /// Returns the person who has lost a mailbox in a grace period that still lasts, unless it
+    /// comes back with another password. A table cannot be rolled back, so this takes the place of
+    /// [`Self::holder_at_rollback_target`].
+    fn holder_lost_in_grace(&self, history: &History, new: &Mailbox) -> Option<String> {
+        let Cause::ChangeInGrace { since_ms } = self.moment.cause else { return None };
+        let last = history.periods.last()?;
+        let routes = self.after.routes();
+        let login = routes.login_entry(&new.address);
+        let digest = login.map(|(_, hash)| password_digest(hash)).unwrap_or_default();
+        let has_returned =
+            last.until_ms >= since_ms && last.moved_to.is_none() && last.password_digest == digest;
+        if has_returned { Some(last.id.clone()) } else { None }
     }
 
     /// Returns the person whose mailbox moves here from another domain.

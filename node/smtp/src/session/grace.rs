@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ppsw_mail::{AddrSpec, message::date::rfc3339, smtp::reply::Reply};
 use ppsw_policy::{
-    Configuration, Connection, Decision, Protocol, Stage, Transaction,
+    Configuration, Connection, Decision, Stage, Transaction,
     offline::changed_targets,
     route::{MessageContext, QueuedRecipient},
     transaction::Driver as _,
@@ -25,7 +25,9 @@ const BASELINES_DEADLINE: Duration = Duration::from_secs(10);
 /// Returns the last line of a reply that `period` has made temporary.
 fn explanation(period: &Period) -> String {
     let until = rfc3339(period.until);
-    format!("A recent change of our configuration may be the cause, so try again until {until}")
+    format!(
+        "(A recent change of our configuration may be the cause. This refusal is temporary until {until}.)"
+    )
 }
 
 /// Returns a period whose baseline is still being compiled. A policy without `grace_period` has
@@ -53,7 +55,7 @@ impl Refused<'_> {
             if self.reply.says_unknown_user()
                 || !changed_targets(baseline, running, &context, &recipients).await.is_empty()
             {
-                return period.deferrals.note_recipient(address);
+                return period.deferrals.note_recipient(&baseline.main_address_behind(address));
             }
         }
         period.deferrals.note_rule(&self.parties(baseline));
@@ -132,15 +134,16 @@ impl Session {
         self.reprieve_if(reply, Party::sender(sender), |old| size <= self.size_limit_of(old))
     }
 
-    /// Makes a milter's refusal of a command temporary if a baseline lacks one of the milters.
-    pub(super) fn reprieve_milter(&self, reply: Reply) -> Reply {
-        let running = self.policy();
-        let client = Party::network(self.dialogue.connection.client.ip());
-        self.reprieve_if(reply, client, |baseline| {
-            let known = baseline.used_filters();
-            running.used_filters().into_values().any(|filter| {
-                filter.protocol == Protocol::Milter && known.values().all(|old| *old != filter)
-            })
+    /// Makes a milter's refusal of a command temporary if a baseline would not have given this
+    /// client one of the milters that were chosen in `stage`.
+    pub(super) fn reprieve_milter(&self, reply: Reply, stage: Stage) -> Reply {
+        let connection = &self.dialogue.connection;
+        let milters_of = |configuration: &Configuration| {
+            configuration.session_milters(stage, connection, &self.front.eval_context)
+        };
+        self.reprieve_if(reply, Party::network(connection.client.ip()), |baseline| {
+            let known = milters_of(baseline);
+            milters_of(&self.policy()).iter().any(|milter| !known.contains(milter))
         })
     }
 

@@ -83,6 +83,9 @@ impl Session {
 
         let banner_addition = match Dialogue::connect(self).await {
             Ok(addition) => addition,
+            Err(reply) if reply.is_softened() => {
+                return self.say(reply.closing(), State::Closed).await;
+            }
             Err(reply) => return self.say(reply, State::Closed).await,
         };
         // A client that talks before the banner does not listen, like the "pump-and-dump" programs

@@ -140,6 +140,8 @@ impl Session {
     /// Returns the reply of the first milter that refuses.
     async fn ask_milters(&mut self, event: Event<'_>, facts: &Facts) -> Option<Reply> {
         let milters = self.milters.clone()?;
+        let is_greeting = matches!(event, Event::Connect | Event::Helo);
+        let chosen_in = if is_greeting { Stage::Connect } else { Stage::Mail };
         // Boxed, so that sessions without milters do not pay for the size of this future.
         let query = Box::pin(async { milters.lock().await.refusal(event, facts).await });
         let Ok(answer) = timeout(RULES_DEADLINE, query).await else {
@@ -152,6 +154,6 @@ impl Session {
         let verdict = refused.verdict;
         let codes = refused.codes;
         let reply = Decision { verdict, codes, ..Decision::default() }.refusal(550, 451)?;
-        Some(self.reprieve_milter(reply))
+        Some(self.reprieve_milter(reply, chosen_in))
     }
 }

@@ -6,6 +6,7 @@ use ppsw_tests::{
     client::Client,
     cluster::{Cluster, PATIENCE},
     hops::{mainlog, queue},
+    milter::{Milter, Script},
     wait_for,
 };
 
@@ -34,7 +35,7 @@ fn only_new_refusals_are_deferred_until_the_change_is_confirmed() {
     let reply = site.offer(&Mail::from_outside("office"));
     assert_eq!(reply.code, 450);
     assert!(
-        reply.text.contains("No such user") && reply.text.contains("try again until 20"),
+        reply.text.contains("No such user") && reply.text.contains("temporary until 20"),
         "{reply:?}"
     );
     wait_for("the reason in the log", PATIENCE, || {
@@ -72,6 +73,8 @@ fn each_change_is_covered_for_its_own_period() {
 #[test]
 fn leaver_and_spammer_wake_nobody_but_lost_users_do() {
     let (site, _servers) = start();
+    site.edit("tables/aliases", "office", "c.smith: carl@example.edu\noffice");
+    site.push();
     site.edit("tables/stores", "carl", "# carl");
     site.edit("policy.kdl", "require domains", "deny senders=\"*@spam.example\"\nrequire domains");
     site.push();
@@ -83,6 +86,7 @@ fn leaver_and_spammer_wake_nobody_but_lost_users_do() {
         let letter = Mail::new(client, &format!("a@{number}.example"), "carl@example.edu");
         assert_eq!(site.offer(&letter).code, 450);
     }
+    assert_eq!(code_for(&site, "c.smith"), 450);
     assert!(!is_alarmed(&site));
 
     let good = site.version();
@@ -98,11 +102,30 @@ fn leaver_and_spammer_wake_nobody_but_lost_users_do() {
     site.edit("tables/blocked", "spammer", "scammer");
     site.push();
     assert_eq!([code_for(&site, "anna"), code_for(&site, "ben")], [450, 450]);
-    assert!(site.cluster.ctl(&["status"]).1.contains(&format!("`ppswctl tables rollback {good}`")));
+    assert!(
+        site.cluster
+            .ctl(&["status"])
+            .1
+            .contains(&format!("`ppswctl tables rollback {good} --reason"))
+    );
 
     site.run(&["tables", "rollback", &good, "--reason", "a mistake"]);
     assert!(!is_alarmed(&site));
     assert_eq!(code_for(&site, "anna"), 250);
+}
+
+#[test]
+fn repaired_table_brings_back_the_same_people_despite_other_changes() {
+    let (site, servers) = start();
+    site.run(&["suspend", "*", "--reason", "to fill the queue"]);
+    let mail = Mail::from_outside("anna");
+    let reply = site.offer(&mail);
+    for (old, new) in [("anna", "# anna"), ("ben", "benjamin"), ("# anna", "anna")] {
+        site.edit("tables/stores", old, new);
+        site.set("stores");
+    }
+    site.run(&["resume", "*"]);
+    assert_eq!(site.fate(&servers, &mail, reply), Fate::Delivered);
 }
 
 #[test]
@@ -181,4 +204,33 @@ fn lower_size_limit_is_announced_only_when_it_is_confirmed() {
     assert_eq!(code_for(&site, "anna"), 452);
     site.confirm();
     assert_eq!(replies(2_000), (false, 552));
+}
+
+#[test]
+fn milter_that_newly_applies_to_a_client_only_defers() {
+    let (site, _servers) = start();
+    let milter = Milter::start();
+    milter.follow(&Script { answers: vec![(b'R', "", vec![b"r"])], ..Script::default() });
+    let filters =
+        format!("filters {{ milter \"picky\" server=\"{}\"; }}\nrouters {{", milter.address);
+    site.edit("policy.kdl", "routers {", &filters);
+    let exemption = "accept hosts=\"+inside\";";
+    site.edit("policy.kdl", "data {", &format!("data {{ {exemption} require passes=\"picky\";"));
+    site.push();
+    site.confirm();
+    site.edit("policy.kdl", exemption, "");
+    site.push();
+    let classes = [INSIDE, OUTSIDE].map(|client| {
+        site.offer(&Mail::new(client, "a@far.example", "ben@example.edu")).code / 100
+    });
+    assert_eq!(classes, [4, 5]);
+}
+
+#[test]
+fn deferred_connection_is_closed_with_421() {
+    let (site, _servers) = start();
+    site.edit("policy.kdl", "192.0.2.1", &OUTSIDE.to_string());
+    site.push();
+    let refusal = Client::connect_from(OUTSIDE.into(), site.cluster.node(1).mx).err().unwrap();
+    assert!(refusal.to_string().contains("421"), "{refusal}");
 }
