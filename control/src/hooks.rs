@@ -26,8 +26,17 @@ use tonic::Status;
 
 use crate::{
     state::operate::QueueAction,
-    versions::{Files, GracePeriod},
+    versions::{Deferrals, Files},
 };
+
+/// A grace period, as the part of the node that handles mail gets it.
+pub struct GracePeriod {
+    /// The change and the end of the period. The number is 0 unless this is a standing rule.
+    pub rule: pb::StandingRule,
+    /// The configuration before the change, or `None` if this node does not have it yet.
+    pub baseline: Option<Arc<dyn Compiled>>,
+    pub deferrals: Arc<Deferrals>,
+}
 
 /// The functions of the node that the control plane calls.
 pub trait NodeHooks:

@@ -68,8 +68,8 @@ pub use files::{write_public_file, write_secret_file};
 pub use flow::census::Census;
 pub use hooks::{
     Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
-    DiagnosticHooks, DrainHooks, DryRun, HealingHooks, HookError, NodeHooks, QueueHooks,
-    SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
+    DiagnosticHooks, DrainHooks, DryRun, GracePeriod, HealingHooks, HookError, NodeHooks,
+    QueueHooks, SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};

@@ -29,12 +29,11 @@ use ppsw_client::callout::CalloutClient;
 use ppsw_config::Sources;
 use ppsw_control::{
     Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
-    DiagnosticHooks, DrainHooks, DryRun,
+    DiagnosticHooks, DrainHooks, DryRun, GracePeriod,
     HookError::{self, Invalid, Refused, Starting},
     QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
     flow::{evidence::ByStep, usual::Hours},
     versions::Files,
-    versions::GracePeriod,
 };
 use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
 use ppsw_dial::Dialer;

@@ -64,7 +64,9 @@ impl Site {
     fn push(&self, more: &str, flags: &[&str]) -> (i32, String) {
         fs::write(self.dir.join("policy.kdl"), format!("{more}\n{}", self.policy)).unwrap();
         let push = ["tables", "push", self.dir.to_str().unwrap(), "--reason", "test"];
-        self.cluster.ctl(&[&push[..], flags].concat())
+        let outcome = self.cluster.ctl(&[&push[..], flags].concat());
+        self.cluster.confirm();
+        outcome
     }
 
     fn add_dkim_key(&self) {

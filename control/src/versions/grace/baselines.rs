@@ -16,18 +16,9 @@ use tokio::sync::Notify;
 use super::{Deferrals, in_force};
 use crate::{
     context::Context,
-    hooks::Compiled,
+    hooks::{Compiled, GracePeriod},
     state::{State, replaced::span_of},
 };
-
-/// A grace period, as the part of the node that handles mail gets it.
-pub struct GracePeriod {
-    /// The change and the end of the period. The number is 0 unless this is a standing rule.
-    pub rule: pb::StandingRule,
-    /// The configuration before the change, or `None` if this node does not have it yet.
-    pub baseline: Option<Arc<dyn Compiled>>,
-    pub deferrals: Arc<Deferrals>,
-}
 
 /// Identifies a baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,12 +19,9 @@ use ppsw_base::{NodeId, UnixMs, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::time::sleep;
 
-pub use self::{
-    baselines::GracePeriod,
-    deferrals::{Deferrals, Party, person_of},
-};
+pub use self::deferrals::{Deferrals, Party, person_of};
 use super::{
-    VersionError, edit,
+    VersionError,
     files::{self, ActiveFiles},
 };
 use crate::{
@@ -81,9 +78,10 @@ pub(super) async fn replaced_tables(
     now: UnixMs,
 ) -> Result<Option<pb::Replaced>, VersionError> {
     let state = &files.state;
-    let running = edit::running(context)?;
+    let running = context.hooks.running();
     // An empty file that only waits for its source says nothing about which mail should pass.
-    let is_placeholder = |path: &str| running.awaits(path) && running.entries_of(path) == 0;
+    let is_placeholder =
+        |path: &str| running.as_ref().is_some_and(|it| it.awaits(path) && it.entries_of(path) == 0);
     let mut paths = paths.to_vec();
     paths.retain(|path| !is_bookkeeping(path) && !is_placeholder(path));
     let Some(first) = paths.first() else { return Ok(None) };

@@ -117,6 +117,16 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 }
 
 /// Names of the options of callouts.
+/// The result of a callout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Yes,
+    /// Refused permanently, with the reply of the host.
+    No(String),
+    /// A temporary failure, with its reason.
+    Later(String),
+}
+
 #[cfg(test)]
 pub(crate) fn callout_words() -> impl Iterator<Item = &'static str> {
     let names = CALLOUT_WORDS.into_iter().map(|word| word.split('=').next().unwrap_or(word));

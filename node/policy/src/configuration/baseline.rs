@@ -147,7 +147,7 @@ impl Callouts for Recorder<'_> {
         if answer != Answer::Yes {
             self.observed.locked().push(Observation::Callout {
                 address: question.address.to_owned(),
-                destination: Box::new(question.destination.clone()),
+                destination: question.destination.fingerprint(),
                 answer: answer.clone(),
             });
         }
@@ -171,7 +171,7 @@ impl Callouts for Recorded {
         let recorded = self.0.iter().find_map(|observation| match observation {
             Observation::Callout { address, destination, answer }
                 if address == question.address
-                    && destination.gets_same_answers(question.destination) =>
+                    && *destination == question.destination.fingerprint() =>
             {
                 Some(answer.clone())
             }

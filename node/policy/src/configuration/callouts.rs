@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 
+pub use crate::acl::callout::Answer;
 use crate::{
     acl::{
         access::service::{PolicyService, ServiceAnswer},
@@ -23,16 +24,6 @@ pub struct CalloutRequest<'a> {
     /// only a limited number of these callouts.
     pub calls_back: bool,
     pub options: &'a CalloutOptions,
-}
-
-/// The result of a callout.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Yes,
-    /// Refused permanently, with the reply of the host.
-    No(String),
-    /// A temporary failure, with its reason.
-    Later(String),
 }
 
 /// Makes callouts. Tests have their own implementation.

@@ -6,7 +6,14 @@
 //! Two parties have a say in TLS. Our own policy sets a minimum level ([`Tls`]), and the receiving
 //! domain can raise it for its hosts by publishing DANE records or an MTA-STS policy ([`Demands`]).
 
-use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    hash::{Hash, Hasher as _},
+    net::IpAddr,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use sha2::{Digest as _, Sha256};
 
@@ -343,20 +350,28 @@ impl Destination {
     /// Whether two destinations contact the same server in the same way. A renamed router or
     /// another limit does not change the server's answer.
     pub(crate) fn gets_same_answers(&self, other: &Self) -> bool {
-        let with_our_limits = ClientOptions {
-            connection_max_messages: self.client.connection_max_messages,
-            max_recipients: self.client.max_recipients,
-            // Nor does a new disclaimer or seal.
-            changes: self.client.changes.clone(),
-            arc_seal: self.client.arc_seal.clone(),
-            ..other.client.clone()
+        self.contact() == other.contact()
+    }
+
+    /// Returns a number that is equal for destinations that get the same answers.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let mut hasher = std::hash::DefaultHasher::new();
+        self.contact().hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Returns everything on which the server's answers may depend.
+    fn contact(&self) -> impl Eq + Hash {
+        let client = ClientOptions {
+            connection_max_messages: <_>::default(),
+            max_recipients: <_>::default(),
+            // Neither these limits nor a new disclaimer or seal change an answer.
+            changes: <_>::default(),
+            arc_seal: <_>::default(),
+            ..self.client.clone()
         };
-        self.protocol == other.protocol
-            && self.host_names() == other.host_names()
-            && self.program.as_ref().map(Program::call) == other.program.as_ref().map(Program::call)
-            && self.tls == other.tls
-            && self.strip_nul == other.strip_nul
-            && self.client == with_our_limits
+        let program = self.program.as_ref().map(Program::call);
+        (&self.protocol, self.host_names(), program, &self.tls, self.strip_nul, client)
     }
 
     fn host_names(&self) -> BTreeSet<(&str, u16)> {
