@@ -8,7 +8,7 @@ const QUERIES: [(&str, &str); 2] = [("address.cf", BY_ADDRESS), ("domain.cf", BY
 
 #[test]
 #[ignore = "slow"]
-fn copy_is_refreshed_only_where_a_miss_can_refuse_mail() {
+fn copy_is_refreshed_only_where_a_miss_can_make_mail_fail() {
     let logins = "smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = reject_sender_login_mismatch\n\
                   smtpd_sender_login_maps =";
     for (start, expected) in [
@@ -16,7 +16,8 @@ fn copy_is_refreshed_only_where_a_miss_can_refuse_mail() {
         ("relay_recipient_maps =", true),
         ("virtual_alias_maps =", true),
         (logins, true),
-        ("transport_maps =", false),
+        ("transport_maps =", true),
+        ("sender_dependent_default_transport_maps =", false),
         ("sender_bcc_maps =", false),
         ("smtpd_sender_restrictions = check_sender_access", false),
     ] {
@@ -37,6 +38,21 @@ fn query_for_whole_domains_is_translated_only_where_a_catch_all_can_replace_it()
     ] {
         let result = imported(line, &QUERIES);
         assert!(text(&result, REPORT).contains(expected), "{line}: {:#?}", result.findings);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn finding_for_a_copy_names_its_parameter_and_its_pitfalls() {
+    let files = [("t.cf", "password = x\nquery = SELECT v FROM t WHERE k = '%s'")];
+    for (parameter, expected) in [
+        ("virtual_alias_maps", "virtual_alias_maps: pgsql:/t.cf becomes a copy"),
+        ("virtual_alias_maps", "has a catch-all"),
+        ("transport_maps", "`virtual` and `dovecot` are not translated"),
+        ("relay_domains", "a backslash before each"),
+    ] {
+        let result = imported(&format!("{parameter} = pgsql:/t.cf"), &files);
+        assert!(text(&result, REPORT).contains(expected), "{parameter}: {:#?}", result.findings);
     }
 }
 

@@ -224,7 +224,11 @@ fn copies_of_sqlite_answer_as_postfix_does() {
     // A line break in a value must not begin a row of its own.
     let odd = "INSERT INTO fwd VALUES ('odd@a.example', 'x' || CHAR(10) || 'nobody' || CHAR(9) || 'y', 1)";
     assert!(Command::new("sqlite3").arg(&file).args([ROWS, odd]).status().unwrap().success());
-    compare("sqlite", &sql_tables("sqlite", &format!("dbpath = {}", file.display())));
+    let server = format!("dbpath = {}", file.display());
+    let mut tables = sql_tables("sqlite", &server);
+    let caseless = "SELECT dst FROM fwd WHERE live = 1 AND src='%s' COLLATE NOCASE";
+    tables.insert(0, (ALIASES, format!("{server}\nquery = {caseless}\n")));
+    compare("sqlite", &tables);
 }
 
 #[test]

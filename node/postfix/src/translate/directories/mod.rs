@@ -32,6 +32,12 @@ const SENDER_LOGINS: &str = "smtpd_sender_login_maps";
 const CATCH_ALL_ADVICE: &str = "Its keys have the form @domain, and are tried last. \
     Postfix could prefer this table to an earlier one's entry for @domain, or for the address without its suffix.";
 
+const NEW_USER_ADVICE: &str = "If a domain has a catch-all, that gets the mail of a new address until the next run, \
+    so let your provisioning script run `ppswctl tables refresh`.";
+
+const TRANSPORT_ADVICE: &str = "Values such as `virtual` and `dovecot` are not translated, and mail for their keys waits. \
+    Make the command leave out those rows, or print a transport of the policy.";
+
 /// The value that the copy of a table stores for each key.
 enum Values {
     /// Always `OK`, because only the keys count.
@@ -85,12 +91,17 @@ impl Site<'_> {
         let table = self.add_empty_table(path, &source_options);
 
         let what = format!(
-            "{kind}:{path} becomes a copy that is empty until it is loaded, and then up to five minutes old"
+            "{parameter}: {kind}:{path} becomes a copy that is empty until it is loaded, and then up to five minutes old"
         );
         let mut advice = vec![format!(
             "Add the table_source in the comments of {table} to each node's ppswd.toml."
         )];
         advice.append(&mut export.advice);
+        if role == Role::VirtualAliases {
+            advice.push(NEW_USER_ADVICE.to_owned());
+        } else if role == Role::Transports && format.starts_with('%') {
+            advice.push(TRANSPORT_ADVICE.to_owned());
+        }
         advice.push("docs/guides/ldap.md lists the differences from a live lookup.".to_owned());
         self.report.blocker(origin, &what, &advice.join(" "));
         Ok(table_name(&table).to_owned())
@@ -143,12 +154,14 @@ impl Site<'_> {
         Ok((specs != [spec]).then(|| CATCH_ALL_ADVICE.to_owned()))
     }
 
-    /// Whether mail can be refused for good because the table lacks a key. In the other tables, a
+    /// Whether mail can fail for good because the table lacks a key. In the other tables, a
     /// miss is the normal case.
     fn can_refuse_on_miss(&self, spec: &str, role: Role, parameter: &str) -> bool {
         match role {
             Role::Members | Role::VirtualAliases | Role::LocalAliases => true,
             Role::Hosts => parameter == "mynetworks",
+            // A new domain or user must not arrive without its route.
+            Role::Transports => self.main.has_word("transport_maps", spec),
             // The parameters with this role share one copy, which the first of them asks for.
             Role::Plain => parameter == SENDER_LOGINS || self.main.has_word(SENDER_LOGINS, spec),
             _ => false,

@@ -38,6 +38,13 @@ struct Equation<'a> {
 
 impl<'a> Equation<'a> {
     fn parse(index: usize, condition: &'a str, dialect: Dialect) -> Option<Self> {
+        // The candidates are in lower case, and the branch itself still has the collation.
+        let condition = match split(condition, "collate")[..] {
+            [rest, name] if dialect == Dialect::Sqlite && name.eq_ignore_ascii_case("nocase") => {
+                rest
+            }
+            _ => condition,
+        };
         let [left, right] = split(condition, "=")[..] else { return None };
         let (field, key) = if uses_key(left) { (right, left) } else { (left, right) };
         if uses_key(field) || !uses_key(key) {

@@ -63,7 +63,8 @@ pub(super) fn from_postgresql(settings: &Settings, purpose: Purpose) -> Result<E
     if settings.get("password").is_some() {
         command.push(format!("PGPASSFILE={POSTGRESQL_PASSWORD_FILE}"));
         export.advice.push(format!(
-            "Write the line *:*:*:*:PASSWORD into {POSTGRESQL_PASSWORD_FILE}, with mode 600."
+            "Write the line *:*:*:*:PASSWORD into {POSTGRESQL_PASSWORD_FILE}, with mode 600. \
+             In the password, put a backslash before each `:` and `\\`."
         ));
     }
     let (host, port) = server_address(settings)?;
