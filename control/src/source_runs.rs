@@ -7,11 +7,15 @@
 //!
 //! If the run takes too long, the mail is deferred. Its retry would be just as late, so the leader
 //! remembers the time of the first miss, and a run since then is enough for the retry.
+//!
+//! A new key often comes with entries in other tables, such as its route, whose absence refuses
+//! nothing. So if a run for a miss changes its table, the other sources with `refresh_on_miss`
+//! *follow* it with a run of their own.
 
 use std::{
     collections::HashMap,
     hash::{BuildHasher as _, RandomState},
-    sync::{Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
 
@@ -44,6 +48,8 @@ pub struct SourceRuns {
     table: String,
     refreshes_on_miss: bool,
     state: watch::Sender<State>,
+    /// The states of the other sources with `refresh_on_miss`.
+    followers: Vec<watch::Sender<State>>,
 }
 
 #[derive(Default)]
@@ -52,6 +58,14 @@ struct State {
     missed: Option<Instant>,
     /// The time of the latest request by an operator, which does not wait for the pause.
     ordered: Option<Instant>,
+    /// The time of an order with `--force`. It lapses with the request, so that it cannot apply to a
+    /// much later run.
+    forced: Weak<Instant>,
+    /// The time at which a miss has last changed another table. The run for this is not followed in
+    /// turn, or two sources whose outputs always differ would never rest.
+    follows: Option<Instant>,
+    /// The end of the last run that has changed the table.
+    changed: Option<Instant>,
     last: Option<Run>,
     last_success: Option<Run>,
 }
@@ -69,7 +83,7 @@ impl State {
         if let Some(ordered) = self.ordered.filter(|at| self.run_since(*at).is_none()) {
             return Some(ordered);
         }
-        let missed = self.missed.filter(|at| self.run_since(*at).is_none())?;
+        let missed = self.missed.max(self.follows).filter(|at| self.run_since(*at).is_none())?;
         let Some(last) = &self.last else { return Some(missed) };
         Some(last.ended + PAUSE_MIN.max((last.ended - last.began) * PAUSE_FACTOR))
     }
@@ -80,9 +94,28 @@ impl State {
 }
 
 impl SourceRuns {
+    /// Returns the runs of a node's sources, given the table and `refresh_on_miss` of each.
     #[must_use]
-    pub fn new(table: String, refreshes_on_miss: bool) -> Self {
-        Self { table, refreshes_on_miss, state: watch::Sender::default() }
+    pub fn for_sources(sources: &[(&str, bool)]) -> Vec<Self> {
+        let mut all = Vec::new();
+        for &(table, refreshes_on_miss) in sources {
+            let state = watch::Sender::default();
+            all.push(Self { table: table.to_owned(), refreshes_on_miss, state, followers: vec![] });
+        }
+        let mut refreshing = all.clone();
+        refreshing.retain(|it| it.refreshes_on_miss);
+        for source in &mut all {
+            let others = refreshing.iter().filter(|it| it.table != source.table);
+            source.followers = others.map(|it| it.state.clone()).collect();
+        }
+        all
+    }
+
+    /// Whether the run that has begun at this time must skip the guard against large losses.
+    #[must_use]
+    pub fn is_forced(&self, began: Instant) -> bool {
+        let state = self.state.borrow();
+        state.forced.upgrade().is_some_and(|at| *at <= began && state.run_since(*at).is_none())
     }
 
     /// Waits until an extra run is due.
@@ -101,12 +134,21 @@ impl SourceRuns {
     /// Records the end of a run, whether it was an extra one or not.
     pub fn record(&self, began: Instant, result: pb::SourceRun) {
         let run = Run { began, ended: Instant::now(), result };
+        let change = run.result.changed.then_some(run.ended);
+        let mut was_for_miss = false;
         self.state.send_modify(|state| {
+            was_for_miss = state.missed.is_some_and(|at| state.run_since(at).is_none());
+            state.changed = state.changed.max(change);
             if run.result.error.is_empty() {
                 state.last_success = Some(run.clone());
             }
             state.last = Some(run);
         });
+        if was_for_miss && change.is_some() {
+            for follower in &self.followers {
+                follower.send_modify(|state| state.follows = change);
+            }
+        }
     }
 
     /// Notes a request, and wakes the waiting tasks only if that changes the schedule.
@@ -137,6 +179,10 @@ impl SourceRuns {
         Some(run.result.generation)
     }
 
+    fn has_changed_since(&self, since: Instant) -> bool {
+        self.state.borrow().changed >= Some(since)
+    }
+
     fn is_failing(&self) -> bool {
         self.state.borrow().last.as_ref().is_some_and(|run| !run.result.error.is_empty())
     }
@@ -165,20 +211,32 @@ impl Schedule {
     /// A table counts as fresh if this node's settings lack `refresh_on_miss` for it, as they may
     /// during a rolling restart.
     pub(crate) async fn after_miss(&self, request: &pb::MissRequest) -> Option<pb::MissReply> {
-        let mut sources = Vec::from_iter(self.sources.get()?);
-        sources.retain(|it| it.refreshes_on_miss && request.tables.iter().any(|t| it.fills(t)));
+        let refreshing = self.sources.get()?.iter().filter(|it| it.refreshes_on_miss);
+        let (sources, others): (Vec<_>, Vec<_>) =
+            refreshing.partition(|it| request.tables.iter().any(|table| it.fills(table)));
         let now = Instant::now();
         let since = now.checked_sub(Duration::from_millis(request.age_ms)).unwrap_or(now);
         for source in &sources {
             source.request(|state| state.missed = state.missed.max(Some(since)));
         }
-        let runs = join_all(sources.iter().map(|source| source.result_since(since)));
+        let runs = async {
+            join_all(sources.iter().map(|source| source.result_since(since))).await;
+            if sources.iter().any(|source| source.has_changed_since(since)) {
+                for other in &others {
+                    other.request(|state| state.follows = state.follows.max(Some(since)));
+                }
+                join_all(others.iter().map(|other| other.result_since(since))).await;
+            }
+        };
         // The state of the sources tells below whether they have run in time.
         let _ = timeout(Duration::from_millis(request.wait_ms).min(WAIT_MAX), runs).await;
 
         let mut deferrals = self.deferrals.locked();
         if let Some(generation) = generation_since(&sources, since) {
             deferrals.forget(&request.mail);
+            // The mail may not need the other tables, so one that is late or fails does not stop it.
+            let followed = others.iter().filter_map(|other| other.generation_since(since));
+            let generation = followed.fold(generation, u64::max);
             return Some(pb::MissReply { freshness: Freshness::Fresh.into(), generation });
         }
         let first_miss = deferrals.first_miss(&request.mail, since);
@@ -194,13 +252,23 @@ impl Schedule {
 
     /// Runs the sources of these tables, or all, as soon as their current runs have ended. Returns
     /// `None` while the node starts.
-    pub(crate) async fn run_now(&self, tables: &[String]) -> Option<Vec<pb::SourceRun>> {
+    pub(crate) async fn run_now(
+        &self,
+        request: &pb::RefreshTablesRequest,
+    ) -> Option<Vec<pb::SourceRun>> {
+        let tables = &request.tables;
         let all = self.sources.get()?;
         let mut sources = Vec::from_iter(all);
         sources.retain(|it| tables.is_empty() || tables.iter().any(|table| it.fills(table)));
         let now = Instant::now();
+        let order = Arc::new(now);
         for source in &sources {
-            source.request(|state| state.ordered = Some(now));
+            source.request(|state| {
+                state.ordered = Some(now);
+                if request.force {
+                    state.forced = Arc::downgrade(&order);
+                }
+            });
         }
         let mut runs = join_all(sources.iter().map(|source| source.result_since(now))).await;
 
@@ -246,10 +314,7 @@ impl Deferrals {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    };
+    use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
     use tokio::time::sleep;
 
@@ -266,7 +331,7 @@ mod tests {
         /// Starts a source of the table `users` that takes this long.
         fn start(duration: Duration) -> Arc<Self> {
             let site = Arc::new(Self::default());
-            let source = SourceRuns::new("users".to_owned(), true);
+            let source = SourceRuns::for_sources(&[("users", true)]).remove(0);
             site.schedule.set_sources(vec![source.clone()]);
             let running = Arc::clone(&site);
             tokio::spawn(async move {
@@ -313,6 +378,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn change_after_a_miss_is_followed_only_once() {
+        let all = SourceRuns::for_sources(&[("users", true), ("routes", true), ("other", false)]);
+        let is_due = || Vec::from_iter(all.iter().map(|it| it.state.borrow().due().is_some()));
+        let changed = pb::SourceRun { changed: true, ..<_>::default() };
+        all[0].request(|state| state.missed = Some(Instant::now()));
+        all[0].record(Instant::now(), changed.clone());
+        assert_eq!(is_due(), [false, true, false]);
+        sleep(PAUSE_MIN).await;
+        all[1].record(Instant::now(), changed);
+        assert_eq!(is_due(), [false; 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn failing_source_settles_nothing() {
         let site = Site::start(Duration::from_millis(100));
         assert_eq!(site.miss("first", 5_000).await, Freshness::Fresh);
@@ -329,8 +407,9 @@ mod tests {
         let site = Site::start(Duration::from_secs(10));
         let start = Instant::now();
         site.miss("first", 1_000).await;
-        let tables = ["tables/users", "other"].map(str::to_owned);
-        let runs = site.schedule.run_now(&tables).await.unwrap();
+        let tables = ["tables/users", "other"].map(str::to_owned).to_vec();
+        let request = pb::RefreshTablesRequest { tables, force: false };
+        let runs = site.schedule.run_now(&request).await.unwrap();
         assert_eq!((runs[0].generation, start.elapsed().as_secs()), (2, 20));
         assert!(runs[1].error.contains("[[table_source]]"), "{runs:?}");
     }

@@ -32,6 +32,12 @@ pub(crate) async fn get(
         counted(reply.entries, "entry"),
         reply.version
     );
+    if reply.awaited {
+        note!(
+            "ppswctl: the table has not been loaded from its source yet, so the key may exist; \
+             `ppswctl tables refresh` shows why"
+        );
+    }
     Ok(ExitCode::FAILURE)
 }
 

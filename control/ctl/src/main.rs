@@ -582,7 +582,9 @@ async fn run_tables(
             let (directory, name) = tables::place(&table);
             tables::set(admin, directory, &[(name, Some(file))], reason, force, json).await?;
         }
-        TablesCommand::Refresh { tables } => refresh::refresh(admin, tables, json).await?,
+        TablesCommand::Refresh { tables, force } => {
+            refresh::refresh(admin, tables, force, json).await?;
+        }
         TablesCommand::Reset { table, reason } => {
             let (directory, name) = tables::place(&table);
             tables::reset(admin, directory, &[name], reason, json).await?;

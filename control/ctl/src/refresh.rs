@@ -12,9 +12,11 @@ use crate::{Failure, address::Admin, tables::Behind};
 pub(crate) async fn refresh(
     admin: &mut Admin,
     tables: Vec<String>,
+    force: bool,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let reply = admin.refresh_tables(pb::RefreshTablesRequest { tables }).await?.into_inner();
+    let reply =
+        admin.refresh_tables(pb::RefreshTablesRequest { tables, force }).await?.into_inner();
     if reply.runs.is_empty() {
         let why = "no table has a source: add a [[table_source]] to ppswd.toml on every node";
         return Err(Failure::Refused(why.to_owned()));

@@ -620,8 +620,13 @@ impl Admin for Service {
         &self,
         request: Request<pb::RefreshTablesRequest>,
     ) -> Result<Response<pb::RefreshTablesReply>, Status> {
-        let hides_output = caller_role(&request) != Some(pki::Role::Admin);
-        refresh::for_operator(&self.0, request.get_ref(), hides_output).await.map(Response::new)
+        let is_admin = caller_role(&request) == Some(pki::Role::Admin);
+        if request.get_ref().force && !is_admin {
+            return Err(Status::permission_denied(
+                "only the role admin may use `tables refresh --force`, because it can empty a table",
+            ));
+        }
+        refresh::for_operator(&self.0, request.get_ref(), !is_admin).await.map(Response::new)
     }
 
     type TraceStream = BoxStream<'static, Result<pb::TracePage, Status>>;

@@ -45,7 +45,7 @@ impl Question for pb::RefreshTablesRequest {
     type Answer = pb::RefreshTablesReply;
 
     async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
-        let runs = while_leading(context, context.source_runs.run_now(&self.tables)).await?;
+        let runs = while_leading(context, context.source_runs.run_now(&self)).await?;
         let generation = runs.iter().map(|run| run.generation).max().unwrap_or_default();
         Ok(pb::RefreshTablesReply { runs, generation, ..<_>::default() })
     }

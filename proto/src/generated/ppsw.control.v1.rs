@@ -4819,6 +4819,9 @@ pub struct RefreshTablesRequest {
     /// Empty for all tables that have a source.
     #[prost(string, repeated, tag = "1")]
     pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Skips the guard against large losses in this run. Only an administrator may set it.
+    #[prost(bool, tag = "120")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RefreshTablesReply {
@@ -5029,6 +5032,9 @@ pub struct GetReply {
     /// The lookups of a search, in order, each as `TABLE: KEY`. Only the last can have found an entry.
     #[prost(string, repeated, tag = "70")]
     pub tried: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The source of the table has never succeeded, so a missing key may exist.
+    #[prost(bool, tag = "120")]
+    pub awaited: bool,
 }
 /// Nested message and enum types in `GetReply`.
 pub mod get_reply {

@@ -82,6 +82,8 @@ fn credentials_are_created_used_and_revoked() {
         let expected = format!("`{command}` needs admin credentials; these are an operator's");
         assert!(code == Some(1) && text.contains(&expected), "{text}");
     }
+    let (code, text) = run(&cluster, &anna, &["tables", "refresh", "users", "--force"]);
+    assert!(code == Some(1) && text.contains("only the role admin"), "{text}");
 
     // A revocation also ends what is running, and everything else within a second.
     let mut events = ctl(&cluster, &anna, &["events"]);

@@ -102,6 +102,9 @@ pub(crate) enum TablesCommand {
         /// Table names, as in `[[table_source]]` [default: all that have a source].
         #[arg(value_name = "TABLE", value_parser = NonEmpty::new())]
         tables: Vec<String>,
+        /// Accept this run's output even if it shrinks or empties the table. Only for administrators.
+        #[arg(long, requires = "tables")]
+        force: bool,
     },
     /// Use the table of the pushed version again.
     Reset {

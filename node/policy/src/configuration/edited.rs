@@ -46,6 +46,12 @@ impl Configuration {
         sample.is_ok_and(|sample| self.with_parsed(sample).routes().has_recipients(path))
     }
 
+    /// Whether the values of a table have the form `TRANSPORT:NEXTHOP`.
+    #[must_use]
+    pub fn has_transports(&self, table: &str) -> bool {
+        self.routes().has_transports(table)
+    }
+
     fn with_parsed(&self, table: Parsed) -> Self {
         self.with_tables(self.tables().with([table]))
     }

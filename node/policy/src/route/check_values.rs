@@ -62,6 +62,12 @@ impl Routes<'_> {
         self.meanings(table).contains(&ValueMeaning::Aliases)
     }
 
+    /// Whether a `nexthop` router reads a table for values of the form `TRANSPORT:NEXTHOP`.
+    pub(crate) fn has_transports(&self, table: &str) -> bool {
+        let meanings = self.meanings(table);
+        meanings.iter().any(|it| matches!(it, ValueMeaning::Routes | ValueMeaning::RoutesOfSenders))
+    }
+
     /// Describes why the value of one entry cannot have this meaning.
     fn value_fault(&self, meaning: ValueMeaning, key: &str, value: &str) -> Option<String> {
         match meaning {

@@ -32,7 +32,8 @@ pub(super) fn path(source: &TableSourceConfig) -> String {
     }
 }
 
-/// Returns the new content. It is empty if the command has found nothing.
+/// Returns the new content. It is empty if the command has found nothing. With `is_forced`, it may
+/// lack any number of the present keys.
 ///
 /// # Errors
 /// The output cannot be used as a whole.
@@ -40,11 +41,13 @@ pub(super) fn from_output(
     source: &TableSourceConfig,
     printed: &Printed,
     configuration: &Configuration,
+    is_forced: bool,
 ) -> Result<Content, OutputError> {
     let output = String::from_utf8_lossy(&printed.stdout);
-    let (text, skipped) = table(source, output.trim_start_matches('\u{feff}'), configuration)?;
+    let (text, skipped) =
+        table(source, output.trim_start_matches('\u{feff}'), configuration, is_forced)?;
     if !text.is_empty() {
-        return Ok(Content { text, skipped, force: false });
+        return Ok(Content { text, skipped, force: is_forced });
     }
 
     // A shell pipeline succeeds even if its query has failed, and only the error message shows it.
@@ -53,7 +56,7 @@ pub(super) fn from_output(
     }
     let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
     let present = configuration.tables().len(name) as u64;
-    if removes_much(present, present) && !source.allow_empty {
+    if removes_much(present, present) && !source.allow_empty && !is_forced {
         return Err(OutputError::Empty { present, table: name.to_owned() });
     }
     Ok(Content { text, skipped, force: true })
@@ -64,6 +67,7 @@ fn table(
     source: &TableSourceConfig,
     output: &str,
     configuration: &Configuration,
+    is_forced: bool,
 ) -> Result<(String, Skipped), OutputError> {
     let generated = match (&source.entries, &source.ldif_key) {
         (Some(entries), _) => {
@@ -90,7 +94,7 @@ fn table(
         return Err(OutputError::NoUsableRows(skipped));
     }
     let present = tables.entries(name).count();
-    if !is_generated && (1..present).contains(&entries.len()) {
+    if !is_generated && !is_forced && (1..present).contains(&entries.len()) {
         return Err(OutputError::NoKeyStays { present, table: name.to_owned() });
     }
     Ok((text, skipped))
@@ -154,7 +158,7 @@ mod tests {
         let settings = format!("table = '{table}'\ncommand = []\nevery = '1m'\n{settings}");
         let source: TableSourceConfig = toml::from_str(&settings).unwrap();
         let files = ACTIVE.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
-        from_output(&source, printed, &Configuration::from_files(&files.into()).unwrap())
+        from_output(&source, printed, &Configuration::from_files(&files.into()).unwrap(), false)
     }
 
     fn stdout(output: &[u8]) -> Printed {
@@ -193,6 +197,24 @@ mod tests {
         }
         let members = load("lists/staff/members", "", b"a@x, c@@x\nb@x\n");
         assert_eq!(members, Ok(("a@x b@x".to_owned(), 1)));
+    }
+
+    #[test]
+    fn line_breaks_and_stray_quotes_cost_no_good_member() {
+        let cases: [(&str, &[u8], usize); 6] = [
+            (ROWS, b"kept\ta@x,\"c@x,b@x", 1),
+            (ROWS, b"kept\t\"c@x,a@x,b@x", 1),
+            (ROWS, b"kept\ta@x,\\r\\nb@x\\n", 0),
+            (ROWS, b"kept\ta@x\r,\\tb@x", 0),
+            (ROWS, b"kept\ta@x,c@x\\nroot d@x,b@x", 1),
+            (LDIF, b"dn: a\nuid: kept\nmail:: YUB4LA0KYkB4Cg==", 0),
+        ];
+        for (settings, output, skipped) in cases {
+            for table in ["virtual", "postfix"] {
+                let expected = Ok(("kept=a@x, b@x".to_owned(), skipped));
+                assert_eq!(load(table, settings, output), expected, "{}", output.escape_ascii());
+            }
+        }
     }
 
     #[test]

@@ -41,6 +41,20 @@ pub(super) fn text(entries: &[Entry<'_>]) -> String {
     text
 }
 
+/// Returns a value as one line. As in Postfix, line breaks and tabs count as blanks at its ends and
+/// beside its commas. Elsewhere, they spoil the value, or only their own item if it has several.
+pub(super) fn one_line(value: &str) -> Option<String> {
+    if !value.contains(char::is_control) {
+        return Some(value.trim().to_owned());
+    }
+    let line = Vec::from_iter(value.split(',').map(str::trim)).join(", ");
+    if line.is_empty() || (line.contains(char::is_control) && !line.contains(',')) {
+        return None;
+    }
+    // The check of the values skips whatever has this character.
+    Some(line.trim_end().replace(char::is_control, "\u{fffd}"))
+}
+
 /// Merges the rows of each key into the first. A value that is repeated counts once.
 pub(super) fn merged(rows: Vec<Entry<'_>>) -> Vec<Entry<'_>> {
     let mut entries: Vec<Entry<'_>> = Vec::with_capacity(rows.len());

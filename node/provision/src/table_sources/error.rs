@@ -15,12 +15,22 @@ pub(super) enum UpdateError {
     Output(#[from] OutputError),
     /// The cluster has refused the table for reasons that an operator can override.
     #[error(
-        "{reasons}\nIf this is intended, write the output to a file, and use\n\
-         ppswctl tables set {table} FILE --force"
+        "{reasons}{}\nIf this is intended, use\nppswctl tables refresh {table} --force",
+        skipped_as_cause(.skipped)
     )]
-    NeedsForce { reasons: String, table: String },
+    NeedsForce { reasons: String, table: String, skipped: Skipped },
     #[error(transparent)]
     Cluster(#[from] VersionError),
+}
+
+/// Returns the lines that name skipped values as a possible cause of a loss, if there are any.
+fn skipped_as_cause(skipped: &Skipped) -> String {
+    match skipped.count {
+        0 => String::new(),
+        count => skipped.explain(format!(
+            "\nThe cause may be the bad rows or values that were skipped ({count}); correct them first:"
+        )),
+    }
 }
 
 /// Why the output of a command cannot be turned into a table.
@@ -28,7 +38,7 @@ pub(super) enum UpdateError {
 pub(super) enum OutputError {
     #[error(
         "the command has printed no entries, but the table has {present}. If this is intended, \
-         use `ppswctl tables set {table} /dev/null --force`, or set `allow_empty = true` in its \
+         use `ppswctl tables refresh {table} --force`, or set `allow_empty = true` in its \
          [[table_source]]"
     )]
     Empty { present: u64, table: String },
@@ -51,8 +61,8 @@ pub(super) enum OutputError {
     #[error("{0}")]
     Table(TableError),
     #[error(
-        "expected some of the {present} present keys, found none. If this is intended, write \
-         the output to a file, and use `ppswctl tables set {table} FILE --force`"
+        "expected some of the {present} present keys, found none. If this is intended, use \
+         `ppswctl tables refresh {table} --force`"
     )]
     NoKeyStays { present: usize, table: String },
 

@@ -206,18 +206,31 @@ pub(super) fn usable_values(
     entry: &str,
     skipped: &mut Skipped,
 ) -> Vec<String> {
-    values_of(attributes, wanted, entry, skipped).unwrap_or_else(|error| {
+    read_values(attributes, wanted, entry, skipped, entries::one_line).unwrap_or_else(|error| {
         skipped.note(&error.to_string());
         Vec::new()
     })
 }
 
-/// Returns all values of the attribute `wanted`. `entry` names the entry in errors.
+/// Returns all values of the attribute `wanted`, which supplies keys. `entry` names the entry in
+/// errors.
 pub(super) fn values_of(
     attributes: &[(&str, &str)],
     wanted: &str,
     entry: &str,
     skipped: &mut Skipped,
+) -> Result<Vec<String>, OutputError> {
+    let as_line = |text: &str| (!text.contains(char::is_control)).then(|| text.trim().to_owned());
+    read_values(attributes, wanted, entry, skipped, as_line)
+}
+
+/// Returns those values of an attribute of which `as_line` makes one line.
+fn read_values(
+    attributes: &[(&str, &str)],
+    wanted: &str,
+    entry: &str,
+    skipped: &mut Skipped,
+    as_line: fn(&str) -> Option<String>,
 ) -> Result<Vec<String>, OutputError> {
     let is_typed = has_name(&TYPED_ADDRESSES, wanted);
     let mut values = Vec::new();
@@ -233,7 +246,7 @@ pub(super) fn values_of(
         if content.starts_with('<') {
             return Err(OutputError::UrlValue { entry: entry.to_owned() });
         }
-        let Some(text) = decode(content) else {
+        let Some(text) = decode(content).as_deref().and_then(as_line) else {
             skipped.add(entry, "one line of text in UTF-8", content);
             continue;
         };
@@ -297,13 +310,12 @@ fn parse_range(range: &str) -> Option<(u64, u64)> {
     Some((first.parse().ok()?, last))
 }
 
-/// Returns a value if it is one line of text.
+/// Returns a value if it is text.
 fn decode(content: &str) -> Option<String> {
-    let text = match content.strip_prefix(':') {
-        Some(encoded) => String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?,
-        None => content.to_owned(),
-    };
-    if text.contains(char::is_control) { None } else { Some(text.trim().to_owned()) }
+    match content.strip_prefix(':') {
+        Some(encoded) => String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok(),
+        None => Some(content.to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ impl ProblemKind {
             Self::BadRows => Wording {
                 subject: "has bad rows",
                 finding: "Some rows of its last output cannot be used",
-                consequence: "The rest of the table is up to date. Mail for an alias without a usable address is deferred, and any other key without a usable value keeps its last one.",
+                consequence: "The rest of the table is up to date. Mail for an alias without a usable address is deferred, and any other key without a usable value keeps its last one. If it has none, a transport table defers its mail, and other tables leave it out.",
             },
         }
     }
@@ -103,9 +103,8 @@ impl Sources {
             "1 if the last update of this table has failed, on the node that runs the updates."
         );
 
-        let runs =
-            self.sources.iter().map(|it| SourceRuns::new(it.table.clone(), it.refresh_on_miss));
-        let runs: Vec<SourceRuns> = runs.collect();
+        let tables = self.sources.iter().map(|it| (&*it.table, it.refresh_on_miss));
+        let runs = SourceRuns::for_sources(&Vec::from_iter(tables));
         self.plane.set_sources(runs.clone());
 
         // Wait for the cluster's feature level. Otherwise the first run in a new cluster could
@@ -192,16 +191,20 @@ impl Sources {
         }
     }
 
-    /// Replaces the table by the output of its command, if that changes it.
+    /// Replaces the table by the output of its command, if that changes it. `is_forced` skips the
+    /// guards against large losses.
     async fn update(
         &self,
         source: &TableSourceConfig,
         output: Printed,
+        is_forced: bool,
     ) -> Result<(Skipped, ActivationOutcome), UpdateError> {
         let settings = source.clone();
         let configuration = self.configuration.borrow().clone();
-        let content::Content { text, skipped, force } =
-            blocking::run(move || content::from_output(&settings, &output, &configuration)).await?;
+        let content::Content { text, skipped, force } = blocking::run(move || {
+            content::from_output(&settings, &output, &configuration, is_forced)
+        })
+        .await?;
 
         let path = content::path(source);
         let file = NewContent { path, content: Some(text.into()), expected: Expected::Anything };
@@ -218,6 +221,7 @@ impl Sources {
             Err(VersionError::Refused { lines, forcible: true }) => Err(UpdateError::NeedsForce {
                 reasons: lines.join("\n"),
                 table: source.table.clone(),
+                skipped,
             }),
             Err(error) => Err(error.into()),
         }

@@ -64,6 +64,10 @@ impl Sources {
     ) -> Updated {
         let began = Instant::now();
         let updated = match command::run(&source.command).await {
+            Ok(output) if runs.is_forced(began) => {
+                *last = None;
+                Arc::new(self.update(source, output, true).await)
+            }
             Ok(output) => self.update_unless_repeated(source, output, last).await,
             Err(error) => Arc::new(Err(error.into())),
         };
@@ -90,7 +94,7 @@ impl Sources {
             return Arc::clone(&last.updated);
         }
 
-        let updated = Arc::new(self.update(source, output).await);
+        let updated = Arc::new(self.update(source, output, false).await);
         let may_differ_next_time = matches!(
             *updated,
             Ok((_, ActivationOutcome::Activated(_)))
@@ -125,7 +129,9 @@ fn describe(table: &str, updated: &Updated) -> pb::SourceRun {
             run.error = error.to_string();
             run.may_quote_output = matches!(
                 error,
-                UpdateError::Output(_) | UpdateError::Cluster(VersionError::Refused { .. })
+                UpdateError::Output(_)
+                    | UpdateError::NeedsForce { skipped: Skipped { count: 1.., .. }, .. }
+                    | UpdateError::Cluster(VersionError::Refused { .. })
             );
         }
     }

@@ -11,7 +11,7 @@ use std::{
 use ppsw_mail::AddrSpec;
 
 use super::{
-    entries::{Entry, SEPARATOR},
+    entries::{Entry, SEPARATOR, one_line},
     error::OutputError,
     ldif,
     skipped::Skipped,
@@ -105,11 +105,14 @@ fn field_names<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
     template.iter().copied().skip(1).step_by(2)
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
+    fn key_fields(&self) -> BTreeSet<&'a str> {
+        self.templates.iter().flat_map(|template| field_names(&template.key)).collect()
+    }
+
     /// Adds a record for each LDIF entry.
     fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
-        let key_fields = self.templates.iter().flat_map(|template| field_names(&template.key));
-        let key_fields: BTreeSet<&str> = key_fields.collect();
+        let key_fields = self.key_fields();
         let mut unseen_fields = fields.clone();
         let mut has_entries = false;
         ldif::for_each_entry(text, |name, attributes| {
@@ -168,16 +171,23 @@ impl Builder<'_> {
 
     /// Adds a record for each line of tab-separated columns, which are numbered from 1.
     fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), OutputError> {
+        let key_fields = self.key_fields();
         for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
             let name = format!("row {}", index + 1);
-            let record = self.parse_row(&name, row, fields);
+            let record = self.parse_row(&name, row, fields, &key_fields);
             self.add_record(&name, &record)?;
         }
         Ok(())
     }
 
     /// Reads the columns of a row whose numbers are in `fields`.
-    fn parse_row<'f>(&mut self, name: &str, row: &str, fields: &BTreeSet<&'f str>) -> Record<'f> {
+    fn parse_row<'f>(
+        &mut self,
+        name: &str,
+        row: &str,
+        fields: &BTreeSet<&'f str>,
+        key_fields: &BTreeSet<&str>,
+    ) -> Record<'f> {
         let mut record = Record::default();
         for field in fields {
             let position = field.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
@@ -193,11 +203,19 @@ impl Builder<'_> {
                 continue;
             }
             // Both databases print line breaks and tabs with a backslash.
-            if value.contains(|c: char| c == '\\' || c.is_control()) {
+            let line = if !value.contains(|c: char| c == '\\' || c.is_control()) {
+                Some(value.to_owned())
+            } else if key_fields.contains(field) {
+                None
+            } else {
+                let text = value.replace("\\n", "\n").replace("\\r", "\r").replace("\\t", "\t");
+                one_line(&text).filter(|line| !line.contains('\\'))
+            };
+            if let Some(line) = line {
+                record.values.insert(*field, vec![line]);
+            } else {
                 self.skipped.add(name, "one line of text without a backslash", value);
                 record.damaged_fields.insert(*field);
-            } else {
-                record.values.insert(*field, vec![value.to_owned()]);
             }
         }
         record

@@ -5,7 +5,8 @@
 //!
 //! A key without any good value still exists in the source, so mail for it must not bounce. It gets
 //! a *stand-in*. For recipients that is `:defer:`, because the previous ones may have been removed.
-//! For anything else, such as a route or an action, it is the previous value.
+//! For anything else, such as a route or an action, it is the previous value. A new key of a
+//! transport table gets `retry:`, because the default route may bounce its mail.
 
 use std::borrow::Cow;
 
@@ -25,6 +26,8 @@ use super::{
 
 /// Each check of the table finds up to 200 faults. With more than 10,000, the query is wrong.
 const CHECKS_MAX: usize = 50;
+
+const RETRY: &str = "retry:4.3.5 The source of the transport table has no usable route";
 
 const GARBLED: &str = "expected text in UTF-8 without control characters";
 
@@ -88,6 +91,20 @@ fn is_readable_key(key: &str) -> bool {
 /// Whether a text was not UTF-8, or has a character that the table would read as a line break.
 fn is_garbled(text: &str) -> bool {
     text.contains([char::REPLACEMENT_CHARACTER, '\r', '\n'])
+}
+
+/// Splits a list of recipients. A quotation mark that is never closed hides no comma.
+fn members(value: &str) -> Vec<Item<'_>> {
+    let mut members = Vec::new();
+    for item in items(value) {
+        match item {
+            Item::Address(text) | Item::Forbidden(text) if text.matches('"').count() % 2 == 1 => {
+                members.extend(text.split(',').flat_map(items));
+            }
+            _ => members.push(item),
+        }
+    }
+    members
 }
 
 impl Checker<'_> {
@@ -165,7 +182,7 @@ impl Checker<'_> {
     /// Adds a value to `good`, or else those of its addresses that are good.
     fn collect_good_parts(&mut self, key: &str, value: &str, good: &mut Vec<String>) {
         let Some(why) = self.fault(key, value) else { return good.push(value.to_owned()) };
-        let items = if self.has_recipients { items(value) } else { Vec::new() };
+        let items = if self.has_recipients { members(value) } else { Vec::new() };
         if items.len() < 2 {
             return self.note(key, &why);
         }
@@ -202,6 +219,8 @@ impl Checker<'_> {
             // The bad row may have been meant to withdraw a password, so `*` disables the old one.
             // Dropping the entry instead would make the user count as having left.
             previous.and(Some("*"))
+        } else if configuration.has_transports(name) {
+            previous.filter(|value| self.fault(&entry.key, value).is_none()).or(Some(RETRY))
         } else {
             previous
         };

@@ -15,6 +15,7 @@ pub(super) fn look_up(
     if order.is_empty() {
         reply.found.extend(tables.find(table_names, key)?.into_iter().map(to_protobuf));
         reply.entries = tables.len(table_names) as u64;
+        reply.awaited = tables.awaited(table_names).is_some();
         return Some(reply);
     }
 
@@ -27,6 +28,7 @@ pub(super) fn look_up(
     });
     reply.found.extend(hit.map(|hit| to_protobuf(hit.found)));
     reply.entries = search.tables.iter().map(|name| tables.len(name) as u64).sum();
+    reply.awaited = search.tables.iter().any(|name| tables.awaited(name).is_some());
     Some(reply)
 }
 

@@ -50,12 +50,16 @@ struct Site {
 
 impl Site {
     fn start(nodes: u64) -> Self {
+        Self::with_policy(nodes, POLICY)
+    }
+
+    fn with_policy(nodes: u64, policy: &str) -> Self {
         let cluster = Cluster::start_with(&["--nodes", &nodes.to_string()]);
         let dir = cluster.dir().join("site");
         fs::create_dir_all(dir.join("tables")).unwrap();
-        let policy = POLICY.replace("SINK", &cluster.file.sink.smtp.to_string());
+        let policy = policy.replace("SINK", &cluster.file.sink.smtp.to_string());
         fs::write(dir.join("policy.kdl"), policy).unwrap();
-        for table in ["domains", "aliases", "canonical"] {
+        for table in ["domains", "aliases", "canonical", "transport"] {
             fs::write(dir.join("tables").join(table), "").unwrap();
         }
         fs::write(dir.join("tables/users"), "anna yes\npostmaster yes\n").unwrap();
@@ -257,6 +261,63 @@ fn new_domain_gets_mail_for_its_new_user() {
 }
 
 #[test]
+fn new_domain_gets_its_route_or_waits_for_a_usable_one() {
+    let policy = r#"
+        domains "relay" { table "domains" }
+        personality "mx" name="mx.a.example"
+        acl "mx" { rcpt { require domains="+relay"; accept } }
+        routers { nexthop "out" transport="smtp" tables="transport" relayhost="[127.0.0.1]:1" }
+        transports { smtp "smtp" }"#;
+    let mut site = Site::with_policy(1, policy);
+    let sink = site.cluster.file.sink.smtp;
+    let route = format!("smtp:[{}]:{}", sink.ip(), sink.port());
+    site.set_rows("domains", "b.example\n");
+    site.set_rows("transport", &format!("b.example {route}\n"));
+    let late = format!("sleep 0.3; cat {}", site.rows("transport").display());
+    site.restart_with(&(site.file_source("domains") + &site.source("transport", &late)));
+    site.refresh_all();
+
+    site.set_rows("domains", "b.example\nc.example\nd.example\n");
+    site.set_rows(
+        "transport",
+        &format!("b.example {route}\nc.example {route}\nd.example smpt:x\n"),
+    );
+    assert_eq!(site.send(1, SENDER, "ben@c.example").code, 250);
+    let (_, said) = site.cluster.ctl(&["tables", "get", "transport", "d.example"]);
+    assert!(said.contains("d.example: retry:4.3.5"), "{said}");
+    site.wait_for_mail("ben@c.example");
+
+    // A miss that changes nothing runs no other source.
+    let runs = site.runs("transport");
+    assert_eq!(site.send(1, SENDER, "ben@e.example").code, 550);
+    assert_eq!(site.runs("transport"), runs);
+}
+
+#[test]
+fn force_lets_one_run_shrink_or_empty_a_table() {
+    let mut site = Site::start(1);
+    let rows = |count| String::from_iter((0..count).map(|it| format!("k{it}\ta@x,\\r\\nb@x\\n\n")));
+    site.set_rows("aliases", &rows(20));
+    site.restart_with(&(site.file_source("aliases") + "entries = [\"{1} {2}\"]\n"));
+    site.refresh_all();
+    let get = |key| site.cluster.ctl(&["tables", "get", "aliases", key]);
+    assert!(get("k19").1.contains("k19: a@x, b@x"), "{:?}", get("k19"));
+
+    let bad = "bad key\ta@x\nk0\tc@x,\"d@x,e@x\n";
+    for (output, cause, gone) in [(rows(10) + bad, "bad key", "k19"), (rows(0), "no entries", "k0")]
+    {
+        site.set_rows("aliases", &output);
+        let (code, said) = site.cluster.ctl(&["tables", "refresh", "aliases"]);
+        assert!(code == 1 && said.contains("tables refresh aliases --force"), "{said}");
+        assert!(said.contains(cause) && get(gone).0 == 0, "{said}");
+        let (code, said) = site.cluster.ctl(&["tables", "refresh", "aliases", "--force"]);
+        assert!(code == 0 && get(gone).0 == 1, "{said}");
+        assert!(output.is_empty() || get("k0").1.contains("c@x, e@x"), "{:?}", get("k0"));
+    }
+    assert_eq!(site.cluster.ctl(&["tables", "refresh", "--force"]).0, 2);
+}
+
+#[test]
 #[ignore = "waits for a slow source"]
 fn slow_source_gives_the_retry_a_final_answer_on_another_node() {
     let mut site = Site::start(3);
@@ -289,6 +350,8 @@ fn mail_waits_for_the_first_run_and_an_operator_can_order_one() {
     let reply = site.send(1, SENDER, "anna@a.example");
     assert!(reply.code == 451 && reply.text.contains("canonical has not been loaded"), "{reply:?}");
     assert_eq!(site.send(1, SENDER, "x@far.example").code, 550);
+    let (code, said) = site.cluster.ctl(&["tables", "get", "canonical", "root@a.example"]);
+    assert!(code == 1 && said.contains("has not been loaded"), "{said}");
     let (code, said) = site.cluster.ctl(&["tables", "refresh", "canonical"]);
     assert!(code == 1 && said.contains("No such file"), "{said}");
 

@@ -135,7 +135,7 @@ fn tables_follow_their_sources() {
     fs::write(&printed, "a@example.org\n").unwrap();
     for (table, why) in [
         ("users/stores", "ldapsearch has failed"),
-        ("lists/staff/members", "ppswctl tables set lists/staff/members FILE --force"),
+        ("lists/staff/members", "ppswctl tables refresh lists/staff/members --force"),
     ] {
         wait_for(&format!("mail about {table}"), PATIENCE, || {
             let subject = format!("The table {table} cannot be updated");
