@@ -58,7 +58,7 @@ pub(crate) async fn run(context: Arc<Context>, previous: Option<RunningVersion>)
 async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
     let baselines = &context.store.baselines;
     // This protects mail from the start of the node on, before any baseline has been compiled.
-    baselines.begin(&context, &context.last_state());
+    grace::loader::begin(&context, &context.last_state());
     resume(&context, previous).await;
     let mut states = context.state.subscribe();
     let mut retention = Retention::default();
@@ -72,10 +72,10 @@ async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
             // decision.
             context.store.settle();
         }
-        baselines.begin(&context, &state);
+        grace::loader::begin(&context, &state);
         let up_to_date = catch_up(&context, &state).await;
         if up_to_date && state.known() {
-            baselines.settle(&context, &state);
+            baselines.settle(&*context.hooks, &state);
         }
         update_gauges(&context, &state);
         if up_to_date {
@@ -158,7 +158,7 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     context.store.settle();
     context.store.remove_expired(context.clock.instant());
     if previous.generation != running.generation {
-        context.store.baselines.note_switch(context);
+        context.store.baselines.note_switch(&*context.hooks);
         tracing::info!(
             version = running.version,
             generation = running.generation,
@@ -252,7 +252,7 @@ async fn switch(
         let context = Arc::clone(context);
         let after = Arc::clone(&edited);
         files::blocking(move || {
-            context.store.baselines.follow_edits(&context, &*compiled, &*after, &paths);
+            context.store.baselines.follow_edits(&*context.hooks, &*compiled, &*after, &paths);
         })
         .await?;
     }

@@ -13,10 +13,9 @@ use ppsw_base::{MutexExt as _, UnixMs};
 use ppsw_proto::control as pb;
 use tokio::sync::Notify;
 
-use super::{Deferrals, in_force};
+use super::Deferrals;
 use crate::{
-    context::Context,
-    hooks::{Compiled, GracePeriod},
+    hooks::{Compiled, GracePeriod, NodeHooks},
     state::{State, replaced::span_of},
 };
 
@@ -92,17 +91,21 @@ struct Inner {
 }
 
 impl Inner {
-    fn publish(&self, context: &Context) {
+    fn publish(&self, hooks: &dyn NodeHooks) {
         let periods = self.entries.iter().filter_map(Entry::to_period).collect();
-        context.hooks.set_grace(periods, self.revision);
+        hooks.set_grace(periods, self.revision);
     }
 }
 
 impl Baselines {
-    /// Begins the new periods of `state`. Call it before switching to the version of that state.
-    pub(crate) fn begin(&self, context: &Context, state: &State) {
-        let periods = in_force(state, context.now());
-        self.update(context, |inner| {
+    /// Begins those of the periods that are new. `first_slot` says where their baselines are.
+    pub(super) fn begin(
+        &self,
+        hooks: &dyn NodeHooks,
+        periods: Vec<pb::Replaced>,
+        first_slot: impl Fn(Key, &pb::Replaced) -> Slot,
+    ) {
+        self.update(hooks, |inner| {
             let mut has_changed = false;
             for replaced in periods {
                 let key = Key::of(&replaced);
@@ -110,7 +113,7 @@ impl Baselines {
                     Some(entry) if entry.replaced.period == replaced.period => continue,
                     Some(entry) => entry.replaced.period = replaced.period,
                     None => {
-                        let slot = first_slot(context, key, &replaced);
+                        let slot = first_slot(key, &replaced);
                         inner.entries.push(Entry {
                             key,
                             replaced,
@@ -126,10 +129,10 @@ impl Baselines {
     }
 
     /// Ends the periods that `state` no longer has. Call it only once the node runs its version.
-    pub(crate) fn settle(&self, context: &Context, state: &State) {
+    pub(crate) fn settle(&self, hooks: &dyn NodeHooks, state: &State) {
         let replaced = &state.versions.replaced;
         let sampled = state.standing.values().find_map(|rule| rule.grace.as_ref());
-        self.remove(context, |entry| match (entry.key, &entry.slot) {
+        self.remove(hooks, |entry| match (entry.key, &entry.slot) {
             (Key::Version(version), _) => sampled.is_none_or(|grace| grace.baseline != version),
             // The state may have merged it into an older one, which this node has skipped.
             (Key::Generation(generation), Slot::Held(_)) => {
@@ -143,8 +146,8 @@ impl Baselines {
 
     /// Notes that the node has switched to a new generation, which may have undone a mistake. The
     /// deferred mail is tried again, and raises the alarm anew if it still fails.
-    pub(crate) fn note_switch(&self, context: &Context) {
-        self.update(context, |inner| {
+    pub(crate) fn note_switch(&self, hooks: &dyn NodeHooks) {
+        self.update(hooks, |inner| {
             inner.revision += 1;
             for entry in &mut inner.entries {
                 entry.deferrals = Arc::default();
@@ -157,7 +160,7 @@ impl Baselines {
     /// Blocks.
     pub(crate) fn follow_edits(
         &self,
-        context: &Context,
+        hooks: &dyn NodeHooks,
         before: &dyn Compiled,
         after: &dyn Compiled,
         paths: &[String],
@@ -177,7 +180,7 @@ impl Baselines {
                 *compiled = edited;
             }
         }
-        inner.publish(context);
+        inner.publish(hooks);
     }
 
     /// Returns the oldest period whose deferrals look like a mistake.
@@ -196,8 +199,8 @@ impl Baselines {
         self.inner.locked().entries.clone()
     }
 
-    pub(super) fn set_slot(&self, context: &Context, key: Key, slot: Slot) {
-        self.update(context, |inner| {
+    pub(super) fn set_slot(&self, hooks: &dyn NodeHooks, key: Key, slot: Slot) {
+        self.update(hooks, |inner| {
             let Some(entry) = inner.entries.iter_mut().find(|entry| entry.key == key) else {
                 return false;
             };
@@ -208,8 +211,8 @@ impl Baselines {
         });
     }
 
-    pub(super) fn remove(&self, context: &Context, has_ended: impl Fn(&Entry) -> bool) {
-        self.update(context, |inner| {
+    pub(super) fn remove(&self, hooks: &dyn NodeHooks, has_ended: impl Fn(&Entry) -> bool) {
+        self.update(hooks, |inner| {
             let count = inner.entries.len();
             inner.entries.retain(|entry| !has_ended(entry));
             let has_changed = inner.entries.len() < count;
@@ -219,25 +222,11 @@ impl Baselines {
     }
 
     /// Applies `change`, and passes the periods on if it returns true.
-    fn update(&self, context: &Context, change: impl FnOnce(&mut Inner) -> bool) {
+    fn update(&self, hooks: &dyn NodeHooks, change: impl FnOnce(&mut Inner) -> bool) {
         let mut inner = self.inner.locked();
         if change(&mut inner) {
-            inner.publish(context);
+            inner.publish(hooks);
             self.changed.notify_one();
         }
-    }
-}
-
-/// Returns the running configuration if it is the baseline, and otherwise says how to get that.
-fn first_slot(context: &Context, key: Key, replaced: &pb::Replaced) -> Slot {
-    let running = context.store.running();
-    let is_running = match key {
-        Key::Version(version) => running.version == version,
-        Key::Generation(generation) => running.generation == generation,
-    };
-    match context.hooks.running().filter(|_| is_running) {
-        Some(compiled) => Slot::Held(compiled.as_baseline().unwrap_or(compiled)),
-        None if replaced.manifest.is_empty() => Slot::Lost,
-        None => Slot::Wanted,
     }
 }

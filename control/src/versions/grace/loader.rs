@@ -59,9 +59,9 @@ pub(crate) async fn run(context: &Arc<Context>) {
                 tracing::warn!(%error, "cannot load the configuration before a change, so all failures are temporary");
             });
             has_failed = loaded.is_err();
-            baselines.set_slot(context, key, loaded.map_or(Slot::Wanted, Slot::Held));
+            baselines.set_slot(&*context.hooks, key, loaded.map_or(Slot::Wanted, Slot::Held));
         }
-        baselines.remove(context, |entry| entry.has_expired(now));
+        baselines.remove(&*context.hooks, |entry| entry.has_expired(now));
         if has_failed {
             sleep(RETRY_DELAY).await;
         }
@@ -97,6 +97,29 @@ pub(super) async fn file_set(
         changes.extend(BlobHash::from_bytes(&file.sha256).map(|hash| (file.path.clone(), hash)));
     }
     Ok(FileSet { manifest, changes })
+}
+
+/// Begins the new periods of `state`. Call it before switching to the version of that state.
+pub(crate) fn begin(context: &Context, state: &State) {
+    let periods = in_force(state, context.now());
+    context
+        .store
+        .baselines
+        .begin(&*context.hooks, periods, |key, replaced| first_slot(context, key, replaced));
+}
+
+/// Returns the running configuration if it is the baseline, and otherwise says how to get that.
+fn first_slot(context: &Context, key: Key, replaced: &pb::Replaced) -> Slot {
+    let running = context.store.running();
+    let is_running = match key {
+        Key::Version(version) => running.version == version,
+        Key::Generation(generation) => running.generation == generation,
+    };
+    match context.hooks.running().filter(|_| is_running) {
+        Some(compiled) => Slot::Held(compiled.as_baseline().unwrap_or(compiled)),
+        None if replaced.manifest.is_empty() => Slot::Lost,
+        None => Slot::Wanted,
+    }
 }
 
 /// Returns the blobs that the baselines in `state` need, as far as their lists can be read.
@@ -165,7 +188,7 @@ async fn skip_excess(context: &Context) {
                 "too many recent changes: mail that only this generation accepted has no grace period"
             );
         }
-        baselines.set_slot(context, Key::Generation(generation), Slot::Skipped);
+        baselines.set_slot(&*context.hooks, Key::Generation(generation), Slot::Skipped);
     }
 }
 

@@ -79,14 +79,14 @@ impl Evaluation<'_> {
         if verdict.is_some() || is_inverted || !only_refuses {
             earlier.add(misses);
         }
+        let accepts = matches!(verdict, Some(Verdict::Accept)) && !self.check_state.is_withheld;
         match &verdict {
-            None => {}
-            Some(Verdict::Accept) if !self.check_state.is_withheld => {
-                // The skipped rules could only have accepted too.
-                if is_inverted {
-                    std::mem::take(earlier).without_unknown().pass_on();
-                }
+            // The skipped rules could only have accepted too.
+            Some(_) if accepts && is_inverted => {
+                std::mem::take(earlier).without_unknown().pass_on()
             }
+            Some(_) if accepts => {}
+            None => {}
             Some(_) => std::mem::take(earlier).pass_on(),
         }
         verdict
