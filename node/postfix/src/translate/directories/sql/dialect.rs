@@ -13,12 +13,9 @@ impl Dialect {
         mark == '\'' || mark == '"' && self != Self::Postgresql
     }
 
-    /// Returns the operators that mean `AND` or `OR`, apart from those words.
-    pub(super) const fn logical_operators(self) -> &'static [&'static str] {
-        match self {
-            Self::Mysql => &["||", "&&"],
-            Self::Postgresql | Self::Sqlite => &[],
-        }
+    /// Whether `&&` means `AND`, and `||` may mean `OR`.
+    pub(super) const fn has_logical_symbols(self) -> bool {
+        matches!(self, Self::Mysql)
     }
 
     pub(super) fn concat(self, texts: &[String]) -> String {

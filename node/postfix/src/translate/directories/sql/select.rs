@@ -13,8 +13,8 @@ use crate::translate::directories::{
 };
 
 /// After these words, a row depends on other rows, or the query does more than return rows.
-const UNSUPPORTED_WORDS: [&str; 10] =
-    ["intersect", "except", "group", "having", "window", "offset", "fetch", "into", "for", "lock"];
+const UNSUPPORTED_WORDS: [&str; 9] =
+    ["intersect", "except", "group", "having", "offset", "fetch", "into", "for", "lock in share"];
 
 /// The words that may precede a parenthesis in a result. Other functions might combine several
 /// rows.
@@ -230,8 +230,8 @@ fn alternatives(
 ) -> Result<Alternatives<String>, QueryError> {
     let condition = unwrapped(condition);
     // With these, `AND` and `OR` need not be the outermost operators.
-    let is_opaque =
-        has_any(condition, &["case", "xor"]) || has_any(condition, dialect.logical_operators());
+    let is_opaque = has_any(condition, &["case", "xor"])
+        || (dialect.has_logical_symbols() && has_any(condition, &["||"]));
     if !uses_key(condition) || is_opaque {
         return Ok(vec![vec![condition.to_owned()]]);
     }
@@ -244,7 +244,10 @@ fn alternatives(
     if operands.len() > 1 {
         return any_of(operands.iter().map(|operand| alternatives(operand, dialect, depth + 1)));
     }
-    let operands = operands_of_and(condition);
+    let mut operands = operands_of_and(condition);
+    if dialect.has_logical_symbols() {
+        operands = operands.iter().flat_map(|it| split(it, "&&")).map(str::to_owned).collect();
+    }
     if operands.len() > 1 {
         return all_of(operands.iter().map(|operand| alternatives(operand, dialect, depth + 1)));
     }

@@ -37,6 +37,13 @@ fn query_whose_keys_are_not_in_the_database_is_refused() {
 }
 
 #[test]
+fn unusual_operators_and_names_are_translated() {
+    for filter in ["k = '%s' AND a && b", "a && k = '%s'", "k = '%s' AND window = 0 AND lock = 0"] {
+        assert_eq!(error_of(&format!("SELECT v FROM t WHERE {filter}")), None, "{filter}");
+    }
+}
+
+#[test]
 fn query_whose_rows_depend_on_each_other_is_refused() {
     for query in [
         "SELECT MAX(v) FROM t WHERE k = '%s'",
