@@ -35,7 +35,7 @@ pub struct TableSourceConfig {
     /// Domains by which to filter `entries`. An entry is kept only if its key is an address in a listed
     /// domain.
     pub key_domains: Option<Vec<String>>,
-    /// Empty even a table of more than four entries if the command succeeds and prints none.
+    /// Let a command that prints no entries also empty a table in `users/`, or one with more than four.
     #[serde(default)]
     pub allow_empty: bool,
 }

@@ -56,7 +56,9 @@ pub(super) fn from_output(
     }
     let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
     let present = configuration.tables().len(name) as u64;
-    if removes_much(present, present) && !source.allow_empty && !is_forced {
+    // A site may lose its last alias or its last blocked sender, but hardly all of its users.
+    let is_suspect = removes_much(present, present) || (present > 0 && name.starts_with("users/"));
+    if is_suspect && !source.allow_empty && !is_forced {
         return Err(OutputError::Empty { present, table: name.to_owned() });
     }
     Ok(Content { text, skipped, force: true })
@@ -137,15 +139,17 @@ mod tests {
         routers {
             redirect "virtual" to="{table:virtual:{local_part}}"
             aliases "postfix" tables="postfix"
+            redirect "copies" to="{table:copies:{local_part}}, archive@x.example"
         }"#;
 
-    const ACTIVE: [(&str, &str); 8] = [
+    const ACTIVE: [(&str, &str); 9] = [
         (POLICY, RULES),
         ("tables/virtual", "kept old@x.example\ngone old@x.example\n"),
         ("tables/access", "kept REJECT\ngone REJECT\n"),
         ("lists/staff/members", "gone@x.example\n"),
         ("users/passwd", "carl $6$a$b\n"),
         ("tables/postfix", ""),
+        ("tables/copies", "kept old@x.example\n"),
         ("tables/plain", "kept old\n"),
         ("tables/large", "a\nb\nc\nd\ne\n"),
     ];
@@ -215,6 +219,44 @@ mod tests {
                 assert_eq!(load(table, settings, output), expected, "{}", output.escape_ascii());
             }
         }
+    }
+
+    #[test]
+    fn words_of_a_bad_value_do_not_become_recipients() {
+        for (value, expected) in [
+            ("Smith, John john@x", ":defer:"),
+            ("|/usr/bin/filter -t root,bob", ":defer:"),
+            ("a@x, Smith, John john@x", "a@x"),
+            ("root, c@@x, bob", "root, bob"),
+            ("root, |/usr/bin/vacation", "root"),
+        ] {
+            let (entries, _) = load("virtual", "", format!("kept {value}").as_bytes()).unwrap();
+            assert_eq!(entries, format!("kept={expected}"), "{value}");
+        }
+    }
+
+    #[test]
+    fn key_keeps_its_recipients_where_it_cannot_defer() {
+        let loaded = load("copies", "", b"kept a@@x\nnew b@x\n");
+        assert_eq!(loaded, Ok(("kept=old@x.example new=b@x".to_owned(), 1)));
+    }
+
+    #[test]
+    fn rows_are_not_joined_if_that_changes_their_meaning() {
+        let deferred = Ok(("a=:defer: b=b@x".to_owned(), 1));
+        assert_eq!(load("postfix", "", b"a :fail: left\na two@x\nb b@x\n"), deferred);
+        let aliases = |rows: &str| load("domains/d.example/aliases", "", rows.as_bytes());
+        assert_eq!(aliases("a: one@x # until=2030-01-31\na: two@x\nb: b@x\n"), deferred);
+        let agreeing = aliases("a: one@x # until=2030-01-31\na: two@x # until=2030-01-31 guest\n");
+        assert_eq!(agreeing, Ok(("a=one@x, two@x".to_owned(), 0)));
+    }
+
+    #[test]
+    fn query_without_rows_does_not_remove_the_last_users() {
+        let why = load("users/passwd", "", b"").unwrap_err();
+        assert_eq!(why, OutputError::Empty { present: 1, table: "users/passwd".to_owned() });
+        assert_eq!(load("users/passwd", "allow_empty = true", b""), Ok((String::new(), 0)));
+        assert_eq!(load("users/stores", "", b""), Ok((String::new(), 0)));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::{
     collections::{HashMap, HashSet},
 };
 
+use ppsw_import::UNTIL;
 use ppsw_policy::tables::line::folded;
 
 /// A key with its values. In a list table, the key is the whole line.
@@ -20,6 +21,8 @@ pub(super) struct Entry<'a> {
     pub(super) has_lost_values: bool,
     /// If several rows have this key, the number of values that come from the first.
     pub(super) first_row_values: Option<usize>,
+    /// Whether the rows of this key disagree about its last day.
+    pub(super) has_several_last_days: bool,
     /// Whether the value is not from the source, which has no usable one.
     pub(super) is_stand_in: bool,
 }
@@ -55,6 +58,11 @@ pub(super) fn one_line(value: &str) -> Option<String> {
     Some(line.trim_end().replace(char::is_control, "\u{fffd}"))
 }
 
+/// Returns the text of the date in a comment such as `# until=2027-01-31 summer intern`.
+fn last_day(comment: &str) -> Option<&str> {
+    comment.trim_start_matches(['#', ' ', '\t']).strip_prefix(UNTIL)?.split_whitespace().next()
+}
+
 /// Merges the rows of each key into the first. A value that is repeated counts once.
 pub(super) fn merged(rows: Vec<Entry<'_>>) -> Vec<Entry<'_>> {
     let mut entries: Vec<Entry<'_>> = Vec::with_capacity(rows.len());
@@ -69,6 +77,7 @@ pub(super) fn merged(rows: Vec<Entry<'_>>) -> Vec<Entry<'_>> {
         if !first.values.is_empty() {
             first.first_row_values.get_or_insert(first.values.len());
         }
+        first.has_several_last_days |= last_day(first.comment) != last_day(row.comment);
         first.values.extend(row.values);
         first.has_lost_values |= row.has_lost_values;
     }

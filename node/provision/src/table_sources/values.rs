@@ -5,11 +5,13 @@
 //!
 //! A key without any good value still exists in the source, so mail for it must not bounce. It gets
 //! a *stand-in*. For recipients that is `:defer:`, because the previous ones may have been removed.
-//! For anything else, such as a route or an action, it is the previous value. A new key of a
-//! transport table gets `retry:`, because the default route may bounce its mail.
+//! For anything else, and where the policy's use of the table does not allow `:defer:`, it is the
+//! previous value. A new key of a transport table gets `retry:`, because the default route may
+//! bounce its mail.
 
 use std::borrow::Cow;
 
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Configuration,
     limits::TABLE_KEY_BYTES_MAX,
@@ -107,6 +109,12 @@ fn members(value: &str) -> Vec<Item<'_>> {
     members
 }
 
+/// Whether an item has several words, as a name or a command has. Its text may then extend beyond
+/// the commas around it.
+fn is_phrase(item: &Item<'_>) -> bool {
+    matches!(item, Item::Forbidden(text) if text.contains(' '))
+}
+
 impl Checker<'_> {
     /// Deals with the faults that the text of the table would not show. Returns whether the entry
     /// stays.
@@ -122,7 +130,7 @@ impl Checker<'_> {
 
         if let Some(first) = entry.first_row_values
             && first < entry.values.len()
-            && !self.has_recipients
+            && !self.can_join(entry)
         {
             self.note(&entry.key, "expected one row with this key, found several");
             if self.stand_in(entry) {
@@ -137,6 +145,15 @@ impl Checker<'_> {
             return self.repair(entry, GARBLED);
         }
         !entry.values.is_empty() || !entry.has_lost_values || self.stand_in(entry)
+    }
+
+    /// Whether the values of several rows mean the same when they stand on one line. The text of
+    /// `:fail:` would take in the addresses after it, and a line has only one last day.
+    fn can_join(&self, entry: &Entry<'_>) -> bool {
+        let fails = |value: &str| items(value).iter().any(|item| matches!(item, Item::Fail(_)));
+        self.has_recipients
+            && !(entry.has_several_last_days && self.table.kind == Kind::Aliases)
+            && !entry.values.iter().any(|value| fails(value))
     }
 
     /// Removes the comment of each value, because it would hide the values after it.
@@ -186,6 +203,7 @@ impl Checker<'_> {
         if items.len() < 2 {
             return self.note(key, &why);
         }
+        let has_phrase = items.iter().any(is_phrase);
         for item in items {
             let (Item::Address(text) | Item::Forbidden(text)) = item else {
                 self.note(key, "expected either addresses or `:fail:`, found both");
@@ -193,6 +211,10 @@ impl Checker<'_> {
             };
             match self.fault(key, text) {
                 Some(why) => self.note(key, &why),
+                // The first word of `Smith, John john@example.org` is not the user `smith`.
+                None if has_phrase && AddrSpec::new(text).parts().is_none() => {
+                    self.note(key, &format!("{text:?} may be part of the bad text beside it"));
+                }
                 None => good.push(text.to_owned()),
             }
         }
@@ -213,21 +235,20 @@ impl Checker<'_> {
     fn stand_in(&self, entry: &mut Entry<'_>) -> bool {
         let Table { configuration, name, .. } = self.table;
         let previous = configuration.tables().get(name, &entry.key);
-        let value = if self.has_recipients {
-            Some(DEFER)
+        let candidates = if self.has_recipients {
+            [Some(DEFER), previous]
         } else if name == passwords::TABLE {
             // The bad row may have been meant to withdraw a password, so `*` disables the old one.
             // Dropping the entry instead would make the user count as having left.
-            previous.and(Some("*"))
+            [previous.and(Some("*")), None]
         } else if configuration.has_transports(name) {
-            previous.filter(|value| self.fault(&entry.key, value).is_none()).or(Some(RETRY))
+            [previous, Some(RETRY)]
         } else {
-            previous
+            [previous, None]
         };
         // An old value may not suit the present policy either.
-        let Some(value) = value.filter(|value| self.fault(&entry.key, value).is_none()) else {
-            return false;
-        };
+        let suits = |value: &&str| self.fault(&entry.key, value).is_none();
+        let Some(value) = candidates.into_iter().flatten().find(suits) else { return false };
         entry.values = vec![value.to_owned().into()];
         entry.separator = SEPARATOR;
         entry.is_stand_in = true;
