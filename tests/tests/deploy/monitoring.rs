@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::Write,
+    net::TcpListener,
     path::Path,
     process::{Command, Stdio},
 };
@@ -163,6 +164,54 @@ fn alerts_do_not_depend_on_the_name_of_the_job() {
 }
 
 /// The anchors are compared with the runbook above.
+#[test]
+fn only_the_two_alerts_of_the_verdict_depend_on_it() {
+    let all = text("deploy/prometheus/rules.yml");
+    let rules = all.split("- alert: ").skip(1).filter_map(|rule| rule.split("labels:").next());
+    let dependent = rules.filter(|rule| rule.contains("_flow_")).filter_map(|it| it.lines().next());
+    assert_eq!(Vec::from_iter(dependent), ["PpswMailNotFlowing", "PpswMailNeedsAttention"]);
+}
+
+#[test]
+#[ignore = "needs Alertmanager"]
+fn one_outage_pages_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let mut server = Command::new("prometheus-alertmanager")
+        .arg("--config.file")
+        .arg(root().join("deploy/prometheus/alertmanager.yml"))
+        .arg("--storage.path")
+        .arg(dir.path())
+        .args([&format!("--web.listen-address={address}"), "--cluster.listen-address="])
+        .spawn()
+        .unwrap();
+    let amtool = |words: &[&str]| {
+        let url = format!("--alertmanager.url=http://{address}");
+        let output = Command::new("amtool").arg(url).args(words).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    };
+    let stages = [
+        ("PpswMailBounces", "PpswMailBounces"),
+        ("PpswMailNotFlowing", "PpswMailNotFlowing"),
+        ("PpswQueueStalled", "PpswMailNotFlowing"),
+        ("PpswMajorityLost", "PpswMajorityLost"),
+    ];
+    let result = std::panic::catch_unwind(|| {
+        for (fired, expected) in stages {
+            assert!(alerts().contains_key(fired));
+            let add = ["alert", "add", fired, "severity=critical"];
+            wait_for("Alertmanager", PATIENCE, || amtool(&add));
+            wait_for(&format!("only {expected} to be sent"), PATIENCE, || {
+                let active = amtool(&["alert", "query", "--receiver=pager"])?;
+                (active.matches("Ppsw").count() == 1 && active.contains(expected)).then_some(())
+            });
+        }
+    });
+    server.kill().unwrap();
+    server.wait().unwrap();
+    result.unwrap();
+}
+
 #[test]
 fn runbook_links_lead_to_the_installed_manual_or_where_the_guide_moves_them() {
     let installed = format!("pages/manual/**/*\", \"{}/\"", MANUAL.trim_start_matches("file:///"));
