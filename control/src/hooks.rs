@@ -157,12 +157,8 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn traffic_in(&self, _period: pb::traffic_request::Period) -> pb::TrafficReply {
         pb::TrafficReply::default()
     }
-    /// Returns the outcomes of all nodes in each hour of the last week.
-    fn traffic_hours(&self) -> crate::flow::usual::Hours {
-        crate::flow::usual::Hours::default()
-    }
     /// Returns how the steps that mail depends on have fared, with the mail that waits for them.
-    fn flow_steps(&self, _waiting: &crate::flow::evidence::ByStep) -> Vec<pb::StepReport> {
+    fn flow_steps(&self, _waiting: &crate::flow::Waiting) -> Vec<pb::StepReport> {
         Vec::new()
     }
     /// Returns the time zone of the organisation.

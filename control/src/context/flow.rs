@@ -38,7 +38,6 @@ impl Context {
             status: &status,
             standing: &self.standing_rules(),
             last_heard: &last_heard.collect(),
-            hours: &self.hooks.traffic_hours(),
             awaits_users: self.hooks.awaits_users(),
             now,
             zone: &self.hooks.time_zone(),

@@ -6,10 +6,7 @@ use futures::StreamExt as _;
 use ppsw_base::{PartitionId, UnixMs};
 use ppsw_spool::queue::Replica;
 
-use super::{
-    evidence::{ByStep, add_waiting},
-    steps::LASTING,
-};
+use super::{counts::window_start, evidence::Waiting, measure::LASTING};
 use crate::scan::scan;
 
 /// Younger mail is not counted, because most of it is about to leave.
@@ -18,7 +15,7 @@ const AGE_MIN: Duration = Duration::from_secs(5);
 /// The mail that was waiting at one moment.
 #[derive(Debug, Default)]
 pub struct Census {
-    pub waiting: ByStep,
+    pub waiting: Waiting,
     /// The partitions that were counted.
     partitions: Vec<PartitionId>,
 }
@@ -33,7 +30,8 @@ impl Census {
             replica.count(received_until).await;
             let mut totals = pin!(scan(replica.classes()));
             while let Some(total) = totals.next().await {
-                add_waiting(&mut census.waiting, &total, now);
+                let recent = replica.count_since(&total, window_start(now));
+                census.waiting.add(&total, recent, now);
             }
             census.partitions.push(replica.id());
         }

@@ -6,8 +6,6 @@ use jiff::{Timestamp, tz::TimeZone};
 use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control::{self as pb, flow_verdict::Level};
 
-use super::usual::Hours;
-
 /// A time that is at least this far from the present is shown with its date.
 const RECENT_MS: u64 = 20 * 3_600_000;
 
@@ -22,8 +20,6 @@ pub struct Facts<'a> {
     pub standing: &'a [pb::StandingRule],
     /// When each other node last answered the node that has collected `status`.
     pub last_heard: &'a BTreeMap<NodeId, UnixMs>,
-    /// The traffic of the last week.
-    pub hours: &'a Hours,
     /// Whether the policy defers recipients because it has no user yet.
     pub awaits_users: bool,
     pub now: UnixMs,
@@ -44,23 +40,43 @@ pub(super) struct Problem {
     pub(super) advice: Advice,
     /// Whether the verdict may still begin by saying that mail is flowing.
     pub(super) lets_mail_flow: bool,
+    /// Whether mail is lost while it lasts, so that its advice must come first.
+    pub(super) loses_mail: bool,
 }
 
 impl Advice {
     /// Creates a problem that affects mail. `text` is a sentence without its full stop.
     pub(super) const fn critical(self, text: String) -> Problem {
-        Problem { level: Level::Critical, text, advice: self, lets_mail_flow: false }
+        Problem {
+            level: Level::Critical,
+            text,
+            advice: self,
+            lets_mail_flow: false,
+            loses_mail: false,
+        }
     }
 
     /// Creates a problem that only needs attention. `text` continues "Mail is flowing, but".
     pub(super) const fn warning(self, text: String) -> Problem {
-        Problem { level: Level::Warning, text, advice: self, lets_mail_flow: true }
+        Problem {
+            level: Level::Warning,
+            text,
+            advice: self,
+            lets_mail_flow: true,
+            loses_mail: false,
+        }
     }
 
-    /// Creates a problem that stops all mail unless a stranger has caused it, which is unknown.
+    /// Creates a problem that needs attention, and that "Mail is flowing" would contradict.
     /// `text` is a sentence without its full stop.
     pub(super) const fn doubt(self, text: String) -> Problem {
-        Problem { level: Level::Warning, text, advice: self, lets_mail_flow: false }
+        Problem {
+            level: Level::Warning,
+            text,
+            advice: self,
+            lets_mail_flow: false,
+            loses_mail: false,
+        }
     }
 }
 

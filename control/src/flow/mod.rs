@@ -1,32 +1,39 @@
 //! Answers "Is mail flowing?" for `ppswctl status`, the status page, the console and the metric.
 //!
-//! A *step* is something that mail depends on, such as a filter, the resolver or a next hop. Each
-//! node records how its steps have fared, and [`verdict`] judges the reports of all nodes.
+//! A *step* is something that mail depends on: a *path*, such as an entrance or a next hop, or a
+//! *service*, such as a filter. Each node counts what becomes of the mail on its paths, and tests its
+//! services. [`verdict`] judges the reports of all nodes, and `measure` has its rule for paths.
 //!
 //! Anybody may read the status page, so no sentence contains a mail address or an operator's words.
 
 pub(crate) mod census;
 mod cluster;
-mod deliveries;
+pub mod counts;
 pub(crate) mod entrances;
-pub mod evidence;
+mod evidence;
 mod facts;
+mod measure;
+mod node_report;
+mod paths;
 mod records;
 mod rules;
 mod services;
-pub mod spread;
 mod steps;
 #[cfg(test)]
 mod tests;
-pub mod usual;
+mod window;
 
 use std::cmp::Reverse;
 
 pub use jiff::tz::TimeZone;
-use ppsw_proto::control::FlowVerdict;
+use ppsw_proto::control::{FlowProblem, FlowVerdict};
 
 pub use self::{
-    entrances::entrance_notes, facts::Facts, records::FlowRecords, rules::certificate_warnings,
+    entrances::entrance_notes,
+    evidence::Waiting,
+    facts::Facts,
+    records::{FlowRecords, RunningTransaction},
+    rules::certificate_warnings,
 };
 
 /// Judges a cluster.
@@ -37,12 +44,14 @@ pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
     problems.extend(rules::missing_users(facts));
     let steps = steps::collect(facts);
     problems.extend(services::problems(facts, &steps));
-    problems.extend(deliveries::problems(facts, &steps));
+    problems.extend(paths::problems(facts, &steps));
     problems.extend(cluster::faults(facts));
     problems.extend(rules::problems(facts));
 
     // The sort is stable, so a cause stays ahead of its effects.
-    problems.sort_by_key(|problem| (Reverse(problem.level), problem.lets_mail_flow));
+    problems.sort_by_key(|problem| {
+        (Reverse(problem.level), !problem.loses_mail, problem.lets_mail_flow)
+    });
     let Some((first, others)) = problems.split_first() else {
         return FlowVerdict { sentence: "Mail is flowing.".to_owned(), ..Default::default() };
     };
@@ -58,5 +67,14 @@ pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
         next_step: first.advice.next_step.to_owned(),
         runbook: first.advice.runbook.to_owned(),
         others: others.iter().map(|problem| problem.text.clone()).collect(),
+        problems: problems
+            .iter()
+            .map(|problem| FlowProblem {
+                level: problem.level.into(),
+                text: problem.text.clone(),
+                next_step: problem.advice.next_step.to_owned(),
+                runbook: problem.advice.runbook.to_owned(),
+            })
+            .collect(),
     }
 }

@@ -1,162 +1,142 @@
-//! Records when each step of mail has last succeeded on this node, and how it has failed since.
+//! Counts what becomes of the mail at each step on this node.
 //!
 //! A step is a kind of thing that mail depends on, and its *names* tell its instances apart, such
-//! as the single filters or next hops. Each name has one [`Record`]. Failures add up in it until a
-//! success clears them.
-//!
-//! [`FlowRecords::report`] selects the records that matter most for the cluster's verdict. It
-//! includes successes, because a success here shows that another node's failures are no outage.
-//!
-//! The *verdict* is the sentence of `ppswctl status` that says whether mail is flowing. Failures
-//! are an *outage* if neither a stranger nor a few broken recipients can explain them.
-//!
-//! Deliveries have four steps. `Store` is a server or program that the policy names. `OwnDomain`
-//! and `ForeignDomain` are single domains whose servers are found in the DNS, ours and other
-//! people's respectively. `Outbound` stands for all foreign domains together.
+//! as the single filters or next hops. Each name has one [`Record`]. Waiting mail is not recorded
+//! here, because the queue knows it.
 
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
-use ppsw_base::{MutexExt as _, UnixMs};
+use ppsw_base::{MutexExt as _, NextHop, Obstacle, UnixMs};
 use ppsw_proto::control::{self as pb, FlowStep};
+use ppsw_spool::queue::QueuedMessage;
 
 use super::{
-    evidence::ByStep,
-    spread::{Failures, Kind, age_ms, time_of},
+    counts::{Counts, Fate, Trouble, WINDOW, Weight, window_start},
+    evidence::{NAMES_MAX, Waiting, of_bounces, step_of},
+    node_report::{self, ByStep, Transaction},
+    window::Window,
 };
 
-/// Failures end after this time even without a success, because their step may no longer be used.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3_600);
+/// The steps that no self-test would examine again after a restart.
+const SAVED_STEPS: [FlowStep; 5] = [
+    FlowStep::Accept,
+    FlowStep::FirstAttempt,
+    FlowStep::Store,
+    FlowStep::OwnDomain,
+    FlowStep::ForeignDomain,
+];
 
-/// The most names that are recorded for one step.
-const NAMES_MAX: usize = 2_000;
-
-/// How many failing and how many working names of one step are reported. The numbers are small,
-/// because every node reports once a second.
-const FAILING_REPORTED_MAX: usize = 8;
-const WORKING_REPORTED_MAX: usize = 32;
-
-/// The records of this node, by step and then by name. Clones share them.
+/// The records of this node. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct FlowRecords(Arc<Mutex<BTreeMap<FlowStep, BTreeMap<String, Record>>>>);
+pub struct FlowRecords(Arc<Mutex<Records>>);
 
-/// The last success of one name, and what has happened since.
+#[derive(Debug, Default)]
+struct Records {
+    steps: BTreeMap<FlowStep, BTreeMap<String, Record>>,
+    /// The transactions that have begun and not ended, by rising numbers.
+    running: BTreeMap<u64, Transaction>,
+}
+
 #[derive(Debug, Default)]
 struct Record {
+    passed: Window,
     succeeded: Option<UnixMs>,
-    /// The failures since `succeeded`.
-    failures: Failures,
+    troubles: Vec<(Trouble, Window)>,
 }
 
-/// A failing name of a step, which is a candidate for the report.
-struct Failing<'a> {
-    name: &'a str,
-    succeeded: Option<UnixMs>,
-    failures: &'a Failures,
-    /// Whether the failures stand for mail that is still in the queue.
-    is_waiting: bool,
+/// Shows a transaction as running until it is dropped.
+#[derive(Debug)]
+pub struct RunningTransaction<'a> {
+    records: &'a FlowRecords,
+    number: u64,
 }
 
-/// A name of a step without recent failures, which is a candidate for the report.
-struct Working<'a> {
-    name: &'a str,
-    record: &'a Record,
-}
-
-/// Orders failures by their chance of changing the verdict. Earlier fields matter more.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
-    is_outage: bool,
-    /// The name has worked before and has failed since, unlike a mistyped domain that never worked.
-    has_stopped_working: bool,
-    senders: usize,
-    failures: u64,
-}
-
-impl Failing<'_> {
-    fn rank(&self, step: FlowStep) -> Rank {
-        let recent = self.failures.after(self.succeeded);
-        Rank {
-            is_outage: recent.are_outage(step),
-            has_stopped_working: self.succeeded.is_some() && !recent.is_empty(),
-            senders: recent.spread(Kind::Sender),
-            failures: self.failures.count,
-        }
-    }
-
-    fn report(&self, step: FlowStep, now: UnixMs) -> pb::StepReport {
-        // Waiting mail may have failed before the last success, and merely not have been retried
-        // yet. All of it is reported, but only the later failures can prove an outage.
-        let is_conclusive = self.failures.after(self.succeeded).are_outage(step);
-        let streak = self.failures.to_report(step, now);
-        pb::StepReport {
-            step: step.into(),
-            name: self.name.to_owned(),
-            success_age_ms: self.succeeded.map(|at| age_ms(at, now)),
-            failures: Some(pb::FailureStreak {
-                is_conclusive,
-                is_waiting: self.is_waiting,
-                ..streak
-            }),
-        }
+impl Drop for RunningTransaction<'_> {
+    fn drop(&mut self) {
+        self.records.0.locked().running.remove(&self.number);
     }
 }
 
 impl Record {
-    fn has_recent_failures(&self, now: UnixMs) -> bool {
-        !self.failures.is_empty() && now.since(self.failures.last) <= FORGOTTEN_AFTER
-    }
-
-    const fn as_failing<'a>(&'a self, name: &'a str) -> Failing<'a> {
-        Failing { name, succeeded: self.succeeded, failures: &self.failures, is_waiting: false }
-    }
-
-    fn note_success(&mut self, at: UnixMs) {
-        self.succeeded = self.succeeded.max(Some(at));
-        self.failures = self.failures.after(self.succeeded);
-    }
-
-    fn report(&self, step: FlowStep, name: &str, now: UnixMs) -> pb::StepReport {
-        // The failures of a table source never expire, because it may run only once a day.
-        let has_expired =
-            now.since(self.failures.last) > FORGOTTEN_AFTER && step != FlowStep::TableSource;
-        let is_failing = !self.failures.is_empty() && !has_expired;
-        pb::StepReport {
-            step: step.into(),
-            name: name.to_owned(),
-            success_age_ms: self.succeeded.map(|at| age_ms(at, now)),
-            failures: if is_failing { Some(self.failures.to_report(step, now)) } else { None },
+    fn add(&mut self, new: Trouble) {
+        // Once mail has passed and the old failures have left the window, a new problem begins.
+        let start = window_start(new.last);
+        self.troubles.retain(|(it, _)| it.last >= start || Some(it.last) > self.succeeded);
+        let count = new.count;
+        let at = new.last;
+        if let Some((like, window)) = self.troubles.iter_mut().find(|(it, _)| it.is_like(&new)) {
+            like.add(&new);
+            return window.add(count, at);
         }
+        let mut window = Window::default();
+        window.add(count, at);
+        self.troubles.push((new, window));
+    }
+
+    fn counts(&self, now: UnixMs) -> Counts {
+        let mut troubles = Vec::new();
+        for (trouble, window) in &self.troubles {
+            let count = window.sum(now);
+            if count > 0 || Some(trouble.last) > self.succeeded {
+                troubles.push(Trouble { count, ..trouble.clone() });
+            }
+        }
+        Counts { passed: self.passed.sum(now), succeeded: self.succeeded, troubles }
     }
 }
 
 impl FlowRecords {
-    /// Records a success, which clears the failures of this name.
-    pub fn succeeded(&self, step: FlowStep, name: &str, now: UnixMs) {
+    /// Counts recipients that have passed a step.
+    pub fn passed(&self, step: FlowStep, name: &str, recipients: usize, now: UnixMs) {
         self.update(step, name, |record| {
-            *record = Record { succeeded: Some(now), failures: Failures::default() };
+            record.succeeded = Some(now);
+            record.passed.add(recipients as u64, now);
         });
     }
 
-    /// Records failures, unless there has been a success after them.
-    pub fn failed(&self, step: FlowStep, name: &str, failures: &Failures) {
-        self.update(step, name, |record| {
-            // `None` is less than any time, so this also holds if there has never been a success. A
-            // failure in the same millisecond as the last success counts as later.
-            if record.succeeded <= Some(failures.last) {
-                record.failures.add(failures);
-            }
-        });
+    /// Counts mail that has not passed a step.
+    pub fn failed(&self, step: FlowStep, name: &str, trouble: Trouble) {
+        self.update(step, name, |record| record.add(trouble));
     }
 
-    /// Marks a name as broken, by recording a failure that proves an outage on its own.
+    /// Counts the bounced addresses of a message.
+    pub fn bounced<'o>(
+        &self,
+        message: &QueuedMessage,
+        obstacles: impl Iterator<Item = &'o Obstacle>,
+        now: UnixMs,
+    ) {
+        for (hop, trouble) in of_bounces(message, obstacles, now) {
+            self.failed(step_of(hop), &hop.name, trouble);
+        }
+    }
+
+    /// Notes that a transaction with a next hop begins. `domain` is that of its first recipient, as
+    /// the client has written it. If the hop hangs, this shows which mail waits for it.
+    #[must_use]
+    pub fn begin(&self, hop: NextHop, domain: &str, now: UnixMs) -> RunningTransaction<'_> {
+        let transaction = Transaction { hop, domain: domain.to_lowercase(), began: now };
+        let running = &mut self.0.locked().running;
+        let number = running.last_key_value().map_or(0, |(last, _)| last + 1);
+        running.insert(number, transaction);
+        RunningTransaction { records: self, number }
+    }
+
+    /// Records that a service has failed for a reason of its own.
     pub fn is_broken(&self, step: FlowStep, name: &str, now: UnixMs) {
-        // The number normally tells senders or recipients apart. A proof concerns none, so it is 0.
-        self.failed(step, name, &Failures::one(now, String::new(), &[(Kind::Proof, 0)]));
+        self.failed(step, name, Trouble::new(Fate::Deferred, Weight::Proof, 0, now, String::new()));
+    }
+
+    /// Records that a service works, which ends what [`Self::is_broken`] has recorded.
+    pub fn works(&self, step: FlowStep, name: &str, now: UnixMs) {
+        self.update(step, name, |record| {
+            record.succeeded = Some(now);
+            record.troubles.retain(|(trouble, _)| trouble.weight != Weight::Proof);
+        });
     }
 
     /// Records a round of self-tests in which only the names in `failed` have failed. The records
@@ -165,35 +145,55 @@ impl FlowRecords {
         for name in failed {
             self.is_broken(step, name, now);
         }
-        let mut steps = self.0.locked();
+        let steps = &mut self.0.locked().steps;
         let records = steps.entry(step).or_default();
         let count_before = records.len();
         records.retain(|name, _| failed.contains(name));
         if records.len() < count_before {
             // Something that was broken, such as a virus scanner, works again or is no longer used.
-            // The deferrals that it has caused are recorded under `Accept`, where only an accepted
-            // message would clear them. On a quiet night, the alarm would thus outlast the repair.
+            // So the deferrals that it has caused need not stay until they leave the window.
             for record in steps.entry(FlowStep::Accept).or_default().values_mut() {
-                record.failures = Failures::default();
+                record.troubles.retain(|(trouble, _)| trouble.fate != Fate::Deferred);
             }
         }
     }
 
-    /// Lists the next hops at which the mail of several senders has bounced. Unless `name` is
-    /// empty, only that hop counts. With `forget`, the failures of the listed hops are cleared.
+    /// Whether the virus scanners should be tested: either an entrance has turned away most of its
+    /// mail for reasons that may be wrong, or a scanner was mistaken at its last test.
+    #[must_use]
+    pub fn doubts_scanners(&self, now: UnixMs) -> bool {
+        let steps = &self.0.locked().steps;
+        let records = |step| steps.get(&step).into_iter().flat_map(BTreeMap::values);
+        records(FlowStep::MistakenFilter).next().is_some()
+            || records(FlowStep::Accept).map(|record| record.counts(now)).any(|counts| {
+                let unsure = counts.troubles.iter().filter(|it| it.weight == Weight::Unsure);
+                unsure.map(|it| it.count).sum::<u64>() > counts.passed(now).max(1)
+            })
+    }
+
+    /// Lists the next hops at which much good mail has bounced. Unless `name` is empty, only that
+    /// hop counts. With `forget`, the bounces of the listed hops are cleared.
     #[must_use]
     pub fn bouncing(&self, name: &str, forget: bool, now: UnixMs) -> Vec<pb::Remembered> {
-        let mut steps = self.0.locked();
+        let steps = &mut self.0.locked().steps;
         let mut hops = Vec::new();
         for step in [FlowStep::Store, FlowStep::OwnDomain, FlowStep::ForeignDomain] {
-            for (hop, Record { failures, .. }) in steps.entry(step).or_default() {
+            for (hop, record) in steps.entry(step).or_default() {
                 if !name.is_empty() && !hop.eq_ignore_ascii_case(name) {
                     continue;
                 }
-                let Some(bouncing) = describe_bouncing(step, hop, failures, now) else { continue };
-                hops.push(bouncing);
+                let counts = record.counts(now);
+                let Some(finding) = counts.judge(now) else { continue };
+                hops.push(pb::Remembered {
+                    kind: "bouncing".to_owned(),
+                    subject: hop.clone(),
+                    reason: finding.trouble.detail.clone(),
+                    seconds_left: finding.trouble.last.plus(WINDOW).since(now).as_secs(),
+                    // The gRPC handler fills in the number of this node.
+                    node: 0,
+                });
                 if forget {
-                    *failures = Failures::default();
+                    record.troubles.clear();
                 }
             }
         }
@@ -202,7 +202,7 @@ impl FlowRecords {
 
     /// Changes a record. If it is new, older ones may have to make room for it.
     fn update(&self, step: FlowStep, name: &str, change: impl FnOnce(&mut Record)) {
-        let mut steps = self.0.locked();
+        let steps = &mut self.0.locked().steps;
         let records = steps.entry(step).or_default();
         if let Some(record) = records.get_mut(name) {
             return change(record);
@@ -213,171 +213,111 @@ impl FlowRecords {
         change(records.entry(name.to_owned()).or_default());
     }
 
-    /// Reports the worst failures and the latest successes of each step. `waiting` is the mail in
-    /// this node's queues.
-    #[must_use]
-    pub fn report(&self, waiting: &ByStep, now: UnixMs) -> Vec<pb::StepReport> {
-        let steps = self.0.locked();
-        let mut failing = BTreeMap::<FlowStep, Vec<_>>::new();
-
-        // The waiting mail and the recorded failures compete for the same places in the report.
-        for ((step, name), failures) in waiting {
-            let record = steps.get(step).and_then(|records| records.get(name));
-            let succeeded = record.and_then(|record| record.succeeded);
-            let entry = Failing { name, succeeded, failures, is_waiting: true };
-            failing.entry(*step).or_default().push(entry);
+    fn counts(&self, now: UnixMs) -> ByStep {
+        let mut all = ByStep::new();
+        for (step, records) in &self.0.locked().steps {
+            all.extend(records.iter().map(|(name, it)| ((*step, name.clone()), it.counts(now))));
         }
-
-        let mut reports = Vec::new();
-        for (step, records) in steps.iter() {
-            let mut working = Vec::new();
-            for (name, record) in records {
-                if record.has_recent_failures(now) {
-                    failing.entry(*step).or_default().push(record.as_failing(name));
-                } else {
-                    working.push(Working { name, record });
-                }
-            }
-            reports
-                .extend(latest_successes(working).map(|it| it.record.report(*step, it.name, now)));
-        }
-
-        for (step, entries) in failing {
-            reports.extend(worst_failures(step, entries).map(|entry| entry.report(step, now)));
-        }
-        reports
+        all
     }
 
-    /// Returns the records that no self-test would restore after a restart, with ages as of `now`.
+    /// Returns this node's part of the cluster's verdict. `waiting` is the mail in its queues.
+    #[must_use]
+    pub fn report(&self, waiting: &Waiting, now: UnixMs) -> Vec<pb::StepReport> {
+        let running = Vec::from_iter(self.0.locked().running.values().cloned());
+        node_report::of(self.counts(now), waiting, &running, now)
+    }
+
+    /// Returns the records that should outlast a restart, with ages as of `now`.
     #[must_use]
     pub fn all(&self, now: UnixMs) -> Vec<pb::StepReport> {
-        let steps_without_self_test = [
-            FlowStep::Accept,
-            FlowStep::PassRules,
-            FlowStep::Store,
-            FlowStep::Outbound,
-            FlowStep::OwnDomain,
-            FlowStep::ForeignDomain,
-        ];
-        let steps = self.0.locked();
-        let mut reports = Vec::new();
-        for step in steps_without_self_test {
-            for (name, record) in steps.get(&step).into_iter().flatten() {
-                reports.push(record.report(step, name, now));
-            }
-        }
-        reports
+        let saved =
+            self.counts(now).into_iter().filter(|((step, _), _)| SAVED_STEPS.contains(step));
+        saved.map(|((step, name), counts)| counts.to_report(step, &name, now)).collect()
     }
 
-    /// Adds a record that [`Self::all`] has returned at the time `saved_at`.
+    /// Adds a record that [`Self::all`] has returned at the time `saved_at`. Each count is taken to
+    /// be as old as its last event.
     pub fn restore(&self, report: &pb::StepReport, saved_at: UnixMs) {
+        if !SAVED_STEPS.contains(&report.step()) {
+            return;
+        }
+        let Counts { passed, succeeded, troubles } = Counts::from_report(report, saved_at);
         self.update(report.step(), &report.name, |record| {
-            if let Some(age_ms) = report.success_age_ms {
-                record.note_success(time_of(age_ms, saved_at));
-            }
-            if let Some(failures) = &report.failures {
-                let failures = Failures::from_report(failures, saved_at);
-                record.failures.add(&failures.after(record.succeeded));
-            }
+            record.succeeded = record.succeeded.max(succeeded);
+            succeeded.inspect(|at| record.passed.add(passed, *at));
+            troubles.into_iter().for_each(|trouble| record.add(trouble));
         });
     }
-}
-
-/// Selects the working names of a step that are reported, the latest success first.
-fn latest_successes(mut working: Vec<Working<'_>>) -> impl Iterator<Item = Working<'_>> {
-    working.sort_unstable_by_key(|entry| Reverse(entry.record.succeeded));
-    working.into_iter().take(WORKING_REPORTED_MAX)
-}
-
-/// Selects the failing names of a step that are reported, the worst first.
-fn worst_failures(
-    step: FlowStep,
-    mut failing: Vec<Failing<'_>>,
-) -> impl Iterator<Item = Failing<'_>> {
-    failing.sort_by_cached_key(|entry| Reverse(entry.rank(step)));
-    failing.into_iter().take(FAILING_REPORTED_MAX)
-}
-
-/// Describes a next hop as bouncing, if its failures are widespread and not yet forgotten.
-fn describe_bouncing(
-    step: FlowStep,
-    hop: &str,
-    failures: &Failures,
-    now: UnixMs,
-) -> Option<pb::Remembered> {
-    let seconds_left = failures.last.plus(FORGOTTEN_AFTER).since(now).as_secs();
-    let is_widespread = failures.has_several(Kind::Sender) || failures.are_outage(step);
-    if !is_widespread || seconds_left == 0 {
-        return None;
-    }
-    Some(pb::Remembered {
-        kind: "bouncing".to_owned(),
-        subject: hop.to_owned(),
-        reason: failures.detail.clone(),
-        seconds_left,
-        // The gRPC handler fills in the number of this node.
-        node: 0,
-    })
 }
 
 /// Keeps the half of the records whose last success or failure is the most recent.
 fn forget_older_half(records: &mut BTreeMap<String, Record>) {
     let mut all = Vec::from_iter(std::mem::take(records));
-    all.sort_by_key(|(_, record)| Reverse(record.succeeded.max(Some(record.failures.last))));
+    all.sort_by_cached_key(|(_, record)| {
+        Reverse(record.succeeded.max(record.troubles.iter().map(|(it, _)| it.last).max()))
+    });
     records.extend(all.into_iter().take(NAMES_MAX / 2));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const NOW: UnixMs = UnixMs(1_800_000_000_000);
+    const SOON: UnixMs = UnixMs(NOW.0 + 20_000);
 
+    /// Also shows what a leader of an older version would conclude.
     fn is_alarmed(records: &FlowRecords, now: UnixMs) -> bool {
-        let reports = records.report(&ByStep::new(), now);
+        let reports = records.report(&Waiting::default(), now);
         reports.iter().flat_map(|it| &it.failures).any(|it| it.is_conclusive)
     }
 
+    fn with_bounces(step: FlowStep, fate: Fate) -> FlowRecords {
+        let records = FlowRecords::default();
+        for id in 0..5 {
+            records.failed(step, "name", Trouble::new(fate, Weight::Good, id, NOW, String::new()));
+        }
+        records
+    }
+
     #[test]
-    fn failure_outlasts_a_restart_and_ends_with_a_success() {
-        let before = FlowRecords::default();
-        before.is_broken(FlowStep::Store, "store", NOW);
+    fn failures_outlast_a_restart_and_a_success_but_not_the_window() {
         let after = FlowRecords::default();
-        before.all(NOW).iter().for_each(|report| after.restore(report, NOW));
-        let later = NOW.plus(FORGOTTEN_AFTER / 2);
-        assert!(is_alarmed(&after, later));
-        after.succeeded(FlowStep::Store, "store", later);
-        before.all(NOW).iter().for_each(|report| after.restore(report, NOW));
-        assert!(!is_alarmed(&after, later));
+        let saved = with_bounces(FlowStep::Store, Fate::Lost).all(NOW);
+        saved.iter().for_each(|report| after.restore(report, NOW));
+        after.passed(FlowStep::Store, "name", 1, SOON);
+        assert!(is_alarmed(&after, SOON) && is_alarmed(&after, NOW.plus(WINDOW)));
+        assert!(!is_alarmed(&after, NOW.plus(WINDOW + Duration::from_secs(60))));
+        after.passed(FlowStep::Store, "name", 4, SOON);
+        assert!(!is_alarmed(&after, SOON));
     }
 
     #[test]
     fn flood_of_domains_displaces_no_store() {
-        let records = FlowRecords::default();
-        records.is_broken(FlowStep::Store, "store", NOW);
+        let records = with_bounces(FlowStep::Store, Fate::Lost);
         for number in 0..3 * NAMES_MAX {
-            records.succeeded(FlowStep::ForeignDomain, &number.to_string(), NOW);
+            records.passed(FlowStep::ForeignDomain, &number.to_string(), 1, NOW);
         }
-        assert!(is_alarmed(&records, NOW) && records.all(NOW).len() <= NAMES_MAX + 1);
+        assert!(is_alarmed(&records, SOON) && records.all(NOW).len() <= NAMES_MAX + 1);
     }
 
     #[test]
-    fn hop_that_is_no_longer_used_is_forgotten_by_time_or_by_an_operator() {
-        let records = FlowRecords::default();
-        records.is_broken(FlowStep::Store, "old", NOW);
-        assert!(!is_alarmed(&records, NOW.plus(2 * FORGOTTEN_AFTER)));
-        assert!(records.bouncing("other", true, NOW).is_empty() && is_alarmed(&records, NOW));
-        assert!(records.bouncing("OLD", true, NOW).len() == 1 && !is_alarmed(&records, NOW));
+    fn operator_can_clear_the_bounces_of_a_hop() {
+        let records = with_bounces(FlowStep::Store, Fate::Lost);
+        assert!(records.bouncing("other", true, SOON).is_empty() && is_alarmed(&records, SOON));
+        assert!(records.bouncing("NAME", true, SOON).len() == 1 && !is_alarmed(&records, SOON));
     }
 
     #[test]
     fn repaired_filter_ends_the_alarm_without_a_message() {
-        let records = FlowRecords::default();
-        records.is_broken(FlowStep::Accept, "", NOW);
+        let records = with_bounces(FlowStep::Accept, Fate::Deferred);
         records.tested(FlowStep::RequiredFilter, &[], NOW);
-        assert!(is_alarmed(&records, NOW));
+        assert!(is_alarmed(&records, SOON));
         records.tested(FlowStep::RequiredFilter, &["clamd".to_owned()], NOW);
         records.tested(FlowStep::RequiredFilter, &[], NOW);
-        assert!(!is_alarmed(&records, NOW));
+        assert!(!is_alarmed(&records, SOON));
     }
 }

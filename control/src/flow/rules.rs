@@ -54,8 +54,8 @@ pub(super) fn missing_users(facts: &Facts<'_>) -> Option<Problem> {
     if !facts.awaits_users {
         return None;
     }
-    let text = "mail for your own domains is deferred, because the policy has no users yet";
-    Some(NO_USERS.warning(text.to_owned()))
+    let text = "Mail for your own domains is deferred, because the policy has no users yet";
+    Some(NO_USERS.doubt(text.to_owned()))
 }
 
 /// Describes how a standing rule affects mail, if it does.

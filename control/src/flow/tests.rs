@@ -5,8 +5,7 @@ use ppsw_base::UnixMs;
 use ppsw_proto::control::{self as pb, FlowStep, flow_verdict::Level};
 
 use super::{
-    spread::{Failures, Kind},
-    usual::Hours,
+    counts::{Counts, Fate, Trouble, Weight},
     *,
 };
 
@@ -14,10 +13,15 @@ const MINUTE: u64 = 60_000;
 /// 02:19 UTC.
 const NOW: u64 = (20_000 * 24 * 60 + 139) * MINUTE;
 
+const STORE: (FlowStep, &str) = (FlowStep::Store, "store");
+const OUTBOUND: (FlowStep, &str) = (FlowStep::Outbound, "");
+const INTERNET: (FlowStep, &str) = (FlowStep::Accept, "the Internet");
+const BOUNCED: (Fate, Weight) = (Fate::Lost, Weight::Good);
+const WAITING: (Fate, Weight) = (Fate::Queued, Weight::Good);
+
 struct Cluster {
     status: pb::StatusReply,
     standing: Vec<pb::StandingRule>,
-    hours: Hours,
 }
 
 impl Cluster {
@@ -47,7 +51,7 @@ impl Cluster {
             control: Some(group(0)),
             ..Default::default()
         };
-        Self { status, standing: Vec::new(), hours: Hours::new() }
+        Self { status, standing: Vec::new() }
     }
 
     fn report(&mut self, node: usize) -> &mut pb::NodeReport {
@@ -75,44 +79,51 @@ impl Cluster {
         })
     }
 
-    /// Lets a step fail at 02:14, with so many witnesses of each kind.
-    fn fail_for(
+    fn count(&mut self, node: usize, (step, name): (FlowStep, &str), counts: &Counts) {
+        self.flow(node).steps.push(counts.to_report(step, name, UnixMs(NOW)));
+    }
+
+    /// Lets so many different messages fail between 02:14 and 02:18.
+    fn trouble(
         &mut self,
         node: usize,
-        (step, name): (FlowStep, &str),
-        spread: &[(Kind, u32)],
-    ) -> &mut pb::FailureStreak {
-        let mut witnesses = Vec::new();
-        for &(kind, count) in spread {
-            witnesses.extend((0..count).map(|id| (kind, 10 * node as u32 + id)));
+        path: (FlowStep, &str),
+        kind: (Fate, Weight),
+        messages: u32,
+    ) {
+        let mut counts = Counts::default();
+        for number in 0..messages {
+            let at = UnixMs(NOW - if number == 0 { 5 } else { 1 } * MINUTE);
+            let id = 100 * node as u32 + number;
+            counts.add_trouble(&Trouble::new(kind.0, kind.1, id, at, "with 550".to_owned()));
         }
-        let failures = Failures::one(UnixMs(NOW - 5 * MINUTE), "550".to_owned(), &witnesses);
-        let streak = self.fail(node, step, name);
-        *streak = failures.to_report(step, UnixMs(NOW));
-        streak
+        self.count(node, path, &counts);
+    }
+
+    /// Lets so many recipients pass, the last one at 02:17.
+    fn pass(&mut self, node: usize, path: (FlowStep, &str), passed: u64) {
+        let succeeded = Some(UnixMs(NOW - 2 * MINUTE));
+        self.count(node, path, &Counts { passed, succeeded, troubles: Vec::new() });
     }
 
     fn succeed(&mut self, node: usize, step: FlowStep, name: &str) {
-        let report = pb::StepReport {
-            step: step.into(),
-            name: name.to_owned(),
-            success_age_ms: Some(2 * MINUTE),
-            failures: None,
-        };
-        self.flow(node).steps.push(report);
+        self.pass(node, (step, name), 1);
+    }
+
+    fn verdict(&self) -> FlowVerdict {
+        verdict(&Facts {
+            status: &self.status,
+            standing: &self.standing,
+            last_heard: &BTreeMap::from([(3, UnixMs(NOW - 5 * MINUTE))]),
+            awaits_users: false,
+            now: UnixMs(NOW),
+            zone: &TimeZone::UTC,
+        })
     }
 
     #[track_caller]
     fn says(&self, level: Level, sentence: &str) -> String {
-        let verdict = verdict(&Facts {
-            status: &self.status,
-            standing: &self.standing,
-            last_heard: &BTreeMap::from([(3, UnixMs(NOW - 5 * MINUTE))]),
-            hours: &self.hours,
-            awaits_users: false,
-            now: UnixMs(NOW),
-            zone: &TimeZone::UTC,
-        });
+        let verdict = self.verdict();
         assert_eq!((verdict.level(), verdict.sentence.as_str()), (level, sentence));
         assert_eq!(verdict.next_step.is_empty(), level == Level::Flowing);
         verdict.next_step
@@ -186,46 +197,91 @@ fn filter_is_critical_only_on_every_node() {
 }
 
 #[test]
-fn deferral_on_a_healthy_node_does_not_shorten_the_outage_of_another() {
-    let mut cluster = Cluster::new();
-    cluster
-        .fail_for(1, (FlowStep::Accept, "our hosts"), &[(Kind::Victim, 3), (Kind::Message, 3)])
-        .detail = "451 4.3.5".to_owned();
-    let recent = cluster.fail(2, FlowStep::Accept, "our hosts");
-    recent.first_age_ms = 0;
-    recent.last_age_ms = 0;
-    recent.is_conclusive = false;
-    cluster.succeed(3, FlowStep::Accept, "our hosts");
-    cluster.says(Level::Warning, "Mail is flowing, but all mail from our hosts has been deferred on ppsw-1 (node 1) since 02:14 UTC, with 451 4.3.5.");
+fn colour_follows_the_table_of_the_manual() {
+    use Level::{Critical, Flowing, Warning};
+    for (path, kind, messages, passed, expected) in [
+        (STORE, BOUNCED, 18, 3, Critical),
+        (STORE, BOUNCED, 3, 0, Critical),
+        (STORE, BOUNCED, 2, 0, Warning),
+        (STORE, BOUNCED, 8, 8, Warning),
+        (STORE, BOUNCED, 8, 24, Flowing),
+        (STORE, WAITING, 1, 0, Warning),
+        (STORE, WAITING, 1, 100, Warning),
+        (STORE, (Fate::Queued, Weight::Own), 1, 0, Critical),
+        (STORE, (Fate::Queued, Weight::Own), 1, 1, Warning),
+        (STORE, (Fate::Queued, Weight::Proof), 2, 1_000, Critical),
+        (STORE, (Fate::Lost, Weight::Unsure), 100, 0, Warning),
+        (STORE, (Fate::Lost, Weight::Unsure), 2, 0, Flowing),
+        (OUTBOUND, WAITING, 24, 8, Critical),
+        (OUTBOUND, WAITING, 1, 100, Flowing),
+        (OUTBOUND, (Fate::Queued, Weight::NewDomain), 5, 0, Critical),
+        (OUTBOUND, (Fate::Queued, Weight::NewDomain), 4, 0, Flowing),
+        ((FlowStep::ForeignDomain, "far.example"), BOUNCED, 100, 0, Warning),
+        (INTERNET, (Fate::Deferred, Weight::Good), 3, 0, Critical),
+        (INTERNET, (Fate::Deferred, Weight::Good), 2, 0, Flowing),
+        (INTERNET, (Fate::Held, Weight::Unsure), 75, 1, Warning),
+        (INTERNET, (Fate::Lost, Weight::Junk), 100, 1, Flowing),
+        (INTERNET, (Fate::Lost, Weight::Junk), 100, 0, Warning),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.trouble(1, path, kind, messages);
+        if passed > 0 {
+            cluster.pass(1, path, passed);
+        }
+        let verdict = cluster.verdict();
+        assert_eq!(verdict.level(), expected, "{path:?} {kind:?} {messages} {passed}: {verdict:?}");
+    }
 }
 
 #[test]
-fn deferrals_without_a_known_cause_count_unless_the_node_was_not_ready() {
+fn bounces_on_several_nodes_add_up_and_outlast_a_success() {
     let mut cluster = Cluster::new();
-    cluster
-        .fail_for(1, (FlowStep::Accept, "our hosts"), &[(Kind::Victim, 3), (Kind::Message, 3)])
-        .detail = "451 4.3.5".to_owned();
-    cluster.says(
-        Level::Critical,
-        "No mail from our hosts is accepted since 02:14 UTC: it is deferred with 451 4.3.5.",
-    );
-    cluster.succeed(2, FlowStep::Accept, "our hosts");
-    cluster.says(Level::Warning, "Mail is flowing, but all mail from our hosts has been deferred on ppsw-1 (node 1) since 02:14 UTC, with 451 4.3.5.");
-    cluster.flow(1).readiness_age_ms = 1_000;
+    (1..=3).for_each(|node| cluster.trouble(node, STORE, BOUNCED, 1));
+    let none = "No mail has been delivered to store since 02:14 UTC: with 550.";
+    let advice = cluster.says(Level::Critical, none);
+    assert!(advice.starts_with("First run `ppswctl soft-bounce"), "{advice}");
+
+    cluster.standing.push(pb::StandingRule { soft_bounce: true, ..Default::default() });
+    cluster.pass(2, STORE, 1);
+    let most = "Most mail for store has not been delivered since 02:14 UTC (3 of the latest 4 \
+                recipients): with 550.";
+    let advice = cluster.says(Level::Critical, most);
+    assert!(advice.contains("soft-bounce --end"), "{advice}");
+}
+
+#[test]
+fn only_node_that_fails_is_named() {
+    let mut cluster = Cluster::new();
+    cluster.trouble(3, INTERNET, (Fate::Deferred, Weight::Good), 6);
+    cluster.pass(1, INTERNET, 100);
+    let deferring = "No mail from the Internet is accepted on ppsw-3 (node 3) since 02:14 UTC: it is \
+                     deferred with 550.";
+    cluster.says(Level::Warning, deferring);
+    // A node that was not ready is expected to have deferred mail.
+    cluster.flow(3).readiness_age_ms = 1_000;
     cluster.says(Level::Flowing, "Mail is flowing.");
+
+    cluster.trouble(3, STORE, WAITING, 6);
+    cluster.pass(1, STORE, 100);
+    let stuck = "No mail has been delivered to store on ppsw-3 (node 3) since 02:14 UTC: with 550.";
+    assert!(cluster.says(Level::Critical, stuck).contains("ppswctl drain"));
+}
+
+#[test]
+fn every_problem_has_its_advice_and_lost_mail_comes_first() {
+    let mut cluster = Cluster::new();
+    cluster.status.nodes[2].report = None;
+    cluster.trouble(1, (FlowStep::ForeignDomain, "far.example"), BOUNCED, 12);
+    let text = crate::report::Flow::from(cluster.verdict()).to_string();
+    let lines = Vec::from_iter(text.lines().map(str::trim));
+    assert!(lines[0].starts_with("No mail has been delivered to far.example"), "{text}");
+    assert!(lines[1].contains("soft-bounce") && lines[2].contains("(node 3)"), "{text}");
+    assert!(lines[3].starts_with("Start the node"), "{text}");
 }
 
 #[test]
 fn most_severe_problem_comes_first() {
     let mut cluster = Cluster::new();
-    let waiting = cluster.fail(1, FlowStep::Store, "old.example");
-    waiting.is_conclusive = false;
-    waiting.is_waiting = true;
-    waiting.first_age_ms = 24 * 60 * MINUTE;
-    cluster.says(
-        Level::Warning,
-        "Mail is flowing, but 1 message has waited for old.example since 2024-10-03 02:19 UTC: 451 4.3.5.",
-    );
     cluster.fail(1, FlowStep::TableSource, "users");
     cluster.says(
         Level::Warning,
@@ -242,93 +298,8 @@ fn most_severe_problem_comes_first() {
         "No mail has been delivered since 02:19 UTC: operator rule 7 stops all of it.",
     );
     cluster.fail(2, FlowStep::Login, "Dovecot");
-    cluster.says(Level::Critical, "Users have been unable to log in since 02:14 UTC: Dovecot does not answer on ppsw-2 (node 2).");
-}
-
-#[test]
-fn bounces_on_several_nodes_add_up_and_stay_yellow_until_a_delivery() {
-    let mut cluster = Cluster::new();
-    let spread = [(Kind::Sender, 1), (Kind::Message, 2), (Kind::Victim, 2)];
-    cluster.fail_for(1, (FlowStep::Store, "store"), &spread);
-    cluster.fail_for(2, (FlowStep::Store, "store"), &spread);
-    cluster.says(Level::Flowing, "Mail is flowing.");
-    cluster.fail_for(3, (FlowStep::Store, "store"), &spread);
-    let advice =
-        cluster.says(Level::Critical, "No mail has been delivered to store since 02:14 UTC: 550.");
-    assert!(advice.starts_with("First run `ppswctl soft-bounce"), "{advice}");
-    cluster.standing.push(pb::StandingRule { soft_bounce: true, ..Default::default() });
-    let advice =
-        cluster.says(Level::Critical, "No mail has been delivered to store since 02:14 UTC: 550.");
-    assert!(advice.contains("soft-bounce --end"), "{advice}");
-    cluster.standing.clear();
-    for node in 1..=3 {
-        let streak = cluster.flow(node).steps[0].failures.as_mut().unwrap();
-        streak.first_age_ms = 60 * MINUTE;
-        streak.last_age_ms = 60 * MINUTE;
-    }
-    cluster.says(
-        Level::Warning,
-        "Mail is flowing, but the latest mail for store has all failed since 01:19 UTC: 550.",
-    );
-    cluster.succeed(2, FlowStep::Store, "store");
-    cluster.says(Level::Flowing, "Mail is flowing.");
-}
-
-#[test]
-fn foreign_domain_counts_only_if_it_is_large_or_has_worked() {
-    let mut cluster = Cluster::new();
-    let spread =
-        [(Kind::Sender, 3), (Kind::Message, 3), (Kind::OwnSender, 3), (Kind::OwnRecipient, 5)];
-    cluster.fail_for(1, (FlowStep::ForeignDomain, "far.example"), &spread).count = 5;
-    let sentence =
-        "Mail is flowing, but the latest mail for far.example has all failed since 02:14 UTC: 550.";
-    cluster.says(Level::Warning, sentence);
-    cluster
-        .hours
-        .insert(NOW / (60 * MINUTE), pb::Outcomes { delivered: 1_000, ..Default::default() });
-    cluster.says(Level::Flowing, "Mail is flowing.");
-    cluster.flow(1).steps[0].success_age_ms = Some(60 * MINUTE);
-    cluster.says(Level::Warning, sentence);
-}
-
-#[test]
-fn refusals_and_losses_are_compared_with_the_usual_share() {
-    let mut cluster = Cluster::new();
-    let hour = NOW / (60 * MINUTE);
-    let mostly_junk = pb::Outcomes {
-        accepted: 100,
-        refused: 900,
-        delivered: 98,
-        failed: 2,
-        ..Default::default()
-    };
-    cluster.hours.insert(hour - 5, mostly_junk);
-    cluster.fail_for(1, (FlowStep::PassRules, "the Internet"), &[(Kind::Sender, 5)]).count = 40;
-    cluster.says(Level::Flowing, "Mail is flowing.");
-    cluster.hours.insert(hour - 5, pb::Outcomes { refused: 100, ..mostly_junk });
-    let sentence = "Mail is flowing, but all mail from the Internet has been refused since 02:14 UTC, most recently with 550.";
-    cluster.says(Level::Warning, sentence);
-    cluster.succeed(2, FlowStep::PassRules, "the Internet");
-    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, failed: 4, ..Default::default() });
-    cluster.says(Level::Flowing, "Mail is flowing.");
-    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, failed: 40, ..Default::default() });
-    cluster.says(
-        Level::Warning,
-        "Mail is flowing, but 50 % of it has bounced since 02:00 UTC, instead of the usual 2 %.",
-    );
-    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, discarded: 40, ..Default::default() });
-    cluster.says(Level::Warning, "Mail is flowing, but 100 % of it has been discarded since 02:00 UTC, instead of the usual 0 %.");
-}
-
-#[test]
-fn one_working_mailbox_does_not_hide_the_bounces_of_a_new_site() {
-    let mut cluster = Cluster::new();
-    cluster.succeed(1, FlowStep::Store, "store");
-    cluster.hours.insert(
-        NOW / (60 * MINUTE),
-        pb::Outcomes { delivered: 6, failed: 24, ..Default::default() },
-    );
-    cluster.says(Level::Warning, "Mail is flowing, but 80 % of it has bounced since 02:00 UTC.");
+    let logins = "Users have been unable to log in since 02:14 UTC: Dovecot does not answer.";
+    cluster.says(Level::Critical, logins);
 }
 
 #[test]
@@ -359,7 +330,7 @@ fn all_advice_leads_to_an_entry_of_the_runbook() {
     let code = concat!(
         include_str!("cluster.rs"),
         include_str!("services.rs"),
-        include_str!("deliveries.rs"),
+        include_str!("paths.rs"),
         include_str!("rules.rs")
     );
     let entries: Vec<&str> =

@@ -8,7 +8,7 @@ use serde::Serialize;
 /// Where the package installs the runbook.
 const RUNBOOK: &str = "/usr/share/doc/ppswitch/runbook.md";
 
-/// Whether mail is flowing, and what to do about the worst problem.
+/// Whether mail is flowing, and what to do about each problem.
 #[derive(Clone, Debug, Serialize)]
 pub struct Flow {
     /// `healthy`, `warning` or `critical`.
@@ -19,17 +19,53 @@ pub struct Flow {
     pub runbook: Option<String>,
     /// The other problems, the most serious first.
     pub others: Vec<String>,
+    /// All problems with their advice, in the same order. A node before 0.7.0 lists none.
+    pub problems: Vec<Problem>,
+}
+
+/// One problem of a verdict.
+#[derive(Clone, Debug, Serialize)]
+pub struct Problem {
+    /// `warning` or `critical`.
+    pub level: &'static str,
+    pub text: String,
+    pub next_step: String,
+    /// The anchor of an entry in the runbook.
+    pub runbook: String,
+}
+
+impl Flow {
+    /// Returns the texts of the other problems, each with its advice unless that was given above.
+    pub fn further(&self) -> impl Iterator<Item = (&str, Option<&Problem>)> {
+        (1..).zip(&self.others).map(|(index, text)| {
+            let is_new = |it: &&Problem| {
+                self.problems[..index].iter().all(|earlier| earlier.next_step != it.next_step)
+            };
+            (text.as_str(), self.problems.get(index).filter(is_new))
+        })
+    }
+}
+
+const fn level_name(level: Level) -> &'static str {
+    match level {
+        Level::Flowing => "healthy",
+        Level::Warning => "warning",
+        Level::Critical => "critical",
+    }
 }
 
 impl From<FlowVerdict> for Flow {
     fn from(verdict: FlowVerdict) -> Self {
         let has_problem = verdict.level() != Level::Flowing;
+        let problems = verdict.problems.iter().map(|problem| Problem {
+            level: level_name(problem.level()),
+            text: problem.text.clone(),
+            next_step: problem.next_step.clone(),
+            runbook: problem.runbook.to_lowercase(),
+        });
         Self {
-            level: match verdict.level() {
-                Level::Flowing => "healthy",
-                Level::Warning => "warning",
-                Level::Critical => "critical",
-            },
+            level: level_name(verdict.level()),
+            problems: problems.collect(),
             sentence: verdict.sentence,
             next_step: if has_problem { Some(verdict.next_step) } else { None },
             runbook: if has_problem { Some(verdict.runbook.to_lowercase()) } else { None },
@@ -46,6 +82,12 @@ impl fmt::Display for Flow {
         {
             writeln!(f, "{next_step} See {RUNBOOK}#{entry}")?;
         }
-        self.others.iter().try_for_each(|text| writeln!(f, "  also: {text}"))
+        for (text, advice) in self.further() {
+            writeln!(f, "  also: {text}")?;
+            if let Some(Problem { next_step, runbook, .. }) = advice {
+                writeln!(f, "    {next_step} See {RUNBOOK}#{runbook}")?;
+            }
+        }
+        Ok(())
     }
 }

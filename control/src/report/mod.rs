@@ -9,7 +9,7 @@ mod traffic;
 
 pub use self::{
     destinations::{Destinations, Remembered},
-    flow::Flow,
+    flow::{Flow, Problem},
     queue::{QueueGroup, QueueGroups},
     time::Time,
     traffic::{Count, Series, Traffic},

@@ -72,8 +72,10 @@ pub struct DeliveryDeps {
     pub forward: Arc<dyn traits::Forward>,
     pub clock: Arc<dyn Clock>,
     pub log: MailLog,
-    /// Records the successes and failures of each step that mail takes, such as a next hop.
+    /// Counts what becomes of the mail at each step, such as a next hop.
     pub flow: FlowRecords,
+    /// Asks a next hop whether it would also refuse other mail.
+    pub callouts: Arc<dyn ppsw_policy::Callouts>,
     pub programs: Programs,
     /// The local addresses from which transports can connect.
     pub source_addresses: Sources,
@@ -136,6 +138,7 @@ pub(crate) struct DeliveryContext {
     pub(crate) is_stopping: AtomicBool,
     pub(crate) logged_deliveries: LoggedDeliveries,
     pub(crate) outages: Outages,
+    pub(crate) hop_memory: crate::attempt::hop_memory::HopMemory,
     /// Counts the changes of routes and suspensions. An attempt notes the value when it starts. If
     /// the value changes, the mail may be waiting for the wrong destination, and is routed again.
     pub(crate) route_generation: AtomicU64,
@@ -181,6 +184,7 @@ impl DeliveryContext {
         let log = &self.deps.log;
         // The replies of other hosts that have been logged. Addresses often share them.
         let mut logged_host_replies = HashSet::new();
+        self.note_losses(message, results);
         for result in results {
             let was_logged_early = self.logged_deliveries.take(message.id, &result.address);
             if was_logged_early {
@@ -227,7 +231,6 @@ impl DeliveryContext {
                 ),
                 AddressStatus::Failed => {
                     log.failed(&event);
-                    self.note_bounce(message, result);
                     if message.envelope.sender.is_empty() {
                         log.bounce_dropped(message.id, attempted.age());
                     }

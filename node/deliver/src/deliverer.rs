@@ -86,6 +86,7 @@ impl Deliverer {
             locked_users: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             logged_deliveries: LoggedDeliveries::default(),
+            hop_memory: Default::default(),
             route_generation: AtomicU64::new(0),
         };
         Self {

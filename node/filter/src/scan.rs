@@ -181,13 +181,33 @@ impl Filters {
             return Link::negotiate(connection, filter).await.is_ok();
         }
 
+        self.check_test_message(filter, address, facts).await.is_some()
+    }
+
+    /// Whether a server of a filter finds a virus in a small message of our own. Milters give no
+    /// such result, so they are not asked.
+    pub async fn is_mistaken(&self, filter: &Filter, facts: &Facts) -> bool {
+        if self.dialer.is_confined() || filter.protocol == Protocol::Milter {
+            return false;
+        }
+        let tests = filter.servers.iter().map(|it| self.check_test_message(filter, it, facts));
+        let results = tests.collect::<FuturesUnordered<_>>();
+        results.any(|result| ready(result.is_some_and(|it| it.found_malware))).await
+    }
+
+    async fn check_test_message(
+        &self,
+        filter: &Filter,
+        address: &str,
+        facts: &Facts,
+    ) -> Option<FilterResult> {
         let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
         // A fresh `Filters` gives the server its own connection limit and circuit breaker.
         let server = Self::new(Arc::clone(&self.dialer)).server(filter, address);
         // The whole test message was passed as the header, so the body ends at once.
-        sender.send(None).await.is_ok()
-            && chunks.whole().await.is_ok()
-            && server.ask(filter, facts, &mut chunks).await.is_ok()
+        sender.send(None).await.ok()?;
+        chunks.whole().await.ok()?;
+        server.ask(filter, facts, &mut chunks).await.ok()
     }
 
     pub(crate) fn milter_servers(&self, filter: &Filter) -> Vec<Arc<Server<Connection>>> {

@@ -14,4 +14,4 @@ pub mod trace;
 pub mod traffic;
 
 // The SMTP server records its results with these, and knows nothing else of the control plane.
-pub use ppsw_control::flow::{FlowRecords, spread};
+pub use ppsw_control::flow::{FlowRecords, counts};

@@ -8,10 +8,7 @@ use std::{collections::BTreeMap, sync::Mutex};
 
 use bytes::Bytes;
 use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
-use ppsw_control::{
-    Tally,
-    flow::usual::{Hours, add_outcomes},
-};
+use ppsw_control::Tally;
 use ppsw_observe::traffic::TrafficCounters;
 use ppsw_proto::control::{self as pb, traffic_request::Period};
 use prost::Message as _;
@@ -58,8 +55,6 @@ pub struct TrafficHours {
 
 struct StoredRecord {
     revision: u64,
-    /// A copy of the record's totals, which can be read without decoding it.
-    outcomes: pb::Outcomes,
     /// The whole record, which needs a third of the memory in this form.
     encoded: Bytes,
 }
@@ -101,9 +96,8 @@ impl TrafficHours {
             return false;
         }
 
-        let outcomes = record.outcomes.unwrap_or_default();
         let encoded = record.encode_to_vec().into();
-        records.insert(key, StoredRecord { revision: record.revision, outcomes, encoded });
+        records.insert(key, StoredRecord { revision: record.revision, encoded });
         true
     }
 
@@ -115,16 +109,6 @@ impl TrafficHours {
             .map(|(_, stored)| stored.encoded.clone())
             .collect();
         encoded.into_iter().filter_map(|bytes| pb::TrafficHour::decode(bytes).ok())
-    }
-
-    /// Returns the outcomes of the whole cluster for each hour of the last week.
-    pub fn last_week(&self, now: UnixMs) -> Hours {
-        let first_hour = (now.0 / HOUR_MS).saturating_sub(7 * 24);
-        let mut hours = Hours::new();
-        for (key, stored) in self.records.locked().range(Key::first_of(first_hour)..) {
-            add_outcomes(hours.entry(key.hour).or_default(), &stored.outcomes);
-        }
-        hours
     }
 
     /// Returns the users with the most recipients in this hour and the last one.

@@ -41,8 +41,11 @@ impl HealingHooks for Hooks {
             dns.check_alone(domain).await;
             Vec::new()
         };
-        let (resolver_checks, filter_checks) =
-            tokio::join!(check_resolver, check_filters(front, &running, scanners));
+        let (resolver_checks, filter_checks, ()) = tokio::join!(
+            check_resolver,
+            check_filters(front, &running, scanners),
+            check_virus_findings(front, &running)
+        );
 
         // The resolver has no name, so an empty one stands for it.
         let failed_resolvers = if dns.is_broken() { vec![String::new()] } else { Vec::new() };
@@ -133,6 +136,21 @@ async fn check_filters(
     front.activity.flow.tested(FlowStep::RequiredFilter, &failed_required, now);
     front.activity.flow.tested(FlowStep::OptionalFilter, &failed_optional, now);
     checks
+}
+
+/// If much mail is turned away, finds out whether a filter takes any message for a virus.
+async fn check_virus_findings(front: &FrontEnd, policy: &Configuration) {
+    if !front.activity.flow.doubts_scanners(front.clock.now()) {
+        return;
+    }
+    let facts = test_message_facts(&front.host_name);
+    let filters = policy.used_filters();
+    let tests = filters.values().map(|filter| async {
+        let result = timeout(SELF_CHECK_TIMEOUT, front.filters.is_mistaken(filter, &facts)).await;
+        result.unwrap_or(false).then(|| describe(filter))
+    });
+    let mistaken = Vec::from_iter(join_all(tests).await.into_iter().flatten());
+    front.activity.flow.tested(FlowStep::MistakenFilter, &mistaken, front.clock.now());
 }
 
 /// Names a filter as the policy declares it.

@@ -32,7 +32,7 @@ use ppsw_control::{
     DiagnosticHooks, DrainHooks, DryRun, GracePeriod,
     HookError::{self, Invalid, Refused, Starting},
     QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
-    flow::{evidence::ByStep, usual::Hours},
+    flow::Waiting,
     versions::Files,
 };
 use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
@@ -217,12 +217,7 @@ impl StatusHooks for Hooks {
         hours.map(|hours| hours.summary(period, SystemClock.now())).unwrap_or_default()
     }
 
-    fn traffic_hours(&self) -> Hours {
-        let hours = self.services.get().map(|services| &services.traffic.hours);
-        hours.map(|hours| hours.last_week(SystemClock.now())).unwrap_or_default()
-    }
-
-    fn flow_steps(&self, waiting: &ByStep) -> Vec<pb::StepReport> {
+    fn flow_steps(&self, waiting: &Waiting) -> Vec<pb::StepReport> {
         let flow = self.services.get().map(|services| &services.front.activity.flow);
         flow.map(|flow| flow.report(waiting, SystemClock.now())).unwrap_or_default()
     }

@@ -316,6 +316,7 @@ impl Node<'_> {
             .with_batv_senders(hooks.tagged.clone());
         let deps = DeliveryDeps {
             flow,
+            callouts: outgoing.callouts.clone(),
             own_hostname: self.host_name(),
             queues: Arc::new(plane.spool()),
             router: Arc::new(router),

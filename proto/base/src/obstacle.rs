@@ -36,10 +36,10 @@ pub enum HopKind {
 /// The narrowest explanation of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Blame {
-    /// The sender may have caused it, with the envelope or the content.
+    /// A stranger may have caused it, or the hop wants the mail to wait, as with greylisting.
     Message,
-    /// It concerns a mailbox that exists, whoever writes to it.
+    /// Good mail has failed: that of our own senders, or that of anybody to this mailbox.
     Mailbox,
-    /// It came before the hop had seen anything of the message.
+    /// The hop fails whatever the message is.
     Hop,
 }

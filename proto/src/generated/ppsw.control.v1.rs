@@ -541,8 +541,8 @@ pub struct RetireCaReply {
     #[prost(string, tag = "2")]
     pub admin_warning: ::prost::alloc::string::String,
 }
-/// The results of a step on one node. The times are ages, because the node's clock may be wrong. A step can have two reports: one
-/// for the mail that waits in the queue, and one for other failures.
+/// The results of a step on one node. The times are ages, because the node's clock may be wrong. In 0.6.0, a step can have two
+/// reports: one for the mail that waits in the queue, and one for other failures.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepReport {
     #[prost(enumeration = "FlowStep", tag = "1")]
@@ -551,9 +551,146 @@ pub struct StepReport {
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "3")]
     pub success_age_ms: ::core::option::Option<u64>,
-    /// Absent unless the step is failing.
+    /// What releases before 0.7.0 read and report in place of `troubles`. It is absent unless the step is failing.
     #[prost(message, optional, tag = "4")]
     pub failures: ::core::option::Option<FailureStreak>,
+    /// The recipients, or logins, that have passed within the window of five minutes.
+    #[prost(uint64, tag = "5")]
+    pub passed: u64,
+    #[prost(message, repeated, tag = "6")]
+    pub troubles: ::prost::alloc::vec::Vec<Trouble>,
+}
+/// Mail that has not passed a step. All of it has the same fate and weight.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Trouble {
+    #[prost(enumeration = "trouble::Fate", tag = "1")]
+    pub fate: i32,
+    #[prost(enumeration = "trouble::Weight", tag = "2")]
+    pub weight: i32,
+    /// The recipients within the window. Older mail that still waits is not counted.
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    #[prost(uint64, tag = "4")]
+    pub first_age_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub last_age_ms: u64,
+    /// Anybody may read this, so it contains no mail address.
+    #[prost(string, tag = "6")]
+    pub detail: ::prost::alloc::string::String,
+    /// The latest five different ones.
+    #[prost(message, repeated, tag = "7")]
+    pub examples: ::prost::alloc::vec::Vec<trouble::Example>,
+}
+/// Nested message and enum types in `Trouble`.
+pub mod trouble {
+    /// One of the messages, by a checksum that stays the same if it is only repeated.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Example {
+        #[prost(fixed32, tag = "1")]
+        pub id: u32,
+        #[prost(uint64, tag = "2")]
+        pub age_ms: u64,
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Fate {
+        /// It waits in our queue.
+        Queued = 0,
+        /// The client was told to try again.
+        Deferred = 1,
+        Held = 2,
+        /// It was refused for good, has bounced, or was discarded.
+        Lost = 3,
+    }
+    impl Fate {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Queued => "FATE_QUEUED",
+                Self::Deferred => "FATE_DEFERRED",
+                Self::Held => "FATE_HELD",
+                Self::Lost => "FATE_LOST",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "FATE_QUEUED" => Some(Self::Queued),
+                "FATE_DEFERRED" => Some(Self::Deferred),
+                "FATE_HELD" => Some(Self::Held),
+                "FATE_LOST" => Some(Self::Lost),
+                _ => None,
+            }
+        }
+    }
+    /// What the mail says about the step, from least to most.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Weight {
+        /// Working steps do this to mail all the time, as with spam or greylisting.
+        Junk = 0,
+        /// The mail may or may not deserve it.
+        Unsure = 1,
+        /// Its domain cannot be reached and has never accepted mail, so it may be mistyped.
+        NewDomain = 2,
+        /// The mail should have passed.
+        Good = 3,
+        /// It should have passed one of our own next hops, and no stranger can have arranged otherwise.
+        Own = 4,
+        /// The step has failed regardless of the mail.
+        Proof = 5,
+    }
+    impl Weight {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Junk => "WEIGHT_JUNK",
+                Self::Unsure => "WEIGHT_UNSURE",
+                Self::NewDomain => "WEIGHT_NEW_DOMAIN",
+                Self::Good => "WEIGHT_GOOD",
+                Self::Own => "WEIGHT_OWN",
+                Self::Proof => "WEIGHT_PROOF",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "WEIGHT_JUNK" => Some(Self::Junk),
+                "WEIGHT_UNSURE" => Some(Self::Unsure),
+                "WEIGHT_NEW_DOMAIN" => Some(Self::NewDomain),
+                "WEIGHT_GOOD" => Some(Self::Good),
+                "WEIGHT_OWN" => Some(Self::Own),
+                "WEIGHT_PROOF" => Some(Self::Proof),
+                _ => None,
+            }
+        }
+    }
 }
 /// The mail that waits for a step, or else its failures since its last success.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -576,7 +713,7 @@ pub struct FailureStreak {
     #[prost(bool, tag = "7")]
     pub is_waiting: bool,
 }
-/// Somebody or something that a failure has concerned. Their number shows how far the failures are spread.
+/// Somebody or something that a failure has concerned. Only 0.6.0 reports these.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Witness {
     #[prost(enumeration = "witness::Kind", tag = "1")]
@@ -660,7 +797,7 @@ pub struct FlowReport {
     pub is_counting: bool,
 }
 /// The answer to "Is mail flowing?".
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FlowVerdict {
     #[prost(enumeration = "flow_verdict::Level", tag = "1")]
     pub level: i32,
@@ -675,6 +812,9 @@ pub struct FlowVerdict {
     /// Further problems, the most severe first.
     #[prost(string, repeated, tag = "5")]
     pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// All problems with their advice, in the same order. Releases before 0.7.0 leave it empty.
+    #[prost(message, repeated, tag = "6")]
+    pub problems: ::prost::alloc::vec::Vec<FlowProblem>,
 }
 /// Nested message and enum types in `FlowVerdict`.
 pub mod flow_verdict {
@@ -719,6 +859,18 @@ pub mod flow_verdict {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlowProblem {
+    #[prost(enumeration = "flow_verdict::Level", tag = "1")]
+    pub level: i32,
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub next_step: ::prost::alloc::string::String,
+    /// The name of an entry in docs/runbook.md.
+    #[prost(string, tag = "4")]
+    pub runbook: ::prost::alloc::string::String,
 }
 /// The mail of one process in one hour.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -870,10 +1022,12 @@ pub enum FlowStep {
     /// Releases before 0.6.0 ignore the rest. Delivering to one domain whose server is found in the DNS.
     OwnDomain = 9,
     ForeignDomain = 10,
-    /// Ending the first attempt for a message.
+    /// Routing a message, and ending its first attempt.
     FirstAttempt = 11,
-    /// Like FLOW_STEP_ACCEPT, for the refusals that junk gets too.
+    /// Only 0.6.0 reports this. It is like FLOW_STEP_ACCEPT, for the refusals that junk gets too.
     PassRules = 12,
+    /// A filter that finds a virus in the node's harmless test message.
+    MistakenFilter = 13,
 }
 impl FlowStep {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -895,6 +1049,7 @@ impl FlowStep {
             Self::ForeignDomain => "FLOW_STEP_FOREIGN_DOMAIN",
             Self::FirstAttempt => "FLOW_STEP_FIRST_ATTEMPT",
             Self::PassRules => "FLOW_STEP_PASS_RULES",
+            Self::MistakenFilter => "FLOW_STEP_MISTAKEN_FILTER",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -913,6 +1068,7 @@ impl FlowStep {
             "FLOW_STEP_FOREIGN_DOMAIN" => Some(Self::ForeignDomain),
             "FLOW_STEP_FIRST_ATTEMPT" => Some(Self::FirstAttempt),
             "FLOW_STEP_PASS_RULES" => Some(Self::PassRules),
+            "FLOW_STEP_MISTAKEN_FILTER" => Some(Self::MistakenFilter),
             _ => None,
         }
     }

@@ -174,6 +174,17 @@ impl Replica {
         pages.flatten()
     }
 
+    /// Counts the messages of a class that have arrived since `time`.
+    pub fn count_since(&self, total: &ClassTotal, time: UnixMs) -> u64 {
+        if total.first_received >= time {
+            return total.messages;
+        }
+        if total.latest < time {
+            return 0;
+        }
+        self.machine.lock().index.count_since(total, time)
+    }
+
     /// Returns the first `limit` messages of a class after `after`.
     pub fn members(
         &self,

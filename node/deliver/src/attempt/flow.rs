@@ -1,16 +1,22 @@
 //! Finds out what the answers of an attempt say about their next hops, for the verdict on the flow
 //! of mail.
 //!
-//! The cluster warns operators when mail to a next hop stops flowing, but one bad message must not
-//! raise that alarm. So each failure becomes an [`Obstacle`] with a [`Blame`], which says whether
-//! the message, the mailbox or the whole hop is at fault. Successes show that a hop works.
+//! The cluster warns operators when good mail stops flowing, but junk must not raise that alarm. So
+//! each failure becomes an [`Obstacle`] with a [`Blame`], which says whether the message, the
+//! mailbox or the whole hop is at fault.
 
 use ppsw_base::{Blame, HopKind, NextHop, Obstacle, Owner, Status, TlsDemand};
 use ppsw_client::envelope::{DeliveryAnswer, RecipientResult};
-use ppsw_control::flow::{evidence::of_bounce, spread::mailbox_checksum};
+use ppsw_control::flow::{
+    RunningTransaction,
+    counts::{Fate, Trouble, Weight, mailbox_checksum},
+};
 use ppsw_mail::{
     AddrSpec,
-    smtp::{ServerReply, scope::Step},
+    smtp::{
+        ServerReply,
+        scope::{Scope, Step},
+    },
 };
 use ppsw_policy::{
     retry::Cause,
@@ -24,80 +30,158 @@ use super::{
     plan::{Address, Delivery},
     result::{AddressResult, AttemptContext},
 };
-use crate::context::DeliveryContext;
+use crate::{context::DeliveryContext, traits::Routing};
 
-/// The subjects and details of the statuses that blame the sender's address, or a mailbox that a
-/// sender can fill (RFC 3463 §3).
-const CAUSED_BY_SENDERS: [(u16, u16); 4] = [(1, 7), (1, 8), (2, 2), (2, 3)];
+/// The subjects and details of the statuses for a mailbox that a sender can fill, and for a message
+/// that is too large (RFC 3463 §3).
+const CAUSED_BY_SIZE: [(u16, u16); 3] = [(2, 2), (2, 3), (3, 4)];
 
-/// The subject of the statuses that give a reason of policy, such as greylisting.
+/// The subject of the statuses with which a server admits a fault of its own.
+const SYSTEM_SUBJECT: u16 = 3;
+
+/// The subject of the statuses that give a reason of policy.
 const POLICY_SUBJECT: u16 = 7;
 
-const fn kind_of_domain(is_own: bool) -> HopKind {
-    if is_own { HopKind::OwnDomain } else { HopKind::ForeignDomain }
+/// Returns the name of a next hop that has to work. A fixed route names one even if the host has the
+/// name of the domain.
+fn our_hop<'a>(destination: &'a Destination, domain: &str) -> Option<&'a str> {
+    let host = destination.best_host().filter(|_| destination.has_fixed_route);
+    named_hop(destination, domain).or(host.map(|host| host.name.as_str()))
+}
+
+/// Returns the hop that the destination names, or else the domain of the address.
+pub(super) fn next_hop_of(
+    routing: &dyn Routing,
+    destination: Option<&Destination>,
+    address: &Address,
+) -> NextHop {
+    let domain = AddrSpec::new(&address.rcpt.address).canonical_domain();
+    if let Some(destination) = destination
+        && let Some(name) = our_hop(destination, &domain)
+    {
+        return NextHop { kind: HopKind::Named, name: name.to_owned() };
+    }
+    let is_own = routing.is_own_domain(&domain);
+    let kind = if is_own { HopKind::OwnDomain } else { HopKind::ForeignDomain };
+    NextHop { kind, name: domain.into_owned() }
+}
+
+/// Whether an address is in our own domains, and was accepted for the account of a user.
+pub(super) fn is_known_mailbox(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    address: &Address,
+) -> bool {
+    let is_account = address.recipients.iter().any(|number| {
+        let entry = message.recipients.get(*number as usize);
+        entry.is_some_and(|it| matches!(it.recipient.owner, Owner::Account(_)))
+    });
+    is_account && routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
+}
+
+/// Whether a reply looks like greylisting, or like a limit on our rate. Other people's servers also
+/// greylist with vague statuses, which our own servers use for their faults.
+pub(super) fn asks_for_patience(reply: &ServerReply, hop: HopKind) -> bool {
+    let codes = reply.status.subject_and_detail();
+    let is_vague = codes == (0, 0) || (codes == (2, 0) && reply.step == Step::Rcpt);
+    reply.code < 500
+        && !reply.blocks_our_address()
+        && (codes.0 == POLICY_SUBJECT
+            || reply.names_greylisting()
+            || (is_vague && hop == HopKind::ForeignDomain))
 }
 
 impl DeliveryContext {
-    /// Records that the next hop of a transaction works, if its answers show that. `is_own` says
-    /// that the delivery is for our own domains, or does not use SMTP.
+    /// Shows a transaction as running, so that a next hop which hangs can be named.
+    pub(super) fn note_beginning(
+        &self,
+        message: &QueuedMessage,
+        routing: &dyn Routing,
+        delivery: &Delivery,
+    ) -> Option<RunningTransaction<'_>> {
+        let address = delivery.addresses.first()?;
+        let entry = message.recipients.get(*address.recipients.first()? as usize)?;
+        let hop = next_hop_of(routing, Some(&delivery.destination), address);
+        let domain = AddrSpec::new(&entry.recipient.address).domain();
+        Some(self.deps.flow.begin(hop, domain, self.deps.clock.now()))
+    }
+
+    /// Counts the addresses that have passed their next hop. `is_own` says that the delivery is for
+    /// our own domains, or does not use SMTP.
     pub(super) fn note_answers(
         &self,
+        message: &QueuedMessage,
         delivery: &Delivery,
         is_own: bool,
         answers: &[DeliveryAnswer],
     ) {
         let destination = &delivery.destination;
+        // A hop that refuses all mail may still take its bounces, which would halve its share.
+        if destination.protocol == Protocol::List || message.envelope.sender.is_empty() {
+            return;
+        }
+        let flow = &self.deps.flow;
         let now = self.deps.clock.now();
-        let mut last_noted_domain = None;
         for (address, sent) in delivery.addresses.iter().zip(answers) {
-            let has_worked = match sent.answer {
-                RecipientResult::Delivered(_) => destination.protocol != Protocol::List,
+            match sent.answer {
+                RecipientResult::Delivered(_) => {}
                 // A content filter is there to refuse mail.
-                RecipientResult::Failed(_) => destination.client.is_content_filter,
-                _ => false,
-            };
-            let address = AddrSpec::new(&address.rcpt.address);
-            if !has_worked || last_noted_domain == Some(address.domain()) {
-                continue;
+                RecipientResult::Failed(_) if destination.client.is_content_filter => {}
+                _ => continue,
             }
-            last_noted_domain = Some(address.domain());
-
-            let flow = &self.deps.flow;
-            let hop_name = named_hop(destination, address.domain());
+            let address = AddrSpec::new(&address.rcpt.address);
+            flow.passed(FlowStep::FirstAttempt, "", 1, now);
+            let hop_name = our_hop(destination, address.domain());
             if let Some(name) = hop_name {
-                flow.succeeded(FlowStep::Store, name, now);
+                flow.passed(FlowStep::Store, name, 1, now);
             }
             // Mail whose store could not be looked up is counted under its domain, so the success
-            // is recorded for the domain too.
+            // is counted for the domain too.
             if is_own {
-                flow.succeeded(FlowStep::OwnDomain, &address.canonical_domain(), now);
+                flow.passed(FlowStep::OwnDomain, &address.canonical_domain(), 1, now);
             } else if hop_name.is_none() {
-                flow.succeeded(FlowStep::ForeignDomain, &address.canonical_domain(), now);
-                flow.succeeded(FlowStep::Outbound, "", now);
+                flow.passed(FlowStep::ForeignDomain, &address.canonical_domain(), 1, now);
             }
         }
     }
 
-    /// Records a bounce. A deferral needs no record, because the queue keeps its obstacle.
-    pub(crate) fn note_bounce(&self, message: &QueuedMessage, result: &AddressResult) {
-        if !matches!(result.verdict, AddressStatus::Failed) {
-            return;
-        }
-        let Some(obstacle) = &result.obstacle else { return };
-        for ((step, name), failures) in of_bounce(message, obstacle) {
-            self.deps.flow.failed(step, &name, &failures);
+    /// Counts bounces and discarded mail. A deferral needs no record, because the queue keeps its
+    /// obstacle.
+    pub(crate) fn note_losses(&self, message: &QueuedMessage, results: &[AddressResult]) {
+        let flow = &self.deps.flow;
+        let now = self.deps.clock.now();
+        let failed = results.iter().filter(|result| result.verdict == AddressStatus::Failed);
+        flow.bounced(message, failed.filter_map(|result| result.obstacle.as_deref()), now);
+
+        for result in results.iter().filter(|_| !message.envelope.sender.is_empty()) {
+            let has_no_route = result.verdict == AddressStatus::Failed
+                && result.transport.is_empty()
+                && result.began.is_some()
+                && result.status.is_permanent();
+            let detail = if result.is_discarded {
+                "a router discards it".to_owned()
+            } else if has_no_route {
+                format!("it has no route, and bounces with the status {}", result.status)
+            } else {
+                continue;
+            };
+            // The policy may mean to do this to a few addresses, however much mail they get.
+            let id = mailbox_checksum(&result.address.rcpt.address);
+            let trouble = Trouble::new(Fate::Lost, Weight::Unsure, id, now, detail);
+            flow.failed(FlowStep::FirstAttempt, "", trouble);
         }
     }
 }
 
 impl AttemptContext<'_> {
     /// Returns the narrowest explanation of a failure. `None` if the answer says nothing against
-    /// its next hop.
+    /// its next hop. `inquiry` is what the hop's answers about other mail have shown.
     pub(super) fn blame(
         &self,
         destination: &Destination,
         address: &Address,
         sent: &DeliveryAnswer,
+        inquiry: Option<Blame>,
     ) -> Option<Blame> {
         if destination.protocol == Protocol::List {
             return None;
@@ -110,51 +194,70 @@ impl AttemptContext<'_> {
         if sent.is_unreached {
             return Some(Blame::Hop);
         }
-        Some(match &why.reply {
-            Some(reply) => self.blame_for_refusal(reply, address),
-            None => self.blame_without_reply(sent),
-        })
+        let Some(reply) = &why.reply else { return Some(self.blame_without_reply(sent)) };
+        let hop = next_hop_of(self.routing, Some(destination), address).kind;
+        self.blame_for_refusal(reply, hop, address, inquiry)
     }
 
     /// Explains a failure for which the server has given no reply.
     fn blame_without_reply(&self, sent: &DeliveryAnswer) -> Blame {
-        if let RecipientResult::Deferred { cause, .. } = &sent.answer
-            && matches!(cause, Cause::Timeout | Cause::LostConnection)
-        {
-            return Blame::Mailbox;
-        }
         // The hop may work well for senders who do not demand TLS.
         if self.message.envelope.tls == TlsDemand::Required {
             return Blame::Message;
         }
-        if sent.is_unanswered() { Blame::Hop } else { Blame::Message }
-    }
-
-    /// Explains a refusal by its status, and by the step of the dialogue at which it came.
-    fn blame_for_refusal(&self, reply: &ServerReply, address: &Address) -> Blame {
-        let (subject, detail) = reply.status.subject_and_detail();
-        let is_temporary = reply.code < 500;
-        let is_caused_by_sender = CAUSED_BY_SENDERS.contains(&(subject, detail));
-        let is_deferred_by_policy = is_temporary && subject == POLICY_SUBJECT;
-        match reply.step {
-            Step::Connect => Blame::Hop,
-            _ if is_caused_by_sender || is_deferred_by_policy => Blame::Message,
-            // Anybody can make up an address that does not exist.
-            Step::Rcpt if self.is_known_mailbox(address) => Blame::Mailbox,
-            // A permanent refusal of the content is the usual fate of spam.
-            Step::Data if is_temporary => Blame::Mailbox,
-            Step::Mail | Step::Rcpt | Step::Data => Blame::Message,
+        match sent.answer {
+            RecipientResult::Deferred { cause: Cause::Timeout | Cause::LostConnection, .. } => {
+                Blame::Mailbox
+            }
+            _ if sent.is_unanswered() => Blame::Hop,
+            RecipientResult::Deferred { .. } if !sent.is_throttled() => Blame::Mailbox,
+            RecipientResult::Failed(_) if self.message.is_from_own_sender() => Blame::Mailbox,
+            _ => Blame::Message,
         }
     }
 
-    /// Whether an address is in our own domains, and was accepted for the account of a user.
-    fn is_known_mailbox(&self, address: &Address) -> bool {
-        let mut recipients = address.recipients.iter();
-        let is_account = recipients.any(|number| {
-            let entry = self.message.recipients.get(*number as usize);
-            entry.is_some_and(|it| matches!(it.recipient.owner, Owner::Account(_)))
-        });
-        is_account && self.routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
+    /// Explains a refusal by its status, and by the step of the dialogue at which it came.
+    fn blame_for_refusal(
+        &self,
+        reply: &ServerReply,
+        hop: HopKind,
+        address: &Address,
+        inquiry: Option<Blame>,
+    ) -> Option<Blame> {
+        let is_foreign = hop == HopKind::ForeignDomain;
+        let is_envelope = reply.step != Step::Data;
+        if reply.step == Step::Connect
+            || (is_envelope && inquiry == Some(Blame::Hop))
+            || (is_foreign && reply.blocks_our_address())
+        {
+            return Some(Blame::Hop);
+        }
+
+        let codes = reply.status.subject_and_detail();
+        if CAUSED_BY_SIZE.contains(&codes) {
+            return if is_foreign { None } else { Some(Blame::Message) };
+        }
+        if asks_for_patience(reply, hop) {
+            return Some(Blame::Message);
+        }
+        // Anybody can mistype or make up an address.
+        let is_temporary = reply.code < 500;
+        let is_unknown_address = reply.meaning().scope == Scope::Recipient
+            && (!is_temporary || codes.0 == 1)
+            && codes.0 != SYSTEM_SUBJECT
+            && !is_known_mailbox(self.message, self.routing, address);
+        if is_unknown_address {
+            return None;
+        }
+
+        // A permanent refusal of the content is the usual fate of spam.
+        let concerns_anybody = if is_envelope {
+            inquiry == Some(Blame::Mailbox)
+        } else {
+            is_temporary || codes.0 == SYSTEM_SUBJECT
+        };
+        let is_good_mail = concerns_anybody || self.message.is_from_own_sender();
+        Some(if is_good_mail { Blame::Mailbox } else { Blame::Message })
     }
 
     /// Describes a failure. Without a destination, routing has found no server.
@@ -162,15 +265,16 @@ impl AttemptContext<'_> {
         &self,
         destination: Option<&Destination>,
         result: &AddressResult,
-        blame: Blame,
+        mut blame: Blame,
     ) -> Box<Obstacle> {
         let address = &result.address;
-        let hop = self.next_hop_of(destination, address);
-        let blame = if hop.kind == HopKind::OwnDomain {
-            self.blame_in_own_domain(blame, address)
-        } else {
-            blame
-        };
+        let hop = next_hop_of(self.routing, destination, address);
+        // Any computer in our domains may be turned off, but not one that has our users' mailboxes.
+        if (hop.kind, blame) == (HopKind::OwnDomain, Blame::Hop)
+            && is_known_mailbox(self.message, self.routing, address)
+        {
+            blame = Blame::Mailbox;
+        }
         // Retries for dead domains and broken mailboxes keep failing, which says nothing new about
         // the hop. Such failures are dated back to the arrival of the message.
         let is_fresh_evidence =
@@ -184,35 +288,13 @@ impl AttemptContext<'_> {
         })
     }
 
-    /// Returns the hop that the destination names, or else the domain of the address.
-    fn next_hop_of(&self, destination: Option<&Destination>, address: &Address) -> NextHop {
-        let domain = AddrSpec::new(&address.rcpt.address).canonical_domain();
-        if let Some(destination) = destination
-            && let Some(name) = named_hop(destination, &domain)
-        {
-            return NextHop { kind: HopKind::Named, name: name.to_owned() };
-        }
-        let kind = kind_of_domain(self.routing.is_own_domain(&domain));
-        NextHop { kind, name: domain.into_owned() }
-    }
-
-    /// Narrows the blame for a failure in our own domains. Any computer there may be turned off, so
-    /// only the mailboxes of our users count.
-    fn blame_in_own_domain(&self, blame: Blame, address: &Address) -> Blame {
-        if blame != Blame::Message && self.is_known_mailbox(address) {
-            Blame::Mailbox
-        } else {
-            Blame::Message
-        }
-    }
-
     /// Describes the deferral of an address for which routing has found no server.
     pub(super) fn routing_obstacle(&self, result: &AddressResult) -> Option<Box<Obstacle>> {
         // Mail for somebody who has left is meant to wait.
         if result.status == Status::OWNER_CHANGED {
             return None;
         }
-        let blame = if result.status == Status::DIRECTORY { Blame::Hop } else { Blame::Message };
+        let blame = if result.status == Status::DIRECTORY { Blame::Hop } else { Blame::Mailbox };
         Some(self.obstacle(None, result, blame))
     }
 }

@@ -17,6 +17,8 @@ pub(crate) mod dsn_options;
 pub(crate) mod duplicates;
 mod flow;
 mod grace;
+pub(crate) mod hop_memory;
+mod inquiry;
 pub(crate) mod lease;
 pub(crate) mod ledger;
 pub mod loops;

@@ -756,6 +756,7 @@ mod tests {
                 transport: String::new(),
                 protocol: Protocol::Smtp,
                 hosts: Vec::new(),
+                has_fixed_route: false,
                 strip_nul: false,
                 tls: Tls::May,
                 client: ClientOptions { max_recipients, ..ClientOptions::default() },

@@ -15,7 +15,7 @@ use std::{
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use metrics::{counter, histogram};
-use ppsw_base::{Reason, UnixMs};
+use ppsw_base::{Blame, Reason, UnixMs};
 use ppsw_client::{
     diagnostic::Diagnostic,
     envelope::{DeliveryAnswer, RecipientResult},
@@ -365,7 +365,7 @@ impl Transactions<'_> {
     ) -> Vec<AddressResult> {
         let Self { attempt, message, routing, round, .. } = *self;
         let delivery = &round.plan.deliveries[index];
-        let TransactionResult::Sent { answers, began } = result else {
+        let TransactionResult::Sent { answers, began, inquiry } = result else {
             progress.waiting_deliveries.push(index);
             round.free(delivery.addresses.iter());
             // The addresses may now lead to another destination, so ask for a new round.
@@ -376,7 +376,7 @@ impl Transactions<'_> {
         };
         free_untried_addresses(attempt, round, delivery, &answers);
         let attempted = attempt.context.attempt_context(message, routing);
-        let results = sent_results(&attempted, &round.plan, delivery, answers, began);
+        let results = sent_results(&attempted, &round.plan, delivery, answers, began, inquiry);
         attempt.context.trace(message, &results);
         results
     }
@@ -444,6 +444,7 @@ fn sent_results(
     delivery: &Delivery,
     sent: Vec<DeliveryAnswer>,
     began: UnixMs,
+    inquiry: Option<Blame>,
 ) -> Vec<AddressResult> {
     let mut results = Vec::with_capacity(sent.len());
     let mut has_earlier_delivery = false;
@@ -454,7 +455,7 @@ fn sent_results(
 
         // `blame` says how far a failure reaches, for example to the whole next hop or only to this
         // message. It is `None` if the answer says nothing against the next hop.
-        let blame = attempted.blame(&delivery.destination, address, &sent);
+        let blame = attempted.blame(&delivery.destination, address, &sent, inquiry);
         let period = plan.period_of(address);
         let decision =
             attempted.apply_retry_rules(address, sent.answer, sent.is_mx, status, period);

@@ -89,6 +89,7 @@ fn destination(protocol: Protocol) -> Destination {
         transport: "transport".into(),
         protocol,
         hosts: vec![],
+        has_fixed_route: false,
         strip_nul: false,
         tls: Tls::Never,
         client: ClientOptions::default(),
@@ -130,7 +131,7 @@ async fn reported(
             program_output: output,
             ..DeliveryAnswer::new(answer)
         };
-        results.extend(sent_results(&attempted, &plan, delivery, vec![sent], now));
+        results.extend(sent_results(&attempted, &plan, delivery, vec![sent], now, None));
     }
     assert_eq!(results.len(), 1);
     let mut outcome = outcome_of(message.id, &results);

@@ -10,7 +10,7 @@
 
 use std::{pin::pin, sync::Mutex};
 
-use ppsw_base::{Recipient, SenderKind, TlsDemand, UnixMs};
+use ppsw_base::{Blame, Recipient, SenderKind, TlsDemand, UnixMs};
 use ppsw_client::{
     envelope::{DeliveryAnswer, Mail, RecipientResult, RequireTls},
     traits::Fence,
@@ -46,7 +46,12 @@ pub(crate) enum TransactionResult {
     Waiting,
     /// The transaction has an answer for each address, in the order of the delivery. This includes
     /// answers for which nothing was sent, as when the mail is discarded or the fence has broken.
-    Sent { answers: Vec<DeliveryAnswer>, began: UnixMs },
+    Sent {
+        answers: Vec<DeliveryAnswer>,
+        began: UnixMs,
+        /// Who is to blame for its refusals, if the next hop's answers about other mail show that.
+        inquiry: Option<Blame>,
+    },
 }
 
 /// Runs one transaction, if its turn comes while the attempt may still wait.
@@ -100,6 +105,7 @@ pub(crate) async fn run(
     // While this guard lives, the other transactions of the attempt keep waiting for their permits.
     let _running_guard = wait_budget.count_running();
     let began = clock.now();
+    let running = context.note_beginning(message, routing, delivery);
     let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
     let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
     // A message must not bounce because a banner or a disclaimer has made it too large, so a second
@@ -118,8 +124,10 @@ pub(crate) async fn run(
     };
     delivery.final_dot.note_answer();
     permit.report_answers(&mut answers);
-    context.note_answers(delivery, is_own, &answers);
-    TransactionResult::Sent { answers, began }
+    drop((running, permit));
+    context.note_answers(message, delivery, is_own, &answers);
+    let inquiry = context.inquire(message, routing, delivery, &answers).await;
+    TransactionResult::Sent { answers, began, inquiry }
 }
 
 /// The answers to one copy of a message.
@@ -306,5 +314,5 @@ fn unsent_result(
     began: UnixMs,
 ) -> TransactionResult {
     let answers = vec![DeliveryAnswer::new(answer.clone()); delivery.addresses.len()];
-    TransactionResult::Sent { answers, began }
+    TransactionResult::Sent { answers, began, inquiry: None }
 }

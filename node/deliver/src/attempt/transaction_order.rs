@@ -135,6 +135,7 @@ mod tests {
             transport: String::new(),
             protocol: Protocol::Smtp,
             hosts: vec![host],
+            has_fixed_route: false,
             strip_nul: false,
             tls: Tls::May,
             client: ClientOptions::default(),

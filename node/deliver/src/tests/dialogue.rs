@@ -108,6 +108,7 @@ pub(super) fn destination(servers: &[&Server], protocol: Protocol) -> Destinatio
         transport: "transport".into(),
         protocol,
         hosts: hosts.collect(),
+        has_fixed_route: false,
         strip_nul: false,
         tls: Tls::May,
         client: ClientOptions::default(),

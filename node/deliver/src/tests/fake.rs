@@ -13,6 +13,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::{Clock, Envelope, MessageId, PartitionId, Recipient, UnixMs};
 use ppsw_client::{
+    callout::CalloutClient,
     connect::{Connector, TcpConnector},
     tokens::{SharedGrants, Tokens},
     traits::{FormAnswer, SendForm},
@@ -263,7 +264,10 @@ impl Setting {
         let active_rules: Arc<Mutex<Arc<ActiveRules>>> = Arc::default();
         let given = Arc::clone(&active_rules);
         let cluster = Arc::new(ClusterFacts::default());
+        let callouts =
+            CalloutClient::new(Arc::clone(&connector), Arc::clone(&time), "us.example".into());
         let parts = DeliveryDeps {
+            callouts: Arc::new(callouts),
             own_hostname: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
             router,

@@ -132,6 +132,7 @@ fn program(script: &str) -> Destination {
         transport: "list_pipe".into(),
         protocol: Protocol::Pipe,
         hosts: vec![],
+        has_fixed_route: false,
         strip_nul: false,
         client: ClientOptions::default(),
         tls: Tls::May,

@@ -57,7 +57,7 @@ impl Seen {
     }
 }
 
-/// A judge's answers to [`Step::Connect`] for a port that is closed, and for packets that vanish.
+/// A judge's answers for a port that is closed, and for packets that vanish.
 pub(super) const CLOSED: &str = "closed";
 pub(super) const SILENT: &str = "silent";
 
@@ -155,6 +155,16 @@ impl World {
         reply
     }
 
+    /// Like [`Self::reply`], but hangs for as long as the judge is silent.
+    async fn answer(&self, step: Step, seen: &mut Seen) -> String {
+        loop {
+            match self.reply(step, seen, "250 ok") {
+                reply if reply == SILENT => sleep(Duration::from_secs(5)).await,
+                reply => return reply,
+            }
+        }
+    }
+
     async fn talk(
         &self,
         stream: DuplexStream,
@@ -173,11 +183,11 @@ impl World {
                 "MAIL" => {
                     (seen.sender, seen.recipients, seen.content) =
                         (address, Vec::new(), String::new());
-                    self.reply(Step::Mail, &mut seen, "250 ok")
+                    self.answer(Step::Mail, &mut seen).await
                 }
                 "RCPT" => {
                     seen.recipients.push(address);
-                    let reply = self.reply(Step::Rcpt, &mut seen, "250 ok");
+                    let reply = self.answer(Step::Rcpt, &mut seen).await;
                     seen.recipients
                         .truncate(seen.recipients.len() - usize::from(!reply.starts_with('2')));
                     self.dawdle(seen.host, Step::Rcpt).await;
@@ -190,7 +200,7 @@ impl World {
                             return Ok(());
                         }
                     }
-                    let reply = self.reply(Step::Data, &mut seen, "250 ok");
+                    let reply = self.answer(Step::Data, &mut seen).await;
                     if reply.starts_with('2') {
                         self.delivered.lock().unwrap().push(seen.clone());
                     }

@@ -86,6 +86,7 @@ const fn limit(
 
 const RATE_PHRASES: &str =
     "rate limit|rate-limit|ratelimit|rate exceeded|throttl|too fast|too much mail";
+const GREYLIST_PHRASES: &str = "greylist|graylist|grey-list|grey list";
 const UNKNOWN_USER_PHRASES: &str = "user unknown|unknown user|no such user|unknown recipient|no such recipient|\
     invalid recipient|no mailbox|mailbox not found|mailbox is full|over quota|account is disabled";
 const BLOCKLIST_PHRASES: &str = "blocklist|blacklist|block list|black list|spamhaus|dnsbl|blocked using|\
@@ -113,7 +114,7 @@ const KNOWN_REPLIES: [KnownReply; 21] = [
     limit(Limit::Rate, Some(Scope::Domain), "7.500-699", ""),
     limit(Limit::Rate, Some(Scope::Provider), "", "unexpected volume"),
     limit(Limit::Rate, None, "", RATE_PHRASES),
-    refusal_about(Scope::Recipient, "", "greylist|graylist|grey-list|grey list"),
+    refusal_about(Scope::Recipient, "", GREYLIST_PHRASES),
     refusal_about(Scope::Source, "7.25", ""),
     refusal_about(Scope::Message, "7.20-27 7.509 7.515", ""),
     refusal_about(Scope::Recipient, "", UNKNOWN_USER_PHRASES),
@@ -204,6 +205,10 @@ fn names_another_cause(words: &str) -> bool {
 /// Whether `words` contains one of the `phrases`, which are separated by `|`.
 fn contains_any(words: &str, phrases: &str) -> bool {
     phrases.split('|').any(|phrase| words.contains(phrase))
+}
+
+pub(super) fn names_greylisting(text: &str) -> bool {
+    contains_any(&normalised_words(text), GREYLIST_PHRASES)
 }
 
 /// Whether a reply quotes an IP address, or speaks of one.

@@ -35,6 +35,12 @@ impl ServerReply {
         self.code >= 400 && scope::blocks_our_address(self.step, self.code, &self.text)
     }
 
+    /// Whether the reply says that it is due to greylisting.
+    #[must_use]
+    pub fn names_greylisting(&self) -> bool {
+        scope::names_greylisting(&self.text)
+    }
+
     /// Whether the reply mentions the client's IP address, as limits for a single address do.
     #[must_use]
     pub fn names_our_address(&self) -> bool {

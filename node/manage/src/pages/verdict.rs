@@ -13,17 +13,28 @@ pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
         div #health class={ "health " (flow.level) } {
             strong { (flow.sentence) }
             @if let Some((next_step, entry)) = flow.next_step.as_ref().zip(flow.runbook.as_ref()) {
-                p { (backticks_to_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
+                (advice(next_step, runbook, entry))
             }
             @if !flow.others.is_empty() {
                 ul {
-                    @for text in flow.others.iter().take(OTHERS_MAX) { li { (text) } }
+                    @for (text, problem) in flow.further().take(OTHERS_MAX) {
+                        li {
+                            (text)
+                            @if let Some(it) = problem { (advice(&it.next_step, runbook, &it.runbook)) }
+                        }
+                    }
                     @if flow.others.len() > OTHERS_MAX {
                         li { "and " (flow.others.len() - OTHERS_MAX) " more" }
                     }
                 }
             }
         }
+    }
+}
+
+fn advice(next_step: &str, runbook: &str, entry: &str) -> Markup {
+    html! {
+        p { (backticks_to_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
     }
 }
 

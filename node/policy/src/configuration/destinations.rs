@@ -154,6 +154,7 @@ mod tests {
             transport: transport.to_owned(),
             protocol: Protocol::Smtp,
             hosts: (0..).zip(hosts.split(' ')).map(host).collect(),
+            has_fixed_route: false,
             strip_nul: false,
             tls: Tls::May,
             client: ClientOptions::default(),

@@ -235,7 +235,14 @@ impl AddressResolver<'_> {
                         pin!(search.manual(&route, route_options)),
                     )
                     .await;
-                self.outcome_for_hosts(router, Some(*transport), view, taken, found)
+                let mut outcome =
+                    self.outcome_for_hosts(router, Some(*transport), view, taken, found);
+                if let RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(to))) =
+                    &mut outcome
+                {
+                    to.has_fixed_route = route.open_names.is_empty();
+                }
+                outcome
             }
             Action::Dns(options) => {
                 let search = self.search(view, options.transport, &options.ignore_hosts);
@@ -613,6 +620,7 @@ impl AddressResolver<'_> {
             transport: transport.map_or_else(String::new, |transport| transport.name.clone()),
             protocol: transport.map_or(Protocol::Smtp, |transport| transport.protocol),
             hosts,
+            has_fixed_route: false,
             strip_nul: transport.is_some_and(|transport| transport.strip_nul),
             tls: transport.map_or_else(Tls::default, |transport| transport.tls),
             client,

@@ -338,6 +338,8 @@ pub struct Destination {
     pub protocol: Protocol,
     /// Sorted by preference.
     pub hosts: Vec<Host>,
+    /// Whether the hosts come from a manual route in which the mail has chosen nothing.
+    pub has_fixed_route: bool,
     /// Remove NUL bytes from the message, because Cyrus refuses them.
     pub strip_nul: bool,
     pub tls: Tls,

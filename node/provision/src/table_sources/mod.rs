@@ -185,7 +185,7 @@ impl Sources {
     fn record_flow_status(&self, table: &str, has_succeeded: bool) {
         let now = self.clock.now();
         if has_succeeded {
-            self.flow.succeeded(pb::FlowStep::TableSource, table, now);
+            self.flow.works(pb::FlowStep::TableSource, table, now);
         } else {
             self.flow.is_broken(pb::FlowStep::TableSource, table, now);
         }

@@ -22,7 +22,7 @@ use ppsw_filter::{
     saslauthd,
 };
 use ppsw_mail::smtp::reply::{self, Reply};
-use ppsw_observe::spread::{Failures, Kind, checksum};
+use ppsw_observe::counts::{Fate, Trouble, Weight, checksum};
 use ppsw_policy::{
     Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
 };
@@ -391,15 +391,17 @@ fn record_server_health(front: &FrontEnd, server: &str, user: &str, answer: &Ans
     let flow = &front.activity.flow;
     let now = front.clock.now();
     match answer {
-        Answer::Right(_) | Answer::Wrong => flow.succeeded(FlowStep::Login, server, now),
+        Answer::Right(_) | Answer::Wrong => {
+            flow.works(FlowStep::Login, server, now);
+            flow.passed(FlowStep::Login, server, 1, now);
+        }
         Answer::Unavailable => flow.is_broken(FlowStep::Login, server, now),
         Answer::UnavailableForUser => {
-            // The server has answered, so the fault may lie with this one account. The cluster
-            // judges such failures by how many different messages and victims they affect, which it
-            // counts by these "witnesses". The user's name stands in for both, so one user who
-            // keeps retrying counts only once and cannot make the server look broken.
-            let witnesses = [Kind::Message, Kind::Victim].map(|kind| (kind, checksum(user)));
-            flow.failed(FlowStep::Login, server, &Failures::one(now, String::new(), &witnesses));
+            // The server has answered, so the fault may lie with this one account. A user who keeps
+            // retrying counts as one, and cannot make the server look broken.
+            let id = checksum(user);
+            let trouble = Trouble::new(Fate::Deferred, Weight::Good, id, now, String::new());
+            flow.failed(FlowStep::Login, server, trouble);
         }
     }
 }

@@ -91,7 +91,7 @@ impl Session {
             let commit_start = self.front.clock.instant();
             receiving.commit(envelope.clone()).await?;
             commit_time = self.elapsed_since(commit_start);
-            self.record_acceptance();
+            self.record_acceptance(&envelope);
             let client = self.dialogue.connection.client.ip();
             if original.is_none() {
                 self.front.activity.senders.count(self.front.clock.now(), client, &envelope);

@@ -1,15 +1,18 @@
-//! Records acceptances and refusals, from which the cluster judges whether mail still flows.
+//! Counts acceptances and refusals, from which the cluster judges whether mail still flows.
 //!
-//! Junk is refused all the time, so one refusal proves nothing. Each is therefore recorded with
-//! *witnesses*: checksums of the senders and recipients that it affects. Their number shows how
-//! widespread a failure is.
+//! Junk is refused all the time, so each refusal gets a [`Weight`], which says how likely it is
+//! that the mail should have passed.
 
 use std::net::IpAddr;
 
-use ppsw_base::Status;
+use ppsw_base::{Envelope, FilterVerdict, Status};
 use ppsw_mail::AddrSpec;
-use ppsw_observe::spread::{Failures, Kind, Witness, checksum, mailbox_checksum};
-use ppsw_policy::{Personality, Role, Unverified, transaction::Driver as _};
+use ppsw_observe::counts::{Fate, Trouble, Weight, checksum, mailbox_checksum};
+use ppsw_policy::{
+    Personality, Role, Unverified,
+    clients::ClientEvent,
+    transaction::{Driver as _, MailTransaction},
+};
 use ppsw_proto::control::FlowStep;
 
 use super::Session;
@@ -19,7 +22,14 @@ use crate::{FrontEnd, events::Rejection};
 const SUBJECT_MAILBOX: u16 = 2;
 const SUBJECT_MAIL_SYSTEM: u16 = 3;
 
-/// Whose fault a refusal is.
+/// The statuses that say that an address does not exist.
+const NO_SUCH_ADDRESS: [Status; 4] =
+    [Status::UNKNOWN_USER, Status::BAD_DOMAIN, Status::BAD_SYNTAX, Status::UNROUTEABLE];
+
+/// The subject and the detail of the status for a sender whose domain is not found.
+const NO_SUCH_SENDER: (u16, u16) = (1, 8);
+
+/// Whose fault a temporary refusal is.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Blame {
     /// The client's, as far as we can tell. Junk gets such refusals all the time.
@@ -48,78 +58,107 @@ const fn source_name(personality: &Personality) -> Option<&'static str> {
 /// never proof of an outage.
 pub(crate) fn record_lack_of_room(front: &FrontEnd, personality: &Personality, client: IpAddr) {
     let Some(source) = source_name(personality) else { return };
-    let witness = (Kind::Sender, checksum(&client.to_string()));
-    let detail = "421 because the node is full or too busy".to_owned();
-    let failure = Failures::one(front.clock.now(), detail, &[witness]);
-    front.activity.flow.failed(FlowStep::Accept, source, &failure);
+    let id = checksum(&client.to_string());
+    let detail = "with 421 because the node is full or too busy".to_owned();
+    let trouble = Trouble::new(Fate::Deferred, Weight::Unsure, id, front.clock.now(), detail);
+    front.activity.flow.failed(FlowStep::Accept, source, trouble);
+}
+
+/// Returns the number by which messages are told apart. A client's retries count as one message, as
+/// does all mail of one stranger that the policy has decided about.
+fn message_id(weight: Weight, sender: &str, recipient: Option<&str>) -> u32 {
+    let recipient = recipient.filter(|_| weight >= Weight::Good);
+    checksum(sender).rotate_left(1) ^ recipient.map_or(0, mailbox_checksum)
 }
 
 impl Session {
-    pub(super) fn record_acceptance(&self) {
-        let Some(source) = source_name(&self.dialogue.personality) else { return };
-        let now = self.front.clock.now();
-        self.front.activity.flow.succeeded(FlowStep::Accept, source, now);
-        self.front.activity.flow.succeeded(FlowStep::PassRules, source, now);
+    const fn is_own_client(&self) -> bool {
+        self.dialogue.connection.authenticated.is_some() || self.dialogue.connection.is_relay_host
     }
 
-    /// Records a refusal with its witnesses: as a failure of the step `PassRules` if the client is
-    /// to blame, and otherwise of the step `Accept`.
-    pub(super) fn record_refusal(&self, rejection: &Rejection<'_>) {
+    /// Counts a message that has got its `250`.
+    pub(super) fn record_acceptance(&self, envelope: &Envelope) {
         let Some(source) = source_name(&self.dialogue.personality) else { return };
-        let blame = self.blame(rejection);
-        let witnesses = self.witnesses(rejection, blame);
+        let flow = &self.front.activity.flow;
+        let now = self.front.clock.now();
+        let recipients = &envelope.recipients;
+        let Some(hold) = &envelope.quarantine else {
+            return flow.passed(FlowStep::Accept, source, recipients.len(), now);
+        };
 
-        let mut detail = rejection.reply.codes();
-        if let Some(rule) = rejection.reply.rule().filter(|rule| rule.line > 0) {
+        let weight = match envelope.provenance.as_ref().map(|it| it.filters) {
+            Some(FilterVerdict::Malware) => Weight::Unsure,
+            Some(FilterVerdict::Spam) => Weight::Junk,
+            _ if hold.is_spam => Weight::Junk,
+            _ if self.is_own_client() => Weight::Good,
+            _ => Weight::Unsure,
+        };
+        let id = message_id(weight, &envelope.sender, recipients.first().map(|it| &*it.address));
+        let trouble = Trouble::new(Fate::Held, weight, id, now, "by a rule or filter".to_owned());
+        flow.failed(FlowStep::Accept, source, trouble.for_recipients(recipients.len()));
+    }
+
+    /// Counts a refusal. `mail` is the transaction, if a whole message is refused.
+    pub(super) fn record_refusal(&self, rejection: &Rejection<'_>, mail: Option<&MailTransaction>) {
+        let Some(source) = source_name(&self.dialogue.personality) else { return };
+        let Some(weight) = self.weight(rejection, mail) else { return };
+
+        let reply = rejection.reply;
+        let mut detail = format!("with {}", reply.codes());
+        if let Some(rule) = reply.rule().filter(|rule| rule.line > 0) {
             detail += &format!(" by line {} of the policy", rule.line);
         }
-        let step = if blame == Blame::Client { FlowStep::PassRules } else { FlowStep::Accept };
-        let failure = Failures::one(self.front.clock.now(), detail, &witnesses);
-        self.front.activity.flow.failed(step, source, &failure);
+        let recipients = mail.map_or(&[][..], |mail| &mail.recipients);
+        let recipient = rejection.recipient.or_else(|| recipients.first().map(|it| &*it.address));
+        let client = self.dialogue.connection.client.ip().to_string();
+        let id = message_id(weight, rejection.sender.unwrap_or(&client), recipient);
+        let fate = if reply.code() >= 500 { Fate::Lost } else { Fate::Deferred };
+        let trouble = Trouble::new(fate, weight, id, self.front.clock.now(), detail);
+        let trouble = trouble.for_recipients(recipients.len());
+        self.front.activity.flow.failed(FlowStep::Accept, source, trouble);
     }
 
-    /// Returns the witnesses of a refusal. The more clearly it is our fault, the more kinds it has.
-    fn witnesses(&self, rejection: &Rejection<'_>, blame: Blame) -> Vec<Witness> {
-        let connection = &self.dialogue.connection;
-        let client = connection.client.ip().to_string();
-        let login = connection.authenticated.as_deref();
-        let sender = checksum(login.or(rejection.sender).unwrap_or(&client));
-        let is_own_sender = login.is_some() || connection.is_relay_host;
-
-        let mut witnesses = Vec::new();
-        // Strangers also try the ports for our own senders, and may be the only clients there all
-        // night. Refusing them there is no sign of an outage.
-        if blame != Blame::Client || is_own_sender || self.dialogue.personality.role == Role::Mx {
-            witnesses.push((Kind::Sender, sender));
-        }
-        if is_own_sender {
-            witnesses.push((Kind::OwnSender, sender));
-        }
-        if blame != Blame::Client {
-            let victim = rejection.recipient.map_or(sender, mailbox_checksum);
-            // There may be no message id yet, so the client's address and port stand in for it.
-            witnesses.push((Kind::Message, checksum(&connection.client.to_string())));
-            if is_own_sender {
-                witnesses.push((Kind::OwnRecipient, victim));
-            }
-            if blame == Blame::Ours {
-                witnesses.push((Kind::Victim, victim));
-            }
-        }
-        witnesses
-    }
-
-    /// Decides whose fault a refusal is. Only a temporary one can be ours.
-    fn blame(&self, rejection: &Rejection<'_>) -> Blame {
+    /// Returns `None` if a refusal says nothing about the entrance.
+    fn weight(&self, rejection: &Rejection<'_>, mail: Option<&MailTransaction>) -> Option<Weight> {
         let reply = rejection.reply;
         // A node that sheds a flood does so without a rule, before it knows a sender.
         let is_shed = rejection.sender.is_none() && reply.rule().is_none();
-        // A softened reply is a permanent refusal that was made temporary. If a grace period has
-        // done that, it raises the alarm itself.
-        if reply.code() >= 500 || reply.is_softened() || is_shed {
-            return Blame::Client;
+        // A grace period, which softens replies, raises the alarm itself.
+        if is_shed || reply.is_softened() || rejection.stage == "auth" {
+            return None;
+        }
+        let is_permanent = reply.code() >= 500;
+        let is_unknown_address = rejection.stage == "rcpt"
+            && reply.status().is_some_and(|status| NO_SUCH_ADDRESS.contains(&status));
+        if is_unknown_address {
+            return None;
         }
 
+        let blame = if is_permanent { Blame::Client } else { self.blame(rejection) };
+        let is_own = self.is_own_client();
+        match (blame, mail.and_then(|mail| mail.bad_mail)) {
+            (Blame::Ours, _) => Some(Weight::Good),
+            (_, Some(ClientEvent::Infected)) => Some(Weight::Unsure),
+            (_, Some(_)) => Some(Weight::Junk),
+            (Blame::Unclear, _) => Some(if is_own { Weight::Good } else { Weight::Unsure }),
+            // The usual reason for deferring our own clients is a rate limit.
+            _ if is_own => Some(if is_permanent { Weight::Good } else { Weight::Unsure }),
+            // Strangers try to relay, and may be the only clients of the other ports all night.
+            _ if self.dialogue.personality.role != Role::Mx => None,
+            _ if reply.status().map(Status::subject_and_detail) == Some(NO_SUCH_SENDER) => None,
+            _ if rejection.recipient.is_some_and(|it| !self.is_for_our_domain(it)) => None,
+            _ if is_permanent && mail.is_some() => Some(Weight::Unsure),
+            _ => Some(Weight::Junk),
+        }
+    }
+
+    fn is_for_our_domain(&self, recipient: &str) -> bool {
+        self.policy().knows_domain(AddrSpec::new(recipient).domain())
+    }
+
+    /// Decides whose fault a temporary refusal is.
+    fn blame(&self, rejection: &Rejection<'_>) -> Blame {
+        let reply = rejection.reply;
         // This is set if the last verification of an address has failed temporarily.
         let unverified = self.dialogue.connection.unverified;
         if matches!(unverified, Some(Unverified::Sender)) {
@@ -145,13 +184,10 @@ impl Session {
     /// Decides whose fault it is that a recipient could not be verified. `subject` is the middle
     /// number of the reply's enhanced status code.
     fn blame_for_unverified(&self, recipient: &str, subject: Option<u16>) -> Blame {
-        let policy = self.policy();
-        if subject == Some(SUBJECT_MAILBOX)
-            || !policy.knows_domain(AddrSpec::new(recipient).domain())
-        {
+        if subject == Some(SUBJECT_MAILBOX) || !self.is_for_our_domain(recipient) {
             return Blame::Client;
         }
         // Anybody can make up addresses at a computer that is turned off.
-        if policy.account(recipient).is_some() { Blame::Ours } else { Blame::Unclear }
+        if self.policy().account(recipient).is_some() { Blame::Ours } else { Blame::Unclear }
     }
 }

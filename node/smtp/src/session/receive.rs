@@ -361,7 +361,7 @@ impl Session {
         let sender = Some(mail.facts.sender.as_str());
         self.note_rejection_for(
             &Rejection { stage, sender, recipient, reply },
-            &mail.recipients,
+            Some(mail),
             message_id,
         );
     }

@@ -1,9 +1,9 @@
 //! Logs refusals, and *softens* them while *soft bounce* is on, which means that a permanent one
 //! becomes temporary.
 
-use ppsw_base::{Owner, Recipient};
+use ppsw_base::Owner;
 use ppsw_mail::smtp::reply::Reply;
-use ppsw_policy::transaction::Driver as _;
+use ppsw_policy::transaction::{Driver as _, MailTransaction};
 
 use super::Session;
 use crate::events::{RefusedMail, Rejection};
@@ -21,18 +21,19 @@ impl Session {
 
     /// Reports a refusal to log and metrics.
     pub(super) fn note_rejection(&self, rejection: &Rejection<'_>) {
-        self.note_rejection_for(rejection, &[], "");
+        self.note_rejection_for(rejection, None, "");
     }
 
     /// Like [`Self::note_rejection`], for a message whose recipients were accepted.
     pub(super) fn note_rejection_for(
         &self,
         rejection: &Rejection<'_>,
-        recipients: &[Recipient],
+        mail: Option<&MailTransaction>,
         message_id: &str,
     ) {
         metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
-        self.record_refusal(rejection);
+        self.record_refusal(rejection, mail);
+        let recipients = mail.map_or(&[][..], |mail| &mail.recipients);
 
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };

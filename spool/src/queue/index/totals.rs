@@ -167,6 +167,13 @@ impl Index {
         later.take(limit).map(|(_, total)| total.clone()).collect()
     }
 
+    /// Counts the messages of a class whose ids are not older than `time`.
+    pub(in crate::queue) fn count_since(&self, total: &ClassTotal, time: UnixMs) -> u64 {
+        let range = Member::new(total.number, Key::MIN)..=Member::new(total.number, Key::MAX);
+        let newest_first = self.totals.members.range(range).rev();
+        newest_first.take_while(|member| member.key().id().second >= time.0 / 1_000).count() as u64
+    }
+
     /// Returns the first `limit` messages of a class after `after`.
     pub(in crate::queue) fn members(
         &self,

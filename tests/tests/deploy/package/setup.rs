@@ -122,7 +122,7 @@ fn tarball_takes_over_a_live_mx_without_a_bounce() {
         machine.until(&format!("{send} {user}@example.edu | grep '451 .*no users yet'"));
     }
     let status =
-        machine.until("ppswctl status | grep -A 1 '^Mail is flowing, but .* no users yet'");
+        machine.until("ppswctl status | grep -A 1 '^Mail for your own domains .* no users yet'");
     assert!(status.contains("ppswctl policy push"), "{status}");
     let cron = "swaks --server 127.0.0.1 --from root@example.edu --to postmaster@example.edu";
     machine.refuse(cron, "no users yet");

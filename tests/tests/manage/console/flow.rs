@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, BufRead as _, BufReader, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{Ipv4Addr, TcpListener, TcpStream},
     process::Command,
     thread::{self, sleep},
@@ -67,10 +67,11 @@ fn verdict_follows_filters_rules_logins_and_stores() {
     push(good.replace("deny dmarc=\"reject\"", "defer senders=\"*@example.org\""));
     office.says(FLOWING, "");
     assert!((0..3).all(|number| !office.receive(1, &format!("f{number}@example.org"), "anna")));
-    office.says("Mail is flowing, but no mail from the Internet has been", "of the policy.");
+    office.says("No mail from the Internet is accepted since", "of the policy.");
+    assert_eq!(office.cluster.ctl_json(&["status"])["flow"]["level"], "warning");
 
     push(format!("{good}dovecot_auth \"/nonexistent\"\n"));
-    assert!(office.receive(1, FRIEND, "anna"));
+    assert!((0..3).all(|_| office.receive(1, FRIEND, "anna")));
     office.says(FLOWING, "");
 
     wait_for("an empty queue", PATIENCE, || (office.queued() == 0).then_some(()));
@@ -93,7 +94,7 @@ fn verdict_follows_filters_rules_logins_and_stores() {
     office.ctl(&format!("queue cancel {rule}"));
 
     (0..3).for_each(|_| fail_to_log_in(&office, "carl"));
-    office.says("Users have been unable to log in", "Dovecot does not answer on any node.");
+    office.says("Users have been unable to log in", "Dovecot does not answer.");
     office.write("policy.kdl", &good);
     office.cluster.apply_config();
     office.says(FLOWING, "");
@@ -169,13 +170,13 @@ fn dead_policy_service_hanging_milter_and_full_node_are_noticed() {
     office.says("No mail from the Internet is accepted since", "of the policy.");
 
     push(format!("{good}smtp_accept_max 4\nsmtp_accept_reserve 0\n"));
-    assert!(office.receive(1, FRIEND, "anna"));
+    assert!((0..9).all(|_| office.receive(1, FRIEND, "anna")));
     office.says(FLOWING, "");
     let mx = office.cluster.node(1).mx;
     let idle =
-        (1..=10).map(|last| Client::connect_from(Ipv4Addr::new(127, 200, 9, last).into(), mx));
+        (1..=20).map(|last| Client::connect_from(Ipv4Addr::new(127, 200, 9, last).into(), mx));
     let _idle = Vec::from_iter(idle);
-    office.says("Mail is flowing, but no mail from the Internet", "the node is full or too busy.");
+    office.says("", "the node is full or too busy.");
 }
 
 #[test]
@@ -190,10 +191,56 @@ fn one_broken_login_is_no_outage_but_three_are() {
 
     (0..4).for_each(|_| fail_to_log_in(&office, "carl"));
     sleep(LASTING);
-    assert_eq!(office.sentence(), FLOWING);
+    assert_ne!(office.cluster.ctl_json(&["status"])["flow"]["level"], "critical");
     fail_to_log_in(&office, "dora");
     fail_to_log_in(&office, "emil");
     office.says("Users have been unable to log in", "");
+}
+
+/// Answers like a clamd with a signature that matches every message.
+fn find_a_virus(mut stream: &TcpStream) -> io::Result<()> {
+    let mut reader = BufReader::new(stream);
+    reader.read_until(0, &mut Vec::new())?;
+    loop {
+        let mut size = [0; 4];
+        reader.read_exact(&mut size)?;
+        if size == [0; 4] {
+            return stream.write_all(b"stream: Html.Test.Agent-1 FOUND\0");
+        }
+        reader.read_exact(&mut vec![0; u32::from_be_bytes(size) as usize])?;
+    }
+}
+
+#[test]
+fn scanner_that_refuses_everything_is_an_outage_but_guessed_addresses_are_not() {
+    let office = Office::start(1);
+    let clamd = TcpListener::bind("127.0.0.1:0").unwrap();
+    let filters =
+        format!("filters {{ clamd \"virus\" server=\"{}\"; }}\n", clamd.local_addr().unwrap());
+    thread::spawn(move || clamd.incoming().for_each(|it| _ = find_a_virus(&it.unwrap())));
+    let policy =
+        office.policy().replace("/- require passes=\"virus spam\"", "require passes=\"virus\"");
+    office.write("policy.kdl", &(policy + &filters));
+    office.cluster.apply_config();
+    office.cluster.confirm();
+
+    let receive = |number, user: &str| office.receive(1, &format!("f{number}@example.org"), user);
+    assert!((0..8).all(|number| !receive(number, &format!("nobody{number}"))));
+    sleep(LASTING);
+    assert_eq!(office.sentence(), FLOWING);
+    assert!((0..3).all(|number| !receive(number, "anna")));
+    office.says("Good mail has been taken for viruses", "");
+}
+
+#[test]
+fn rule_that_holds_all_incoming_mail_is_noticed() {
+    let office = Office::start(1);
+    office.edit("/- require passes=\"virus spam\"", "warn hold=\"looks odd\"");
+    office.cluster.apply_config();
+    let receive = |number| office.receive(1, &format!("f{number}@example.org"), "anna");
+    wait_for("the first hold", PATIENCE, || receive(0).then_some(()));
+    assert!((1..6).all(receive));
+    office.says("Most mail from the Internet has been held", "");
 }
 
 #[test]

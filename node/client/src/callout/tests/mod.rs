@@ -101,6 +101,7 @@ fn at(servers: &[&Server]) -> Destination {
         transport: "transport".into(),
         protocol: Protocol::Smtp,
         hosts: servers.iter().enumerate().map(host).collect(),
+        has_fixed_route: false,
         strip_nul: false,
         client: ClientOptions::default(),
         tls: Tls::May,

@@ -17,7 +17,6 @@ fn render(reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
     judged.status.flow = Some(flow::verdict(&flow::Facts {
         status: &view.status,
         standing: &view.standing,
-        hours: &<_>::default(),
         last_heard: &<_>::default(),
         awaits_users: false,
         now: view.taken,
@@ -266,7 +265,7 @@ fn unknown_partitions_are_not_shown_as_empty() {
     view.queue.unconfirmed = 31;
     let page = render(&[], &view, true);
     for text in [
-        "<li>the control group has no majority: nodes 1, 2 are down</li>",
+        "<li>the control group has no majority: nodes 1, 2 are down<p>",
         "partition 2 has no majority: nodes 1, 2 are down",
         "31 of these messages are unconfirmed, and there may be more",
         "Unknown.",

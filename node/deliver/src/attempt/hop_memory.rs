@@ -1,0 +1,41 @@
+//! Remembers what our own next hops have accepted and answered, for [`super::inquiry`].
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+};
+
+use ppsw_base::{MutexExt as _, UnixMs};
+use ppsw_policy::Answer;
+
+/// The most next hops that are remembered.
+const HOPS_MAX: usize = 2_000;
+
+/// What is known about each of our next hops, by its name.
+#[derive(Debug, Default)]
+pub(crate) struct HopMemory(Mutex<HashMap<String, Arc<Hop>>>);
+
+#[derive(Debug, Default)]
+pub(super) struct Hop {
+    pub(super) accepted: Mutex<Option<Accepted>>,
+    /// The latest answer about that envelope, and its time. The lock is held while the hop is asked.
+    pub(super) answer: tokio::sync::Mutex<Option<(UnixMs, Answer)>>,
+}
+
+/// The envelope that a hop has accepted last.
+#[derive(Clone, Debug)]
+pub(super) struct Accepted {
+    /// `None` for a stranger, whose address we do not use for ourselves.
+    pub(super) own_sender: Option<String>,
+    pub(super) recipient: String,
+}
+
+impl HopMemory {
+    pub(super) fn hop(&self, name: String) -> Arc<Hop> {
+        let mut hops = self.0.locked();
+        if hops.len() >= HOPS_MAX {
+            hops.clear();
+        }
+        Arc::clone(hops.entry(name).or_default())
+    }
+}
