@@ -101,7 +101,13 @@ pub(super) fn of_bounces<'o>(
     for obstacle in obstacles.filter(|it| it.status.is_permanent()) {
         let Some(weight) = mail.weight(obstacle) else { continue };
         let id = *message_id.get_or_insert_with(|| {
-            if mail.is_own { id_of(message.id) } else { id_for_stranger(sender, obstacle) }
+            // However many messages bounce at one full mailbox, they say little about the hop.
+            let is_full = obstacle.status.subject_and_detail() == MAILBOX_FULL;
+            if mail.is_own && !is_full {
+                id_of(message.id)
+            } else {
+                id_for_stranger(sender, obstacle)
+            }
         });
         let detail = format!("it bounces with the status {}", obstacle.status);
         troubles.push((&obstacle.hop, Trouble::new(Fate::Lost, weight, id, now, detail)));

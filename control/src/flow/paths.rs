@@ -173,14 +173,12 @@ impl Path<'_> {
         let finding = counts.judge(self.facts.now)?;
         let since = self.facts.time(finding.since.0);
         let detail = &finding.trouble.detail;
-        Some(if finding.kind.is_outage() && counts.passed(self.facts.now) == 0 {
-            OVERDUE.critical(format!(
-                "Mail has waited untried since {since}, and none leaves: {detail}"
-            ))
-        } else {
-            OVERDUE
-                .warning(format!("some has waited for its first attempt since {since}: {detail}"))
-        })
+        if counts.passed(self.facts.now) > 0 {
+            let text = format!("some has waited for its first attempt since {since}: {detail}");
+            return Some(OVERDUE.warning(text));
+        }
+        let text = format!("Mail has waited untried since {since}, and none leaves: {detail}");
+        Some(if finding.kind.is_outage() { OVERDUE.critical(text) } else { OVERDUE.doubt(text) })
     }
 
     fn losses_in_routing(&self) -> Option<Problem> {
@@ -228,7 +226,7 @@ impl Path<'_> {
     fn login_text(&self, finding: &Finding<'_>, since: &str) -> String {
         let users =
             if finding.is_total && finding.kind.is_outage() { "Users" } else { "Some users" };
-        let why = if finding.kind == Kind::Down { "does not answer" } else { "reports an error" };
+        let why = if finding.kind == Kind::Down { "did not answer" } else { "reported an error" };
         format!("{users} have been unable to log in{since}: {} {why}", self.name)
     }
 

@@ -100,8 +100,9 @@ fn rule_problem(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
     }
 
     let Some(order) = &rule.order else {
-        let text = format!("deliveries to {} are suspended until {until}", rule.destination);
-        return Some(STANDING.warning(text));
+        let text = format!("Deliveries to {} are suspended until {until}", rule.destination);
+        // This may be the only way out.
+        return Some(STANDING.doubt(text));
     };
     let verb = match order.verb() {
         pb::QueueVerb::Hold => "holds",

@@ -298,7 +298,7 @@ fn most_severe_problem_comes_first() {
         "No mail has been delivered since 02:19 UTC: operator rule 7 stops all of it.",
     );
     cluster.fail(2, FlowStep::Login, "Dovecot");
-    let logins = "Users have been unable to log in since 02:14 UTC: Dovecot does not answer.";
+    let logins = "Users have been unable to log in since 02:14 UTC: Dovecot did not answer.";
     cluster.says(Level::Critical, logins);
 }
 

@@ -46,7 +46,7 @@ const POLICY_SUBJECT: u16 = 7;
 /// name of the domain.
 fn our_hop<'a>(destination: &'a Destination, domain: &str) -> Option<&'a str> {
     let host = destination.best_host().filter(|_| destination.has_fixed_route);
-    named_hop(destination, domain).or(host.map(|host| host.name.as_str()))
+    named_hop(destination, domain).or_else(|| host.map(|host| host.name.as_str()))
 }
 
 /// Returns the hop that the destination names, or else the domain of the address.
@@ -66,7 +66,7 @@ pub(super) fn next_hop_of(
     NextHop { kind, name: domain.into_owned() }
 }
 
-/// Whether an address is in our own domains, and was accepted for the account of a user.
+/// Whether an address is in our own domains, and was accepted for a user whom the tables know.
 pub(super) fn is_known_mailbox(
     message: &QueuedMessage,
     routing: &dyn Routing,
@@ -74,21 +74,30 @@ pub(super) fn is_known_mailbox(
 ) -> bool {
     let is_account = address.recipients.iter().any(|number| {
         let entry = message.recipients.get(*number as usize);
-        entry.is_some_and(|it| matches!(it.recipient.owner, Owner::Account(_)))
+        let Some(Owner::Account(id)) = entry.map(|it| &it.recipient.owner) else { return false };
+        routing.configuration().is_none_or(|policy| policy.knows_mailbox(&id.address))
     });
     is_account && routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
 }
 
-/// Whether a reply looks like greylisting, or like a limit on our rate. Other people's servers also
-/// greylist with vague statuses, which our own servers use for their faults.
-pub(super) fn asks_for_patience(reply: &ServerReply, hop: HopKind) -> bool {
+/// Whether a reply looks like greylisting, or like a foreign server's limit on our rate. `is_own` says
+/// that the mail comes from one of our senders.
+pub(super) fn asks_for_patience(reply: &ServerReply, hop: HopKind, is_own: bool) -> bool {
+    if reply.code >= 500 || reply.blocks_our_address() {
+        return false;
+    }
     let codes = reply.status.subject_and_detail();
-    let is_vague = codes == (0, 0) || (codes == (2, 0) && reply.step == Step::Rcpt);
-    reply.code < 500
-        && !reply.blocks_our_address()
-        && (codes.0 == POLICY_SUBJECT
-            || reply.names_greylisting()
-            || (is_vague && hop == HopKind::ForeignDomain))
+    let is_by_policy = codes.0 == POLICY_SUBJECT;
+    reply.names_greylisting()
+        || match (hop, reply.step) {
+            // Other people's servers also greylist with statuses that ours use for their faults.
+            (HopKind::ForeignDomain, step) => {
+                is_by_policy || codes == (0, 0) || (codes == (2, 0) && step == Step::Rcpt)
+            }
+            (_, Step::Rcpt) => is_by_policy && reply.meaning().limit.is_none(),
+            (_, Step::Data) => is_by_policy && !is_own,
+            (_, Step::Connect | Step::Mail) => false,
+        }
 }
 
 impl DeliveryContext {
@@ -234,10 +243,13 @@ impl AttemptContext<'_> {
         }
 
         let codes = reply.status.subject_and_detail();
+        let is_own = self.message.is_from_own_sender();
         if CAUSED_BY_SIZE.contains(&codes) {
-            return if is_foreign { None } else { Some(Blame::Message) };
+            // A smarthost may also give this status if the quota of the sender is used up.
+            let is_lost = is_own && reply.code >= 500;
+            return (!is_foreign).then_some(if is_lost { Blame::Mailbox } else { Blame::Message });
         }
-        if asks_for_patience(reply, hop) {
+        if asks_for_patience(reply, hop, is_own) {
             return Some(Blame::Message);
         }
         // Anybody can mistype or make up an address.
@@ -256,8 +268,7 @@ impl AttemptContext<'_> {
         } else {
             is_temporary || codes.0 == SYSTEM_SUBJECT
         };
-        let is_good_mail = concerns_anybody || self.message.is_from_own_sender();
-        Some(if is_good_mail { Blame::Mailbox } else { Blame::Message })
+        Some(if concerns_anybody || is_own { Blame::Mailbox } else { Blame::Message })
     }
 
     /// Describes a failure. Without a destination, routing has found no server.

@@ -61,7 +61,7 @@ impl DeliveryContext {
             |sent: &DeliveryAnswer| matches!(sent.answer, RecipientResult::Delivered(_));
         if let Some((address, _)) = pairs.clone().find(|(_, sent)| is_delivered(sent)) {
             // A smarthost need not accept the postmaster as a sender, but a store does.
-            if is_own || is_known_mailbox(message, routing, address) {
+            if is_own || routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain()) {
                 let own_sender = is_own.then(|| delivery.sender_without_verp().into_owned());
                 let recipient = address.rcpt.address.clone();
                 *hop.accepted.locked() = Some(Accepted { own_sender, recipient });
@@ -72,7 +72,7 @@ impl DeliveryContext {
 
         let (address, reply) =
             pairs.find_map(|(to, sent)| Some((to, refusal_of_envelope(sent)?)))?;
-        if asks_for_patience(reply, next_hop.kind) {
+        if asks_for_patience(reply, next_hop.kind, is_own) {
             return None;
         }
         let inquiry = Inquiry {

@@ -513,6 +513,26 @@ async fn store_is_asked_whether_it_refuses_a_stranger_a_mailbox_or_everybody() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn refusal_of_our_own_mail_is_neither_greylisting_nor_a_full_mailbox() {
+    for (stage, reply, is_red) in [
+        (Step::Mail, "451 4.7.1 Service unavailable - try again later", true),
+        (Step::Data, "451 4.7.1 Service unavailable - try again later", true),
+        (Step::Rcpt, "450 4.7.1 Rate limit reached", true),
+        (Step::Data, "554 5.2.2 Mailbox full", true),
+        (Step::Rcpt, "450 4.7.1 Please come back later", false),
+        (Step::Data, "451 4.7.1 Greylisted", false),
+    ] {
+        let mut day = with_store(|_, _| None).await;
+        day.site.world.judge_by(move |step, _| (step == stage).then(|| reply.to_owned()));
+        for user in 1..7 {
+            day.put(SenderKind::User, "u0@own.example", &format!("u{user}@{OWN_DOMAIN}"), "");
+        }
+        pass(60.0).await;
+        assert_eq!(day.verdict().await.level() == Level::Critical, is_red, "{reply}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn archive_that_has_the_name_of_its_domain_hides_no_outage() {
     let mut table = table(false, &named("store", STORE));
     let vault = Destination { has_fixed_route: true, ..named("vault", SMARTHOST) };

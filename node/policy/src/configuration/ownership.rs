@@ -20,6 +20,15 @@ impl Configuration {
         self.routes().recorded_owner(address)
     }
 
+    /// Whether a table or a login shows that a mailbox exists. If a whole domain is routed to a store,
+    /// even a guessed address has an owner.
+    #[must_use]
+    pub fn knows_mailbox(&self, address: &str) -> bool {
+        let routes = self.routes();
+        let mailbox = routes.mailbox(address);
+        mailbox.is_some_and(|it| it.is_listed() || routes.login_entry(&it.address).is_some())
+    }
+
     /// Like [`Self::owner`], for a login. See [`Self::account`] for the names that open an account.
     #[must_use]
     pub fn owner_of_login(&self, user: &str) -> Owner {

@@ -253,3 +253,18 @@ async fn verification_sees_return_paths_as_deliveries_do() {
         assert_eq!(asked.0.lock().unwrap().pop(), expected, "{sender} to {to}");
     }
 }
+
+#[test]
+fn mailbox_is_listed_only_if_a_table_names_it() {
+    let configuration = gateway(
+        r#"qualify_domain "relay.example"
+        acl "mx" { rcpt { deny } }
+        routers {
+            manualroute "users" route="{table:users:{local_part}}" transport="lmtp"
+            manualroute "others" domains="relay.example" route="192.0.2.25" transport="lmtp"
+        }
+        transports { lmtp "lmtp" }"#,
+    );
+    assert!(configuration.knows_mailbox("anna@relay.example"));
+    assert!(!configuration.knows_mailbox("guessed@relay.example"));
+}

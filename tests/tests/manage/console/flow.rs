@@ -94,7 +94,7 @@ fn verdict_follows_filters_rules_logins_and_stores() {
     office.ctl(&format!("queue cancel {rule}"));
 
     (0..3).for_each(|_| fail_to_log_in(&office, "carl"));
-    office.says("Users have been unable to log in", "Dovecot does not answer.");
+    office.says("Users have been unable to log in", "Dovecot did not answer.");
     office.write("policy.kdl", &good);
     office.cluster.apply_config();
     office.says(FLOWING, "");
