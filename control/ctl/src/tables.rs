@@ -208,7 +208,7 @@ fn print_activation(
 fn explain_refusal(refusal: pb::Refusal) -> String {
     let pb::Refusal { lines, forcible, open_relay } = refusal;
     let hint = if open_relay {
-        "\nIf this is intended, use --allow-open-relay rather than --force"
+        "\nIf this is intended, add --allow-open-relay"
     } else if forcible {
         "\nIf this is intended, use --force"
     } else {

@@ -43,7 +43,7 @@ pub(crate) struct Push {
     pub(crate) expected: u64,
     /// Who pushes, and why.
     pub(crate) credit: pb::Credit,
-    /// Whether to skip the checks for shrunken tables and open relays.
+    /// Whether tables may shrink. If none does, it allows an open relay instead.
     pub(crate) force: bool,
     pub(crate) allow_open_relay: bool,
 }
@@ -110,10 +110,8 @@ async fn try_push(
     // The objections are lines of text, one for each way in which the policy is an open relay.
     let mut open_relays = compiled.objections().await;
     open_relays.truncate(limits::REFUSAL_LINES_MAX);
-    if !push.force {
-        let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
-        check_shrinkage_and_open_relays(context, compiled.as_ref(), &separate, objections)?;
-    }
+    let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
+    check_shrinkage_and_open_relays(context, compiled.as_ref(), &separate, objections, push.force)?;
 
     let entries = compiled.entries();
     // The version records whether a check was overruled. An open relay gets this far only with
@@ -138,14 +136,19 @@ async fn try_push(
     Ok(Some(ActivationOutcome::Activated(activated)))
 }
 
-/// Makes the checks that `--force` skips: no table that the push replaces may shrink much, and
-/// there must be no `open_relays`.
+/// Checks that no table that the push replaces shrinks much, and that there are no `open_relays`.
+/// With `force`, one of the two is allowed.
 fn check_shrinkage_and_open_relays(
     context: &Context,
     compiled: &dyn Compiled,
     separate: &BTreeSet<&str>,
     open_relays: Vec<String>,
+    force: bool,
 ) -> Result<(), VersionError> {
+    // A site that is open on purpose may give `--force` with every push.
+    if force && (open_relays.is_empty() || !context.hooks.open_relays().is_empty()) {
+        return Ok(());
+    }
     // Edits go on during the push, so the newest state says which tables have them.
     let journal = Arc::clone(&context.state().journal);
     let edited: BTreeSet<&str> = journal.tables_since(0).map(|table| table.path.as_str()).collect();
@@ -155,6 +158,10 @@ fn check_shrinkage_and_open_relays(
         !separate.contains(path) && !edited.contains(path) && !is_bookkeeping(path)
     });
 
+    if force {
+        // The operator has probably given it for the table, and knows nothing of the relay.
+        return if lines.is_empty() { Ok(()) } else { Err(VersionError::OpenRelay(open_relays)) };
+    }
     if !lines.is_empty() {
         lines.extend(open_relays);
         lines.truncate(limits::REFUSAL_LINES_MAX);

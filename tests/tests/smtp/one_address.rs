@@ -161,6 +161,13 @@ fn open_relay_needs_a_flag(site: &Site) {
     };
     let (code, text) = site.push(&open(26), &[]);
     assert!(code == 1 && text.contains("--allow-open-relay"), "{text}");
+    // `--force` for a table that is emptied must not open the relay too.
+    let inside = site.dir.join("tables/inside");
+    let networks = fs::read(&inside).unwrap();
+    fs::write(&inside, "").unwrap();
+    let (code, text) = site.push(&open(26), &["--force"]);
+    assert!(code == 1 && text.contains("add --allow-open-relay"), "{text}");
+    fs::write(&inside, networks).unwrap();
     let (code, text) = site.push(&open(26), &["--force"]);
     assert!(code == 0 && text.contains("warning: OPEN RELAY"), "{text}");
     let (code, text) = site.push(&open(27), &["--allow-open-relay"]);

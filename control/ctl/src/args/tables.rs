@@ -15,7 +15,7 @@ pub(crate) struct Push {
     /// Author, if the credentials are shared.
     #[arg(long, default_value = "")]
     pub(crate) author: String,
-    /// Push even if a table shrinks by more than a quarter and by more than four entries. Also implies --allow-open-relay, with a warning.
+    /// Push even if a table shrinks by more than a quarter and by more than four entries. If none does, it implies --allow-open-relay, with a warning.
     #[arg(long)]
     pub(crate) force: bool,
     /// Push even if the policy is an open relay.
