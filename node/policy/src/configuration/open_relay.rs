@@ -17,6 +17,7 @@
 //! second, unrelated network. `far_from` tells a relay for everybody from one for a very wide
 //! network.
 
+mod unconfined;
 mod warnings;
 mod wide_networks;
 

@@ -260,8 +260,12 @@ fn compile_transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Tran
             "randomize" => compiled.randomize = setting.flag(&mut compiler.errors),
             "tls" => set_tls(&setting, &mut compiled, compiler)?,
             "hosts" => {
-                compiled.hosts =
-                    setting.text("hosts", &mut compiler.errors).map(ManualRoute::written);
+                let hosts = setting.text("hosts", &mut compiler.errors);
+                if let Some(hosts) = hosts.filter(|hosts| hosts.contains('{')) {
+                    let fault = "`hosts` has no placeholders, so this mail would wait; use a `manualroute` router";
+                    compiler.warn(setting.span, hosts, Some(fault.to_owned()));
+                }
+                compiled.hosts = hosts.map(ManualRoute::written);
             }
             "forward-from" if protocol != Protocol::Smtp => {
                 compiler.errors.at(setting.span, "forward-from is only for smtp transports");

@@ -239,3 +239,33 @@ async fn count_by_sessions(configuration: &Configuration) -> u128 {
     }
     count
 }
+
+#[tokio::test]
+async fn verification_protects_only_if_each_router_is_confined() {
+    let by_sender = r#"manualroute "r" route="{table:t:{sender_domain}}""#;
+    let by_domain = r#"manualroute "r" route="{table:t:{domain}}""#;
+    for (rule, router, is_warned) in [
+        ("", by_sender, true),
+        ("", r#"nexthop "r" tables="patterns/p" tables-only=#true"#, true),
+        ("", r#"dnslookup "r" local-parts="postmaster abuse""#, true),
+        ("", by_domain, false),
+        ("", r#"dnslookup "r" domains="corp.example" local-parts="postmaster""#, false),
+        (r#"require domains="corp.example";"#, by_sender, false),
+    ] {
+        let policy = format!(
+            r#"acl "mx" {{ rcpt {{ {rule} require verify="recipient"; accept }} }}
+            personality "mx" name="mx.corp.example"
+            routers {{ {router} transport="smtp" }}
+            transports {{ smtp "smtp" }}"#
+        );
+        let files = [
+            (POLICY, &*policy),
+            ("tables/t", "corp.example smtp.provider.example\n"),
+            ("patterns/p", "/books\\.example/ smtp:\n"),
+        ];
+        let files = BTreeMap::from(files.map(|(path, text)| (path.to_owned(), text.into())));
+        let found = Configuration::from_files(&files).unwrap().relay_warnings().await;
+        let is_named = found.iter().any(|it| it.line == 3 && it.what.contains("not confined"));
+        assert_eq!(is_named, is_warned, "{router}: {found:?}");
+    }
+}

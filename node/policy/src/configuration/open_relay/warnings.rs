@@ -24,6 +24,7 @@ use crate::{
     configuration::{Configuration, simulated::permissive_context},
     files::POLICY,
     language::example::Suffixes,
+    route::router::Router,
     tables::TableError,
 };
 
@@ -38,12 +39,35 @@ impl Configuration {
         let mut warnings = Vec::new();
         for personality in &self.personality_names() {
             let routes_foreign_domains = self.routes_foreign_domains(personality).await;
-            let found = self.warnings_about(personality, routes_foreign_domains);
+            let mut found = self.warnings_about(personality, routes_foreign_domains);
+            if !routes_foreign_domains {
+                found.extend(self.warnings_about_routers(personality));
+            }
             if !found.is_empty() && self.first_path(personality, routes_foreign_domains).is_none() {
                 warnings.extend(found);
             }
         }
         warnings
+    }
+
+    /// Warns if only the verification of recipients protects a personality, and a router may take any
+    /// domain.
+    fn warnings_about_routers(&self, personality: &str) -> Vec<TableError> {
+        let routers = Vec::from_iter(self.unconfined_routers());
+        if routers.is_empty() || self.first_path(personality, true).is_none() {
+            return Vec::new();
+        }
+        let warning = |router: &Router| TableError {
+            file: POLICY.to_owned(),
+            line: router.place.line as usize,
+            what: format!(
+                "the personality {personality:?} accepts whatever the routers take, and router {} \
+                 is not confined to listed domains, so a stranger may be able to relay; give it \
+                 `domains`, or require `domains` in the acl",
+                router.name
+            ),
+        };
+        routers.into_iter().map(warning).collect()
     }
 
     fn warnings_about(&self, personality: &str, routes_foreign_domains: bool) -> Vec<TableError> {
