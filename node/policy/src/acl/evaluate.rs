@@ -498,7 +498,8 @@ impl Evaluation<'_> {
             }
             Step::AddHeader(name, value) => {
                 let name = name.to_string();
-                let value = value.fill_reply(self);
+                let value =
+                    crate::language::slots::field_text(&name, value.fill_variable(self).span());
                 self.add_edit(Edit::AddField { name, value });
             }
             Step::RemoveHeader(name) => {

@@ -142,6 +142,26 @@ async fn message_is_held_if_its_copy_would_carry_a_route_to_the_next_hop() {
 }
 
 #[tokio::test]
+async fn route_behind_a_catch_all_is_not_carried_to_the_host_of_a_rule() {
+    let site = Site {
+        rcpt: r#"warn { set "acl_m_user" "{local_part}" }"#,
+        data: r#"warn redirect="{var:acl_m_user}@quarantine.corp.example""#,
+        router: r#"redirect "all" domains="corp.example" to="office@far.example""#,
+        ..Site::default()
+    };
+    let found = site.result(EVE, "victim%far.example@corp.example").await;
+    assert!(found.starts_with("hold: a rule cannot add"), "{found}");
+    assert_eq!(site.result(EVE, ANNA).await, "redirect anna@quarantine.corp.example");
+}
+
+#[tokio::test]
+async fn sender_adds_no_address_to_an_added_field() {
+    let data = r#"warn add-header="From: \"{sender}\" <forms@corp.example>""#;
+    let found = Site { data, ..Site::default() }.result(r#""x <b@c>, y"@home.example"#, ANNA).await;
+    assert_eq!(found, r#""\"x <b@c>, y\"@home.example" <forms@corp.example>"#);
+}
+
+#[tokio::test]
 async fn copy_for_a_known_mailbox_may_have_a_route_in_its_suffix() {
     let site =
         Site { rcpt: ACCESS, pattern: "/^(.*)@/ BCC anna+$1@corp.example", ..Site::default() };

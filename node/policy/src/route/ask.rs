@@ -550,13 +550,17 @@ impl AddressResolver<'_> {
         outcome
     }
 
+    /// Whether the message comes from an untrusted client. A verification does not know yet who sends
+    /// the message, and must not refuse our own clients.
+    pub(super) fn is_for_stranger(&self, view: &View<'_>) -> bool {
+        view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger)
+    }
+
     /// Returns an error if an untrusted client (a stranger) has put a source route into an address
     /// through the sender. The next host trusts us and may follow the route, so together we would
     /// be an open relay.
     fn untrusted_route_error(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
-        // A verification does not know yet who sends the message, and must not refuse our own clients.
-        let is_stranger = view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger);
-        if !address.has_unchecked_route || !is_stranger {
+        if !address.has_unchecked_route || !self.is_for_stranger(view) {
             return None;
         }
         let slot = "a local part for a stranger, because its %, ! or @ may be taken for a route";

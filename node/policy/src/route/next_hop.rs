@@ -48,6 +48,8 @@ struct Route {
     /// Whether a table entry has named the transport, or `error`, `retry` or `discard` in its
     /// place. An entry such as `:[gw.example]` does not count, so `tables-only` declines it.
     is_listed: bool,
+    /// Whether a part of an address has gone into the name of the transport.
+    is_chosen: bool,
 }
 
 /// The TLS policy for the hosts of one next hop.
@@ -68,6 +70,9 @@ impl AddressResolver<'_> {
         taking_routers: &[usize],
     ) -> RouterOutcome {
         let Route { disposition, hops_or_reason, .. } = match self.route_for(options, view) {
+            Ok(route) if route.is_chosen && self.is_for_stranger(view) => {
+                return outcome_for_bad_value(router, &BadValue::ChosenTransport);
+            }
             Ok(route) if options.tables_only && !route.is_listed => {
                 return declines("its tables name no transport");
             }
@@ -186,11 +191,12 @@ impl Route {
         let hops_or_reason = value_for_sender(options.sender_relayhosts.as_ref(), facts, sender);
         let hops_or_reason = hops_or_reason.unwrap_or_else(|| Span::from(relayhost).into());
         let disposition = Disposition::Transport(options.defaults.transport);
-        let mut route = Self { disposition, hops_or_reason, is_listed: false };
+        let mut route = Self { disposition, hops_or_reason, is_listed: false, is_chosen: false };
         if let Some(value) = value_for_sender(options.sender_transports.as_ref(), facts, sender) {
             let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed = disposition.is_some();
+            route.is_chosen = disposition.is_some() && syntax::has_chosen_transport(value.span());
             // For a sender, a transport alone (`slow:`) keeps the relay host. A bare `error:` or
             // `retry:` must clear it, or the name of the host would become the text of the reason.
             if !hops_or_reason.is_empty() || !matches!(route.disposition, Disposition::Transport(_))
@@ -202,6 +208,9 @@ impl Route {
             let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed |= disposition.is_some();
+            if disposition.is_some() {
+                route.is_chosen = syntax::has_chosen_transport(value.span());
+            }
             // For a recipient, `slow:` also clears the relay host, so that the mail goes to the
             // transport's `hosts` or to the recipient's domain. Only `:` changes nothing, which
             // exempts an address from a less specific entry.

@@ -159,6 +159,26 @@ async fn capture_adds_no_next_hop() {
 }
 
 #[tokio::test]
+async fn only_our_own_senders_can_choose_a_transport() {
+    let router = r#"nexthop "r" tables="patterns/p" transport="smtp""#;
+    let site = Site { router, pattern: r"/\+([a-z]+)@/ $1:", ..Site::default() };
+    for recipient in ["a+p@old.example", "a+discard@old.example"] {
+        let found = site.routed(SENDER, recipient).await.concat();
+        assert!(found.starts_with("defers") && found.contains("choose the transport"), "{found}");
+    }
+    assert_eq!(site.routed_for(SenderKind::User, SENDER, "a+p@old.example").await, ["/bin/true"]);
+}
+
+#[tokio::test]
+async fn path_in_an_option_is_not_left() {
+    let site = Site { router: PIPE, command: "/p --folder={local_part}/new", ..Site::default() };
+    assert_eq!(site.routed(SENDER, "anna@old.example").await, ["/p|--folder=anna/new"]);
+    let absolute = site.routed(SENDER, "/etc/cron.d@old.example").await;
+    assert_misfits(&absolute, "the start of a relative path");
+    assert_misfits(&site.routed(SENDER, "\"../x\"@old.example").await, "a part of a path");
+}
+
+#[tokio::test]
 async fn local_part_chooses_no_program_elsewhere() {
     let site = Site { router: PIPE, command: "/opt/queues/{local_part}", ..Site::default() };
     assert_eq!(site.routed(SENDER, "sales@old.example").await, ["/opt/queues/sales"]);

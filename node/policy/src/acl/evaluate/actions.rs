@@ -198,7 +198,7 @@ impl Evaluation<'_> {
         match usable_address(address) {
             Ok(new) => {
                 let address = new.text("");
-                if new.adds_route {
+                if new.carries_route {
                     self.note_unchecked_route(&address);
                 }
                 edit(address)

@@ -68,7 +68,10 @@ impl Evaluation<'_> {
             Step::LockUser(reason) => format!("lock the user: {:?}", reason.fill_reply(self)),
             Step::Log(text) => format!("log {:?}", text.fill_reply(self)),
             Step::Delay(delay) => format!("delay {}", delay.fill_reply(self)),
-            Step::AddHeader(name, value) => format!("add {name}: {}", value.fill_reply(self)),
+            Step::AddHeader(name, value) => format!(
+                "add {name}: {}",
+                crate::language::slots::field_text(name, value.fill_variable(self).span())
+            ),
             Step::RemoveHeader(name) => format!("remove {name}"),
             Step::ChangeHeader(pattern) => pattern.describe(),
             Step::PrefixSubject(tag) => format!("prefix the subject with {}", tag.fill_reply(self)),

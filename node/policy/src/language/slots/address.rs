@@ -26,6 +26,9 @@ pub(crate) struct NewAddress {
     /// Whether a value that is not from the recipient has put a source route, such as `user%host`
     /// or `host!user`, into the local part.
     pub(crate) adds_route: bool,
+    /// Whether any value has done that. The recipient was checked only for the way that it would
+    /// have taken by itself.
+    pub(crate) carries_route: bool,
     /// The domain and the route in the local part, as far as they contain values.
     pub(crate) open_names: Vec<OpenName>,
 }
@@ -65,6 +68,7 @@ impl NewAddress {
         new_address.adds_route = local.values().any(|value| {
             value.text.contains(ROUTE_MARKS) && value.origin.is_some_and(|it| !it.is_recipient)
         });
+        new_address.carries_route = local.values().any(|value| value.text.contains(ROUTE_MARKS));
         new_address.open_names.extend(written_route(local).and_then(OpenName::of));
         if let Some(domain) = domain {
             new_address.domain = Some(Domain::read(domain)?.0);
@@ -87,7 +91,8 @@ impl NewAddress {
         }
         let new_address = Self::of_text(address);
         let name = OpenName::ending_with(AddrSpec::new(address).domain(), text.written_end());
-        Ok(Self { adds_route: has_route(address), open_names: vec![name], ..new_address })
+        let adds_route = has_route(address);
+        Ok(Self { adds_route, carries_route: adds_route, open_names: vec![name], ..new_address })
     }
 }
 

@@ -32,21 +32,28 @@ pub(crate) struct Operand(pub(crate) String);
 
 impl Meaning for Operand {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
-        // An argument with a written slash is a path, which a value must not leave.
-        if let Some((first_component, _)) = text.split_once(&['/']) {
-            if first_component.written().is_none()
-                && first_component.shown().split('/').next() == Some("")
-            {
-                return Err(Misfit::new(first_component.shown(), "the start of a relative path"));
-            }
-            // A value may contain slashes, as SRS addresses and mail folders do, but no `..` part.
-            if let Some(name) =
-                names_with_values(text).find(|name| name.split('/').any(|part| part == ".."))
-            {
-                return Err(Misfit::new(name, "a part of a path"));
-            }
+        check_path(text)?;
+        // In `--folder=inbox/new`, the path begins after the equals sign.
+        if let Some((name, value)) = text.split_once(&['='])
+            && name.split_once(&['/']).is_none()
+        {
+            check_path(value)?;
         }
         Ok(Self(text.shown().to_owned()))
+    }
+}
+
+/// A text with a written slash is a path, which a value must not leave.
+fn check_path(text: Span<'_>) -> Result<(), Misfit> {
+    let Some((first_component, _)) = text.split_once(&['/']) else { return Ok(()) };
+    if first_component.written().is_none() && first_component.shown().split('/').next() == Some("")
+    {
+        return Err(Misfit::new(first_component.shown(), "the start of a relative path"));
+    }
+    // A value may contain slashes, as SRS addresses and mail folders do, but no `..` part.
+    match names_with_values(text).find(|name| name.split('/').any(|part| part == "..")) {
+        Some(name) => Err(Misfit::new(name, "a part of a path")),
+        None => Ok(()),
     }
 }
 

@@ -8,12 +8,14 @@
 //! are, and what each of them is. A value only ever fills the slot in which it stands.
 
 mod address;
+mod address_field;
 mod argument;
 mod name;
 mod table_name;
 mod wording;
 
 pub(crate) use address::{NewAddress, OneAddress, bracketed};
+pub(crate) use address_field::field_text;
 pub(crate) use argument::{Argument, Operand, ProgramPath};
 pub(crate) use name::{DnsKey, Domain, OpenName, check_host};
 use ppsw_mail::message::Status;

@@ -25,6 +25,10 @@ pub(crate) enum BadValue {
     )]
     Transport(String),
     #[error(
+        "a stranger's address may not choose the transport; write its name instead of a capture such as $1"
+    )]
+    ChosenTransport,
+    #[error(
         "{0:?} is not a next hop; write DOMAIN, [HOST] or [ADDRESS], each optionally with :PORT"
     )]
     Hop(String),
@@ -80,6 +84,11 @@ pub(crate) fn entry<'v>(
         _ => return Err(BadValue::Transport(name.to_owned())),
     };
     Ok((disposition, rest.trim()))
+}
+
+/// Whether a capture is part of the transport in `TRANSPORT:NEXTHOP`.
+pub(crate) fn has_chosen_transport(value: Span<'_>) -> bool {
+    !value.split_once(&[':']).map_or(value, |(name, _)| name).has_only_empty_values()
 }
 
 /// A next hop.
