@@ -228,7 +228,7 @@ mod tests {
             ("|/usr/bin/filter -t root,bob", ":defer:"),
             ("a@x, Smith, John john@x", "a@x"),
             ("root, c@@x, bob", "root, bob"),
-            ("root, |/usr/bin/vacation", "root"),
+            ("root, |/usr/bin/vacation -a root", "root"),
         ] {
             let (entries, _) = load("virtual", "", format!("kept {value}").as_bytes()).unwrap();
             assert_eq!(entries, format!("kept={expected}"), "{value}");

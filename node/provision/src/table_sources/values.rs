@@ -109,10 +109,15 @@ fn members(value: &str) -> Vec<Item<'_>> {
     members
 }
 
-/// Whether an item has several words, as a name or a command has. Its text may then extend beyond
-/// the commas around it.
-fn is_phrase(item: &Item<'_>) -> bool {
-    matches!(item, Item::Forbidden(text) if text.contains(' '))
+/// Whether a bad item with several words may begin at `index`. A name can begin before a comma, and
+/// the arguments of a command can go on after any.
+fn may_begin_phrase(items: &[Item<'_>], index: usize) -> bool {
+    let phrase = |item: &Item<'_>| match *item {
+        Item::Forbidden(text) if text.contains(' ') => Some(text.starts_with(['|', '/', '"'])),
+        _ => None,
+    };
+    let is_before_name = items.get(index + 1).and_then(phrase) == Some(false);
+    is_before_name || phrase(&items[index]).is_some()
 }
 
 impl Checker<'_> {
@@ -203,16 +208,18 @@ impl Checker<'_> {
         if items.len() < 2 {
             return self.note(key, &why);
         }
-        let has_phrase = items.iter().any(is_phrase);
-        for item in items {
-            let (Item::Address(text) | Item::Forbidden(text)) = item else {
+        // Whatever follows the first such item is doubtful, so a long list is searched only once.
+        let first_doubtful = (0..items.len()).find(|index| may_begin_phrase(&items, *index));
+        for (index, item) in items.iter().enumerate() {
+            let is_doubtful = first_doubtful.is_some_and(|first| index >= first);
+            let (Item::Address(text) | Item::Forbidden(text)) = *item else {
                 self.note(key, "expected either addresses or `:fail:`, found both");
                 continue;
             };
             match self.fault(key, text) {
                 Some(why) => self.note(key, &why),
                 // The first word of `Smith, John john@example.org` is not the user `smith`.
-                None if has_phrase && AddrSpec::new(text).parts().is_none() => {
+                None if is_doubtful && AddrSpec::new(text).parts().is_none() => {
                     self.note(key, &format!("{text:?} may be part of the bad text beside it"));
                 }
                 None => good.push(text.to_owned()),
