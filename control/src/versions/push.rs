@@ -111,7 +111,11 @@ async fn try_push(
     let mut open_relays = compiled.objections().await;
     open_relays.truncate(limits::REFUSAL_LINES_MAX);
     let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
-    check_shrinkage_and_open_relays(context, compiled.as_ref(), &separate, objections, push.force)?;
+    if push.force {
+        check_forced(context, compiled.as_ref(), &separate, manifest, objections)?;
+    } else {
+        check_shrinkage_and_open_relays(context, compiled.as_ref(), &separate, objections)?;
+    }
 
     let entries = compiled.entries();
     // The version records whether a check was overruled. An open relay gets this far only with
@@ -136,32 +140,53 @@ async fn try_push(
     Ok(Some(ActivationOutcome::Activated(activated)))
 }
 
-/// Checks that no table that the push replaces shrinks much, and that there are no `open_relays`.
-/// With `force`, one of the two is allowed.
-fn check_shrinkage_and_open_relays(
+/// Describes the tables that the push shrinks much, among those for which `counts` holds.
+fn shrunk_tables(
     context: &Context,
     compiled: &dyn Compiled,
     separate: &BTreeSet<&str>,
-    open_relays: Vec<String>,
-    force: bool,
-) -> Result<(), VersionError> {
-    // A site that is open on purpose may give `--force` with every push.
-    if force && (open_relays.is_empty() || !context.hooks.open_relays().is_empty()) {
-        return Ok(());
-    }
+    counts: impl Fn(&str) -> bool,
+) -> Vec<String> {
     // Edits go on during the push, so the newest state says which tables have them.
     let journal = Arc::clone(&context.state().journal);
     let edited: BTreeSet<&str> = journal.tables_since(0).map(|table| table.path.as_str()).collect();
     // The push does not replace separate or edited tables, so it cannot be what shrinks them.
     // "Bookkeeping" tables, such as histories and bounce records, are written only by the cluster.
-    let mut lines = activate::shrunk(context, compiled, |path| {
-        !separate.contains(path) && !edited.contains(path) && !is_bookkeeping(path)
-    });
+    activate::shrunk(context, compiled, |path| {
+        !separate.contains(path) && !edited.contains(path) && !is_bookkeeping(path) && counts(path)
+    })
+}
 
-    if force {
-        // The operator has probably given it for the table, and knows nothing of the relay.
-        return if lines.is_empty() { Ok(()) } else { Err(VersionError::OpenRelay(open_relays)) };
+/// Refuses to open a relay with a `--force` that a smaller table needs, because the operator has
+/// probably given it for the table, and knows nothing of the relay.
+fn check_forced(
+    context: &Context,
+    compiled: &dyn Compiled,
+    separate: &BTreeSet<&str>,
+    manifest: &Manifest,
+    open_relays: Vec<String>,
+) -> Result<(), VersionError> {
+    // A site that is open on purpose may give `--force` with every push.
+    if open_relays.is_empty() || !context.hooks.open_relays().is_empty() {
+        return Ok(());
     }
+    // Scripts that replace a whole policy by an open one remove tables, and must keep working.
+    let pushed = BTreeSet::from_iter(manifest.paths());
+    if shrunk_tables(context, compiled, separate, |path| pushed.contains(path)).is_empty() {
+        return Ok(());
+    }
+    Err(VersionError::OpenRelay(open_relays))
+}
+
+/// Makes the checks that `--force` skips: no table that the push replaces may shrink much, and
+/// there must be no `open_relays`.
+fn check_shrinkage_and_open_relays(
+    context: &Context,
+    compiled: &dyn Compiled,
+    separate: &BTreeSet<&str>,
+    open_relays: Vec<String>,
+) -> Result<(), VersionError> {
+    let mut lines = shrunk_tables(context, compiled, separate, |_| true);
     if !lines.is_empty() {
         lines.extend(open_relays);
         lines.truncate(limits::REFUSAL_LINES_MAX);
