@@ -70,7 +70,9 @@ impl AddressResolver<'_> {
         taking_routers: &[usize],
     ) -> RouterOutcome {
         let Route { disposition, hops_or_reason, .. } = match self.route_for(options, view) {
-            Ok(route) if route.is_chosen && self.is_for_stranger(view) => {
+            Ok(route)
+                if route.is_chosen && self.is_for_stranger(view) && self.ends_here(&route) =>
+            {
                 return outcome_for_bad_value(router, &BadValue::ChosenTransport);
             }
             Ok(route) if options.tables_only && !route.is_listed => {
@@ -162,6 +164,18 @@ impl AddressResolver<'_> {
     pub(super) fn is_refused(&self, options: &NextHop, view: &View<'_>) -> bool {
         self.route_for(options, view)
             .is_ok_and(|route| matches!(route.disposition, Disposition::Error))
+    }
+
+    /// Whether a route drops the mail, or gives it to a program or list instead of a server.
+    fn ends_here(&self, route: &Route) -> bool {
+        match route.disposition {
+            Disposition::Transport(index) => {
+                let protocol = self.routes.routing.transports[index].protocol;
+                !matches!(protocol, Protocol::Smtp | Protocol::Lmtp)
+            }
+            Disposition::Discard => true,
+            Disposition::Error | Disposition::Retry => false,
+        }
     }
 
     /// Whether a router with `tables-only` declines an address.

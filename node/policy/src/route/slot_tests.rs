@@ -159,7 +159,7 @@ async fn capture_adds_no_next_hop() {
 }
 
 #[tokio::test]
-async fn only_our_own_senders_can_choose_a_transport() {
+async fn stranger_cannot_choose_a_program_as_transport() {
     let router = r#"nexthop "r" tables="patterns/p" transport="smtp""#;
     let site = Site { router, pattern: r"/\+([a-z]+)@/ $1:", ..Site::default() };
     for recipient in ["a+p@old.example", "a+discard@old.example"] {
@@ -167,6 +167,9 @@ async fn only_our_own_senders_can_choose_a_transport() {
         assert!(found.starts_with("defers") && found.contains("choose the transport"), "{found}");
     }
     assert_eq!(site.routed_for(SenderKind::User, SENDER, "a+p@old.example").await, ["/bin/true"]);
+    // Tables that choose among the transports to servers must keep working.
+    let site = Site { pattern: r"/\+(smtp|lmtp)@/ $1:[store]:24", ..site };
+    assert_eq!(site.routed(SENDER, "a+lmtp@old.example").await, ["a+lmtp@old.example at store:24"]);
 }
 
 #[tokio::test]
