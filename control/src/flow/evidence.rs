@@ -44,7 +44,9 @@ impl Mail<'_> {
     fn weight(self, obstacle: &Obstacle) -> Option<Weight> {
         let codes = obstacle.status.subject_and_detail();
         let is_ours = obstacle.hop.kind != HopKind::ForeignDomain;
-        let good = if self.is_own && is_ours { Weight::Own } else { Weight::Good };
+        let is_about_mailbox = codes.0 == MAILBOX_FULL.0;
+        let good =
+            if self.is_own && is_ours && !is_about_mailbox { Weight::Own } else { Weight::Good };
         Some(match obstacle.blame {
             Blame::Hop if obstacle.hop.kind == HopKind::Named => Weight::Proof,
             // Strangers choose where bounces go.

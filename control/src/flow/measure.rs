@@ -86,11 +86,10 @@ impl Counts {
         }
 
         let new = self.current(now, |it| it.weight >= Weight::NewDomain);
-        if new.has_lasted_since_success() && new.examples_after(self.succeeded) >= MANY {
-            let has_new_domain = new.troubles.iter().any(|it| it.weight == Weight::NewDomain);
-            if has_new_domain {
-                return new.since_success(Kind::NewDomains);
-            }
+        let has_new_domain = new.troubles.iter().any(|it| it.weight == Weight::NewDomain);
+        let unreached = if has_new_domain { new.examples_after(self.succeeded) } else { 0 };
+        if unreached >= MANY && new.has_lasted_since_success() {
+            return new.since_success(Kind::NewDomains);
         }
 
         let stalled = self.current(now, |it| {
@@ -109,6 +108,10 @@ impl Counts {
             return good.finding(Kind::Much);
         }
 
+        if unreached >= SEVERAL && self.passed(now) == 0 && new.first().is_some_and(has_waited) {
+            return new.since_success(Kind::Much);
+        }
+
         let unsure =
             self.current(now, |it| it.weight == Weight::Unsure || it.weight >= Weight::Good);
         if unsure.has_lasted() && unsure.exceeds(2) && unsure.messages() >= SEVERAL {
@@ -123,7 +126,10 @@ impl Counts {
         }
 
         let junk = self.current(now, |it| it.weight != Weight::NewDomain);
-        let is_all = self.passed(now) == 0 && junk.examples_after(Some(window_start(now))) >= MANY;
+        let is_queued = junk.troubles.iter().any(|it| it.fate == Fate::Queued);
+        let messages =
+            if is_queued { junk.messages() } else { junk.examples_after(Some(window_start(now))) };
+        let is_all = self.passed(now) == 0 && messages >= MANY;
         if junk.has_lasted() && is_all { junk.finding(Kind::OnlyJunk) } else { None }
     }
 

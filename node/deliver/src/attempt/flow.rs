@@ -34,7 +34,10 @@ use crate::{context::DeliveryContext, traits::Routing};
 
 /// The subjects and details of the statuses for a mailbox that a sender can fill, and for a message
 /// that is too large (RFC 3463 §3).
-const CAUSED_BY_SIZE: [(u16, u16); 3] = [(2, 2), (2, 3), (3, 4)];
+pub(super) const CAUSED_BY_SIZE: [(u16, u16); 3] = [(2, 2), (2, 3), (3, 4)];
+
+/// The subject of the statuses that find fault with an address.
+const ADDRESS_SUBJECT: u16 = 1;
 
 /// The subject of the statuses with which a server admits a fault of its own.
 const SYSTEM_SUBJECT: u16 = 3;
@@ -92,10 +95,12 @@ pub(super) fn asks_for_patience(reply: &ServerReply, hop: HopKind, is_own: bool)
         || match (hop, reply.step) {
             // Other people's servers also greylist with statuses that ours use for their faults.
             (HopKind::ForeignDomain, step) => {
-                is_by_policy || codes == (0, 0) || (codes == (2, 0) && step == Step::Rcpt)
+                is_by_policy
+                    || Status::find(&reply.text).is_none()
+                    || (codes == (2, 0) && step == Step::Rcpt)
             }
-            (_, Step::Rcpt) => is_by_policy && reply.meaning().limit.is_none(),
-            (_, Step::Data) => is_by_policy && !is_own,
+            // Our own servers have no reason to greylist our own senders.
+            (_, Step::Rcpt | Step::Data) => is_by_policy && !is_own,
             (_, Step::Connect | Step::Mail) => false,
         }
 }
@@ -235,14 +240,16 @@ impl AttemptContext<'_> {
     ) -> Option<Blame> {
         let is_foreign = hop == HopKind::ForeignDomain;
         let is_envelope = reply.step != Step::Data;
-        if reply.step == Step::Connect
-            || (is_envelope && inquiry == Some(Blame::Hop))
-            || (is_foreign && reply.blocks_our_address())
-        {
+        let is_temporary = reply.code < 500;
+        let codes = reply.status.subject_and_detail();
+        let is_about_address = reply.meaning().scope == Scope::Recipient
+            && if is_temporary { codes == (1, 1) } else { codes.0 != SYSTEM_SUBJECT };
+        // Two users may have left, so a second unknown address does not prove an outage.
+        let is_proven = is_envelope && inquiry == Some(Blame::Hop) && !is_about_address;
+        if reply.step == Step::Connect || is_proven || (is_foreign && reply.blocks_our_address()) {
             return Some(Blame::Hop);
         }
 
-        let codes = reply.status.subject_and_detail();
         let is_own = self.message.is_from_own_sender();
         if CAUSED_BY_SIZE.contains(&codes) {
             // A smarthost may also give this status if the quota of the sender is used up.
@@ -252,19 +259,22 @@ impl AttemptContext<'_> {
         if asks_for_patience(reply, hop, is_own) {
             return Some(Blame::Message);
         }
-        // Anybody can mistype or make up an address.
-        let is_temporary = reply.code < 500;
-        let is_unknown_address = reply.meaning().scope == Scope::Recipient
-            && (!is_temporary || codes.0 == 1)
-            && codes.0 != SYSTEM_SUBJECT
-            && !is_known_mailbox(self.message, self.routing, address);
-        if is_unknown_address {
-            return None;
+        // Anybody can mistype or make up an address, but a broken server also calls all unknown.
+        if is_about_address && !is_known_mailbox(self.message, self.routing, address) {
+            return match inquiry {
+                Some(Blame::Mailbox | Blame::Message) => None,
+                None if is_own && is_foreign => {
+                    (codes.0 != ADDRESS_SUBJECT).then_some(Blame::Message)
+                }
+                _ if is_own => Some(Blame::Mailbox),
+                Some(Blame::Hop) => Some(Blame::Message),
+                None => None,
+            };
         }
 
         // A permanent refusal of the content is the usual fate of spam.
         let concerns_anybody = if is_envelope {
-            inquiry == Some(Blame::Mailbox)
+            inquiry >= Some(Blame::Mailbox)
         } else {
             is_temporary || codes.0 == SYSTEM_SUBJECT
         };

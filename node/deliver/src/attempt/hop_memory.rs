@@ -17,17 +17,10 @@ pub(crate) struct HopMemory(Mutex<HashMap<String, Arc<Hop>>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Hop {
-    pub(super) accepted: Mutex<Option<Accepted>>,
-    /// The latest answer about that envelope, and its time. The lock is held while the hop is asked.
+    /// The recipient that it has accepted last.
+    pub(super) accepted: Mutex<Option<String>>,
+    /// The latest answer about that recipient, and its time. The lock is held while the hop is asked.
     pub(super) answer: tokio::sync::Mutex<Option<(UnixMs, Answer)>>,
-}
-
-/// The envelope that a hop has accepted last.
-#[derive(Clone, Debug)]
-pub(super) struct Accepted {
-    /// `None` for a stranger, whose address we do not use for ourselves.
-    pub(super) own_sender: Option<String>,
-    pub(super) recipient: String,
 }
 
 impl HopMemory {

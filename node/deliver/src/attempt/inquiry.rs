@@ -1,4 +1,4 @@
-//! Asks one of our next hops whether it refuses only this mail, or other mail too.
+//! Asks the server of our own mailboxes whether it refuses only this mail, or other mail too.
 //!
 //! A store that refuses a stranger's mail for our users may have a filter against that stranger, may
 //! have lost these users, or may be broken. Its reply does not tell which, but callouts do. They
@@ -6,24 +6,21 @@
 
 use std::time::Duration;
 
-use ppsw_base::{Blame, HopKind, MutexExt as _};
+use ppsw_base::{Blame, MutexExt as _, Status};
 use ppsw_client::envelope::{DeliveryAnswer, RecipientResult};
 use ppsw_mail::AddrSpec;
-use ppsw_mail::smtp::{
-    ServerReply,
-    scope::{Scope, Step},
-};
+use ppsw_mail::smtp::{ServerReply, scope::Step};
 use ppsw_policy::{Answer, CalloutOptions, CalloutRequest, route::Destination};
 use ppsw_spool::queue::QueuedMessage;
 
 use super::{
-    flow::{asks_for_patience, is_known_mailbox, next_hop_of},
-    hop_memory::{Accepted, Hop},
+    flow::{CAUSED_BY_SIZE, asks_for_patience, is_known_mailbox, next_hop_of},
+    hop_memory::Hop,
     plan::Delivery,
 };
 use crate::{context::DeliveryContext, traits::Routing};
 
-/// The answer about the last accepted envelope is reused for this long.
+/// The answer about the last accepted recipient is reused for this long.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The refusal is not recorded before the callouts have ended, so they must be short.
@@ -39,7 +36,9 @@ fn refusal_of_envelope(sent: &DeliveryAnswer) -> Option<&ServerReply> {
 }
 
 impl DeliveryContext {
-    /// Finds out who is to blame for the refused senders or recipients of a transaction.
+    /// Finds out whom else a hop refuses, after it has refused the sender or recipients of a
+    /// transaction: other mailboxes too ([`Blame::Hop`]), other senders to this mailbox
+    /// ([`Blame::Mailbox`]), or nobody ([`Blame::Message`]). `None` if that is not known.
     pub(super) async fn inquire(
         &self,
         message: &QueuedMessage,
@@ -48,46 +47,41 @@ impl DeliveryContext {
         answers: &[DeliveryAnswer],
     ) -> Option<Blame> {
         let destination = &delivery.destination;
-        let next_hop = next_hop_of(routing, Some(destination), delivery.addresses.first()?);
-        let is_ours = next_hop.kind != HopKind::ForeignDomain && !destination.hosts.is_empty();
-        if !is_ours || destination.client.is_content_filter || message.envelope.sender.is_empty() {
+        let first = delivery.addresses.first()?;
+        // A smarthost is not asked, because it need not accept the postmaster as a sender.
+        let is_for_us = |address: &str| routing.is_own_domain(AddrSpec::new(address).domain());
+        let is_server = !destination.hosts.is_empty() && !destination.client.is_content_filter;
+        if !is_server || message.envelope.sender.is_empty() || !is_for_us(&first.rcpt.address) {
             return None;
         }
+        let next_hop = next_hop_of(routing, Some(destination), first);
         let hop = self.hop_memory.hop(next_hop.name);
-        let is_own = message.is_from_own_sender();
-        let mut pairs = delivery.addresses.iter().zip(answers);
+        let mut pairs =
+            delivery.addresses.iter().zip(answers).filter(|(to, _)| is_for_us(&to.rcpt.address));
 
         let is_delivered =
             |sent: &DeliveryAnswer| matches!(sent.answer, RecipientResult::Delivered(_));
         if let Some((address, _)) = pairs.clone().find(|(_, sent)| is_delivered(sent)) {
-            // A smarthost need not accept the postmaster as a sender, but a store does.
-            if is_own || routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain()) {
-                let own_sender = is_own.then(|| delivery.sender_without_verp().into_owned());
-                let recipient = address.rcpt.address.clone();
-                *hop.accepted.locked() = Some(Accepted { own_sender, recipient });
-            }
+            hop.accepted.locked().get_or_insert_default().clone_from(&address.rcpt.address);
             // The hop has nothing against the sender.
             return Some(Blame::Mailbox);
         }
 
         let (address, reply) =
             pairs.find_map(|(to, sent)| Some((to, refusal_of_envelope(sent)?)))?;
-        if asks_for_patience(reply, next_hop.kind, is_own) {
+        let is_own = message.is_from_own_sender();
+        if asks_for_patience(reply, next_hop.kind, is_own)
+            || CAUSED_BY_SIZE.contains(&reply.status.subject_and_detail())
+        {
             return None;
         }
-        let inquiry = Inquiry {
-            context: self,
-            destination,
-            reply,
-            postmaster: format!("postmaster@{}", routing.options().qualify_domain),
-        };
-        let recipient = &address.rcpt.address;
+        let postmaster = format!("postmaster@{}", routing.options().qualify_domain);
+        let inquiry = Inquiry { context: self, destination, reply, postmaster };
         // An address that does not exist would be refused to anybody.
         let doubts_sender =
             !is_own && (reply.code < 500 || is_known_mailbox(message, routing, address));
-        let is_for_us = routing.is_own_domain(AddrSpec::new(recipient).domain());
         // This is boxed, so that the transactions which succeed do not pay for its size.
-        Box::pin(inquiry.run(&hop, recipient, doubts_sender && is_for_us)).await
+        Box::pin(inquiry.run(&hop, &address.rcpt.address, doubts_sender)).await
     }
 }
 
@@ -102,34 +96,33 @@ struct Inquiry<'a> {
 impl Inquiry<'_> {
     /// `doubts_sender` says that the hop may have refused `recipient` only because of a stranger.
     async fn run(&self, hop: &Hop, recipient: &str, doubts_sender: bool) -> Option<Blame> {
-        if self.ask_about_accepted(hop, recipient).await.is_some_and(|it| self.is_refusal(&it)) {
+        let other = self.ask_about_accepted(hop, recipient).await;
+        if other.as_ref().is_some_and(|answer| self.is_same_refusal(answer)) {
             return Some(Blame::Hop);
         }
         if !doubts_sender {
-            return None;
+            return (other == Some(Answer::Yes)).then_some(Blame::Mailbox);
         }
-        let answer = self.ask(&self.postmaster, recipient).await;
-        Some(if self.is_refusal(&answer) { Blame::Mailbox } else { Blame::Message })
+        let answer = self.ask(recipient).await;
+        Some(if self.is_same_refusal(&answer) { Blame::Mailbox } else { Blame::Message })
     }
 
-    /// Asks about the envelope that the hop has accepted last, unless that was for `refused`.
+    /// Asks about the recipient that the hop has accepted last, unless that was `refused`.
     async fn ask_about_accepted(&self, hop: &Hop, refused: &str) -> Option<Answer> {
         let accepted = hop.accepted.locked().clone();
-        let Accepted { own_sender, recipient } =
-            accepted.filter(|it| !it.recipient.eq_ignore_ascii_case(refused))?;
+        let recipient = accepted.filter(|it| !it.eq_ignore_ascii_case(refused))?;
         let clock = &self.context.deps.clock;
         let mut latest = hop.answer.lock().await;
         latest
             .take_if(|(at, _)| clock.now().0.abs_diff(at.0) >= ANSWER_LIFETIME.as_millis() as u64);
         if latest.is_none() {
-            let answer =
-                self.ask(own_sender.as_ref().unwrap_or(&self.postmaster), &recipient).await;
+            let answer = self.ask(&recipient).await;
             *latest = Some((clock.now(), answer));
         }
         latest.as_ref().map(|(_, answer)| answer.clone())
     }
 
-    async fn ask(&self, sender: &str, recipient: &str) -> Answer {
+    async fn ask(&self, recipient: &str) -> Answer {
         let options = CalloutOptions {
             no_cache: true,
             command_timeout: CALLOUT_TIMEOUT,
@@ -139,22 +132,19 @@ impl Inquiry<'_> {
         let request = CalloutRequest {
             address: recipient,
             destination: self.destination,
-            reverse_path: sender,
+            reverse_path: &self.postmaster,
             calls_back: false,
             options: &options,
         };
         self.context.deps.callouts.ask(request).await
     }
 
-    /// Whether an answer refuses as firmly as the hop has refused the message.
-    fn is_refusal(&self, answer: &Answer) -> bool {
-        match answer {
-            Answer::Yes => false,
-            Answer::No(_) => self.reply.code >= 500,
-            // A callout gives this answer to every refusal that is not about the address.
-            Answer::Later(_) => {
-                self.reply.code < 500 || self.reply.meaning().scope != Scope::Recipient
-            }
-        }
+    /// Whether an answer quotes a reply with the codes that the message has got. A callout can fail
+    /// for reasons of its own, such as a timeout or a limit on connections, which prove nothing.
+    fn is_same_refusal(&self, answer: &Answer) -> bool {
+        let (Answer::No(text) | Answer::Later(text)) = answer else { return false };
+        let ServerReply { code, status, step, .. } = *self.reply;
+        text.split_whitespace().any(|word| word.parse() == Ok(code))
+            && Status::of_reply(code, text, step == Step::Rcpt) == status
     }
 }

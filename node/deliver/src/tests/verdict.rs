@@ -519,7 +519,8 @@ async fn refusal_of_our_own_mail_is_neither_greylisting_nor_a_full_mailbox() {
         (Step::Data, "451 4.7.1 Service unavailable - try again later", true),
         (Step::Rcpt, "450 4.7.1 Rate limit reached", true),
         (Step::Data, "554 5.2.2 Mailbox full", true),
-        (Step::Rcpt, "450 4.7.1 Please come back later", false),
+        (Step::Rcpt, "451 Temporary local problem", true),
+        (Step::Rcpt, "550 Unrouteable address", true),
         (Step::Data, "451 4.7.1 Greylisted", false),
     ] {
         let mut day = with_store(|_, _| None).await;
@@ -529,6 +530,37 @@ async fn refusal_of_our_own_mail_is_neither_greylisting_nor_a_full_mailbox() {
         }
         pass(60.0).await;
         assert_eq!(day.verdict().await.level() == Level::Critical, is_red, "{reply}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callout_that_fails_for_another_reason_proves_no_outage() {
+    type Judge = fn(Step, &Seen) -> Option<&'static str>;
+    let is_busy: Judge = |step, seen| match step {
+        Step::Mail if seen.sender.starts_with("postmaster") => Some("421 4.7.0 Too many sessions"),
+        Step::Rcpt => Some("451 4.3.0 This mailbox is broken"),
+        _ => None,
+    };
+    let both_are_full: Judge = |step, _| (step == Step::Rcpt).then_some("452 4.2.2 Over quota");
+    let both_have_left: Judge = |step, _| (step == Step::Rcpt).then_some("550 5.1.1 Unknown");
+    for judge in [is_busy, both_are_full, both_have_left] {
+        let mut day = with_store(judge).await;
+        day.put(SenderKind::Stranger, "s@d0", &format!("u1@{OWN_DOMAIN}"), "");
+        pass(15.0).await;
+        let verdict = day.verdict().await;
+        assert_ne!(verdict.level(), Level::Critical, "{}", verdict.sentence);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn smarthost_that_has_never_worked_and_knows_no_address_is_an_outage() {
+    for reply in ["451 Temporary local problem", "550 Unrouteable address", "550 5.1.1 Unknown"] {
+        let judge = move |step, _: &Seen| (step == Step::Rcpt).then(|| reply.to_owned());
+        let mut day =
+            Day { site: Site::new(table(true, &named("store", STORE)), judge), ..Day::new(0) };
+        (0..6).for_each(|domain| day.send_good(Path::WayOut, domain));
+        pass(60.0).await;
+        assert_eq!(day.verdict().await.level(), Level::Critical, "{reply}");
     }
 }
 
