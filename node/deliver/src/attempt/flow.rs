@@ -58,13 +58,22 @@ pub(super) fn next_hop_of(
     destination: Option<&Destination>,
     address: &Address,
 ) -> NextHop {
+    hop_of(destination, address, |domain| routing.is_own_domain(domain))
+}
+
+/// Like [`next_hop_of`], for a caller who knows whether the domain is ours.
+fn hop_of(
+    destination: Option<&Destination>,
+    address: &Address,
+    is_own_domain: impl FnOnce(&str) -> bool,
+) -> NextHop {
     let domain = AddrSpec::new(&address.rcpt.address).canonical_domain();
     if let Some(destination) = destination
         && let Some(name) = our_hop(destination, &domain)
     {
         return NextHop { kind: HopKind::Named, name: name.to_owned() };
     }
-    let is_own = routing.is_own_domain(&domain);
+    let is_own = is_own_domain(&domain);
     let kind = if is_own { HopKind::OwnDomain } else { HopKind::ForeignDomain };
     NextHop { kind, name: domain.into_owned() }
 }
@@ -110,12 +119,12 @@ impl DeliveryContext {
     pub(super) fn note_beginning(
         &self,
         message: &QueuedMessage,
-        routing: &dyn Routing,
         delivery: &Delivery,
+        is_own: bool,
     ) -> Option<RunningTransaction<'_>> {
         let address = delivery.addresses.first()?;
         let entry = message.recipients.get(*address.recipients.first()? as usize)?;
-        let hop = next_hop_of(routing, Some(&delivery.destination), address);
+        let hop = hop_of(Some(&delivery.destination), address, |_| is_own);
         let domain = AddrSpec::new(&entry.recipient.address).domain();
         Some(self.deps.flow.begin(hop, domain, self.deps.clock.now()))
     }

@@ -105,7 +105,7 @@ pub(crate) async fn run(
     // While this guard lives, the other transactions of the attempt keep waiting for their permits.
     let _running_guard = wait_budget.count_running();
     let began = clock.now();
-    let running = context.note_beginning(message, routing, delivery);
+    let running = context.note_beginning(message, delivery, is_own);
     let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
     let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
     // A message must not bounce because a banner or a disclaimer has made it too large, so a second
@@ -126,7 +126,8 @@ pub(crate) async fn run(
     permit.report_answers(&mut answers);
     drop((running, permit));
     context.note_answers(message, delivery, is_own, &answers);
-    let inquiry = context.inquire(message, routing, delivery, &answers).await;
+    let inquiry =
+        if is_own { context.inquire(message, routing, delivery, &answers).await } else { None };
     TransactionResult::Sent { answers, began, inquiry }
 }
 
