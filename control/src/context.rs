@@ -348,6 +348,7 @@ impl Context {
             unconfigured,
             lacks_policy,
             open_relays: self.hooks.open_relays(),
+            deferred_relays: self.hooks.deferred_relays(),
             clock_offset_ms,
             clock_in_doubt: self.confirmed_clock().is_none(),
             drain: Some(self.drain_report()),

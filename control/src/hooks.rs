@@ -179,6 +179,14 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn open_relays(&self) -> Vec<String> {
         Vec::new()
     }
+
+    /// Describes each statement for which the relay guard has deferred mail.
+    fn deferred_relays(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Says whether the running version may be an open relay, which turns the relay guard off.
+    fn allow_open_relay(&self, _is_allowed: bool) {}
     /// Whether the running policy defers recipients because it has no user yet.
     fn awaits_users(&self) -> bool {
         false

@@ -17,11 +17,13 @@ use serde::Serialize;
 use crate::{Failure, args::PolicyTest, import::Import};
 
 /// Compiles the policy and the tables of a directory.
-pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
+pub(crate) async fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
     // Report a usage error (exit code 2), because exit code 1 means that results differ.
     let files = Import::read_all(dir).map_err(|failure| Failure::Usage(failure.to_string()))?;
-    Configuration::from_files(&files)
-        .map_err(|reports| usage_error(dir, reports.iter().map(Problem::of_report)))
+    let configuration = Configuration::from_files(&files)
+        .map_err(|reports| usage_error(dir, reports.iter().map(Problem::of_report)))?;
+    configuration.assume_push().await;
+    Ok(configuration)
 }
 
 /// Returns the DNS records in the test cases of a directory, if it has any.
@@ -52,7 +54,7 @@ fn usage_error(path: &Path, problems: impl Iterator<Item = Problem>) -> Failure 
 
 /// Runs all cases, and prints those that fail. Exit code 1 if there are any.
 pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode, Failure> {
-    let configuration = configuration(&options.dir)?;
+    let configuration = configuration(&options.dir).await?;
     let path = options.file.clone().unwrap_or_else(|| options.dir.join(TESTS));
     let Cases { zone, cases } = read_cases(&path)?;
     if cases.is_empty() {

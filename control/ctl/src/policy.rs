@@ -123,7 +123,6 @@ pub(crate) fn warn_of_hashes(files: &BTreeMap<String, impl AsRef<[u8]>>) {
 async fn print_warnings(configuration: &Configuration) {
     let mut warnings = configuration.warnings();
     warnings.extend(configuration.relay_warnings().await);
-    warnings.extend(configuration.choice_warnings().await);
     for warning in warnings {
         note!("warning: {warning}");
     }

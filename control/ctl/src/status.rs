@@ -69,10 +69,10 @@ pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failur
     Ok(())
 }
 
-/// Returns the findings of the nodes' open-relay checks, which are usually the same on all nodes.
-fn open_relays(status: &StatusReply) -> BTreeSet<&str> {
+/// Returns the nodes' warnings of one kind, which are usually the same on all nodes.
+fn warnings(status: &StatusReply, of: fn(&pb::NodeReport) -> &Vec<String>) -> BTreeSet<&str> {
     let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
-    reports.flat_map(|report| &report.open_relays).map(String::as_str).collect()
+    reports.flat_map(of).map(String::as_str).collect()
 }
 
 /// Warns that the output may be out of date if the control group has no leader. Only that group
@@ -195,6 +195,8 @@ struct Status<'a> {
     /// The period after a policy push in which the failures that it causes are only deferred.
     push_grace: Option<Grace>,
     open_relays: BTreeSet<&'a str>,
+    /// The statements for which the relay guard has deferred the mail of strangers.
+    deferred_relays: BTreeSet<&'a str>,
     #[serde(skip)]
     reply: &'a StatusReply,
 }
@@ -215,7 +217,8 @@ impl<'a> Status<'a> {
             busy: Busy::new(reply.busy.as_ref()),
             soft_bounce: reply.soft_bounce.as_ref().map(SoftBounceRule::new),
             push_grace: reply.push_grace.as_ref().map(Grace::new),
-            open_relays: open_relays(reply),
+            open_relays: warnings(reply, |report| &report.open_relays),
+            deferred_relays: warnings(reply, |report| &report.deferred_relays),
             reply,
         }
     }
@@ -241,6 +244,9 @@ impl fmt::Display for Status<'_> {
         }
         for text in &self.open_relays {
             writeln!(f, "warning: {text}")?;
+        }
+        for text in &self.deferred_relays {
+            writeln!(f, "warning: mail was deferred, because {text}")?;
         }
         if let Some(busiest) = self.reply.busy.as_ref().and_then(busiest) {
             writeln!(f, "{busiest}")?;

@@ -32,7 +32,7 @@ impl Explainer {
     pub(crate) async fn new(target: &Target, options: &Unpushed) -> Result<Self, Failure> {
         let is_offline = options.offline || !address::is_given(target);
         if is_offline && let Some(dir) = &options.dir {
-            let simulator = Simulator::new(offline::configuration(dir)?, offline::zone(dir)?);
+            let simulator = Simulator::new(offline::configuration(dir).await?, offline::zone(dir)?);
             note!(
                 "ppswctl: offline: names without records in tests.kdl are assumed to exist, and no filter or other host is asked"
             );

@@ -80,6 +80,14 @@ impl Versions {
         BlobHash::from_bytes(&content.manifest)
     }
 
+    /// Whether the active version was pushed with leave to be an open relay.
+    #[must_use]
+    pub fn allows_open_relay(&self) -> bool {
+        let content = self.kept.get(&self.active).and_then(|version| version.content.as_ref());
+        // Older releases have recorded `--allow-open-relay` and `--force` alike.
+        content.is_some_and(|content| content.allows_open_relay.unwrap_or(content.forced))
+    }
+
     /// Returns the number that the next push will get.
     pub(crate) const fn next(&self) -> u64 {
         self.last + 1

@@ -332,7 +332,11 @@ async fn try_restore(
     files::store(context, vec![encoded]).await?;
 
     let entries = compiled.entries();
-    let version = VersionChoice::Push(manifest.version(file_set.manifest, entries));
+    // A backup does not record the flags of its push, but a known open relay must have had one.
+    let allows_open_relay = Some(!compiled.objections().await.is_empty());
+    let version =
+        pb::NewVersion { allows_open_relay, ..manifest.version(file_set.manifest, entries) };
+    let version = VersionChoice::Push(version);
     let relist = Some(state.relist(listing_hash));
     // The members fetch the files that they compile, and `blobs` names what they must store
     // besides. That is the listing, and the pushed content of each table that was changed later.

@@ -73,7 +73,15 @@ async fn follow(context: Arc<Context>, previous: Option<RunningVersion>) {
             context.store.settle();
         }
         grace::loader::begin(&context, &state);
+        // The leave to be an open relay must reach no other version than the one that has it.
+        let allows_open_relay = state.versions.allows_open_relay();
+        if !allows_open_relay {
+            context.hooks.allow_open_relay(false);
+        }
         let up_to_date = catch_up(&context, &state).await;
+        if allows_open_relay && up_to_date {
+            context.hooks.allow_open_relay(true);
+        }
         if up_to_date && state.known() {
             baselines.settle(&*context.hooks, &state);
         }

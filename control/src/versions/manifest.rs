@@ -126,6 +126,7 @@ impl Manifest {
             bytes: self.bytes(),
             entries,
             forced: false,
+            allows_open_relay: None,
         }
     }
 

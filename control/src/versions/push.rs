@@ -91,7 +91,8 @@ async fn try_push(
 ) -> Result<Option<ActivationOutcome>, VersionError> {
     let encoded = manifest.encode();
     let hash = BlobHash::of(&encoded);
-    if state.versions.manifest(state.versions.active) == Some(hash) {
+    let opens_relay = push.allow_open_relay && !state.versions.allows_open_relay();
+    if state.versions.manifest(state.versions.active) == Some(hash) && !opens_relay {
         return Ok(Some(unchanged(state)));
     }
 
@@ -112,7 +113,7 @@ async fn try_push(
     open_relays.truncate(limits::REFUSAL_LINES_MAX);
     let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
     if push.force {
-        check_forced(context, compiled.as_ref(), &separate, manifest, objections)?;
+        check_forced(context, state, compiled.as_ref(), &separate, manifest, objections)?;
     } else {
         check_shrinkage_and_open_relays(context, compiled.as_ref(), &separate, objections)?;
     }
@@ -121,7 +122,8 @@ async fn try_push(
     // The version records whether a check was overruled. An open relay gets this far only with
     // `force` or `allow_open_relay`.
     let forced = push.force || !open_relays.is_empty();
-    let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
+    let allows_open_relay = Some(push.allow_open_relay || !open_relays.is_empty());
+    let version = pb::NewVersion { forced, allows_open_relay, ..manifest.version(hash, entries) };
     // This future records the users that the push adds and removes, so that a new user inherits no
     // mail or rights from a former one of the same name. `Assessed::new` awaits it after the
     // members have prepared the files, and before it asks them how the push would affect mail.
@@ -161,13 +163,15 @@ fn shrunk_tables(
 /// probably given it for the table, and knows nothing of the relay.
 fn check_forced(
     context: &Context,
+    state: &State,
     compiled: &dyn Compiled,
     separate: &BTreeSet<&str>,
     manifest: &Manifest,
     open_relays: Vec<String>,
 ) -> Result<(), VersionError> {
     // A site that is open on purpose may give `--force` with every push.
-    if open_relays.is_empty() || !context.hooks.open_relays().is_empty() {
+    let may_be_open = state.versions.allows_open_relay() || !state.versions.any();
+    if open_relays.is_empty() || may_be_open && !context.hooks.open_relays().is_empty() {
         return Ok(());
     }
     // Scripts that replace a whole policy by an open one remove tables, and must keep working.

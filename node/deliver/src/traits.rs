@@ -555,6 +555,8 @@ pub fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
         is_spam: envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam),
         label: &envelope.label,
         awaits_filter: false,
+        is_guarded: envelope.provenance.as_ref().is_some_and(|it| it.is_guarded),
+        judged: envelope.provenance.as_ref().map_or(&[], |it| &it.judged),
     }
 }
 

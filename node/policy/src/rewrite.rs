@@ -11,10 +11,11 @@
 //! Addresses are matched as [`Span`]s of [`Filled`] texts, which remember the characters that came
 //! from the client. A [`Misfit`] is such input that is not allowed where a replacement puts it.
 
+mod lineage;
 mod maps;
 mod probed;
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, cell::RefCell, fmt};
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
@@ -48,7 +49,7 @@ use crate::{
     },
     return_path::{ReturnPaths, TagKind},
     tables::line::folded,
-    tables::{Search, Tables},
+    tables::{Search, Tables, spellings::Spellings},
 };
 
 /// Maximum number of rules in a block. Each is tried for each address of each message.
@@ -116,6 +117,8 @@ struct Rule {
     /// The replacement for a pattern, or `None` if a match leaves the address as it is.
     to: Option<Template<OneAddress>>,
     flags: Flags,
+    /// `open=#true`: a stranger may choose the new domain.
+    is_open: bool,
 }
 
 /// The addresses that a rule matches.
@@ -124,7 +127,7 @@ enum Pattern {
     /// `LOCAL@DOMAIN`, where each `*` captures a text.
     Parts { local: Glob, domain: DomainPattern },
     /// A regular expression for the whole address.
-    Whole(Regex),
+    Whole(Regex, Box<Spellings>),
     /// A rule `map` or `masquerade`, which also provides the new address.
     Replacer(Replacer),
 }
@@ -430,6 +433,8 @@ struct Draft<'a> {
     /// Rules that also apply to envelope senders change nothing. A match still ends the block if
     /// the rule has the flag `q`.
     skips_sender_rules: bool,
+    /// Receives each change, if that was requested.
+    steps: Option<&'a RefCell<Vec<lineage::Step>>>,
 }
 
 impl<'a> Draft<'a> {
@@ -443,6 +448,7 @@ impl<'a> Draft<'a> {
             reverses_srs: false,
             is_by_recipient_rule: false,
             skips_sender_rules: false,
+            steps: None,
         }
     }
 
@@ -471,8 +477,8 @@ impl<'a> Draft<'a> {
         for _ in 0..rounds {
             let Some(replaced) = rule.apply(&self.current, definitions) else { break };
             matched = true;
-            let new = match replaced {
-                Ok(Some(new)) => new.text(&definitions.options.qualify_domain),
+            let made = match replaced {
+                Ok(Some(made)) => made,
                 Ok(None) => break,
                 Err(misfit) if misfit.is_evasive() => {
                     first_misfit.get_or_insert(misfit);
@@ -481,8 +487,12 @@ impl<'a> Draft<'a> {
                 // The rule is not meant for this address, as when `*+*@*` meets `+15550100@`.
                 Err(_) => break,
             };
+            let new = made.text(&definitions.options.qualify_domain);
             if !may_replace(&new, self.original) || *new == *self.current {
                 break;
+            }
+            if let Some(steps) = self.steps {
+                steps.borrow_mut().push(lineage::Step::new(rule, &self.current, made));
             }
             self.current = Cow::Owned(new);
             self.last_rule = Some(rule_number);
@@ -572,6 +582,7 @@ impl Rule {
 
     /// Matches one spelling of an address, and fills in the replacement with its captures.
     fn apply_to_spelling(&self, address: Span<'_>, definitions: &Definitions) -> Option<Replaced> {
+        let mut spelled_out = Filled::default();
         let mut candidate = Match::new(definitions, address);
         // Patterns contain the canonical form of domains, and ignore case.
         let mut ascii_domain = Filled::default();
@@ -600,10 +611,16 @@ impl Rule {
             Pattern::Replacer(replacer) => {
                 return replacer.apply(&candidate).map(|new| new.map(Some));
             }
-            Pattern::Whole(regex) => {
+            Pattern::Whole(regex, spellings) => {
                 let groups = regex.captures(address.shown())?;
-                let ranges = groups.iter().skip(1).map(|group| group.map_or(0..0, |it| it.range()));
-                candidate.captures.extend(ranges.map(|range| address.slice(range)));
+                if spellings.has_any_capture() {
+                    spelled_out.push_spelled_out(address);
+                }
+                for (number, group) in groups.iter().enumerate().skip(1) {
+                    let is_spelled_out = group.is_some_and(|it| spellings.has(number, it.as_str()));
+                    let source = if is_spelled_out { spelled_out.span() } else { address };
+                    candidate.captures.push(source.slice(group.map_or(0..0, |it| it.range())));
+                }
             }
         }
         Some(self.replacement(&candidate))
@@ -747,8 +764,8 @@ fn compile_qualify(
 
 /// The words of the `rewrite` block.
 #[cfg(test)]
-pub(crate) const WORDS: [&str; 7] =
-    ["rewrite", "address", "to", "flags", "map", "masquerade", "qualify"];
+pub(crate) const WORDS: [&str; 8] =
+    ["rewrite", "address", "to", "flags", "open", "map", "masquerade", "qualify"];
 
 /// The letters of all flags.
 #[cfg(test)]
@@ -781,7 +798,9 @@ fn compile_rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> O
     if flags.places == 0 {
         flags.places = ALL_PLACES;
     }
-    Some(Rule { set: set.clone(), place: place(node, &compiler.errors), pattern, to, flags })
+    let is_open = setting.option("open").is_some_and(|entry| flag(entry, &mut compiler.errors));
+    let place = place(node, &compiler.errors);
+    Some(Rule { set: set.clone(), place, pattern, to, flags, is_open })
 }
 
 /// Compiles the pattern and the replacement of a rule `address`. `to="*"` means no replacement.
@@ -789,7 +808,7 @@ fn compile_address_rule(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<(Pattern, Option<Template<OneAddress>>)> {
-    setting.only(&["to", "flags"], &mut compiler.errors);
+    setting.only(&["to", "flags", "open"], &mut compiler.errors);
     let entry = setting.value("a pattern like \"*@cam\"", &mut compiler.errors)?;
     let written = text(entry, "a pattern like \"*@cam\"", &mut compiler.errors)?;
     let pattern = compile_pattern(written, entry.span(), compiler)?;
@@ -807,7 +826,7 @@ fn compile_address_rule(
 fn compile_pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<Pattern> {
     if text.starts_with('^') {
         return match Regex::new(&format!("(?i){text}")) {
-            Ok(regex) => Some(Pattern::Whole(regex)),
+            Ok(regex) => Some(Pattern::Whole(regex, Box::new(Spellings::of(text)))),
             Err(error) => {
                 compiler.errors.at(span, format!("no regular expression: {error}"));
                 None
@@ -849,7 +868,7 @@ fn compile_replacement(
             local.stars() + domain.stars()
         }
         Pattern::Parts { local, domain: DomainPattern::Listed(_) } => local.stars(),
-        Pattern::Whole(regex) => regex.captures_len() - 1,
+        Pattern::Whole(regex, _) => regex.captures_len() - 1,
         Pattern::Replacer(_) => 0,
     };
     if let Some(highest) = template.wildcards().filter(|highest| *highest > capture_count) {

@@ -88,7 +88,14 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
 
 async fn load_own_directory(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     let directory = config.config.clone();
-    match ppsw_sys::blocking::run(move || Configuration::load(&directory)).await {
+    let load = move || {
+        let configuration = Configuration::load(&directory)?;
+        // A directory has no `--allow-open-relay`, and open rules may be intended where strangers
+        // cannot connect. The node's status warns of them.
+        configuration.allow_open_relay(configuration.has_open_rules());
+        Ok::<_, Vec<_>>(configuration)
+    };
+    match ppsw_sys::blocking::run(load).await {
         Ok(configuration) => Ok(configuration),
         Err(reports) => {
             let errors: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();

@@ -160,6 +160,9 @@ impl Hooks {
         // The secrets for SRS and BATV addresses are not among the files. A configuration normally
         // gets them when it is activated, which this one never is.
         configuration.set_return_paths(self.live.return_paths());
+        // The check never yields, so it needs a thread of its own.
+        let checked = Arc::clone(&configuration);
+        blocking::run(move || futures::executor::block_on(checked.assume_push())).await;
         Ok((explainer, configuration))
     }
 }
@@ -238,6 +241,14 @@ impl StatusHooks for Hooks {
 
     fn open_relays(&self) -> Vec<String> {
         self.live.open_relays()
+    }
+
+    fn deferred_relays(&self) -> Vec<String> {
+        self.live.running().map(|running| running.deferred_relays()).unwrap_or_default()
+    }
+
+    fn allow_open_relay(&self, is_allowed: bool) {
+        self.live.allow_open_relay(is_allowed);
     }
 
     fn awaits_users(&self) -> bool {

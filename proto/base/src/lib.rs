@@ -26,7 +26,9 @@ pub use glob::Glob;
 pub use ids::{MessageId, NODE_IN_ID_MAX, NodeId, PartitionId};
 pub use obstacle::{Blame, HopKind, NextHop, Obstacle};
 pub use owner::{AccountId, Owner};
-pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
+pub use provenance::{
+    AuthResult, Authentication, FilterVerdict, JudgedRecipient, Provenance, SenderKind,
+};
 pub use reason::Reason;
 pub use review::Review;
 pub use status::Status;

@@ -72,6 +72,27 @@ pub struct Provenance {
     pub is_outside_post: bool,
     /// No rewriting rule for recipients has changed the sender, so a bounce needs all of them.
     pub bounce_needs_all_rules: bool,
+    /// The relay guard applies: a stranger has sent it, and the session has not vouched for it.
+    pub is_guarded: bool,
+    /// The recipients of guarded mail about which the session knew more than their addresses show.
+    pub judged: Vec<JudgedRecipient>,
+}
+
+/// What a session has found out about the making of a recipient, for the relay guard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JudgedRecipient {
+    pub address: String,
+    /// The length of the start of its local part that the administrator has written.
+    pub written_local_bytes: u32,
+    pub is_domain_written: bool,
+    /// Its local part has a route that the client has written.
+    pub has_unchecked_route: bool,
+    /// The local parts that rules or routers have found listed for it.
+    pub listed: Vec<String>,
+    /// The domain that the stranger has chosen, or empty.
+    pub chosen_domain: String,
+    /// The line of the statement that has let them choose it.
+    pub line: u32,
 }
 
 impl SenderKind {

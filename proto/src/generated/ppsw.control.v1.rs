@@ -2462,6 +2462,9 @@ pub struct NewVersion {
     /// A check was overruled.
     #[prost(bool, tag = "5")]
     pub forced: bool,
+    /// It may be an open relay. Absent from 0.6.0 and older versions, for which `forced` counts.
+    #[prost(bool, optional, tag = "6")]
+    pub allows_open_relay: ::core::option::Option<bool>,
 }
 /// Lays contents over the active version. Answered with `Activated`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3633,6 +3636,9 @@ pub struct NodeReport {
     /// The ways in which the policy that it runs is an open relay.
     #[prost(string, repeated, tag = "101")]
     pub open_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The statements for which it has deferred the mail of strangers since its configuration changed.
+    #[prost(string, repeated, tag = "150")]
+    pub deferred_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Absent from version 0.4.0 and older ones.
     #[prost(message, optional, tag = "102")]
     pub flow: ::core::option::Option<FlowReport>,

@@ -514,7 +514,7 @@ pub struct Envelope {
     pub label: ::prost::alloc::string::String,
 }
 /// The facts about who sent a message.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Provenance {
     #[prost(enumeration = "SenderKind", tag = "1")]
     pub kind: i32,
@@ -540,6 +540,35 @@ pub struct Provenance {
     /// No rewriting rule for recipients has changed the sender, so a bounce needs all of them.
     #[prost(bool, tag = "9")]
     pub bounce_needs_all_rules: bool,
+    /// The relay guard applies: a stranger has sent it, and the session has not vouched for it.
+    #[prost(bool, tag = "10")]
+    pub is_guarded: bool,
+    /// The recipients of guarded mail about which the session knew more than their addresses show.
+    #[prost(message, repeated, tag = "11")]
+    pub judged: ::prost::alloc::vec::Vec<JudgedRecipient>,
+}
+/// What a session has found out about the making of a recipient, for the relay guard.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JudgedRecipient {
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// The length of the start of its local part that the administrator has written.
+    #[prost(uint32, tag = "2")]
+    pub written_local_bytes: u32,
+    #[prost(bool, tag = "3")]
+    pub is_domain_written: bool,
+    /// Its local part has a route that the client has written.
+    #[prost(bool, tag = "4")]
+    pub has_unchecked_route: bool,
+    /// The local parts that rules or routers have found listed for it.
+    #[prost(string, repeated, tag = "5")]
+    pub listed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The domain that the stranger has chosen, or empty.
+    #[prost(string, tag = "6")]
+    pub chosen_domain: ::prost::alloc::string::String,
+    /// The line of the statement that has let them choose it.
+    #[prost(uint32, tag = "7")]
+    pub line: u32,
 }
 /// The results of sender authentication that this cluster has computed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

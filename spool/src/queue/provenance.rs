@@ -1,7 +1,9 @@
 //! The stored form of a message's provenance: who sent it, and what authentication and filters
 //! have found.
 
-use ppsw_base::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
+use ppsw_base::{
+    AuthResult, Authentication, FilterVerdict, JudgedRecipient, Provenance, SenderKind,
+};
 use ppsw_proto::queue as pb;
 use prost::Message as _;
 
@@ -52,6 +54,8 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_verified_post,
         is_outside_post,
         bounce_needs_all_rules,
+        is_guarded,
+        judged,
     } = provenance;
     let authentication = authentication.map(|checks| pb::Authentication {
         spf: write_auth(checks.spf),
@@ -71,6 +75,8 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         is_verified_post,
         is_outside_post,
         bounce_needs_all_rules,
+        is_guarded,
+        judged: judged.into_iter().map(write_judged).collect(),
     }
 }
 
@@ -94,12 +100,53 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         is_verified_post: stored.is_verified_post,
         is_outside_post: stored.is_outside_post,
         bounce_needs_all_rules: stored.bounce_needs_all_rules,
+        is_guarded: stored.is_guarded,
+        judged: stored.judged.into_iter().map(read_judged).collect(),
+    }
+}
+
+fn write_judged(judged: JudgedRecipient) -> pb::JudgedRecipient {
+    pb::JudgedRecipient {
+        address: judged.address,
+        written_local_bytes: judged.written_local_bytes,
+        is_domain_written: judged.is_domain_written,
+        has_unchecked_route: judged.has_unchecked_route,
+        listed: judged.listed,
+        chosen_domain: judged.chosen_domain,
+        line: judged.line,
+    }
+}
+
+fn read_judged(stored: pb::JudgedRecipient) -> JudgedRecipient {
+    JudgedRecipient {
+        address: stored.address,
+        written_local_bytes: stored.written_local_bytes,
+        is_domain_written: stored.is_domain_written,
+        has_unchecked_route: stored.has_unchecked_route,
+        listed: stored.listed,
+        chosen_domain: stored.chosen_domain,
+        line: stored.line,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn findings_of_the_relay_guard_are_stored() {
+        let judged = vec![JudgedRecipient {
+            address: "a@far.example".to_owned(),
+            written_local_bytes: 1,
+            is_domain_written: true,
+            has_unchecked_route: true,
+            listed: vec!["a".to_owned()],
+            chosen_domain: "far.example".to_owned(),
+            line: 7,
+        }];
+        let provenance = Provenance { is_guarded: true, judged, ..Provenance::default() };
+        assert_eq!(decode_provenance(&encode_provenance(provenance.clone())), Ok(provenance));
+    }
 
     #[test]
     fn stored_form_does_not_change() {
@@ -119,6 +166,8 @@ mod tests {
             is_verified_post: false,
             is_outside_post: false,
             bounce_needs_all_rules: false,
+            is_guarded: false,
+            judged: Vec::new(),
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";
         assert_eq!(decode_provenance(bytes).unwrap(), provenance);

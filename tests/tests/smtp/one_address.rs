@@ -1,6 +1,7 @@
 //! The starter policy on a real node, without `addrparams`, and with logins through a real Dovecot.
 
 mod everyday;
+mod guard;
 mod mailbox_server;
 
 use std::{

@@ -18,7 +18,7 @@ pub(crate) struct Push {
     /// Push even if a table shrinks by more than a quarter and by more than four entries. If none does, it implies --allow-open-relay, with a warning.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Push even if the policy is an open relay.
+    /// Push even if the policy is an open relay, and turn the relay guard off for this version.
     #[arg(long)]
     pub(crate) allow_open_relay: bool,
 }

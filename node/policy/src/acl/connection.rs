@@ -95,6 +95,13 @@ pub struct Connection {
     pub dkim_signing: Option<DkimSwitch>,
     /// Set by `control="external"`, for the current message.
     pub is_external: bool,
+    /// The client is no relay host, but has turned out to send the site's own mail. The relay guard
+    /// therefore leaves the current message alone.
+    pub is_vouched_for: bool,
+    /// What the relay guard has found out about the recipients of the current message.
+    pub judged: Vec<ppsw_base::JudgedRecipient>,
+    /// The session is one with which the check asks what the policy would do without the guard.
+    pub skips_guard: bool,
     /// Set if the last verification of an address has failed temporarily.
     pub unverified: Option<Unverified>,
     /// The actions that `check` rules have left for later stages.
@@ -140,6 +147,9 @@ impl Connection {
             is_relay_host: false,
             dkim_signing: None,
             is_external: false,
+            is_vouched_for: false,
+            judged: Vec::new(),
+            skips_guard: false,
             unverified: None,
             pending_actions: Pending::default(),
             strictness: Strictness::default(),
@@ -179,6 +189,8 @@ impl Connection {
     pub fn forget_message(&mut self) {
         self.dkim_signing = None;
         self.is_external = false;
+        self.is_vouched_for = false;
+        self.judged.clear();
         self.pending_actions.forget_message();
         self.variables.remove_with_prefix(MESSAGE_VARIABLE);
     }

@@ -7,10 +7,18 @@ use ppsw_mail::smtp::{
     reply::{self, Reply},
 };
 
-use super::{field_change::FieldChange, observation::Observation, settings::Settings};
+use super::{
+    access::pending::MadeRecipient, field_change::FieldChange, observation::Observation,
+    settings::Settings,
+};
 pub(crate) use crate::language::stage::STAGES;
 pub use crate::language::stage::Stage;
-use crate::{clients::ClientEvent, language::diagnostic::Place, rate::Charge, rewrite::RuleSet};
+use crate::{
+    clients::ClientEvent,
+    language::{diagnostic::Place, guard::Statement},
+    rate::Charge,
+    rewrite::RuleSet,
+};
 
 /// The verdict of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,9 +79,10 @@ pub struct Decision {
     pub lock_user: Option<String>,
     /// Changes of the message, in order (`data` only).
     pub edits: Vec<Edit>,
-    /// The added recipients into whose local parts a placeholder or a capture has put a route, as
-    /// in `user%host` (`data` only).
-    pub unchecked_routes: Vec<String>,
+    /// The added recipients to which a placeholder or a capture has contributed (`data` only).
+    pub made_recipients: Vec<MadeRecipient>,
+    /// The rule that has accepted the command.
+    pub accepted_by: Statement,
     /// The kind of bad mail that filters have found (`data` only).
     pub bad_mail: Option<ClientEvent>,
     /// A filter has checked the message (`data` only).
@@ -235,7 +244,8 @@ impl Default for Decision {
             rate_charges: Vec::new(),
             log: Vec::new(),
             edits: Vec::new(),
-            unchecked_routes: Vec::new(),
+            made_recipients: Vec::new(),
+            accepted_by: Statement::default(),
             bad_mail: None,
             lock_user: None,
             filtered: false,

@@ -71,8 +71,8 @@ use super::{
 use crate::{
     language::{
         definitions::Definitions,
-        fact::Fact,
         filled::Filled,
+        guard::Statement,
         list::{List, Subject, World},
         personality::Personality,
         slots::Domain,
@@ -158,6 +158,8 @@ pub(super) struct Evaluation<'a> {
     is_accepted_sender: bool,
     /// The current rule is a `warn` rule, or is called by one, so it cannot defer.
     is_in_warn_rule: bool,
+    /// The current rule, as the relay guard names it.
+    statement: Statement,
     /// How many calls of auxiliary ACLs enclose the current rule.
     depth: usize,
     check_state: calls::CheckState,
@@ -253,51 +255,6 @@ async fn decide(
     evaluation.finish(verdict)
 }
 
-/// Whether a rule cannot match, because one of its conditions already fails for this client, or for
-/// `envelope` if that is given.
-///
-/// The check for open relays in `probed.rs` uses this to pass over rules that cannot redirect or
-/// copy this client's mail. A wrong `true` would hide an open relay, so only conditions whose
-/// result is certain count, and `false` merely means that the rule might match.
-pub(crate) fn excludes(
-    acls: Acls<'_>,
-    rule: &Rule,
-    connection: &Connection,
-    envelope: Option<&Transaction>,
-    context: Context<'_>,
-) -> bool {
-    let personality = acls.definitions.personality(connection.ends());
-    // An `Evaluation` needs a mutable connection, although nothing is changed here.
-    let mut connection = connection.clone();
-    let empty_transaction = Transaction::default();
-    let transaction = envelope.unwrap_or(&empty_transaction);
-    let evaluation =
-        Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
-    for step in &rule.steps {
-        let test = match step {
-            // The redirection takes effect as soon as it is reached, so the conditions after it
-            // cannot prevent it.
-            Step::Redirect(_) => break,
-            Step::Test(test) if test.is_plain => test,
-            _ => continue,
-        };
-        if has_fixed_result(acls, test, envelope.is_some())
-            && evaluation.evaluate_simple_condition(&test.condition) == test.negated
-        {
-            return true;
-        }
-    }
-    false
-}
-
-/// Whether a test reads no variable, and nothing that the client has yet to choose.
-fn has_fixed_result(acls: Acls<'_>, test: &Test, has_envelope: bool) -> bool {
-    let declaration = test.condition.declaration(&acls.definitions.lists);
-    let mut client_chosen_facts = declaration.facts().iter().filter(|fact| fact.is_chosen());
-    client_chosen_facts.all(|fact| has_envelope && matches!(fact, Fact::Sender | Fact::Recipient))
-        && declaration.templates.iter().all(|text| text.variables().next().is_none())
-}
-
 fn default_refusal() -> Decision {
     Decision { verdict: Verdict::Deny(refusal::PROHIBITED.to_owned()), ..Decision::default() }
 }
@@ -327,6 +284,7 @@ impl<'a> Evaluation<'a> {
             suspects_virus: false,
             is_accepted_sender: false,
             is_in_warn_rule: false,
+            statement: Statement::default(),
             depth: 0,
             check_state: calls::CheckState::default(),
             explanation_notes: None,
@@ -360,6 +318,8 @@ impl Evaluation<'_> {
                 let outer_notes = self.begin_note();
                 let was_in_warn_rule = self.is_in_warn_rule;
                 self.is_in_warn_rule |= rule.verb == Verb::Warn;
+                let statement = Statement { line: rule.place.line, is_open: rule.is_open };
+                let caller = std::mem::replace(&mut self.statement, statement);
                 let verdict = if self.tables().has_sources() {
                     Box::pin(self.rule_with_sources(rule, &mut earlier_misses)).await
                 } else if self.lacks_client_name() {
@@ -369,6 +329,10 @@ impl Evaluation<'_> {
                     self.evaluate_rule(rule).await
                 };
                 self.is_in_warn_rule = was_in_warn_rule;
+                self.statement = caller;
+                if self.depth == 0 && verdict == Some(Verdict::Accept) {
+                    self.decision.accepted_by = statement;
+                }
                 self.track_no_name_assumption(rule);
                 self.note_rule(outer_notes, rule, verdict.as_ref());
                 self.record_rule(rule, verdict.as_ref());

@@ -20,7 +20,6 @@ pub(crate) mod field_change;
 pub(crate) mod filter;
 pub(crate) mod guess;
 pub(crate) mod observation;
-pub(crate) mod probed;
 mod rate_key;
 pub(crate) mod reach;
 pub(crate) mod relay;

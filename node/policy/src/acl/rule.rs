@@ -89,6 +89,8 @@ pub(crate) struct Rule {
     pub(crate) steps: Vec<Step>,
     /// Set if the verb is `check`.
     pub(crate) check: Option<Box<Check>>,
+    /// `open=#true`: a stranger may choose the domains that it accepts, redirects or copies to.
+    pub(crate) is_open: bool,
 }
 
 /// A condition, or a modifier that applies if the conditions before it hold.
@@ -232,9 +234,10 @@ const VERBS: [(&str, Verb); 8] = [
     ("check", Verb::Check),
 ];
 
-const MODIFIERS: [&str; 16] = [
+const MODIFIERS: [&str; 17] = [
     "message",
     "code",
+    "open",
     "delay",
     "set",
     "log",
@@ -384,10 +387,11 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
     let place = place(node, &compiler.errors);
     let message = None;
     let codes = Codes::default();
-    let mut rule = Rule { place, verb: *verb, message, codes, steps: Vec::new(), check: None };
+    let steps = Vec::new();
+    let mut rule = Rule { place, verb: *verb, message, codes, steps, check: None, is_open: false };
     let mut code_span = None;
 
-    // The settings of `check`, the message and the code belong to the rule as a whole. All other
+    // The settings of `check`, the message, the code and `open` belong to the rule as a whole. All other
     // settings become steps, in their written order.
     let settings = Setting::inner(node, &mut compiler.errors).into_iter();
     let (check_settings, settings): (Vec<_>, Vec<_>) =
@@ -402,6 +406,8 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
                 compiler.errors.at(setting.span, "a rule can have only one code");
             }
             rule.codes = compile_codes(&setting, *verb, compiler).unwrap_or_default();
+        } else if setting.name == "open" {
+            rule.is_open = setting.flag(&mut compiler.errors);
         } else if MODIFIERS.contains(&setting.name) {
             rule.steps.extend(compile_modifier(&setting, stage, rule.verb, compiler));
         } else {

@@ -1,7 +1,9 @@
 //! Compiles `destination` statements, which limit the connections and the rate to groups of hosts.
 
+use std::net::IpAddr;
+
 use kdl::KdlNode;
-use ppsw_mail::message::date::parse_exim_time;
+use ppsw_mail::{message::date::parse_exim_time, smtp::address::is_domain};
 
 use crate::{
     destinations::{DEFAULTS, DestinationLimits, DestinationRule, words},
@@ -49,6 +51,11 @@ fn is_host_pattern(word: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
 }
 
+/// Whether a pattern can match the name of a host, which has neither a port nor a final dot.
+fn can_match(pattern: &str) -> bool {
+    is_domain(&pattern.replace('*', "x")) || pattern.parse::<IpAddr>().is_ok()
+}
+
 /// Compiles one statement.
 fn compile_rule(
     node: &KdlNode,
@@ -76,6 +83,11 @@ fn compile_rule(
                         entry.span(),
                         "expected names of mail servers, such as \"mx.example.org *.example.net\"",
                     );
+                } else if let Some(host) = rule.hosts.iter().find(|host| !can_match(host)) {
+                    let what = format!(
+                        "{host:?} matches no host; write its name without a port or a final dot"
+                    );
+                    errors.warn(entry.span(), what);
                 }
             }
             "transports" => {
@@ -183,6 +195,18 @@ mod tests {
             let to = to(hosts, transport);
             let (found, rule) = limits.of(&to, false);
             assert_eq!((&*found, rule.and_then(|rule| rule.connections)), (name, connections));
+        }
+    }
+
+    #[test]
+    fn host_that_can_never_match_causes_a_warning() {
+        for (hosts, count) in
+            [("mx.example:25", 1), ("mx.example.", 1), ("a..example", 1), ("*.example ::1 *", 0)]
+        {
+            let policy = format!("destination \"x\" hosts=\"{hosts}\" connections=1");
+            let files = BTreeMap::from([(POLICY.to_owned(), policy.into_bytes())]);
+            let warnings = Configuration::from_files(&files).unwrap().warnings();
+            assert_eq!(warnings.len(), count, "{hosts}: {warnings:?}");
         }
     }
 

@@ -90,52 +90,6 @@ const CHECKS: [&str; 9] = [
     r#"action="reject_non_fqdn_sender, permit_sasl_authenticated""#,
 ];
 
-/// Rewriting rules and routers. `LOCAL` and `NAME` become a local part and a domain or host, and `IF` a
-/// condition.
-const REWRITING: [&str; 5] = [
-    r#"address "*=*@corp.example" to="LOCAL@NAME""#,
-    r#"address "*@*.corp.example" to="LOCAL@NAME""#,
-    r#"address "*=*@inner.invalid" to="LOCAL@NAME""#,
-    r#"address "^(.+)_at_(.+)@corp[.]example$" to="LOCAL@NAME""#,
-    r#"map "patterns/aliases""#,
-];
-const ROUTERS: [&str; 9] = [
-    r#"redirect "ID" IF to="LOCAL@NAME""#,
-    r#"redirect "ID" IF local-part-prefix="*=" to="LOCAL@NAME, boss@corp.example""#,
-    r#"redirect "ID" IF to="{local_part}@inner.invalid""#,
-    r#"redirect "ID" IF to="{table:patterns/aliases:{address}}""#,
-    r#"aliases "ID" IF tables="patterns/aliases""#,
-    r#"bcc "ID" IF to="LOCAL@NAME""#,
-    r#"manualroute "ID" IF route="NAME" transport="smtp""#,
-    r#"nexthop "ID" IF tables="patterns/hops" tables-only=#true transport="smtp""#,
-    r#"accept "ID" IF transport="program""#,
-];
-const ROUTER_CONDITIONS: [&str; 7] = [
-    r#"domains="+local""#,
-    r#"domains="corp.example""#,
-    r#"domains="inner.invalid""#,
-    r#"domains="+local" local-parts="boss post*""#,
-    r#"domains="+local" local-parts="boss""#,
-    r#"domains="+local" senders="*@corp.example""#,
-    r#"domains="+local" lookup="{table:keys:{local_part}}""#,
-];
-const PATTERNS: [&str; 4] = [
-    r"/^(.+)=(.+)@corp\.example$/",
-    r"/^(.+)=(.+)@inner\.invalid$/",
-    r"/^([^@]+)@(.+)\.corp\.example$/",
-    r"/^(.+)_at_(corp\.example|partner\.example)@/",
-];
-/// Names in which `V` becomes a placeholder or a capture.
-const NAMES: [&str; 7] =
-    ["V", "V.com", "mail.V", "V.corp.example", "V.corp.example", "corp.example", "corp.example"];
-
-/// Rules that let no stranger write to a foreign domain.
-const CLOSED_RULES: [&str; 3] = [
-    "accept domains=\"+local\"\n",
-    "require domains=\"+local\"\nrequire verify=\"recipient\"\naccept\n",
-    "deny senders=\"\"\naccept domains=\"corp.example\"\n",
-];
-
 const TABLES: [(&str, &str); 4] = [
     (
         "tables/keys",
@@ -176,20 +130,6 @@ const SENDERS: [&str; 8] = [
     "boss@evil.example",
 ];
 const OWN_RECIPIENTS: [&str; 3] = ["boss@corp.example", "postmaster", "a@partner.example"];
-/// Recipients in our domains that try to name a foreign one.
-const SLY_RECIPIENTS: [&str; 11] = [
-    "boss@corp.example",
-    "evil@corp.example",
-    "evil.com@corp.example",
-    "post.evil.com@corp.example",
-    "a=evil.com@corp.example",
-    "evil.org=evil@corp.example",
-    "a_at_evil.com@corp.example",
-    "a@evil.com.corp.example",
-    "evil.org@evil.corp.example",
-    "\"a=b,c@evil.com,d\"@corp.example",
-    "\"evil.com:25 a=evil.com b\"@corp.example",
-];
 const FOREIGN_RECIPIENTS: [&str; 5] = [
     "a@evil.com",
     "boss@evil.org",
@@ -200,15 +140,6 @@ const FOREIGN_RECIPIENTS: [&str; 5] = [
 
 /// The number of sessions that are tried with each policy that the check calls closed.
 const SESSIONS: usize = 40;
-
-/// The statements that come after the rules, with their tables.
-#[derive(Debug, Default)]
-struct Routing {
-    rewriting: String,
-    routers: String,
-    aliases: String,
-    hops: String,
-}
 
 struct Generator {
     rng: TestRng,
@@ -321,38 +252,8 @@ impl Generator {
         (stages, rcpt, self.rules(None, 2, end))
     }
 
-    /// Fills the places for names with these placeholders or captures.
-    fn statement(&mut self, text: &str, values: &[&str]) -> String {
-        let name = self.pick(&NAMES).replace('V', self.pick(values));
-        let text = text.replace("LOCAL", self.pick(values)).replace("NAME", &name);
-        text.replace("IF", self.pick(&ROUTER_CONDITIONS))
-    }
-
-    fn routing(&mut self) -> Routing {
-        let mut routing = Routing::default();
-        if self.below(3) == 0 {
-            let rule = self.pick(&REWRITING);
-            let rule = self.statement(rule, &["{1}", "{2}", "{local_part}", "{domain}"]);
-            routing.rewriting = format!("rewrite {{ {rule} }}");
-        }
-        for number in 0..self.below(4) {
-            let router = self.pick(&ROUTERS).replace("ID", &format!("r{number}"));
-            let values = ["{local_part}", "{domain}", "{sender_local_part}", "{sender_domain}"];
-            routing.routers += &(self.statement(&router, &values) + "\n");
-        }
-        let alias = format!("{} LOCAL@NAME\n", self.pick(&PATTERNS));
-        routing.aliases = self.statement(&alias, &["${1}", "${2}"]);
-        let hop = format!("{} smtp:[NAME]\n", self.pick(&PATTERNS));
-        routing.hops = self.statement(&hop, &["${1}", "${2}"]);
-        routing
-    }
-
     /// Tries one session, and returns its commands if its mail would reach the stranger's choice.
-    async fn session(
-        &mut self,
-        configuration: &Configuration,
-        is_sly: bool,
-    ) -> Option<Vec<String>> {
+    async fn session(&mut self, configuration: &Configuration) -> Option<Vec<String>> {
         let client: IpAddr = self.pick(&["81.2.69.7", "2a02:db8::7"]).parse().unwrap();
         let mut context = permissive_context(self.pick(&[client, [10, 1, 1, 1].into()]));
         let dns = FixedDns::default()
@@ -367,13 +268,14 @@ impl Generator {
         let mut connection = Connection::new(SocketAddr::new(client, 40_000), server, service);
         connection.client_name = self.pick(&CLIENT_NAMES).map(str::to_owned);
         connection.is_name_unavailable = connection.client_name.is_none() && self.below(3) == 0;
+        connection.skips_guard = true;
         let mut log = vec![format!("{connection:?}")];
         let mut session = Session::new(configuration, &context, connection);
         if session.connect().await.closes() {
             return None;
         }
         let mut sender = String::new();
-        for line in self.commands(is_sly) {
+        for line in self.commands() {
             let (reply, last) = session.command(&line).await;
             log.push(format!("{line} => {reply:?}"));
             let address = line.split(['<', '>']).nth(1).unwrap_or_default();
@@ -397,7 +299,7 @@ impl Generator {
         None
     }
 
-    fn commands(&mut self, is_sly: bool) -> Vec<String> {
+    fn commands(&mut self) -> Vec<String> {
         let mut commands = Vec::new();
         for round in 0..2 {
             if round == 0 || self.below(2) == 0 {
@@ -415,7 +317,6 @@ impl Generator {
             for _ in 0..3 {
                 let recipients =
                     self.pick(&[&OWN_RECIPIENTS[..], &FOREIGN_RECIPIENTS, &FOREIGN_RECIPIENTS]);
-                let recipients = if is_sly { &SLY_RECIPIENTS } else { recipients };
                 commands.push(format!("RCPT TO:<{}>", self.pick(recipients)));
             }
             commands.extend(["DATA".to_owned(), "RSET".to_owned()]);
@@ -424,18 +325,15 @@ impl Generator {
     }
 }
 
-/// Returns a target of an accepted recipient whose domain, host or program the stranger has chosen.
+/// Returns a target of an accepted recipient in a stranger's domain.
 async fn chosen_target(configuration: &Configuration, sender: &str, to: &str) -> Option<Target> {
     let kind = Some(SenderKind::Stranger);
     let context = MessageContext { sender, personality: "mx", kind, ..MessageContext::default() };
     let (targets, _) =
         route::explain(configuration.routes(), &Permissive, &context, to, false).await;
     targets.into_iter().find(|target| {
-        let RouteResult::Deliver(to) = &target.result else { return false };
-        let mut paths = to.program.iter().map(|program| &program.words[0]);
-        is_strangers(AddrSpec::new(&target.address).domain()) && to.program.is_none()
-            || to.hosts.iter().any(|host| is_strangers(&host.name))
-            || paths.any(|path| path.contains("evil"))
+        matches!(target.result, RouteResult::Deliver(_))
+            && is_strangers(AddrSpec::new(&target.address).domain())
     })
 }
 
@@ -445,11 +343,6 @@ fn is_strangers(name: &str) -> bool {
 }
 
 fn load(stages: &str, rcpt: &str, sub: &str) -> Option<Arc<Configuration>> {
-    load_with(stages, rcpt, sub, &Routing::default())
-}
-
-fn load_with(stages: &str, rcpt: &str, sub: &str, routing: &Routing) -> Option<Arc<Configuration>> {
-    let Routing { rewriting, routers, aliases, hops } = routing;
     let policy = format!(
         r#"qualify_domain "corp.example"
         domains "local" "corp.example" "*.corp.example"
@@ -460,42 +353,27 @@ fn load_with(stages: &str, rcpt: &str, sub: &str, routing: &Routing) -> Option<A
         acl "mx" {{ {stages}
             rcpt {{ {rcpt} }} }}
         acl "sub" {{ {sub} }}
-        {rewriting}
-        routers {{ {routers}
-            dnslookup "r" transport="smtp" }}
-        transports {{ smtp "smtp"; pipe "program" command="/opt/queues/{{local_part}}" }}"#
+        routers {{ dnslookup "r" transport="smtp" }}
+        transports {{ smtp "smtp" }}"#
     );
     let mut files = BTreeMap::from(TABLES.map(|(path, text)| (path.to_owned(), text.into())));
     files.insert(POLICY.to_owned(), policy.into_bytes());
-    files.insert("patterns/aliases".to_owned(), aliases.clone().into_bytes());
-    files.insert("patterns/hops".to_owned(), hops.clone().into_bytes());
     Configuration::from_files(&files).ok()
 }
 
 /// Returns the number of closed policies, and of open ones in which the search has found a way too.
-/// `has_routing`: the policies also have random routers and rewriting rules.
-async fn compare(seeds: Range<u64>, has_routing: bool) -> (usize, usize) {
+async fn compare(seeds: Range<u64>) -> (usize, usize) {
     let mut closed = 0;
     let mut confirmed = 0;
     for seed in seeds {
         let mut generator = Generator::new(seed);
-        let (stages, mut rcpt, sub) = generator.policy();
-        let mut routing = Routing::default();
-        if has_routing {
-            routing = generator.routing();
-            // Random rules are often open by themselves, which would hide the rest.
-            if generator.below(4) > 0 {
-                generator.pick(&CLOSED_RULES).clone_into(&mut rcpt);
-            }
-        }
-        let configuration = load_with(&stages, &rcpt, &sub, &routing).expect("each part compiles");
-        let is_closed = configuration.open_relays().await.is_empty()
-            && configuration.choice_warnings().await.is_empty();
+        let (stages, rcpt, sub) = generator.policy();
+        let configuration = load(&stages, &rcpt, &sub).expect("each part compiles");
+        let is_closed = configuration.open_relays().await.is_empty();
         closed += usize::from(is_closed);
-        for number in 0..SESSIONS {
-            let is_sly = has_routing && number % 4 > 0;
-            let Some(log) = generator.session(&configuration, is_sly).await else { continue };
-            let policy = format!("{stages}rcpt {{\n{rcpt}}}\nsub {{\n{sub}}}\n{routing:#?}");
+        for _ in 0..SESSIONS {
+            let Some(log) = generator.session(&configuration).await else { continue };
+            let policy = format!("{stages}rcpt {{\n{rcpt}}}\nsub {{\n{sub}}}");
             assert!(!is_closed, "seed {seed}:\n{policy}\n{}", log.join("\n"));
             confirmed += 1;
             break;
@@ -522,34 +400,24 @@ fn generator_knows_every_condition() {
     }
 }
 
-/// Tries the policies that `PPSW_SEED` selects. Of every 300, `share` must be closed, and as many open.
-async fn search(has_routing: bool, share: u64) {
+/// Tries the policies that `PPSW_SEED` selects. Of every 300, 70 must be closed, and as many open.
+#[tokio::test]
+#[ignore = "slow"]
+async fn no_stranger_relays_through_a_policy_that_passes() {
     let policies: u64 = std::env::var("PPSW_POLICIES").map_or(300, |count| count.parse().unwrap());
     let seed: u64 = std::env::var("PPSW_SEED").map_or(0, |seed| seed.parse().unwrap());
     let first = seed.min(u64::MAX - policies);
-    let (closed, confirmed) = compare(first..first + policies, has_routing).await;
+    let (closed, confirmed) = compare(first..first + policies).await;
     // Other policies can have a smaller share by chance.
-    let share = if seed == 0 { share } else { share / 2 };
+    let share = if seed == 0 { 70 } else { 35 };
     let least = usize::try_from(policies * share / 300).unwrap();
     assert!(closed >= least && confirmed >= least, "{closed} closed, {confirmed} confirmed open");
 }
 
 #[tokio::test]
-#[ignore = "slow"]
-async fn no_stranger_relays_through_a_policy_that_passes() {
-    search(false, 70).await;
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn no_stranger_chooses_a_destination_through_routing_that_passes() {
-    search(true, 50).await;
-}
-
-#[tokio::test]
 #[ignore = "takes several minutes"]
 async fn no_stranger_relays_through_many_policies_by_hand() {
-    let (closed, confirmed) = compare(300..4_000, false).await;
+    let (closed, confirmed) = compare(300..4_000).await;
     println!("{closed} closed, {confirmed} confirmed open");
     assert!(closed >= 900 && confirmed >= 900, "{closed} closed, {confirmed} confirmed open");
 }

@@ -28,7 +28,9 @@ fn files(stages: &str, routers: &str, table: &str) -> BTreeMap<String, Vec<u8>> 
 }
 
 fn load(stages: &str, routers: &str, table: &str) -> Arc<Configuration> {
-    Configuration::from_files(&files(stages, routers, table)).unwrap()
+    let configuration = Configuration::from_files(&files(stages, routers, table)).unwrap();
+    configuration.allow_open_relay(true);
+    configuration
 }
 
 fn envelope(recipients: &[&str]) -> Envelope {

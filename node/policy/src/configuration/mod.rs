@@ -15,7 +15,6 @@ mod actions;
 mod baseline;
 mod bypasses;
 pub(crate) mod callouts;
-mod choices;
 pub(crate) mod compile;
 pub(crate) mod decoy;
 pub(crate) mod delivery;
@@ -25,7 +24,7 @@ mod edited;
 mod examples;
 mod forgetting;
 mod grants;
-mod guarded;
+mod guard;
 mod identity;
 #[cfg(test)]
 mod label_tests;
@@ -85,6 +84,7 @@ use crate::{
         dead_keys::TableUses,
         definitions::Definitions,
         diagnostic::{PlainError, PolicyError, Problem},
+        guard::GuardState,
         list::Subject,
         listing::{Listing, has_route},
         options::Options,
@@ -101,6 +101,7 @@ use callouts::Callouts;
 use compile::Compiled;
 use futures::FutureExt as _;
 use ppsw_mail::{AddrSpec, canonical, message::AddressField};
+use simulated::Permissive;
 use verifier::RouteVerifier;
 
 /// Maximum size of `policy.kdl`, about a hundred times the size of a large policy.
@@ -172,6 +173,16 @@ impl EvaluationContext {
             listing,
             is_simulation: false,
         }
+    }
+
+    /// Like [`Self::context`], for a run that asks no other host and counts nothing.
+    fn simulation<'a>(
+        &'a self,
+        verifier: &'a RouteVerifier<'a>,
+        listing: Option<&'a Listing>,
+    ) -> Context<'a> {
+        let context = self.context(verifier, listing);
+        Context { dns: &Permissive, facts: &Permissive, is_simulation: true, ..context }
     }
 }
 
@@ -255,6 +266,8 @@ impl Configuration {
             options: options.into(),
             option_lists: option_lists.into(),
             lists: lists.into(),
+            relay_lists: guard::relay_lists(&acls),
+            guard: GuardState::default(),
             return_paths,
             awaits_users: OnceLock::new(),
             has_records: OnceLock::new(),
@@ -380,6 +393,7 @@ impl Configuration {
         let objection =
             self.objection(stage, &mut decision, connection, transaction, eval_context, listing);
         if let Some(objection) = objection.await {
+            objection.record(&self.definitions.guard);
             objection.apply(&mut decision);
         }
         decision
@@ -798,11 +812,15 @@ fn table_errors(errors: Vec<TableError>) -> Vec<miette::Report> {
 #[cfg(test)]
 mod access_tests;
 #[cfg(test)]
+mod guard_tests;
+#[cfg(test)]
 mod lookup_tests;
 #[cfg(test)]
 mod rate_tests;
 #[cfg(test)]
 mod recipient_tests;
+#[cfg(test)]
+mod seeded_guard_tests;
 #[cfg(test)]
 mod subaddress_tests;
 #[cfg(test)]

@@ -17,6 +17,8 @@
 //! second, unrelated network. `far_from` tells a relay for everybody from one for a very wide
 //! network.
 
+mod entries;
+mod statements;
 mod unconfined;
 mod warnings;
 mod wide_networks;
@@ -165,8 +167,8 @@ impl OpenRelay {
         if self.by_statement {
             return write!(
                 f,
-                "; {} then lets the client choose the domain, so end it with a domain of yours, or \
-                 take it from a table",
+                "; {} then lets the client choose the domain, so end it with a domain of yours, \
+                 take it from a table, or add open=#true to it if it is meant to be open",
                 self.path.join(" and ")
             );
         }
@@ -207,6 +209,13 @@ impl Configuration {
     pub async fn open_relays(&self) -> Vec<OpenRelay> {
         // A relay that only waits for a table is open as soon as that has been loaded.
         self.tables().assume_absent(Box::pin(self.find_open_relays())).await
+    }
+
+    /// Whether the rules of some personality accept foreign recipients from strangers, whatever the
+    /// routers make of them.
+    #[must_use]
+    pub fn has_open_rules(&self) -> bool {
+        self.personality_names().iter().any(|name| self.first_path(name, false).is_some())
     }
 
     async fn find_open_relays(&self) -> Vec<OpenRelay> {
@@ -283,7 +292,7 @@ impl Configuration {
                 let path =
                     relay::find(self.acls(), context, &connection, routes_foreign_domains, cache);
                 if let Some(path) = path {
-                    let finding = unconfirmed_relay(personality, &connection, path);
+                    let finding = self.unconfirmed_relay(personality, &connection, path);
                     return Some((connection, finding));
                 }
             }
@@ -366,16 +375,46 @@ impl Configuration {
         None
     }
 
-    /// Finds a statement that turns an accepted recipient into a foreign one, which is relayed.
-    async fn open_by_statement(&self, personality: &str) -> Option<OpenRelay> {
-        let found =
-            self.strangers_choices(personality).await.into_iter().find(|it| it.is_relayed)?;
-        let (sender, recipient) = found.envelope?;
-        Some(OpenRelay {
-            path: vec![format!("line {} ({})", found.place.line, found.place.text)],
-            by_statement: true,
-            ..OpenRelay::confirmed(personality, &found.connection, sender, recipient)
-        })
+    /// Turns a path through the rules into a finding that is not confirmed yet.
+    fn unconfirmed_relay(
+        &self,
+        personality: &str,
+        connection: &Connection,
+        path: Path<'_>,
+    ) -> OpenRelay {
+        let mut rules = Vec::new();
+        for &(rule, stage, is_earlier) in &path.rules {
+            let when = match stage {
+                Stage::Rcpt if is_earlier => " for an earlier recipient".to_owned(),
+                Stage::Rcpt => String::new(),
+                _ => format!(" in the stage {}", stage.name()),
+            };
+            let entries = self.entries_found_by(rule, &path).join(" and ");
+            let entries =
+                if entries.is_empty() { entries } else { format!(" with the entry {entries}") };
+            rules.push(format!(
+                "line {}{when} ({}){entries}",
+                rule.place.line,
+                text_with_block(rule)
+            ));
+        }
+        OpenRelay {
+            personality: personality.to_owned(),
+            server: connection.server.ip(),
+            client: connection.client.ip(),
+            // `NAME` is the first name that the search tries. If that one works, the report need not
+            // mention a name.
+            client_name: Some(path.client_name).filter(|name| name != NAME),
+            helo: Some(path.helo).filter(|name| name != NAME),
+            sender: path.sender,
+            recipient: path.recipient,
+            is_encrypted: path.is_encrypted,
+            is_confirmed: false,
+            path: rules,
+            by_local_part: false,
+            by_statement: false,
+            by_network: false,
+        }
     }
 
     /// Returns examples of the domains that rules and routers name.
@@ -405,6 +444,7 @@ impl Configuration {
         to: &str,
     ) -> bool {
         let eval_context = permissive_context(connection.client.ip());
+        let connection = Connection { skips_guard: true, ..connection };
         Session::new(self, &eval_context, connection).admits(helo, sender, to).await
     }
 }
@@ -438,36 +478,6 @@ fn neighbour_of(stranger: IpAddr) -> IpAddr {
     match stranger {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ (1 << 21)).into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() ^ (1 << 107)).into(),
-    }
-}
-
-/// Turns a path through the rules into a finding that is not confirmed yet.
-fn unconfirmed_relay(personality: &str, connection: &Connection, path: Path<'_>) -> OpenRelay {
-    let mut rules = Vec::new();
-    for (rule, stage, is_earlier) in path.rules {
-        let when = match stage {
-            Stage::Rcpt if is_earlier => " for an earlier recipient".to_owned(),
-            Stage::Rcpt => String::new(),
-            _ => format!(" in the stage {}", stage.name()),
-        };
-        rules.push(format!("line {}{when} ({})", rule.place.line, text_with_block(rule)));
-    }
-    OpenRelay {
-        personality: personality.to_owned(),
-        server: connection.server.ip(),
-        client: connection.client.ip(),
-        // `NAME` is the first name that the search tries. If that one works, the report need not
-        // mention a name.
-        client_name: Some(path.client_name).filter(|name| name != NAME),
-        helo: Some(path.helo).filter(|name| name != NAME),
-        sender: path.sender,
-        recipient: path.recipient,
-        is_encrypted: path.is_encrypted,
-        is_confirmed: false,
-        path: rules,
-        by_local_part: false,
-        by_statement: false,
-        by_network: false,
     }
 }
 

@@ -9,14 +9,18 @@
 use futures::FutureExt as _;
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 
-use super::{Configuration, EvaluationContext};
+use super::{Configuration, EvaluationContext, guard::Guarded};
 use crate::{
     acl::{
         connection::{Connection, Transaction},
         decision::{Decision, Edit, Stage, Verdict},
         explanation::{Explanation, TriedRule},
     },
-    language::{diagnostic::Place, listing::Listing},
+    language::{
+        diagnostic::Place,
+        guard::{GuardState, Violation},
+        listing::Listing,
+    },
     route::{MessageContext, Onward, onward},
     tables::Awaited,
 };
@@ -33,28 +37,48 @@ pub(super) struct Objection {
     status: Enhanced,
     /// The built-in rule in words, for explanations.
     rule: &'static str,
+    /// The finding of the relay guard. It is for the operator, so the client does not see it.
+    violation: Option<Box<Violation>>,
 }
 
 impl Objection {
-    pub(super) fn for_awaited_table(awaited: &Awaited) -> Self {
-        Self {
-            verdict: Verdict::Defer(format!("Please try later: {awaited}")),
-            status: NOT_CONFIGURED,
-            rule: "defer what depends on a table that has not been loaded from its source",
+    const fn new(verdict: Verdict, status: Enhanced, rule: &'static str) -> Self {
+        Self { verdict, status, rule, violation: None }
+    }
+
+    fn for_violation(violation: Violation) -> Self {
+        let verdict = Verdict::Defer("Relaying is not permitted for this address".to_owned());
+        let rule = "defer mail whose destination a stranger has chosen";
+        Self { violation: Some(Box::new(violation)), ..Self::new(verdict, NOT_CONFIGURED, rule) }
+    }
+
+    /// Keeps a finding of the relay guard for the node's status.
+    pub(super) fn record(&self, guard: &GuardState) {
+        if let Some(violation) = &self.violation {
+            guard.record(violation);
         }
+    }
+
+    pub(super) fn for_awaited_table(awaited: &Awaited) -> Self {
+        Self::new(
+            Verdict::Defer(format!("Please try later: {awaited}")),
+            NOT_CONFIGURED,
+            "defer what depends on a table that has not been loaded from its source",
+        )
     }
 
     pub(super) fn apply(self, decision: &mut Decision) {
         decision.verdict = self.verdict;
         decision.rule = Some(Place { line: 0, text: self.rule.into() });
         decision.codes = Codes::of(self.status);
+        decision.log.extend(self.violation.map(|violation| violation.to_string()));
     }
 
     pub(super) fn explain(&self, explanation: &mut Explanation) {
         explanation.rules.push(TriedRule {
             place: Place { line: 0, text: self.rule.into() },
             conditions: Vec::new(),
-            effects: Vec::new(),
+            effects: Vec::from_iter(self.violation.iter().map(ToString::to_string)),
             verdict: Some(self.verdict.name()),
         });
     }
@@ -67,7 +91,7 @@ impl Configuration {
         &self,
         stage: Stage,
         decision: &mut Decision,
-        connection: &Connection,
+        connection: &mut Connection,
         transaction: &Transaction,
         eval_context: &EvaluationContext,
         listing: Option<&Listing>,
@@ -80,24 +104,46 @@ impl Configuration {
             _ => return None,
         }
 
-        if !decision.unchecked_routes.is_empty() {
-            // Boxed, so that this rare case does not enlarge the future of every check.
-            return self
-                .hold_for_routes(decision, connection, transaction, eval_context)
-                .boxed()
-                .await;
+        // The futures below are boxed, so that they do not enlarge that of every check.
+        if !decision.made_recipients.is_empty() {
+            let holding = self.hold_for_routes(decision, connection, transaction, eval_context);
+            let deferral = holding.boxed().await;
+            if deferral.is_some() || !self.guards(connection) {
+                return deferral;
+            }
+            let mut guarded = Guarded { policy: self, connection, transaction, eval_context };
+            return guarded.made_recipients(decision).boxed().await.map(Objection::for_violation);
         }
 
         let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
-        if let Err(misfit) = self.routes().rewrite(recipient) {
-            let verdict = Verdict::Deny(format!("The address cannot be rewritten: {misfit}"));
-            let rule = "refuse a recipient that does not fit the result of a rewriting rule";
-            return Some(Objection { verdict, status: BAD_SYNTAX, rule });
+        let rewriting = match self.routes().rewrite(recipient) {
+            Ok(rewriting) => rewriting,
+            Err(misfit) => {
+                let verdict = Verdict::Deny(format!("The address cannot be rewritten: {misfit}"));
+                let rule = "refuse a recipient that does not fit the result of a rewriting rule";
+                return Some(Objection::new(verdict, BAD_SYNTAX, rule));
+            }
+        };
+        // There is a listing only if the local part has a route.
+        if let Some(listing) = listing {
+            let checking = self.check_untrusted_route(
+                recipient,
+                connection,
+                transaction,
+                eval_context,
+                listing,
+            );
+            if let Some(objection) = checking.boxed().await {
+                return Some(objection);
+            }
         }
-        // Without a listing, the local part has no route, and there is nothing more to check.
-        self.check_untrusted_route(recipient, connection, transaction, eval_context, listing?)
-            .boxed()
-            .await
+        if !self.guards(connection) {
+            return None;
+        }
+        let stored = rewriting.as_ref().map_or(recipient, |it| &it.new);
+        let mut guarded = Guarded { policy: self, connection, transaction, eval_context };
+        let violation = guarded.recipient(recipient, stored, decision.accepted_by).boxed().await;
+        violation.map(Objection::for_violation)
     }
 
     /// Holds a message instead of giving it a recipient whose route would be refused in `RCPT`. The
@@ -110,7 +156,8 @@ impl Configuration {
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) -> Option<Objection> {
-        for address in std::mem::take(&mut decision.unchecked_routes) {
+        let with_routes = decision.made_recipients.iter().filter(|made| made.new.carries_route);
+        for address in Vec::from_iter(with_routes.map(|made| made.address.clone())) {
             let Some(edit_index) = decision.edits.iter().position(|edit| edit.adds(&address))
             else {
                 continue;
@@ -140,11 +187,11 @@ impl Configuration {
     /// Makes a refusal temporary if the client has come to an address without a service.
     /// Its mail is probably good, and must not bounce for our mistake.
     fn defer_if_unconfigured(&self, connection: &Connection) -> Option<Objection> {
-        Some(Objection {
-            verdict: Verdict::Defer(self.lacks_service(connection)?.to_owned()),
-            status: NOT_CONFIGURED,
-            rule: "defer where a policy or a personality is missing",
-        })
+        Some(Objection::new(
+            Verdict::Defer(self.lacks_service(connection)?.to_owned()),
+            NOT_CONFIGURED,
+            "defer where a policy or a personality is missing",
+        ))
     }
 
     /// Refuses an accepted recipient from a stranger if the route in its local part would reach
@@ -191,7 +238,7 @@ impl Configuration {
             }
         };
         let rule = "refuse %, ! and @ from untrusted clients in a local part that no table lists";
-        Some(Objection { verdict, status, rule })
+        Some(Objection::new(verdict, status, rule))
     }
 
     /// Whether the client is trusted to choose where mail goes: it is a relay host or a user, or the

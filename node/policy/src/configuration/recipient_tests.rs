@@ -226,6 +226,7 @@ async fn verification_sees_return_paths_as_deliveries_do() {
     let (srs, tagged) =
         (paths.forwarded(stranger, "relay.example").unwrap(), paths.tagged(anna).unwrap());
     configuration.set_return_paths(paths);
+    configuration.allow_open_relay(true);
     for (user, sender, to, expected) in [
         (None, stranger, "away@relay.example", Some(("away@y.example", &*srs))),
         (None, stranger, anna, Some((anna, stranger))),

@@ -12,6 +12,7 @@ use std::{
 };
 
 use ppsw_base::SenderKind;
+use ppsw_mail::AddrSpec;
 
 use super::{
     Configuration, EvaluationContext,
@@ -21,12 +22,12 @@ use super::{
 use crate::{
     acl::{
         connection::{Connection, DkimSwitch, STRANGERS, Transaction, address_outside_network_of},
-        context::Context,
         decision::{Decision, Stage, Verdict},
         evaluate,
     },
     language::endpoints::Endpoints,
     public::is_private,
+    route::{Routes, router::Routing},
 };
 
 /// An address that no pattern for a site's own domains covers (RFC 2606 §2).
@@ -176,7 +177,7 @@ impl Configuration {
     }
 
     /// Whether the rules refuse every unknown client that says the same as this one.
-    async fn refuses_strangers(
+    pub(super) async fn refuses_strangers(
         &self,
         original: &Connection,
         sender: &str,
@@ -221,21 +222,31 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> Decision {
-        let transaction = Transaction {
-            sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
-            recipient: if stage == Stage::Rcpt { Some(recipient.to_owned()) } else { None },
-            ..Transaction::default()
-        };
+        let transaction = simulated_transaction(stage, sender, recipient);
         let verifier = self.simulated_verifier();
-        let context = Context {
-            dns: &Permissive,
-            facts: &Permissive,
-            is_simulation: true,
-            ..eval_context.context(&verifier, None)
-        };
+        let context = eval_context.simulation(&verifier, None);
         // A deferral of the made-up strangers would make any client look trusted.
         let run = pin!(evaluate::run(self.acls(), stage, connection, &transaction, context));
         self.tables().assume_absent(run).await
+    }
+
+    /// Whether the rules would accept a local part in any domain, provided that a router took it.
+    pub(super) async fn accepts_any_domain(
+        &self,
+        connection: &Connection,
+        sender: &str,
+        local: &str,
+        eval_context: &EvaluationContext,
+    ) -> bool {
+        let recipient = format!("{local}@{}", AddrSpec::new(FOREIGN_ADDRESS).domain());
+        let transaction = simulated_transaction(Stage::Rcpt, sender, &recipient);
+        let routing = Routing::accepting_all();
+        let routes = Routes { routing: &routing, ..self.routes() };
+        let verifier = RouteVerifier { routes, ..self.simulated_verifier() };
+        let context = eval_context.simulation(&verifier, None);
+        let connection = &mut connection.clone();
+        let run = pin!(evaluate::run(self.acls(), Stage::Rcpt, connection, &transaction, context));
+        self.tables().assume_absent(run).await.verdict == Verdict::Accept
     }
 
     pub(super) fn simulated_verifier(&self) -> RouteVerifier<'_> {
@@ -245,6 +256,14 @@ impl Configuration {
             callouts: &Permissive,
             trust: None,
         }
+    }
+}
+
+pub(super) fn simulated_transaction(stage: Stage, sender: &str, recipient: &str) -> Transaction {
+    Transaction {
+        sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
+        recipient: if stage == Stage::Rcpt { Some(recipient.to_owned()) } else { None },
+        ..Transaction::default()
     }
 }
 

@@ -132,6 +132,7 @@ async fn rules_defer_only_what_depends_on_an_awaited_table() {
         (r#"deny local-parts="x"; deny domains="+t"; accept"#, "x@b.example", "deny"),
     ] {
         let site = sourced(site(rules, ROUTERS, called), "t nets access", true);
+        site.allow_open_relay(true);
         let decision = decide(&site, client(STRANGER), "s@far.example", to).await;
         assert_eq!(decision.verdict.name(), expected, "{rules}: {to}: {decision:?}");
     }

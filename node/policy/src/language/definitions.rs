@@ -8,9 +8,12 @@ use std::{
 use super::{
     endpoints::Endpoints,
     extensions::Extensions,
+    guard::GuardState,
+    list::Matcher,
     list::{List, NoFacts, Subject, World},
     options::{OptionLists, Options},
     personality::{Personalities, Personality, Role},
+    relayed::RelayList,
     server::Server,
     template::Facts,
 };
@@ -27,6 +30,8 @@ pub(crate) struct Definitions {
     pub(crate) options: Arc<Options>,
     pub(crate) option_lists: Arc<OptionLists>,
     pub(crate) lists: Arc<[List]>,
+    pub(crate) relay_lists: Arc<[RelayList]>,
+    pub(crate) guard: GuardState,
     /// Set before the configuration is used for mail.
     pub(crate) return_paths: OnceLock<ReturnPaths>,
     /// Caches whether the policy is still waiting for its first user.
@@ -54,6 +59,8 @@ impl Definitions {
             options: Arc::clone(&self.options),
             option_lists: Arc::clone(&self.option_lists),
             lists: Arc::clone(&self.lists),
+            relay_lists: Arc::clone(&self.relay_lists),
+            guard: self.guard.without_violations(),
             return_paths: self.return_paths.clone(),
             awaits_users: OnceLock::new(),
             takes_scram: self.takes_scram.clone(),
@@ -118,6 +125,10 @@ impl Definitions {
     /// Whether a list contains the subject. Templates in the list get no facts about a session.
     pub(crate) fn holds(&self, list: &List, subject: Subject<'_>) -> bool {
         list.holds(subject, &self.world(&NoFacts(&self.tables)))
+    }
+
+    pub(super) fn matches(&self, matcher: &Matcher, subject: Subject<'_>) -> bool {
+        matcher.matches(subject, &self.world(&NoFacts(&self.tables)))
     }
 
     /// Whether a list that grants something contains the client. If the client's name is not

@@ -13,10 +13,10 @@ use std::ops::Range;
 use ppsw_mail::{AddrSpec, smtp::address::is_domain};
 use regex_syntax::{
     ParserBuilder,
-    hir::{Class, Hir, HirKind, Repetition},
+    hir::{Hir, HirKind, Repetition},
 };
 
-use crate::tables::Expression;
+use crate::tables::{Expression, spellings::class_characters};
 
 /// Texts for the place of a wildcard. They differ, so that no rule excludes them all by accident.
 const FILLERS: [&str; 5] =
@@ -241,7 +241,7 @@ fn parse_regex(source: &str, unicode: bool) -> Option<Hir> {
 
 /// Returns the length of the name that somebody must register to own a domain, if anybody can.
 /// For `mail.example.co.uk`, that name is `example.co.uk`: the public suffix and one more label.
-fn registered_name_len(domain: &str) -> Option<usize> {
+pub(super) fn registered_name_len(domain: &str) -> Option<usize> {
     let top_level = domain.rsplit('.').next()?;
     let suffix = psl::suffix(domain.as_bytes())?;
     // This suffix is reserved for private networks (RFC 8375).
@@ -268,7 +268,7 @@ fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
     let mut examples = match tree.kind() {
         HirKind::Empty | HirKind::Look(_) => vec![Example::default()],
         HirKind::Literal(literal) => vec![Example::fixed(&String::from_utf8_lossy(&literal.0))],
-        HirKind::Class(class) => class_examples(&characters(class)),
+        HirKind::Class(class) => class_examples(&class_characters(class)),
         HirKind::Capture(group) => alternatives(&group.sub, is_complete),
         HirKind::Repetition(repetition) => repetition_examples(repetition, is_complete),
         HirKind::Alternation(branches) => {
@@ -299,29 +299,6 @@ fn enforce_limits(examples: &mut Vec<Example>, is_complete: &mut bool) {
         examples.sort_by_key(|example| (example.is_exact(), example.fixed_end().len()));
         examples.truncate(ALTERNATIVES_MAX);
         *is_complete = false;
-    }
-}
-
-/// Returns the visible ASCII characters of a class. A letter that it has in both cases counts once.
-fn characters(class: &Class) -> Vec<char> {
-    let mut characters = Vec::new();
-    for byte in b' '..=b'~' {
-        let is_repeated = byte.is_ascii_uppercase() && contains(class, byte.to_ascii_lowercase());
-        if contains(class, byte) && !is_repeated {
-            characters.push(char::from(byte));
-        }
-    }
-    characters
-}
-
-fn contains(class: &Class, byte: u8) -> bool {
-    match class {
-        Class::Bytes(class) => {
-            class.iter().any(|range| (range.start()..=range.end()).contains(&byte))
-        }
-        Class::Unicode(class) => {
-            class.iter().any(|range| (range.start()..=range.end()).contains(&char::from(byte)))
-        }
     }
 }
 
@@ -360,7 +337,7 @@ fn repetition_examples(repetition: &Repetition, is_complete: &mut bool) -> Vec<E
         examples.push(Example::default());
     }
     if let HirKind::Class(class) = repetition.sub.kind()
-        && let characters = characters(class)
+        && let characters = class_characters(class)
         && characters.len() > SMALL_CLASS_CHARS_MAX
         && max > 1
     {

@@ -39,13 +39,19 @@ pub(crate) struct Origin {
     /// The value comes from the recipient, which was checked for source routes, such as
     /// `user%other.example`, when it was accepted.
     pub(crate) is_recipient: bool,
+    /// The policy dictates the value, or a pattern spells it out, so a client cannot choose it freely.
+    pub(crate) is_spelled_out: bool,
 }
 
 impl Origin {
-    pub(crate) const OTHER: Self = Self { role: Role::Other, is_recipient: false };
+    pub(crate) const OTHER: Self = Self::new(Role::Other, false);
+
+    pub(crate) const fn new(role: Role, is_recipient: bool) -> Self {
+        Self { role, is_recipient, is_spelled_out: false }
+    }
 
     pub(crate) const fn of_recipient(role: Role) -> Self {
-        Self { role, is_recipient: true }
+        Self::new(role, true)
     }
 
     const fn with_role(self, role: Role) -> Self {
@@ -133,6 +139,13 @@ impl Filled {
         }
     }
 
+    /// Like [`Self::push_span`], for values that a pattern spells out.
+    pub(crate) fn push_spelled_out(&mut self, span: Span<'_>) {
+        for run in span.runs() {
+            self.push(run.text, run.origin.map(|it| Origin { is_spelled_out: true, ..it }));
+        }
+    }
+
     /// Appends the value of a table entry. Each capture keeps the roles that it had in `key`.
     ///
     /// A *capture* is a part of the key that a pattern has copied into the entry. If the rule
@@ -146,10 +159,16 @@ impl Filled {
             let text = &entry.value[capture.start..copied_until];
             // The roles can be copied only if `key` really has this text at that position.
             // Otherwise, the whole capture becomes a value, so that it cannot act as syntax.
-            if !text.is_empty() && key.text.get(capture.in_key.clone()) == Some(text) {
-                self.push_span(key.slice(capture.in_key.clone()));
+            let is_in_key = !text.is_empty() && key.text.get(capture.in_key.clone()) == Some(text);
+            if !is_in_key {
+                self.push(
+                    text,
+                    Some(Origin { is_spelled_out: capture.is_spelled_out, ..Origin::OTHER }),
+                );
+            } else if capture.is_spelled_out {
+                self.push_spelled_out(key.slice(capture.in_key.clone()));
             } else {
-                self.push(text, Some(Origin::OTHER));
+                self.push_span(key.slice(capture.in_key.clone()));
             }
         }
         self.push(&entry.value[copied_until..], None);

@@ -266,8 +266,9 @@ impl Matcher {
             // A pattern with only one part has no star.
             Self::Glob(glob) | Self::Address(glob, _) => glob.folded.parts().len() == 1,
             Self::Table { name, .. } => tables.get(name, key).is_some(),
+            Self::Expression(expression) => expression.spellings().has(0, key),
             // A search reports its entry itself.
-            Self::Search(_) | Self::Expression(_) | Self::Created(_) => false,
+            Self::Search(_) | Self::Created(_) => false,
             Self::Net(_) | Self::Named(_) | Self::Own | Self::Placeholder(_) => false,
         }
     }
@@ -477,6 +478,11 @@ impl NamePattern {
     fn matches_local_part(&self, local: &str) -> bool {
         self.matches(&folded(local))
             || local.starts_with('"') && self.matches(&folded(&unquoted(local)))
+    }
+
+    /// Returns the text after the last star, in the form for domains.
+    pub(super) fn domain_end(&self) -> &str {
+        self.for_domains.as_ref().unwrap_or(&self.folded).parts().last().map_or("", |end| end)
     }
 
     /// Returns a text that matches, with `word` for each star.

@@ -7,7 +7,7 @@ use ppsw_mail::{
 
 use super::{
     filled::Span,
-    slots::{Misfit, NewAddress, Wording, bracketed},
+    slots::{LocalSource, Misfit, NewAddress, Wording, bracketed},
     template::{Facts, entry, search},
 };
 use crate::tables::Search;
@@ -62,6 +62,10 @@ impl Mapping {
 /// Reads a target, in which `@DOMAIN` stands for the same user, and adds the suffix.
 fn complete_target(target: Span<'_>, user: &str, suffix: &str) -> Result<NewAddress, Misfit> {
     let mut new = NewAddress::of_parts(target)?;
+    if new.local.is_empty() {
+        new.local_source = LocalSource::Recipient;
+    }
+    new.suffix_bytes = suffix.len();
     let local = if new.local.is_empty() { user.into() } else { unquoted(&new.local) };
     new.local = quoted(&[&*local, suffix].concat()).into_owned();
     Ok(new)

@@ -3,16 +3,16 @@
 //! This is a form of taint analysis. A *probe* is a made-up envelope in which the characters that a
 //! client is free to choose are marked as *values*. Characters that a pattern of the policy
 //! dictates count as *written* by the administrator. Templates preserve these marks, so running a
-//! statement on a probe shows whether a chosen character reaches a domain, a host or the path of a
-//! program. Such a finding is a [`Choice`].
+//! statement on a probe shows whether a chosen character reaches the domain of a recipient. Such a
+//! finding is a [`Choice`].
 //!
 //! The [`Prober`] searches breadth first. It varies an initial probe with *examples*, which are
 //! texts that the statement's patterns match. Whenever a probe makes the statement consult a new
 //! table, that probe is varied in turn with keys of the table.
 //!
-//! For example, a router that sends mail to the host `{local_part}` lets the probe
-//! `relay-test.example@our.example` pick any server. With `{local_part}.our.example`, every host is
-//! within the site's own domain, so there is no finding.
+//! For example, a router that redirects to `info@{local_part}` lets the probe
+//! `relay-test.example@our.example` pick any domain. With `info@{local_part}.our.example`, every
+//! domain is within the site's own, so there is no finding.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
@@ -22,7 +22,7 @@ use super::{
     example::{Example, Suffixes},
     filled::{Filled, Origin, Role, Span},
     list::{List, Matcher},
-    slots::OpenName,
+    slots::{NewAddress, OpenName},
     template::Placeholder,
 };
 use crate::tables::{Expression, PatternRule, Tables};
@@ -46,43 +46,22 @@ const RULE_EXAMPLES_MAX: usize = EXAMPLES_MAX / 10;
 /// Maximum number of examples of an `if` line that are combined with a key.
 const GUARD_EXAMPLES_MAX: usize = ENTRIES_MAX * 4;
 
-/// The kind of thing that a stranger may be able to choose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Chosen {
-    Domain,
-    Host,
-    Program,
-}
-
-/// A name that a probe has chosen.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A domain that a probe has chosen.
+#[derive(Clone, Debug)]
 pub(crate) struct Choice {
-    pub(crate) kind: Chosen,
-    pub(crate) name: String,
-    /// This may be a false alarm, because the site may own all such names: they are below the
-    /// domain of a provider, or differ only in a number.
-    pub(crate) is_doubtful: bool,
+    pub(crate) domain: String,
+    pub(crate) probe: Probe,
+    /// The tables that the statement has consulted for the probe.
+    pub(crate) tables: Vec<String>,
 }
 
-impl Choice {
-    /// Judges a name that contains chosen characters. Returns `None` if its written end keeps it in
-    /// a domain that the policy spells out.
-    pub(crate) fn of(kind: Chosen, name: &OpenName) -> Option<Self> {
-        if kind != Chosen::Program && !stranger_can_own(name) {
-            return None;
-        }
-        // A name that consists only of chosen characters is a certain finding. Others are doubtful
-        // in two cases. If the chosen part ends with a digit, as in `store7.com`, the site may own
-        // the whole series. If the name is not *foreign*, which means that the policy spells out
-        // its registered domain, a stranger can get it only from a provider such as `eu.org`.
-        let is_numbered = name.start.ends_with(|c: char| c.is_ascii_digit());
-        let is_doubtful = !name.is_whole && (is_numbered || !example_of(name).is_foreign());
-        Some(Self { kind, name: name.text(), is_doubtful })
-    }
-
-    pub(crate) fn first_of(kind: Chosen, names: &[OpenName]) -> Option<Self> {
-        names.iter().find_map(|name| Self::of(kind, name))
-    }
+/// Returns the first domain of an address that is certainly a stranger's choice.
+pub(crate) fn chosen_domain(address: &NewAddress) -> Option<String> {
+    // If the chosen part ends with a digit, as in `store7.com`, the site may own the whole series.
+    let is_numbered = |name: &OpenName| name.start.ends_with(|c: char| c.is_ascii_digit());
+    let mut names = address.open_names.iter();
+    let chosen = names.find(|it| it.is_whole || !is_numbered(it) && example_of(it).is_foreign());
+    chosen.map(OpenName::text)
 }
 
 /// Whether a stranger can make the name one of their own.
@@ -132,9 +111,9 @@ impl Probe {
             Placeholder::Address => recipient,
             Placeholder::LocalPart => local_part_of(recipient),
             Placeholder::Domain => domain_of(recipient),
-            Placeholder::Sender | Placeholder::Author => sender,
+            Placeholder::Sender => sender,
             Placeholder::SenderLocalPart => local_part_of(sender),
-            Placeholder::SenderDomain | Placeholder::AuthorDomain => domain_of(sender),
+            Placeholder::SenderDomain => domain_of(sender),
             _ => return None,
         })
     }
@@ -172,13 +151,13 @@ impl Probe {
 /// The result of running one statement on a probe.
 #[derive(Debug, Default)]
 pub(crate) struct Trial {
-    /// The choices, each with the exact envelope that has made it.
-    pub(crate) choices: Vec<(Choice, Probe)>,
+    /// The chosen domains, each with the exact envelope that has led to it.
+    pub(crate) domains: Vec<(String, Probe)>,
     /// The tables that the statement has consulted. Their keys lead to further probes.
     pub(crate) tables: Vec<String>,
 }
 
-/// A statement of the policy that makes addresses, hosts or commands.
+/// A statement of the policy that makes addresses.
 pub(crate) trait Probed {
     /// Returns texts that its own patterns match.
     fn examples(&self) -> Vec<Example>;
@@ -200,11 +179,7 @@ impl<'a> Prober<'a> {
     }
 
     /// Tries `first`, and its variations with the examples of the statement and of its tables.
-    pub(crate) fn choices(
-        &mut self,
-        statement: &dyn Probed,
-        first: &Probe,
-    ) -> Vec<(Choice, Probe)> {
+    pub(crate) fn choices(&mut self, statement: &dyn Probed, first: &Probe) -> Vec<Choice> {
         let mut waiting = VecDeque::from([first.clone()]);
         waiting.extend(statement.examples().iter().flat_map(|it| first.variations(it)));
         let mut visited_tables = HashSet::new();
@@ -212,9 +187,11 @@ impl<'a> Prober<'a> {
         for _ in 0..PROBES_MAX {
             let Some(probe) = waiting.pop_front() else { break };
             let trial = statement.try_probe(&probe);
-            let found = trial.choices.into_iter();
-            choices
-                .extend(found.filter(|(choice, probe)| !probe.is_in_chosen_domain(&choice.name)));
+            for (domain, probe) in trial.domains {
+                if !probe.is_in_chosen_domain(&domain) {
+                    choices.push(Choice { domain, probe, tables: trial.tables.clone() });
+                }
+            }
             for table in trial.tables {
                 if visited_tables.insert(table.clone()) {
                     waiting.extend(
@@ -284,7 +261,7 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
 
 /// Returns keys that the expression of a rule matches. If possible, they also match the `if` lines
 /// around it.
-pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
+fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
     // A negated expression (`false`) gives no examples.
     let Some((expression, true)) = rule.expressions.first() else { return Vec::new() };
     let mut keys: Vec<_> = expression.sources().flat_map(|it| Example::of_regex(it).0).collect();

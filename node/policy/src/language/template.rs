@@ -194,10 +194,10 @@ impl Placeholder {
             // These two come from the policy and not from a client, so they count as written.
             Self::QualifyDomain | Self::Name => return out.push(value, None),
             Self::Address | Self::Sender | Self::Author | Self::User => {
-                return out.push_address(value, Origin { role: Role::At, is_recipient });
+                return out.push_address(value, Origin::new(Role::At, is_recipient));
             }
             Self::LocalPart | Self::SenderLocalPart => {
-                return out.push_local_part(value, Origin { role: Role::Local, is_recipient });
+                return out.push_local_part(value, Origin::new(Role::Local, is_recipient));
             }
             Self::Prefix | Self::Suffix => Role::Local,
             Self::Domain | Self::SenderDomain | Self::AuthorDomain | Self::ClientName => {
@@ -206,7 +206,8 @@ impl Placeholder {
             Self::Reason | Self::DnsText => Role::Answer,
             Self::Helo | Self::Client | Self::Server | Self::TlsPeer | Self::DnsList => Role::Other,
         };
-        out.push(value, Some(Origin { role, is_recipient }));
+        let is_spelled_out = matches!(self, Self::Server | Self::DnsList);
+        out.push(value, Some(Origin { role, is_recipient, is_spelled_out }));
     }
 }
 
@@ -543,7 +544,7 @@ pub(crate) fn entry(hit: &Hit<'_>, key: Span<'_>) -> Filled {
     // The search has changed the quoting of an address, so the captures are positions in `hit.key`
     // rather than in `key`. Mark that text as client input, and take the captures from it.
     let is_recipient = key.values().all(|value| value.origin.is_some_and(|it| it.is_recipient));
-    let origin = Origin { role: Role::Local, is_recipient };
+    let origin = Origin::new(Role::Local, is_recipient);
     let mut requoted = Filled::default();
     if key.unquoted_chars().any(|(_, c)| c == '@') {
         requoted.push_address(&hit.key, origin);

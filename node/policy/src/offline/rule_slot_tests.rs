@@ -128,7 +128,7 @@ async fn quoted_capture_gives_a_valid_copy() {
 
 #[tokio::test]
 async fn header_field_may_give_a_whole_address() {
-    let data = r#"check header-checks="patterns/p""#;
+    let data = r#"check header-checks="patterns/p" open=#true"#;
     let site = Site { data, pattern: "/^X-Forward: (.*)/ REDIRECT $1", ..Site::default() };
     assert_eq!(site.result(EVE, ANNA).await, "redirect ben@home.example");
 }

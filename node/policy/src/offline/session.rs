@@ -47,6 +47,8 @@ pub struct Session<'a> {
     /// recipient. The client sees a discard as a success, so later stages still run and overwrite
     /// `rule`. This field lets the simulator name the cause afterwards.
     pub(super) discarding_rule: Option<Place>,
+    /// The relay guard's notes on the last message, if it applies to that.
+    pub(super) judged: Option<Vec<ppsw_base::JudgedRecipient>>,
     /// The explanations that have not been taken yet, or `None` if none are being recorded.
     explained: Option<Vec<pb::ExplainedStage>>,
 }
@@ -104,6 +106,7 @@ impl<'a> Session<'a> {
             mail: None,
             rule: None,
             discarding_rule: None,
+            judged: None,
             explained: None,
         };
         // The addresses at the two ends of the connection select the personality, and with it the
@@ -241,6 +244,8 @@ impl<'a> Session<'a> {
     ) -> Result<(Box<MailTransaction>, Vec<Part>), Reply> {
         let mut mail = self.mail.take().ok_or_else(MailTransaction::missing)?;
         let parts = self.decide(&mut mail, content, size).await;
+        let connection = &self.dialogue.connection;
+        self.judged = self.configuration.guards(connection).then(|| connection.judged.clone());
         self.dialogue.count_message();
         self.dialogue.connection.forget_message();
         let parts = parts.map_err(ExceededLimit::reply)?;

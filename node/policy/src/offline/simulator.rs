@@ -38,7 +38,7 @@ use crate::{
     configuration::simulated::Permissive,
     dns::Dns,
     rate::Rates,
-    route::{self, MessageContext, Target, TriedRouter},
+    route::{self, Acceptance, MessageContext, QueuedRecipient, Target, TriedRouter},
     transaction::{Accepted, Disposition, Driver as _, MailTransaction, Part},
 };
 
@@ -134,6 +134,8 @@ pub struct SimulationResult {
     acl: String,
     kind: Option<SenderKind>,
     label: String,
+    /// The notes of the relay guard, if it applies.
+    judged: Option<Vec<ppsw_base::JudgedRecipient>>,
 }
 
 /// The result for a recipient.
@@ -420,6 +422,7 @@ impl Simulator {
         }
         simulation.sender.clone_from(&mail.facts.sender);
         simulation.kind = Some(mail.kind);
+        simulation.judged = session.judged.clone().filter(|_| mail.kind == SenderKind::Stranger);
         simulation.label = disposition.label;
         if accepted.discard || disposition.discard || mail.is_discarded() {
             // Recipients start out as `Fate::Discarded`, so only the cause remains to be noted.
@@ -428,25 +431,29 @@ impl Simulator {
         }
         for member in &mut members {
             // A redirection replaces all recipients by one.
-            if !mail.recipients.iter().any(|to| to.address == member.address) {
-                member.address.clone_from(&mail.recipients[0].address);
-            }
+            let stored = mail.recipients.iter().find(|to| to.address == member.address);
+            let stored = stored.unwrap_or(&mail.recipients[0]);
+            member.address.clone_from(&stored.address);
             member.held = disposition.quarantine.as_ref().map(|held| held.reason.clone());
-            member.fate = self.route(simulation, &member.address).await;
+            member.fate = self.route(simulation, stored).await;
         }
 
         // The remaining recipients were added by rules.
         for to in &mail.recipients {
             if !members.iter().any(|member| member.address == to.address) {
-                let fate = self.route(simulation, &to.address).await;
+                let fate = self.route(simulation, to).await;
                 simulation.added.push(Recipient { fate, ..Recipient::new(&to.address) });
             }
         }
     }
 
-    async fn route(&self, simulation: &SimulationResult, address: &str) -> Fate {
+    async fn route(&self, simulation: &SimulationResult, stored: &ppsw_base::Recipient) -> Fate {
         let routes = self.configuration.routes();
-        Fate::Accepted(route::route(routes, self.dns(), &simulation.context(), address).await)
+        let accepted = Some(Acceptance { owner: &stored.owner, received_ms: 0 });
+        let recipient = QueuedRecipient { accepted, ..QueuedRecipient::new(&stored.address) };
+        Fate::Accepted(
+            route::route_stored(routes, self.dns(), &simulation.context(), &recipient).await,
+        )
     }
 }
 
@@ -462,6 +469,8 @@ impl SimulationResult {
             personality: &self.acl,
             kind: self.kind,
             label: &self.label,
+            is_guarded: self.judged.is_some(),
+            judged: self.judged.as_deref().unwrap_or_default(),
             ..<_>::default()
         }
     }

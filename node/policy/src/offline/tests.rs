@@ -48,7 +48,9 @@ async fn failures_with(rules: &str, file: &str) -> Vec<String> {
         ),
     ]);
     let Cases { zone, cases } = Cases::parse("tests.kdl", file).unwrap();
-    let simulator = Simulator::new(Configuration::from_files(&files).unwrap(), Arc::new(zone));
+    let configuration = Configuration::from_files(&files).unwrap();
+    configuration.assume_push().await;
+    let simulator = Simulator::new(configuration, Arc::new(zone));
     let mut all = Vec::new();
     for case in cases {
         all.extend(case.failures(&simulator).await);

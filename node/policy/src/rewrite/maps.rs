@@ -12,7 +12,7 @@ use crate::{
         compiler::{Compiler, negation},
         list::{Kind, List, Subject},
         mapping::{Mapped, Mapping},
-        slots::{Misfit, NewAddress},
+        slots::{LocalSource, Misfit, NewAddress},
         source::{Setting, flag, text},
     },
     tables::Order,
@@ -53,14 +53,15 @@ impl Replacer {
                     return None;
                 }
                 let domain = Some(parent.clone());
-                Some(Ok(NewAddress { local: local.to_owned(), domain, ..NewAddress::default() }))
+                let (local, local_source) = (local.to_owned(), LocalSource::Recipient);
+                Some(Ok(NewAddress { local, domain, local_source, ..NewAddress::default() }))
             }
         }
     }
 }
 
 pub(super) fn compile_map(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Replacer> {
-    setting.only(&["keep-suffix", "repeat", "flags"], &mut compiler.errors);
+    setting.only(&["keep-suffix", "repeat", "flags", "open"], &mut compiler.errors);
     let names = setting.text("the names of tables", &mut compiler.errors)?;
     let search = compiler.search(Order::Address, names, setting.span)?;
     let keeps_suffix =

@@ -9,7 +9,7 @@ use crate::language::{
     definitions::Definitions,
     diagnostic::Place,
     example::Example,
-    probe::{Choice, Chosen, Probe, Probed, Trial, examples_of},
+    probe::{Probe, Probed, Trial, chosen_domain, examples_of},
 };
 
 /// A rewriting rule for recipients, with the lists and tables needed to run it on a probe.
@@ -27,7 +27,7 @@ impl Rewrites {
     ) -> Vec<ProbedRewriting<'a>> {
         let rules =
             self.rules.iter().filter(|rule| rule.applies_to(AddressPlace::EnvelopeRecipient));
-        let rules = rules.filter(|rule| sets.contains(&&rule.set));
+        let rules = rules.filter(|rule| !rule.is_open && sets.contains(&&rule.set));
         rules.map(|rule| ProbedRewriting { rule, definitions }).collect()
     }
 }
@@ -53,7 +53,7 @@ impl Probed for ProbedRewriting<'_> {
                 ));
                 examples
             }
-            Pattern::Whole(regex) => {
+            Pattern::Whole(regex, _) => {
                 let (examples, _is_complete) = Example::of_regex(regex.as_str());
                 examples
             }
@@ -72,9 +72,9 @@ impl Probed for ProbedRewriting<'_> {
         }
         // `open_names` has the domain and any source route, if they contain marked characters.
         if let Some(Ok(Some(new))) = replaced
-            && let Some(choice) = Choice::first_of(Chosen::Domain, &new.open_names)
+            && let Some(domain) = chosen_domain(&new)
         {
-            trial.choices.push((choice, probe.clone()));
+            trial.domains.push((domain, probe.clone()));
         }
         trial
     }

@@ -22,6 +22,7 @@ use crate::{
     language::{
         definitions::Definitions,
         filled::{Filled, Origin, Role},
+        guard::Lineage,
         listing::{Listing, ROUTE_MARKS},
         template::{Facts, Placeholder},
     },
@@ -54,6 +55,8 @@ pub(super) struct Address {
     /// client input, such as `{sender_local_part}`. Routing refuses to send a stranger's mail to
     /// such an address by SMTP.
     pub(super) has_unchecked_route: bool,
+    /// It is kept up to date only for mail that the relay guard examines.
+    pub(super) lineage: Lineage,
 }
 
 /// An address that a router has replaced by others.
@@ -95,6 +98,7 @@ impl Address {
             step: None,
             blind: None,
             has_unchecked_route: false,
+            lineage: Lineage::default(),
         }
     }
 
@@ -163,7 +167,13 @@ impl Address {
 
     /// Copies the address without its history, optionally with another domain.
     pub(super) fn without_history(&self, domain: Option<&str>) -> Self {
-        Self::from_parts(&self.local, domain.unwrap_or(&self.domain))
+        let copy = Self::from_parts(&self.local, domain.unwrap_or(&self.domain));
+        Self { lineage: self.lineage.clone(), ..copy }
+    }
+
+    /// Whether a client's text may be part of this address.
+    pub(super) fn has_client_text(&self) -> bool {
+        !self.lineage.is_written(&self.folded)
     }
 
     /// Number of redirections that led to this address.
@@ -443,6 +453,9 @@ impl Facts for View<'_> {
             if found.is_some() && self.tables().get(table, key).is_some() {
                 keys.add(table, key, &self.address.folded, &self.address.domain);
             }
+        }
+        if let Some(listing) = self.listing.filter(|_| found.is_some()) {
+            listing.note_hit(table, key);
         }
         if let Some(notes) = self.notes {
             let found = found.map_or_else(|| "no entry".to_owned(), |value| format!("{value:?}"));

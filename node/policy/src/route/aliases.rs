@@ -46,13 +46,15 @@ impl AddressResolver<'_> {
             // As in Postfix, addresses are rewritten only before their aliases are looked up.
             let child = Address::new(&text, default_domain);
             let allow_fail = false;
-            let Some(child) = child.filter(|_| Item::Address(&text).fault(allow_fail).is_none())
+            let Some(mut child) =
+                child.filter(|_| Item::Address(&text).fault(allow_fail).is_none())
             else {
                 return RouterOutcome::Defer(format!(
                     "5.3.5 {text:?} in the data of router {}",
                     router.name
                 ));
             };
+            self.descend(router, view, &new, &mut child);
             children.push(self.target(router, child, &ancestor));
         }
         RouterOutcome::Take(RouterOutput::Children(children))

@@ -34,11 +34,13 @@ use super::{
 };
 use crate::{
     language::{
+        guard::Chosen,
         list::{List, Subject},
         slots::{Argument, Misfit, NewAddress, Operand, TableName, Wording},
         template::{Template, found},
     },
     limits,
+    rewrite::RuleSet,
 };
 
 /// Default reason if no router takes an address.
@@ -101,6 +103,15 @@ pub(super) fn fails(Wording(text): Wording) -> RouterOutcome {
 /// Returns the table that a template names. A value that does not fit names none.
 fn table_name(name: &Template<TableName>, view: &View<'_>) -> Option<String> {
     Some(name.value(view)?.ok()?.0)
+}
+
+/// Whether a template names a table for which `test` holds.
+fn has_table(name: &Template<TableName>, view: &View<'_>, test: impl Fn(&str) -> bool) -> bool {
+    let Some(name) = table_name(name, view).filter(|name| test(name)) else { return false };
+    if let Some(listing) = view.listing {
+        listing.note_hit(&name, "");
+    }
+    true
 }
 
 pub(super) fn declines(why: &'static str) -> RouterOutcome {
@@ -171,10 +182,10 @@ impl AddressResolver<'_> {
                 view.definitions.look_up(text, view).is_some_and(|text| found(&text)) != *negated
             }
             Precondition::HasTable { negated, name } => {
-                table_name(name, view).is_some_and(|name| tables.has(&name)) != *negated
+                has_table(name, view, |name| tables.has(name)) != *negated
             }
             Precondition::HasLines { negated, name } => {
-                table_name(name, view).is_some_and(|name| tables.len(&name) > 0) != *negated
+                has_table(name, view, |name| tables.len(name) > 0) != *negated
             }
             // An address without `from` is a recipient of the envelope. A content filter gets only
             // those, because aliases apply after it has returned the message.
@@ -225,6 +236,10 @@ impl AddressResolver<'_> {
                     Some(Err(misfit)) => return misfits(&misfit),
                     _ => return declines("a table has no such entry"),
                 };
+                let hosts = Vec::from_iter(route.open_names.iter().map(|it| (Chosen::Host, it)));
+                if let Some(outcome) = self.guard(router, view, *transport, &hosts) {
+                    return outcome;
+                }
                 let route_options = RouteOptions { randomize: *randomize, not_found: *not_found };
                 let search = self.search(view, *transport, ignore_hosts);
                 let found = self
@@ -245,6 +260,9 @@ impl AddressResolver<'_> {
                 outcome
             }
             Action::Dns(options) => {
+                if let Some(outcome) = self.guard(router, view, options.transport, &[]) {
+                    return outcome;
+                }
                 let search = self.search(view, options.transport, &options.ignore_hosts);
                 let domain = &view.address.domain;
                 let found = self
@@ -267,6 +285,9 @@ impl AddressResolver<'_> {
                 self.outcome_without_hosts(router, None, view, taken)
             }
             Action::Accept { transport: Some(transport) } => {
+                if let Some(outcome) = self.guard(router, view, *transport, &[]) {
+                    return outcome;
+                }
                 let found = self.hosts_of_transport(*transport, view).await;
                 self.outcome_for_hosts(router, Some(*transport), view, taken, found)
             }
@@ -368,16 +389,16 @@ impl AddressResolver<'_> {
                     "router {name} makes an address of more than {max} bytes: probably a loop"
                 ));
             }
-            let Some(child) = Address::new(&text, default_domain) else {
+            let Some(mut child) = Address::new(&text, default_domain) else {
                 return RouterOutcome::Defer(format!("{text:?} in the data of router {name}"));
             };
-            let mut child = match self.rewritten(child) {
+            self.descend(router, view, new, &mut child);
+            let mut child = match self.rewritten(child, view) {
                 Ok(child) => child,
                 // The other members must not lose their mail, and an administrator can correct this.
                 Err(misfit) if is_list => return RouterOutcome::Defer(misfit.to_string()),
                 Err(misfit) => return misfits(&misfit),
             };
-            child.has_unchecked_route = new.adds_route;
 
             // Two spellings of a member are one entry of the table.
             if is_list && !members.insert(child.key()) {
@@ -413,15 +434,11 @@ impl AddressResolver<'_> {
         // During a delivery, the addresses from a `one-time` router are stored with the message
         // before they are routed, so that later attempts see the same members even if the list
         // changes. Verifications and traces have no message to store them with, and simply go on.
-        if !(self.expands && router.expands_once()) {
+        let is_recorded = self.expands
+            && router.expands_once()
+            && children.iter().all(|child| self.may_record(child, view));
+        if !is_recorded {
             return RouterOutcome::Take(RouterOutput::Children(children));
-        }
-
-        // A recorded expansion does not say where a source route came from, so check that now.
-        if let Some(misfit) =
-            children.iter().find_map(|child| self.untrusted_route_error(child, view))
-        {
-            return misfits(&misfit);
         }
         let texts = children.iter().map(Address::text).collect();
         RouterOutcome::Take(RouterOutput::Final(RouteResult::Expand(texts)))
@@ -469,12 +486,17 @@ impl AddressResolver<'_> {
     }
 
     /// Applies the rewriting rules for recipients to a new address.
-    pub(super) fn rewritten(&self, address: Address) -> Result<Address, Misfit> {
+    pub(super) fn rewritten(&self, address: Address, view: &View<'_>) -> Result<Address, Misfit> {
         let rewriting = self.routes.rewrite(&address.text())?;
         let default_domain = &self.routes.definitions.options.qualify_domain;
-        Ok(rewriting
-            .and_then(|rewriting| Address::new(&rewriting.new, default_domain))
-            .unwrap_or(address))
+        let Some(mut new) = rewriting.and_then(|it| Address::new(&it.new, default_domain)) else {
+            return Ok(address);
+        };
+        new.has_unchecked_route = address.has_unchecked_route;
+        if self.is_watched(view) {
+            new.lineage = self.rewritten_lineage(&RuleSet::default(), &address);
+        }
+        Ok(new)
     }
 
     /// Turns the result of a search for hosts into the outcome of the router.
@@ -556,25 +578,8 @@ impl AddressResolver<'_> {
         view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger)
     }
 
-    /// Returns an error if an untrusted client (a stranger) has put a source route into an address
-    /// through the sender. The next host trusts us and may follow the route, so together we would
-    /// be an open relay.
-    fn untrusted_route_error(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
-        if !address.has_unchecked_route || !self.is_for_stranger(view) {
-            return None;
-        }
-        let slot = "a local part for a stranger, because its %, ! or @ may be taken for a route";
-        Some(Misfit::new(&address.local, slot))
-    }
-
-    /// Checks the final address just before a transport gets it.
-    fn check_final_address(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
-        // Other protocols end at a mailbox or a program, which follow no route.
-        if transport.protocol == Protocol::Smtp
-            && let Some(misfit) = self.untrusted_route_error(view.address, view)
-        {
-            return Err(misfit);
-        }
+    /// Checks that a transport can make its changes for an address.
+    fn check_changes(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
         if let Some(changes) = &transport.client.changes {
             self.need_tables_of(changes, view);
         }
@@ -602,7 +607,7 @@ impl AddressResolver<'_> {
         if let Some(transport) = transport
             && !router.is_content_filter()
         {
-            self.check_final_address(transport, view)?;
+            self.check_changes(transport, view)?;
         }
 
         let mut program = None;

@@ -56,7 +56,7 @@ const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fai
 const LISTS: &str = "lists";
 
 /// The options that every kind of router has.
-const COMMON_OPTIONS: [&str; 28] = [
+const COMMON_OPTIONS: [&str; 29] = [
     "domains",
     "local-parts",
     "senders",
@@ -85,6 +85,7 @@ const COMMON_OPTIONS: [&str; 28] = [
     "message",
     "self",
     "pass-on-timeout",
+    "open",
 ];
 /// The further options of `redirect` routers.
 const REDIRECT_OPTIONS: [&str; 8] = [
@@ -540,6 +541,7 @@ fn common_option(
         "verify-only" => router.verify_only = setting.flag(&mut compiler.errors),
         "no-verify" => router.no_verify = setting.flag(&mut compiler.errors),
         "no-more" => router.no_more = setting.flag(&mut compiler.errors),
+        "open" => router.is_open = setting.flag(&mut compiler.errors),
         "unseen" => router.unseen = setting.flag(&mut compiler.errors),
         "repeat-use" => router.repeat_use = setting.flag(&mut compiler.errors),
         "pass-on-timeout" => router.pass_on_timeout = setting.flag(&mut compiler.errors),

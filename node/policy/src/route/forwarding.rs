@@ -12,6 +12,7 @@ use super::{
 use crate::{
     accounts::{Account, Forwarding, MAILBOX_NOTICE},
     dns::Dns,
+    language::guard::Lineage,
 };
 
 /// Whether mail for `address` would reach `account` at any step of its routing, so that forwarding
@@ -84,7 +85,7 @@ impl AddressResolver<'_> {
                 "5.3.5 the forwarding address of this user is invalid".into(),
             );
         };
-        let target = match self.rewritten(target) {
+        let target = match self.rewritten(Address { lineage: Lineage::WRITTEN, ..target }, view) {
             Ok(target) => target,
             Err(misfit) => return misfits(&misfit),
         };

@@ -20,7 +20,7 @@ pub(crate) struct ManualRoute {
     /// Where the hosts are looked up. The keywords `bydns` and `byname` in the route change this.
     pub(super) source: Source,
     pub(super) words: Vec<Word>,
-    /// The host names that contain client input. The open-relay check examines them.
+    /// The host names that contain client input. The relay guard examines them.
     pub(crate) open_names: Vec<OpenName>,
 }
 

@@ -17,6 +17,7 @@ mod check_values;
 pub(crate) mod compile;
 pub(crate) mod destination;
 pub(crate) mod forwarding;
+mod guard;
 mod hosts;
 pub(crate) mod mailbox;
 mod manual_route;
@@ -40,6 +41,7 @@ pub use destination::{
     Auth, Changes, ClientOptions, Demands, Destination, Host, IpFamily, LongLines, OwnCertificate,
     PasswordMechanism, Program, Protocol, Sts, Tls,
 };
+pub(crate) use guard::Forecast;
 pub use notes::service_addresses;
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
@@ -59,8 +61,17 @@ pub async fn route(
     context: &MessageContext<'_>,
     address: &str,
 ) -> Vec<Target> {
-    let recipient = QueuedRecipient::new(address);
-    resolver::AddressResolver::new(routes, dns, context).route(&recipient).await
+    route_stored(routes, dns, context, &QueuedRecipient::new(address)).await
+}
+
+/// Like [`route`], for a recipient as a session would store it.
+pub(crate) async fn route_stored(
+    routes: Routes<'_>,
+    dns: &dyn Dns,
+    context: &MessageContext<'_>,
+    recipient: &QueuedRecipient<'_>,
+) -> Vec<Target> {
+    resolver::AddressResolver::new(routes, dns, context).route(recipient).await
 }
 
 /// Like [`route`], but ignores the forwarding that users have chosen. That changes neither who owns an

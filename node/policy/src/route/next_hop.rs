@@ -29,6 +29,7 @@ use super::{
 use crate::{
     language::{
         filled::{Filled, Origin, Span},
+        guard::Chosen,
         list::List,
         slots::{OpenName, Wording},
         template::{Facts, entry, search},
@@ -48,8 +49,8 @@ struct Route {
     /// Whether a table entry has named the transport, or `error`, `retry` or `discard` in its
     /// place. An entry such as `:[gw.example]` does not count, so `tables-only` declines it.
     is_listed: bool,
-    /// Whether a part of an address has gone into the name of the transport.
-    is_chosen: bool,
+    /// The name of the transport, if a part of an address has gone into it.
+    open_transport: Option<OpenName>,
 }
 
 /// The TLS policy for the hosts of one next hop.
@@ -69,20 +70,18 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         taking_routers: &[usize],
     ) -> RouterOutcome {
-        let Route { disposition, hops_or_reason, .. } = match self.route_for(options, view) {
-            Ok(route)
-                if route.is_chosen && self.is_for_stranger(view) && self.ends_here(&route) =>
-            {
-                return outcome_for_bad_value(router, &BadValue::ChosenTransport);
-            }
+        let route = match self.route_for(options, view) {
             Ok(route) if options.tables_only && !route.is_listed => {
                 return declines("its tables name no transport");
             }
             Ok(route) => route,
             Err(error) => return outcome_for_bad_value(router, &error),
         };
-        let hops_or_reason = hops_or_reason.span();
-        let transport_index = match disposition {
+        let hops_or_reason = route.hops_or_reason.span();
+        // Choosing among the transports to servers changes no destination.
+        let open_transport = route.open_transport.as_ref().filter(|_| self.ends_here(&route));
+        let mut names = Vec::from_iter(open_transport.map(|name| (Chosen::Transport, name)));
+        let transport_index = match route.disposition {
             Disposition::Error => {
                 return RouterOutcome::Fail(reason_with_status(
                     hops_or_reason,
@@ -95,7 +94,11 @@ impl AddressResolver<'_> {
                     Status::UNDEFINED.in_class(4),
                 ));
             }
-            Disposition::Discard => return self.discarded(router, view),
+            Disposition::Discard => {
+                let violation = self.violation_in_names(router, view, names);
+                let deferral = violation.and_then(|violation| self.deferral(&violation, view));
+                return deferral.unwrap_or_else(|| self.discarded(router, view));
+            }
             Disposition::Transport(transport_index) => transport_index,
         };
 
@@ -109,7 +112,9 @@ impl AddressResolver<'_> {
         if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp)
             || transport.client.socket.is_some()
         {
-            return self.outcome_without_hosts(router, Some(transport_index), view, taking_routers);
+            return self.guard(router, view, transport_index, &names).unwrap_or_else(|| {
+                self.outcome_without_hosts(router, Some(transport_index), view, taking_routers)
+            });
         }
 
         let domain = &view.address.domain;
@@ -117,6 +122,10 @@ impl AddressResolver<'_> {
             Ok(hops) => hops,
             Err(error) => return outcome_for_bad_value(router, &error),
         };
+        names.extend(hops.iter().filter_map(|hop| Some((Chosen::Host, hop.open_name.as_ref()?))));
+        if let Some(outcome) = self.guard(router, view, transport_index, &names) {
+            return outcome;
+        }
         let tables = &self.routes.definitions.tables;
         let (policies, misses) = tables.watch(|| tls_policies(options, view, &hops, transport.tls));
         // The TLS policy matters only for a connection, and no entry can prevent a failure.
@@ -205,12 +214,13 @@ impl Route {
         let hops_or_reason = value_for_sender(options.sender_relayhosts.as_ref(), facts, sender);
         let hops_or_reason = hops_or_reason.unwrap_or_else(|| Span::from(relayhost).into());
         let disposition = Disposition::Transport(options.defaults.transport);
-        let mut route = Self { disposition, hops_or_reason, is_listed: false, is_chosen: false };
+        let mut route =
+            Self { disposition, hops_or_reason, is_listed: false, open_transport: None };
         if let Some(value) = value_for_sender(options.sender_transports.as_ref(), facts, sender) {
             let (disposition, hops_or_reason) = syntax::entry(value.span(), transports)?;
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed = disposition.is_some();
-            route.is_chosen = disposition.is_some() && syntax::has_chosen_transport(value.span());
+            route.open_transport = disposition.and_then(|_| syntax::open_transport(value.span()));
             // For a sender, a transport alone (`slow:`) keeps the relay host. A bare `error:` or
             // `retry:` must clear it, or the name of the host would become the text of the reason.
             if !hops_or_reason.is_empty() || !matches!(route.disposition, Disposition::Transport(_))
@@ -223,7 +233,7 @@ impl Route {
             route.disposition = disposition.unwrap_or(route.disposition);
             route.is_listed |= disposition.is_some();
             if disposition.is_some() {
-                route.is_chosen = syntax::has_chosen_transport(value.span());
+                route.open_transport = syntax::open_transport(value.span());
             }
             // For a recipient, `slow:` also clears the relay host, so that the mail goes to the
             // transport's `hosts` or to the recipient's domain. Only `:` changes nothing, which
@@ -234,28 +244,6 @@ impl Route {
         }
         Ok(route)
     }
-}
-
-/// Returns those next hops of an envelope that contain text from the client, and the index of its
-/// transport. Returns `None` if the router gives the envelope to no transport.
-///
-/// The check of a policy calls this with made-up envelopes, to find out whether a stranger can
-/// choose the host to which mail goes. That can happen if a table of patterns inserts a captured
-/// part of the address into the next hop.
-pub(super) fn open_names(
-    options: &NextHop,
-    transports: &[Transport],
-    facts: &dyn Facts,
-    sender: Span<'_>,
-    recipient: Span<'_>,
-) -> Option<(Vec<OpenName>, usize)> {
-    let route = Route::find(options, transports, facts, sender, recipient).ok()?;
-    let Disposition::Transport(index) = route.disposition else { return None };
-    let hops = syntax::hops(route.hops_or_reason.span()).unwrap_or_default();
-    if options.tables_only && !route.is_listed {
-        return None;
-    }
-    Some((hops.into_iter().filter_map(|hop| hop.open_name).collect(), index))
 }
 
 /// Searches the tables of an option, if it is given, and returns the value for a key.

@@ -1,10 +1,10 @@
 //! Tries routers with made-up envelopes (probes), to find out whether a stranger can choose the
-//! domain, the host or the program to which mail goes.
+//! domain to which mail goes.
 //!
 //! [`crate::language::probe`] generates the probes. For each of them, this module adds the router's
 //! affixes, tests its conditions and fills in its templates. It then looks for *open names* in the
-//! result: names that contain characters which the client has chosen. Such a finding is a
-//! [`Choice`]. An [`Example`] is a text that a pattern of the policy matches.
+//! result: names that contain characters which the client has chosen. An [`Example`] is a text
+//! that a pattern of the policy matches.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,6 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     address::{Address, View},
-    next_hop,
     notes::Keys,
     redirect::Redirection,
     resolver::AddressResolver,
@@ -26,8 +25,7 @@ use crate::{
         example::Example,
         filled::Filled,
         mapping::Mapped,
-        probe::{Choice, Chosen, DOMAIN, LABEL, Probe, Probed, Trial, examples_of},
-        slots::NewAddress,
+        probe::{DOMAIN, LABEL, Probe, Probed, Trial, chosen_domain, examples_of},
         template::{Facts, Placeholder},
     },
     tables::Tables,
@@ -60,27 +58,22 @@ impl Probed for ProbedRouter<'_> {
 
     fn try_probe(&self, probe: &Probe) -> Trial {
         let keys = Keys::with_tables();
-        let mut choices = Vec::new();
+        let mut domains = Vec::new();
         for (prefix, suffix) in self.affixes() {
             let probe = probe.with_affixes(&prefix, &suffix);
-            choices.extend(self.choice(&probe, &keys).map(|choice| (choice, probe)));
+            domains.extend(self.choice(&probe, &keys).map(|domain| (domain, probe)));
         }
-        Trial { choices, tables: keys.tables() }
+        Trial { domains, tables: keys.tables() }
     }
 }
 
 impl ProbedRouter<'_> {
-    /// Whether client input can reach an address, a host or a program through this router. For most
-    /// routers it cannot, so they need no probes.
-    pub(crate) fn has_slots(&self) -> bool {
-        let transports = &self.routes.routing.transports;
-        let mut programs = transports.iter().filter_map(|it| it.command.as_ref());
-        let has_variable_program = programs.any(|command| command.program.literal().is_none());
+    /// Whether client input can reach a new address through this router. For most routers it
+    /// cannot, so they need no probes.
+    pub(crate) fn makes_addresses(&self) -> bool {
         let uses_client_input = match &self.router.action {
             Action::Redirect { to: To::Text(to), .. } => to.literal().is_none(),
-            Action::Manual { route, .. } => route.literal().is_none() || has_variable_program,
-            Action::Aliases(_) | Action::NextHop(_) => true,
-            Action::Dns(_) | Action::Accept { .. } => has_variable_program,
+            Action::Aliases(_) => true,
             _ => false,
         };
         uses_client_input && !self.router.verify_only
@@ -118,7 +111,7 @@ impl ProbedRouter<'_> {
                 _ => {}
             }
         }
-        if guards.is_empty() || !self.has_slots() {
+        if guards.is_empty() || !self.makes_addresses() {
             return Vec::new();
         }
 
@@ -175,9 +168,9 @@ impl ProbedRouter<'_> {
         }
     }
 
-    /// Returns the domain, host or program that the client can choose with this probe, if the
-    /// router takes it. `keys` records the table lookups.
-    fn choice(&self, probe: &Probe, keys: &Keys) -> Option<Choice> {
+    /// Returns the domain that the client can choose with this probe, if the router takes it.
+    /// `keys` records the table lookups.
+    fn choice(&self, probe: &Probe, keys: &Keys) -> Option<String> {
         let context = self.context_of(probe);
         let address = Address::new(probe.recipient.shown(), "")?;
         let whole = View::whole(self.routes.definitions, &context, &address, None);
@@ -189,42 +182,19 @@ impl ProbedRouter<'_> {
         if conditions.any(|it| is_decided_by_envelope(it) && !resolver.holds(it, &view)) {
             return None;
         }
-        self.choice_of_action(&ProbeFacts { view, probe })
-    }
-
-    /// Evaluates the router's action. A redirection can let the probe choose a domain; a delivery
-    /// can let it choose the program of a pipe, or else a host.
-    fn choice_of_action(&self, facts: &ProbeFacts<'_>) -> Option<Choice> {
-        let transports = &self.routes.routing.transports;
-        let Probe { sender, recipient } = facts.probe;
-        let (hosts, transport) = match &self.router.action {
-            Action::Redirect { to: To::Text(to), .. } => {
-                let Ok(Redirection::Addresses(new)) = to.value(facts)? else { return None };
-                return chosen_domain(&new);
-            }
-            Action::Aliases(mapping) => {
-                let Ok(Mapped::Addresses(new)) = mapping.apply(facts, recipient.span())? else {
-                    return None;
-                };
-                return chosen_domain(&new);
-            }
-            Action::Manual { route, transport, .. } => {
-                (route.value(facts)?.ok()?.open_names, *transport)
-            }
-            Action::NextHop(options) => {
-                next_hop::open_names(options, transports, facts, sender.span(), recipient.span())?
-            }
-            Action::Dns(options) => (Vec::new(), options.transport),
-            Action::Accept { transport } => (Vec::new(), (*transport)?),
+        let facts = &ProbeFacts { view, probe };
+        let addresses = match &self.router.action {
+            Action::Redirect { to: To::Text(to), .. } => match to.value(facts)?.ok()? {
+                Redirection::Addresses(addresses) => addresses,
+                _ => return None,
+            },
+            Action::Aliases(mapping) => match mapping.apply(facts, probe.recipient.span())?.ok()? {
+                Mapped::Addresses(addresses) => addresses,
+                _ => return None,
+            },
             _ => return None,
         };
-
-        match &transports[transport].command {
-            Some(command) => {
-                Choice::of(Chosen::Program, &command.program.value(facts)?.ok()?.open_name?)
-            }
-            None => Choice::first_of(Chosen::Host, &hosts),
-        }
+        addresses.iter().find_map(chosen_domain)
     }
 }
 
@@ -246,10 +216,6 @@ fn suffix_example(suffix: &Suffix, filler: &Example) -> Example {
             Example::fixed(first_delimiter).followed_by(filler)
         }
     }
-}
-
-fn chosen_domain(addresses: &[NewAddress]) -> Option<Choice> {
-    addresses.iter().find_map(|new| Choice::first_of(Chosen::Domain, &new.open_names))
 }
 
 /// Whether a probe decides a condition. A stranger is assumed to be able to meet all others.

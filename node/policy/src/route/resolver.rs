@@ -18,7 +18,7 @@ use std::{
     collections::{HashMap, HashSet},
     future::Future,
     pin::{Pin, pin},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use ppsw_base::{MessageId, MutexExt as _};
@@ -44,7 +44,10 @@ use super::{
 };
 use crate::{
     dns::{Dns, concurrently},
-    language::listing::Listing,
+    language::{
+        guard::{Evidence, Violation},
+        listing::Listing,
+    },
     limits,
     rewrite::AddressForm,
 };
@@ -64,7 +67,7 @@ const USERS_AWAITED: &str = "the policy has no users yet";
 pub(super) struct AddressResolver<'a> {
     pub(super) routes: Routes<'a>,
     pub(super) dns: &'a dyn Dns,
-    context: &'a MessageContext<'a>,
+    pub(super) context: &'a MessageContext<'a>,
     /// The address is only being verified, as during an SMTP session.
     pub(super) verify: bool,
     /// A callout follows the verification, so it must find the final address and its hosts.
@@ -78,7 +81,13 @@ pub(super) struct AddressResolver<'a> {
     /// Addresses that are not routed by then are deferred.
     pub(super) deadline: Option<Instant>,
     /// Records whether the routers find the address in a table or list.
-    listing: Option<&'a Listing>,
+    pub(super) listing: Option<&'a Listing>,
+    /// Only the relay guard is asking, so no host is looked up.
+    pub(super) is_forecast: bool,
+    /// What the session has found out about the recipients.
+    pub(super) evidence: Evidence<'a>,
+    /// The first violation for which an address was deferred.
+    pub(super) violation: OnceLock<Violation>,
     /// Hosts that were found, by router and by domain or route.
     hosts: LookupCache<(usize, String), HostOutcome>,
     /// For each address from `errors-to`, the reason why it cannot be routed, if there is one.
@@ -161,6 +170,9 @@ impl<'a> AddressResolver<'a> {
             forwards: Forwards::UnlessLooping,
             deadline: None,
             listing: None,
+            is_forecast: false,
+            evidence: Evidence::of_stored(context.judged),
+            violation: OnceLock::new(),
             hosts: LookupCache::default(),
             errors_to_faults: LookupCache::default(),
             permits: Semaphore::new(ROUTE_CONCURRENT),
@@ -294,7 +306,8 @@ impl<'a> AddressResolver<'a> {
             );
             return vec![direct_target(recipient.address, RouteResult::Fail(why))];
         };
-        let address = address.expanded(&recipient.ancestors, &routing.routers);
+        let mut address = address.expanded(&recipient.ancestors, &routing.routers);
+        self.restore_lineage(recipient, &mut address);
 
         let mut targets = Targets::default();
         // An address that is reached twice, such as a member of two nested lists, is routed only
@@ -505,8 +518,11 @@ impl<'a> AddressResolver<'a> {
             };
 
             taking_routers.push(index);
-            let (outcome, status) =
-                status_of(router, self.ask(index, router, &view, &taking_routers).await);
+            let mut outcome = self.ask(index, router, &view, &taking_routers).await;
+            if matches!(outcome, RouterOutcome::Take(_)) {
+                outcome = self.guard_errors_to(router, &view).unwrap_or(outcome);
+            }
+            let (outcome, status) = status_of(router, outcome);
             let output = match outcome {
                 RouterOutcome::Take(output) => output,
                 RouterOutcome::Fail(why) => RouterOutput::Final(RouteResult::Fail(why)),
@@ -609,7 +625,7 @@ impl<'a> AddressResolver<'a> {
         };
         // The check below is itself a verification. Stopping here keeps it from recursing forever
         // if the `errors-to` address passes through a router with `errors-to` too.
-        if self.verify {
+        if self.verify || self.is_forecast {
             return Some(text.into());
         }
 

@@ -22,6 +22,7 @@ use crate::{
     language::{
         definitions::Definitions,
         diagnostic::Place,
+        guard::Statement,
         list::List,
         mapping::Mapping,
         slots::{Argument, Misfit, NewAddress, Operand, ProgramPath, TableName, Wording},
@@ -75,6 +76,15 @@ pub(crate) struct Routing {
     pub(crate) transports: Vec<Transport>,
 }
 
+impl Routing {
+    /// Returns routing in which every address passes a verification.
+    pub(crate) fn accepting_all() -> Self {
+        let action = Action::Accept { transport: None };
+        let routers = vec![Router::new(String::new(), Place::default(), action)];
+        Self { routers, transports: Vec::new() }
+    }
+}
+
 /// One router.
 #[derive(Debug)]
 pub(crate) struct Router {
@@ -102,6 +112,8 @@ pub(crate) struct Router {
     pub(crate) repeat_use: bool,
     /// New addresses without a domain get that of the old address, instead of `qualify_domain`.
     pub(crate) keeps_domain: bool,
+    /// A stranger may choose the domains, hosts and programs to which this router leads.
+    pub(crate) is_open: bool,
     /// An earlier router that is skipped for the targets that meet this router's `domains`
     /// condition.
     ///
@@ -138,6 +150,7 @@ impl Router {
             verifies_targets: true,
             repeat_use: true,
             keeps_domain: false,
+            is_open: false,
             targets_skip: None,
             pass_router: None,
             pass_on_timeout: false,
@@ -146,6 +159,10 @@ impl Router {
             cannot_route: None,
             action,
         }
+    }
+
+    pub(super) const fn statement(&self) -> Statement {
+        Statement { line: self.place.line, is_open: self.is_open }
     }
 
     /// Whether this router leads to a server that returns the mail.

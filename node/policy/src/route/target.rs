@@ -100,6 +100,10 @@ pub struct MessageContext<'a> {
     pub label: &'a str,
     /// Routers with `content-filter` apply. Without this, routing finds the final destination.
     pub awaits_filter: bool,
+    /// The relay guard applies: a stranger has sent the message, and no session has vouched for it.
+    pub is_guarded: bool,
+    /// What the session has found out about some of its recipients.
+    pub judged: &'a [ppsw_base::JudgedRecipient],
 }
 
 /// A recipient of a queued message.

@@ -9,9 +9,11 @@
 //! For example, `^(?!owner-).*-out` becomes the expression `^.*-out` with the guard `^(?:owner-)`,
 //! which must not match.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, sync::OnceLock};
 
 use regex::bytes::{Captures, Regex, RegexBuilder};
+
+use super::spellings::Spellings;
 
 /// Maximum size of a compiled expression, and of the states that each thread caches for it.
 const COMPILED_BYTES_MAX: usize = 1 << 20;
@@ -105,6 +107,8 @@ pub enum BadExpression {
 pub struct Expression {
     regex: Regex,
     guards: Box<[Guard]>,
+    /// Found when first needed, because most expressions never choose a destination.
+    spellings: OnceLock<Box<Spellings>>,
 }
 
 /// A look-ahead assertion from the start of an expression.
@@ -149,7 +153,8 @@ impl Expression {
             return Err(BadExpression::LookAround);
         }
         let text = if flags.anchored { format!("\\A(?:{text})") } else { text };
-        Ok(Self { regex: build(&(placeholder_groups + &text), flags)?, guards: guards.into() })
+        let regex = build(&(placeholder_groups + &text), flags)?;
+        Ok(Self { regex, guards: guards.into(), spellings: OnceLock::new() })
     }
 
     /// Whether the expression matches anywhere in the text.
@@ -164,6 +169,10 @@ impl Expression {
     pub(crate) fn sources(&self) -> impl Iterator<Item = &str> {
         let guards = self.guards.iter().map(|guard| &guard.regex);
         std::iter::once(&self.regex).chain(guards).map(Regex::as_str)
+    }
+
+    pub(crate) fn spellings(&self) -> &Spellings {
+        self.spellings.get_or_init(|| Box::new(Spellings::of(self.regex.as_str())))
     }
 
     /// Returns the groups for a text that matches.

@@ -29,6 +29,7 @@ mod plain;
 mod search;
 mod shards;
 mod sources;
+pub(crate) mod spellings;
 
 use std::{
     borrow::Cow,
@@ -131,6 +132,8 @@ pub(crate) struct Capture {
     pub(crate) start: usize,
     /// The range of the captured text in the key that was looked up.
     pub(crate) in_key: Range<usize>,
+    /// The pattern spells out this text, as `(north|south)` does.
+    pub(crate) is_spelled_out: bool,
 }
 
 impl<'a> TableMatch<'a> {
@@ -249,6 +252,15 @@ impl Tables {
     /// pattern table. References to captures are not filled in.
     pub fn values(&self, table: &str) -> impl Iterator<Item = (&str, &str, usize)> {
         self.entries(table).chain(self.patterns(table).into_iter().flat_map(Patterns::values))
+    }
+
+    /// Returns the expressions that a key has matched in order to find this entry of a pattern table.
+    pub(crate) fn expressions_of(&self, table: &str, entry: &TableMatch<'_>) -> Vec<&Expression> {
+        let rule = self.pattern_rules(table).into_iter().find(|it| it.line == entry.line as usize);
+        let expressions = rule.into_iter().flat_map(|rule| rule.expressions);
+        expressions
+            .filter_map(|(expression, must_match)| must_match.then_some(expression))
+            .collect()
     }
 
     /// Returns the rules of a pattern table.

@@ -324,10 +324,11 @@ impl Rule {
         if pieces.is_empty() {
             return Some(found);
         }
-        let groups = self.tests.first().and_then(|test| match &test.pattern {
-            Pattern::Expression(expression) => expression.captures(key),
+        let expression = self.tests.first().and_then(|test| match &test.pattern {
+            Pattern::Expression(expression) => Some(expression),
             Pattern::Net(_) => None,
         });
+        let groups = expression.and_then(|expression| expression.captures(key));
         let mut value = String::new();
         for piece in pieces {
             match piece {
@@ -340,7 +341,10 @@ impl Rule {
                     let start = key.ceil_char_boundary(bytes.start);
                     let room = limits::TABLE_LINE_BYTES_MAX.saturating_sub(value.len());
                     let end = key.ceil_char_boundary(bytes.end.min(start + room));
-                    found.captures.push(Capture { start: value.len(), in_key: start..end });
+                    let is_spelled_out =
+                        expression.is_some_and(|it| it.spellings().has(*number, &key[start..end]));
+                    let in_key = start..end;
+                    found.captures.push(Capture { start: value.len(), in_key, is_spelled_out });
                     value.push_str(&key[start..end]);
                 }
             }

@@ -222,6 +222,8 @@ impl Session {
         let signs = signing.signs();
         let is_reinjected = self.dialogue.personality.is_reinjection;
         let authentication = changes.authentication.take();
+        let connection = &self.dialogue.connection;
+        let is_guarded = kind == SenderKind::Stranger && self.policy().guards(connection);
         let provenance = Provenance {
             kind,
             author,
@@ -232,6 +234,8 @@ impl Session {
             is_verified_post: false,
             is_outside_post: false,
             bounce_needs_all_rules: receiving.mail.bounce_needs_all_rules(),
+            is_guarded,
+            judged: if is_guarded { connection.judged.clone() } else { Vec::new() },
         };
         (provenance, signing)
     }

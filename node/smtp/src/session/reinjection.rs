@@ -113,6 +113,8 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
     let before_filter = &original.provenance;
     envelope.provenance = Some(Provenance {
         kind: before_filter.kind,
+        is_guarded: before_filter.is_guarded,
+        judged: before_filter.judged.clone(),
         signs: before_filter.signs
             && after_filter.author == before_filter.author
             && authors.form() == FromForm::Valid,

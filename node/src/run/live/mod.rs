@@ -83,6 +83,8 @@ struct Running {
     unconfigured: Unconfigured,
     /// The findings of the last open-relay check.
     open_relays: Vec<String>,
+    /// The active version may be an open relay. That also holds after a change of its tables.
+    allows_open_relay: bool,
 }
 
 impl Running {
@@ -140,6 +142,7 @@ impl Live {
         configuration.set_return_paths(self.return_paths());
         let mut running = self.lock();
         running.is_version = true;
+        configuration.allow_open_relay(running.allows_open_relay);
         running.switch_to(configuration);
     }
 

@@ -29,8 +29,16 @@ impl Live {
         self.lock().open_relays.clone()
     }
 
+    pub(in crate::run) fn allow_open_relay(&self, is_allowed: bool) {
+        let mut running = self.lock();
+        running.allows_open_relay = is_allowed;
+        if let Some(configuration) = running.configuration.as_ref().filter(|_| running.is_version) {
+            configuration.allow_open_relay(is_allowed);
+        }
+    }
+
     /// Checks each configuration that the node runs, because a new table entry can open the relay
-    /// too. An open policy is still used: that may be intended where strangers cannot connect.
+    /// too. An open policy is still used, and the relay guard decides about its mail.
     pub(in crate::run) async fn watch_for_open_relays(
         self,
         mut running: watch::Receiver<Arc<Configuration>>,

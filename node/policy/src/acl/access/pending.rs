@@ -6,7 +6,10 @@
 use std::hash::{BuildHasher, RandomState};
 
 use super::action::Refusal;
-use crate::acl::decision::{Decision, Edit, Stage};
+use crate::{
+    acl::decision::{Decision, Edit, Stage},
+    language::{guard::Statement, slots::NewAddress},
+};
 
 /// Maximum number of changes that actions may order for one message: one for each recipient.
 const EDITS_MAX: usize = 1_000;
@@ -26,22 +29,32 @@ pub struct Pending {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) edits: Vec<Edit>,
-    /// See [`Decision::unchecked_routes`].
-    pub(crate) unchecked_routes: Vec<String>,
+    /// See [`Decision::made_recipients`].
+    pub(crate) made_recipients: Vec<MadeRecipient>,
     /// The message will be accepted, but not delivered.
     pub(crate) discards: bool,
     /// The reply to recipients that the rules accept (`DEFER_IF_PERMIT`).
     pub(crate) deferral: Option<Refusal>,
 }
 
+/// A recipient that a rule has made with a placeholder or a capture.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MadeRecipient {
+    pub(crate) address: String,
+    pub(crate) new: NewAddress,
+    pub(crate) statement: Statement,
+    /// The recipient for which the rule has run, in the stage `rcpt`.
+    pub(crate) source: Option<String>,
+}
+
 impl Actions {
-    /// Notes a new recipient whose local part contains a route, as in `user%host`. Forgets earlier
-    /// ones that no edit adds any more.
-    pub(crate) fn note_route(&mut self, address: &str) {
+    /// Notes a new recipient, and forgets earlier ones that no edit adds any more.
+    pub(crate) fn note_recipient(&mut self, made: &MadeRecipient) {
         let edits = &self.edits;
-        self.unchecked_routes
-            .retain(|earlier| earlier != address && edits.iter().any(|edit| edit.adds(earlier)));
-        self.unchecked_routes.push(address.to_owned());
+        self.made_recipients.retain(|earlier| {
+            earlier.address != made.address && edits.iter().any(|edit| edit.adds(&earlier.address))
+        });
+        self.made_recipients.push(made.clone());
     }
 }
 
@@ -49,7 +62,7 @@ impl Decision {
     /// Takes over the changes that earlier stages have ordered.
     pub(crate) fn resume(&mut self, actions: &Actions) {
         self.edits.clone_from(&actions.edits);
-        self.unchecked_routes.clone_from(&actions.unchecked_routes);
+        self.made_recipients.clone_from(&actions.made_recipients);
     }
 }
 

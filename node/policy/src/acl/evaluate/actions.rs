@@ -14,7 +14,7 @@ use crate::{
     acl::{
         access::{
             action::{Action, BadAction, Effect, Refusal, RefusalText, list_items},
-            pending::add_edit,
+            pending::{MadeRecipient, add_edit},
             restriction::{EnvelopeRole, Restriction},
             source::Key,
         },
@@ -23,7 +23,7 @@ use crate::{
     },
     language::{
         filled::Span,
-        slots::{Meaning as _, Misfit, NewAddress, OneAddress},
+        slots::{LocalSource, Meaning as _, Misfit, NewAddress, OneAddress},
         template::bounded,
     },
 };
@@ -198,8 +198,16 @@ impl Evaluation<'_> {
         match usable_address(address) {
             Ok(new) => {
                 let address = new.text("");
-                if new.carries_route {
-                    self.note_unchecked_route(&address);
+                let has_values =
+                    new.local_source != LocalSource::Written || !new.open_names.is_empty();
+                if has_values || new.carries_route {
+                    let (statement, source) = (self.statement, self.transaction.recipient.clone());
+                    self.note_recipient(MadeRecipient {
+                        address: address.clone(),
+                        new,
+                        statement,
+                        source,
+                    });
                 }
                 edit(address)
             }
@@ -210,18 +218,14 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Records that the client has put a route, as in `user%host`, into a new recipient.
-    ///
-    /// The next hop trusts us and might follow that route, which would make an open relay. A
-    /// recipient that a rule adds never passes through `RCPT`, where routes are checked, so
-    /// `Configuration::hold_for_routes` checks it once the rules have accepted the message.
-    fn note_unchecked_route(&mut self, address: &str) {
+    /// Records that the client's text is part of a new recipient. Such a recipient never passes
+    /// through `RCPT`, so the relay guard judges it once the rules have accepted the message.
+    fn note_recipient(&mut self, made: MadeRecipient) {
         if self.stage == Stage::Data {
-            self.decision.unchecked_routes.push(address.to_owned());
+            self.decision.made_recipients.push(made);
         } else {
-            self.connection
-                .pending_actions
-                .record(self.stage, |actions| actions.note_route(address));
+            let pending_actions = &mut self.connection.pending_actions;
+            pending_actions.record(self.stage, |actions| actions.note_recipient(&made));
         }
     }
 

@@ -12,7 +12,8 @@ use crate::{
 
 impl Configuration {
     pub(super) fn unconfined_routers(&self) -> impl Iterator<Item = &Router> {
-        let verifying = self.routing.routers.iter().filter(|router| !router.no_verify);
+        let verifying =
+            self.routing.routers.iter().filter(|router| !router.no_verify && !router.is_open);
         verifying.filter(|router| !self.is_confined(router))
     }
 

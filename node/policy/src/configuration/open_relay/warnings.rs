@@ -8,7 +8,7 @@
 use std::net::IpAddr;
 
 use super::{
-    ROUTING_STRANGER, unconfirmed_relay,
+    ROUTING_STRANGER,
     wide_networks::{Relaying, warning_threshold},
 };
 use crate::{
@@ -149,7 +149,11 @@ impl<'a> Search<'a> {
              name; the path is {path}; name only the site's own domain, as in *.NAME.{suffix}",
             personality = self.personality,
             suffix = shared.name,
-            path = unconfirmed_relay(self.personality, &connection, path).path.join(", then "),
+            path = self
+                .configuration
+                .unconfirmed_relay(self.personality, &connection, path)
+                .path
+                .join(", then "),
         );
         Some(TableError { file: POLICY.to_owned(), line, what })
     }
@@ -166,7 +170,9 @@ impl<'a> Search<'a> {
         connections.find_map(|connection| {
             let path =
                 relay::find(acls, self.context, &connection, self.routes_foreign_domains, cache)?;
-            Some((connection, path))
+            // With `open=#true` on a rule, the operator has acknowledged whom it admits.
+            let is_acknowledged = path.rules.iter().any(|(rule, ..)| rule.is_open);
+            (!is_acknowledged).then_some((connection, path))
         })
     }
 }

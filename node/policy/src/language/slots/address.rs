@@ -31,6 +31,32 @@ pub(crate) struct NewAddress {
     pub(crate) carries_route: bool,
     /// The domain and the route in the local part, as far as they contain values.
     pub(crate) open_names: Vec<OpenName>,
+    pub(crate) local_source: LocalSource,
+    /// The length of a suffix such as `+news`, which the local part has kept from the old address.
+    pub(crate) suffix_bytes: usize,
+}
+
+/// Says where the values in a local part come from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LocalSource {
+    /// It has none that a client can choose.
+    #[default]
+    Written,
+    /// They are pieces of the recipient's local part.
+    Recipient,
+    Client,
+}
+
+impl LocalSource {
+    fn of(local: Span<'_>) -> Self {
+        let values = local.values().filter(|value| !value.text.is_empty());
+        let sources = values.filter_map(|value| value.origin).map(|origin| match origin.role {
+            _ if origin.is_spelled_out => Self::Written,
+            Role::Local | Role::Delimiter | Role::Quoting if origin.is_recipient => Self::Recipient,
+            _ => Self::Client,
+        });
+        sources.max().unwrap_or_default()
+    }
 }
 
 impl NewAddress {
@@ -65,6 +91,7 @@ impl NewAddress {
         };
 
         let mut new_address = Self { local: local_part(local)?, ..Self::default() };
+        new_address.local_source = LocalSource::of(local);
         new_address.adds_route = local.values().any(|value| {
             value.text.contains(ROUTE_MARKS) && value.origin.is_some_and(|it| !it.is_recipient)
         });
@@ -90,9 +117,15 @@ impl NewAddress {
             return Err(Misfit::new(address, "an address"));
         }
         let new_address = Self::of_text(address);
-        let name = OpenName::ending_with(AddrSpec::new(address).domain(), text.written_end());
+        let name = OpenName::in_whole_address(AddrSpec::new(address).domain(), text);
         let adds_route = has_route(address);
-        Ok(Self { adds_route, carries_route: adds_route, open_names: vec![name], ..new_address })
+        Ok(Self {
+            adds_route,
+            carries_route: adds_route,
+            open_names: Vec::from_iter(name),
+            local_source: LocalSource::of(text),
+            ..new_address
+        })
     }
 }
 

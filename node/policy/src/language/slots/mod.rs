@@ -14,7 +14,7 @@ mod name;
 mod table_name;
 mod wording;
 
-pub(crate) use address::{NewAddress, OneAddress, bracketed};
+pub(crate) use address::{LocalSource, NewAddress, OneAddress, bracketed};
 pub(crate) use address_field::field_text;
 pub(crate) use argument::{Argument, Operand, ProgramPath};
 pub(crate) use name::{DnsKey, Domain, OpenName, check_host};

@@ -12,7 +12,7 @@ use ppsw_mail::{
 };
 
 use super::{Meaning, Misfit};
-use crate::language::filled::{Role, Span};
+use crate::language::filled::{Filled, Origin, Role, Span};
 
 /// A domain, or an address literal. If it has no values, it is as it was written, and may be invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +81,8 @@ pub(crate) struct OpenName {
     pub(crate) end: String,
     /// Values make up the whole name: nothing but dots is written in it.
     pub(crate) is_whole: bool,
+    /// The name with the origins of its values.
+    pub(crate) filled: Filled,
 }
 
 impl OpenName {
@@ -89,8 +91,14 @@ impl OpenName {
         if name.has_only_empty_values() {
             return None;
         }
-        let open = Self::ending_with(&name.meaning(), name.written_end());
-        Some(Self { is_whole: name.written_chars().all(|(_, c)| c == '.'), ..open })
+        let text = name.meaning();
+        let start = text.strip_suffix(name.written_end()).unwrap_or(&text);
+        Some(Self {
+            start: start.to_owned(),
+            end: text[start.len()..].to_owned(),
+            is_whole: name.written_chars().all(|(_, c)| c == '.'),
+            filled: name.into(),
+        })
     }
 
     /// Returns the name or the port of a host that may have brackets, if it contains a value.
@@ -100,10 +108,15 @@ impl OpenName {
         Some(parts.find(|part| part.is_whole).unwrap_or(first))
     }
 
-    /// Splits `name` before its `written` suffix. If it lacks that suffix, `end` is empty.
-    pub(super) fn ending_with(name: &str, written: &str) -> Self {
-        let start = name.strip_suffix(written).unwrap_or(name);
-        Self { start: start.to_owned(), end: name[start.len()..].to_owned(), is_whole: false }
+    /// Returns the `domain` of an address that is one value, except for its written end.
+    pub(super) fn in_whole_address(domain: &str, address: Span<'_>) -> Option<Self> {
+        let start = domain.strip_suffix(address.written_end()).unwrap_or(domain);
+        let is_spelled_out =
+            address.values().all(|it| it.origin.is_some_and(|it| it.is_spelled_out));
+        let mut name = Filled::default();
+        name.push(start, Some(Origin { is_spelled_out, ..Origin::OTHER }));
+        name.push(&domain[start.len()..], None);
+        Self::of(name.span())
     }
 
     pub(crate) fn text(&self) -> String {

@@ -25,10 +25,6 @@ pub(crate) enum BadValue {
     )]
     Transport(String),
     #[error(
-        "a stranger's address may not choose the transport; write its name instead of a capture such as $1"
-    )]
-    ChosenTransport,
-    #[error(
         "{0:?} is not a next hop; write DOMAIN, [HOST] or [ADDRESS], each optionally with :PORT"
     )]
     Hop(String),
@@ -86,9 +82,9 @@ pub(crate) fn entry<'v>(
     Ok((disposition, rest.trim()))
 }
 
-/// Whether a capture is part of the transport in `TRANSPORT:NEXTHOP`.
-pub(crate) fn has_chosen_transport(value: Span<'_>) -> bool {
-    !value.split_once(&[':']).map_or(value, |(name, _)| name).has_only_empty_values()
+/// Returns the transport in `TRANSPORT:NEXTHOP`, if a capture is part of it.
+pub(crate) fn open_transport(value: Span<'_>) -> Option<OpenName> {
+    OpenName::of(value.split_once(&[':']).map_or(value, |(name, _)| name))
 }
 
 /// A next hop.
@@ -100,7 +96,7 @@ pub(crate) struct Hop {
     pub(crate) port: Option<u16>,
     /// The host is a domain whose MX records count.
     pub(crate) by_mx: bool,
-    /// The name or port, if it contains client input. The open-relay check examines it.
+    /// The name or port, if it contains client input. The relay guard examines it.
     pub(crate) open_name: Option<OpenName>,
 }
 

@@ -1,128 +1,73 @@
-//! Finds the domains, hosts and programs that a stranger can choose after the rules have accepted a
-//! recipient: through routers, rewriting, the captures of tables, and copies.
+//! Finds a router or a rewriting rule with which a stranger can choose a foreign domain after the
+//! rules have accepted a recipient.
+//!
+//! The relay guard defers such mail whether it is found here or not. But a policy that is known to
+//! relay is not pushed, so the operator learns of the mistake before any mail waits.
 //!
 //! The search first finds envelopes that the rules accept from a stranger (an [`Entrance`]). It then
 //! tries variations of them (probes) on each statement, and simulates a session for each finding.
 //!
-//! A *stranger* is a client that has not logged in and may not relay. A *statement* is a rewriting
-//! rule, a router or an ACL rule, and it offers a *choice* if text from the stranger determines
-//! where it sends mail. For example, `address "*=*@example.edu" to="{1}@{2}"` lets anybody reach
-//! `bob@example.net` by writing to `bob=example.net@example.edu`.
+//! A *stranger* is a client that has not logged in and may not relay. A statement offers a *choice*
+//! if text from the stranger determines where it sends mail. For example,
+//! `address "*=*@example.edu" to="{1}@{2}"` lets anybody reach `bob@example.net` by writing to
+//! `bob=example.net@example.edu`.
 //!
 //! The rules must admit clients from *two unrelated networks*, because a single test address might
 //! happen to lie in a network that the site trusts.
+
+mod conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
 
-use super::{
-    Configuration,
-    simulated::{CIPHER, NAME, Permissive, permissive_context},
-    verifier::RouteVerifier,
-};
+use super::OpenRelay;
 use crate::{
     acl::{
+        condition::{Condition, ListSubject},
         connection::{Connection, STRANGERS, Transaction, address_outside_network_of},
         context::Context,
         decision::{Stage, Verdict},
         evaluate::{self, reachable_rules},
-        probed::{ProbedRule, envelope_examples},
         relay,
-        rule::Rule,
     },
-    files::POLICY,
+    configuration::{
+        Configuration,
+        simulated::{CIPHER, NAME, Permissive, permissive_context},
+        verifier::RouteVerifier,
+    },
     language::{
         diagnostic::Place,
-        probe::{Choice, Chosen, Probe, Probed, Prober},
+        example::Example,
+        probe::{Choice, Probe, Probed, Prober, examples_of},
         stage::STAGES,
     },
     rewrite::RuleSet,
     route::{
-        self, MessageContext, RouteResult, Routes, Target,
-        probed::ProbedRouter,
-        router::{Action, Router, Routing},
+        self, MessageContext, RouteResult, Routes, Target, probed::ProbedRouter, router::Routing,
     },
-    tables::TableError,
 };
 
 /// Maximum number of our own domains with which each statement is tried. The others are reached through
 /// the examples of its patterns.
-pub(super) const DOMAINS_MAX: usize = 4;
+const DOMAINS_MAX: usize = 4;
 
 /// Maximum number of further envelopes that are tried if the rules refuse the plain ones.
 const ENVELOPES_MAX: usize = 48;
 
 /// A local part whose way through the routers is followed.
-pub(super) const TRACED_LOCAL_PART: &str = "carried-part";
+const TRACED_LOCAL_PART: &str = "carried-part";
 
 /// Maximum number of envelopes with which a session is simulated for one statement.
-pub(super) const SESSIONS_MAX: usize = 100;
-
-/// A statement through which a stranger can choose where mail goes.
-pub(super) struct StrangersChoice {
-    pub(super) connection: Connection,
-    pub(super) place: Place,
-    /// The table and the line of the entry, if the statement only refers to it.
-    entry: Option<EntryLocation>,
-    choice: Choice,
-    /// The sender and the recipient, if they make the choice.
-    pub(super) envelope: Option<(String, String)>,
-    /// In a simulation, such mail was accepted and reached a transport in the chosen domain.
-    pub(super) is_relayed: bool,
-}
-
-/// The place of an entry in a table.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct EntryLocation {
-    table: String,
-    line: usize,
-}
-
-impl StrangersChoice {
-    /// Words the choice as a warning, for example:
-    ///
-    /// ```text
-    /// a stranger can choose the domain of a recipient here: mail from <x@a.example> to
-    /// <bob=b.example@example.edu> leads to b.example; end it with a domain of yours, or take it
-    /// from a table
-    /// ```
-    fn warning(&self) -> TableError {
-        let (noun, remedy) = match self.choice.kind {
-            Chosen::Domain => ("the domain of a recipient", "end it with a domain of yours"),
-            Chosen::Host => ("a host or its port", "write out its domain and its port"),
-            Chosen::Program => ("the program", "let the router take only known names"),
-        };
-        let example = match &self.envelope {
-            Some((sender, to)) => {
-                format!(": mail from <{sender}> to <{to}> leads to {}", self.choice.name)
-            }
-            None => String::new(),
-        };
-        let what = format!(
-            "a stranger can choose {noun} here{example}; {remedy}, or take it from a table"
-        );
-        match &self.entry {
-            Some(entry) => TableError { file: entry.table.clone(), line: entry.line, what },
-            None => TableError { file: POLICY.to_owned(), line: self.line(), what },
-        }
-    }
-
-    const fn line(&self) -> usize {
-        self.place.line as usize
-    }
-}
+const SESSIONS_MAX: usize = 100;
 
 /// A stranger's connection to a personality, and the domains that its mail can have.
-pub(super) struct Entrance<'a> {
-    pub(super) personality: &'a str,
+struct Entrance<'a> {
+    personality: &'a str,
     connection: Connection,
     /// Envelopes for our domains that the rules accept.
-    pub(super) accepted: Vec<Probe>,
-    /// The rules may admit a stranger, but no simulation has met their conditions. All our domains then
-    /// count as accepted.
-    is_assumed: bool,
+    accepted: Vec<Probe>,
     /// The domains to which accepted local parts are passed on, each with a recipient that leads
     /// there. [`TRACED_LOCAL_PART`] stands for the local part.
     ///
@@ -133,72 +78,32 @@ pub(super) struct Entrance<'a> {
 }
 
 impl Configuration {
-    /// Warns of the choices that [`Self::open_relays`] does not report, because they are those of a
-    /// host or a program, or because no simulation has confirmed them.
-    pub async fn choice_warnings(&self) -> Vec<TableError> {
-        let mut choices = Vec::new();
-        for personality in &self.personality_names() {
-            choices.extend(self.strangers_choices(personality).await);
-        }
-
-        // Several personalities can reach the same statement. Relayed choices sort first, so such a
-        // choice is the one that survives the removal of duplicates. Dropping it afterwards leaves
-        // no warning for a statement that is already reported as an open relay.
-        let mut seen = BTreeSet::new();
-        choices.sort_by_key(|it| (it.line(), !it.is_relayed));
-        choices.retain(|it| seen.insert((it.line(), it.entry.clone())));
-        choices.retain(|it| !it.is_relayed);
-        choices.iter().map(StrangersChoice::warning).collect()
-    }
-
-    /// Returns one choice for each statement that offers any to the strangers of a personality.
-    pub(super) async fn strangers_choices(&self, personality: &str) -> Vec<StrangersChoice> {
-        let Some(entrance) = self.find_entrance(personality).await else { return Vec::new() };
+    /// Finds a statement that turns an accepted recipient into a foreign one, which is relayed.
+    pub(super) async fn open_by_statement(&self, personality: &str) -> Option<OpenRelay> {
+        let entrance = self.find_entrance(personality).await?;
         let mut prober = Prober::new(self.tables());
-        let mut choices_by_place = Vec::new();
         for rule in self.rewrites.for_probes(&self.rule_sets_for_recipients(), &self.definitions) {
-            choices_by_place.push((rule.place().clone(), entrance.choices(&mut prober, &rule)));
+            let choices = entrance.choices(&mut prober, &rule);
+            if let Some(found) = self.first_relayed(&entrance, rule.place(), choices).await {
+                return Some(found);
+            }
         }
-        let paths = self.guarded_paths(&entrance).await;
-        let mut guarded = Vec::new();
-        for router in &self.routing.routers {
+
+        let paths = self.paths_behind_conditions(&entrance).await;
+        for router in self.routing.routers.iter().filter(|router| !router.is_open) {
             let probed = ProbedRouter { routes: self.routes(), router, personality };
-            // Probe only routers in which client input can reach an address, host or program.
-            if probed.has_slots() {
-                choices_by_place
-                    .push((router.place.clone(), entrance.choices(&mut prober, &probed)));
-                for path in &paths {
-                    guarded
-                        .extend(self.guarded_choice(&entrance, path, &mut prober, &probed).await);
-                }
+            if !probed.makes_addresses() {
+                continue;
+            }
+            let mut choices = entrance.choices(&mut prober, &probed);
+            for path in &paths {
+                choices.extend(path.choices(&mut prober, &probed).await);
+            }
+            if let Some(found) = self.first_relayed(&entrance, &router.place, choices).await {
+                return Some(found);
             }
         }
-
-        let mut found = Vec::new();
-        let eval_context = permissive_context(entrance.connection.client.ip());
-        let verifier = self.simulated_verifier();
-        let context = eval_context.context(&verifier, None);
-        for rule in self.rules_of(personality) {
-            let probed =
-                ProbedRule { acls: self.acls(), rule, connection: &entrance.connection, context };
-            choices_by_place.push((rule.place.clone(), entrance.choices(&mut prober, &probed)));
-            // A table entry may take its domain from outside the envelope, as from a header field.
-            if let Some((table, line, choice)) = probed.open_entry() {
-                let entry = Some(EntryLocation { table: table.to_owned(), line });
-                found.push(StrangersChoice {
-                    entry,
-                    ..entrance.unconfirmed_choice(&rule.place, choice)
-                });
-            }
-        }
-
-        for (place, choices) in choices_by_place {
-            found.extend(self.reachable_choice(&entrance, &place, choices).await);
-        }
-        for choice in guarded {
-            add_unless_known(&mut found, choice);
-        }
-        found
+        None
     }
 
     /// Returns the `rewrite` blocks of all transports, and the default one.
@@ -207,12 +112,20 @@ impl Configuration {
         changes.filter_map(|changes| changes.rewriting.as_ref()).chain([&RuleSet(None)]).collect()
     }
 
-    /// Returns the rules that a personality can reach, in all stages.
-    fn rules_of(&self, personality: &str) -> Vec<&Rule> {
-        STAGES
-            .iter()
-            .flat_map(|(_, stage)| reachable_rules(self.acls(), personality, *stage))
-            .collect()
+    /// Returns texts that the rules of a personality name in conditions on senders and recipients.
+    fn envelope_examples(&self, personality: &str) -> Vec<Example> {
+        use ListSubject::{Domain, LocalPart, Sender, SenderDomain};
+        let rules =
+            STAGES.iter().flat_map(|(_, it)| reachable_rules(self.acls(), personality, *it));
+        let mut examples = Vec::new();
+        for test in rules.flat_map(|rule| rule.all_tests()) {
+            if let Condition::InList(Domain | LocalPart | Sender | SenderDomain, list) =
+                &test.condition
+            {
+                examples.extend(examples_of(list, &self.definitions.lists, self.tables()));
+            }
+        }
+        examples
     }
 
     /// Finds a way in for a stranger. It tries plain envelopes for our domains first, and then ones
@@ -233,16 +146,11 @@ impl Configuration {
             }
         }
 
-        // No probe was accepted, but the rules may just want something that the probes lack, such
-        // as a certain form of HELO name. The symbolic search in `relay` can tell whether a
-        // stranger could meet such conditions.
+        // No probe was accepted, but the rules may just want something that only their variations
+        // have. The symbolic search in `relay` can tell whether a stranger could meet them at all.
         let connection =
             self.strangers_connections(personality).into_iter().find(|it| self.may_enter(it))?;
-        let mut entrance = Entrance {
-            accepted: plain,
-            is_assumed: true,
-            ..Entrance::new(personality, connection)
-        };
+        let mut entrance = Entrance { accepted: plain, ..Entrance::new(personality, connection) };
         entrance.inner_domains = self.find_inner_domains(&entrance).await;
         Some(entrance)
     }
@@ -263,7 +171,7 @@ impl Configuration {
         // `plain` has two probes for each domain, and the first two are for `qualify_domain`.
         let mut varied_probes: Vec<Probe> =
             plain.iter().take(2).map(Probe::with_null_sender).collect();
-        let examples = envelope_examples(self.acls(), &self.rules_of(personality));
+        let examples = self.envelope_examples(personality);
         let varied = examples
             .iter()
             .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
@@ -300,16 +208,8 @@ impl Configuration {
 
     /// Whether the rules accept an envelope from two unrelated networks. Its addresses are assumed
     /// to exist, because a probe cannot know the names of real users.
-    pub(super) async fn rules_accept(
-        &self,
-        entrance: &Entrance<'_>,
-        sender: &str,
-        recipient: &str,
-    ) -> bool {
-        // Verify with a single router that accepts every address.
-        let action = Action::Accept { transport: None };
-        let routers = vec![Router::new(String::new(), Place::default(), action)];
-        let routing = Routing { routers, transports: Vec::new() };
+    async fn rules_accept(&self, entrance: &Entrance<'_>, sender: &str, recipient: &str) -> bool {
+        let routing = Routing::accepting_all();
         let routes = Routes { routing: &routing, ..self.routes() };
         let verifier = RouteVerifier { routes, ..self.simulated_verifier() };
         let first = entrance.connection.client.ip();
@@ -375,73 +275,53 @@ impl Configuration {
         probes
     }
 
-    /// Returns a choice whose envelope can reach its statement, preferably one that is relayed.
-    async fn reachable_choice(
+    /// Returns the first choice that a session accepts, and that a transport then gets.
+    async fn first_relayed(
         &self,
         entrance: &Entrance<'_>,
         place: &Place,
-        choices: Vec<(Choice, Probe)>,
-    ) -> Option<StrangersChoice> {
-        let mut best = None;
-        for (choice, probe) in choices.into_iter().take(SESSIONS_MAX) {
+        choices: Vec<Choice>,
+    ) -> Option<OpenRelay> {
+        for Choice { domain, probe, tables } in choices {
             let sender = probe.sender.shown();
-            let recipient = probe.recipient.shown();
-            let from_outside = entrance.outer_recipient(recipient);
-            for recipient in [recipient.to_owned()].into_iter().chain(from_outside) {
-                let is_assumed = entrance.is_assumed
-                    && entrance.reaches_domain(AddrSpec::new(&recipient).domain());
-                if !is_assumed && !self.rules_accept(entrance, sender, &recipient).await {
+            let inner = probe.recipient.shown();
+            for recipient in [inner.to_owned()].into_iter().chain(entrance.outer_recipient(inner)) {
+                if !self.relays(entrance, sender, &recipient, &domain).await {
                     continue;
                 }
-                let is_relayed = self.relays(entrance, sender, &recipient, &choice).await;
-                let envelope = Some((sender.to_owned(), recipient));
-                let found = StrangersChoice {
-                    envelope,
-                    is_relayed,
-                    ..entrance.unconfirmed_choice(place, choice.clone())
-                };
-                if is_relayed {
-                    return Some(found);
-                }
-                best.get_or_insert(found);
+                let Entrance { personality, connection, .. } = entrance;
+                let entry = self.capturing_entry(&tables, [inner, sender]);
+                let entry =
+                    entry.map(|entry| format!(" with the entry {entry}")).unwrap_or_default();
+                return Some(OpenRelay {
+                    path: vec![format!("line {} ({}){entry}", place.line, place.text)],
+                    by_statement: true,
+                    ..OpenRelay::confirmed(personality, connection, sender.to_owned(), recipient)
+                });
             }
         }
-        best
+        None
     }
 
-    /// Whether a session accepts an envelope, and a transport gets an address in the chosen domain.
-    pub(super) async fn relays(
-        &self,
-        entrance: &Entrance<'_>,
-        sender: &str,
-        to: &str,
-        choice: &Choice,
-    ) -> bool {
-        // These only get a warning. A choice is doubtful if the site may own all the domains that
-        // it allows, as with `dept$2.example` where the capture is a digit.
-        if choice.kind != Chosen::Domain || choice.is_doubtful {
+    /// Whether a session accepts an envelope, and a transport gets an address in `domain`.
+    async fn relays(&self, entrance: &Entrance<'_>, sender: &str, to: &str, domain: &str) -> bool {
+        if !self.rules_accept(entrance, sender, to).await {
             return false;
         }
         let context = context_of(entrance.personality, sender);
         let (targets, _) = route::explain(self.routes(), &Permissive, &context, to, false).await;
-        targets.iter().any(|target| leaves_for(target, &choice.name))
+        targets.iter().any(|target| leaves_for(target, domain))
             && self.admits(entrance.connection.clone(), NAME, sender, to).await
     }
 }
 
 impl<'a> Entrance<'a> {
     const fn new(personality: &'a str, connection: Connection) -> Self {
-        Self {
-            personality,
-            connection,
-            accepted: Vec::new(),
-            is_assumed: false,
-            inner_domains: BTreeMap::new(),
-        }
+        Self { personality, connection, accepted: Vec::new(), inner_domains: BTreeMap::new() }
     }
 
-    /// Probes a statement, and returns each choice with the envelope that makes it.
-    fn choices(&self, prober: &mut Prober<'_>, statement: &dyn Probed) -> Vec<(Choice, Probe)> {
+    /// Probes a statement, and returns the choices that are worth a simulation.
+    fn choices(&self, prober: &mut Prober<'_>, statement: &dyn Probed) -> Vec<Choice> {
         let inner = self
             .inner_domains
             .keys()
@@ -451,7 +331,8 @@ impl<'a> Entrance<'a> {
         let probes = self.accepted.iter().take(2 * DOMAINS_MAX).cloned().chain(inner);
         let mut choices: Vec<_> = probes.flat_map(|it| prober.choices(statement, &it)).collect();
         // Only some can be simulated, and those in domains that are known to be open come first.
-        choices.sort_by_key(|(_, probe)| !self.reaches_domain(domain_of(probe)));
+        choices.sort_by_key(|choice| !self.reaches_domain(domain_of(&choice.probe)));
+        choices.truncate(SESSIONS_MAX);
         choices
     }
 
@@ -463,38 +344,17 @@ impl<'a> Entrance<'a> {
     }
 
     /// Whether a stranger's mail can reach a domain, directly or by a redirection.
-    pub(super) fn reaches_domain(&self, domain: &str) -> bool {
+    fn reaches_domain(&self, domain: &str) -> bool {
         self.inner_domains.contains_key(domain)
             || self.accepted.iter().any(|it| domain_of(it) == domain)
     }
-
-    /// Describes a choice that no simulation has confirmed yet.
-    pub(super) fn unconfirmed_choice(&self, place: &Place, choice: Choice) -> StrangersChoice {
-        StrangersChoice {
-            connection: self.connection.clone(),
-            place: place.clone(),
-            entry: None,
-            choice,
-            envelope: None,
-            is_relayed: false,
-        }
-    }
 }
 
-/// Keeps one choice for each statement, and prefers one that is relayed.
-fn add_unless_known(found: &mut Vec<StrangersChoice>, choice: StrangersChoice) {
-    match found.iter_mut().find(|known| known.line() == choice.line()) {
-        Some(known) if choice.is_relayed && !known.is_relayed => *known = choice,
-        Some(_) => {}
-        None => found.push(choice),
-    }
-}
-
-pub(super) fn domain_of(probe: &Probe) -> &str {
+fn domain_of(probe: &Probe) -> &str {
     AddrSpec::new(probe.recipient.shown()).domain()
 }
 
-pub(super) fn context_of<'a>(personality: &'a str, sender: &'a str) -> MessageContext<'a> {
+fn context_of<'a>(personality: &'a str, sender: &'a str) -> MessageContext<'a> {
     MessageContext { sender, personality, kind: Some(SenderKind::Stranger), ..<_>::default() }
 }
 
@@ -505,5 +365,4 @@ fn leaves_for(target: &Target, domain: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "choice_tests.rs"]
 mod tests;

@@ -1,31 +1,26 @@
 //! Follows a stranger through routers that take only certain senders or local parts.
 //!
 //! Such a condition keeps nobody out, because a stranger chooses both. But the plain probes of
-//! [`super::choices`] do not meet it, and so they never see the domain to which the router passes
+//! [`super`] do not meet it, and so they never see the domain to which the router passes
 //! mail. This search has its own limits, so that it cannot use up those of the plain probes.
 
 use std::collections::BTreeSet;
 
 use ppsw_mail::AddrSpec;
 
-use super::{
-    Configuration,
-    choices::{
-        DOMAINS_MAX, Entrance, SESSIONS_MAX, StrangersChoice, TRACED_LOCAL_PART, context_of,
-        domain_of,
-    },
-    simulated::Permissive,
-};
+use super::{DOMAINS_MAX, Entrance, SESSIONS_MAX, TRACED_LOCAL_PART, context_of, domain_of};
 use crate::{
+    configuration::{Configuration, simulated::Permissive},
     language::{
         example::Example,
-        probe::{LABEL, Probe, Prober},
+        filled::Span,
+        probe::{Choice, LABEL, Probe, Prober},
     },
     route::{self, probed::ProbedRouter},
 };
 
 /// A way into a domain that only certain senders or local parts reach.
-pub(super) struct GuardedPath {
+pub(super) struct ConditionalPath {
     /// The envelope that the stranger sends. Its recipient contains [`TRACED_LOCAL_PART`].
     outer: Probe,
     /// The text before the traced part, in the address that arrives in the domain.
@@ -35,7 +30,7 @@ pub(super) struct GuardedPath {
     domain: String,
 }
 
-impl GuardedPath {
+impl ConditionalPath {
     /// Returns `None` if the address that `outer` has led to has lost the traced part.
     fn new(outer: &Probe, inner_address: &str) -> Option<Self> {
         let (local, domain) = AddrSpec::new(inner_address).parts()?;
@@ -46,6 +41,27 @@ impl GuardedPath {
             suffix: suffix.to_owned(),
             domain: domain.to_owned(),
         })
+    }
+
+    /// Returns the choices that a router offers at the end of the path, with their outer envelopes.
+    pub(super) async fn choices(
+        &self,
+        prober: &mut Prober<'_>,
+        probed: &ProbedRouter<'_>,
+    ) -> Vec<Choice> {
+        let inner =
+            Vec::from_iter(self.inner_probes().iter().flat_map(|it| prober.choices(probed, it)));
+        let with_outer = inner.into_iter().filter_map(|choice| {
+            Some((self.outer_recipient(choice.probe.recipient.shown())?, choice))
+        });
+        let mut choices = Vec::new();
+        for (recipient, mut choice) in with_outer.take(SESSIONS_MAX) {
+            if arrives(probed, &recipient, &choice.probe).await {
+                choice.probe.recipient = Span::from(&*recipient).into();
+                choices.push(choice);
+            }
+        }
+        choices
     }
 
     /// Returns the first probes for the routers at the end of the path.
@@ -71,8 +87,11 @@ impl GuardedPath {
 
 impl Configuration {
     /// Finds one path into each domain that the plain probes do not reach.
-    pub(super) async fn guarded_paths(&self, entrance: &Entrance<'_>) -> Vec<GuardedPath> {
-        let mut paths: Vec<GuardedPath> = Vec::new();
+    pub(super) async fn paths_behind_conditions(
+        &self,
+        entrance: &Entrance<'_>,
+    ) -> Vec<ConditionalPath> {
+        let mut paths: Vec<ConditionalPath> = Vec::new();
         for probe in self.adapted_probes(entrance) {
             let sender = probe.sender.shown();
             let recipient = probe.recipient.shown();
@@ -80,7 +99,7 @@ impl Configuration {
             let (_, steps) =
                 route::explain(self.routes(), &Permissive, &context, recipient, false).await;
             for step in steps.iter().skip(1) {
-                if let Some(path) = GuardedPath::new(&probe, &step.address)
+                if let Some(path) = ConditionalPath::new(&probe, &step.address)
                     && !entrance.reaches_domain(&path.domain)
                     && paths.iter().all(|known| known.domain != path.domain)
                     && self.rules_accept(entrance, sender, recipient).await
@@ -115,43 +134,6 @@ impl Configuration {
         probes.retain(|probe| seen.insert(envelope_of(probe)));
         probes.truncate(SESSIONS_MAX);
         probes
-    }
-
-    /// Returns a choice that a router offers at the end of a path, preferably one that is relayed.
-    pub(super) async fn guarded_choice(
-        &self,
-        entrance: &Entrance<'_>,
-        path: &GuardedPath,
-        prober: &mut Prober<'_>,
-        probed: &ProbedRouter<'_>,
-    ) -> Option<StrangersChoice> {
-        let mut candidates = Vec::new();
-        for first in path.inner_probes() {
-            for (choice, probe) in prober.choices(probed, &first) {
-                if let Some(recipient) = path.outer_recipient(probe.recipient.shown()) {
-                    candidates.push((choice, probe, recipient));
-                }
-            }
-        }
-
-        let mut best = None;
-        for (choice, probe, recipient) in candidates.into_iter().take(SESSIONS_MAX) {
-            let sender = probe.sender.shown();
-            if !arrives(probed, &recipient, &probe).await
-                || !self.rules_accept(entrance, sender, &recipient).await
-            {
-                continue;
-            }
-            let is_relayed = self.relays(entrance, sender, &recipient, &choice).await;
-            let mut found = entrance.unconfirmed_choice(&probed.router.place, choice);
-            found.envelope = Some((sender.to_owned(), recipient));
-            found.is_relayed = is_relayed;
-            if is_relayed {
-                return Some(found);
-            }
-            best.get_or_insert(found);
-        }
-        best
     }
 }
 

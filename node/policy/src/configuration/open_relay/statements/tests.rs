@@ -1,4 +1,4 @@
-//! Tests that the check reports the domains, hosts and programs that a stranger can choose.
+//! Tests that the check reports the statements with which a stranger can certainly choose a domain.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ struct Site<'a> {
 }
 
 impl Site<'_> {
-    /// Returns the open relays and the warnings about choices.
+    /// Returns the open relays.
     async fn report(&self) -> String {
         let Self { top, rule, data, routers, pattern } = self;
         let policy = format!(
@@ -48,9 +48,6 @@ impl Site<'_> {
         let mut report = String::new();
         for relay in configuration.open_relays().await {
             report += &format!("{relay}\n");
-        }
-        for warning in configuration.choice_warnings().await {
-            report += &format!("{warning}\n");
         }
         report
     }
@@ -124,7 +121,7 @@ async fn condition_that_a_stranger_can_meet_does_not_hide_an_inner_domain() {
 }
 
 #[tokio::test]
-async fn condition_that_excludes_a_needed_character_gets_no_warning() {
+async fn condition_that_excludes_a_needed_character_is_not_reported() {
     let routers = &guarded_routers(r#"local-parts="!*=* fax-*""#);
     let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2";
     Site { routers, pattern, ..Site::default() }.expect_nothing().await;
@@ -186,101 +183,9 @@ async fn further_conditions_hide_no_open_relay() {
 }
 
 #[tokio::test]
-async fn name_below_the_domain_of_a_provider_gets_a_warning() {
-    let pattern = "/^(.+)@([a-z]+)\\.books\\.example$/ $1@$2.eu.org";
-    Site { routers: ALIASES, pattern, ..Site::default() }.expect("can choose the domain").await;
-}
-
-#[tokio::test]
-async fn numbered_domains_get_only_a_warning() {
-    let pattern = "/^(.+)@dept([0-9])\\.books\\.example$/ $1@dept$2.example";
-    Site { routers: ALIASES, pattern, ..Site::default() }.expect("can choose the domain").await;
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn condition_on_the_greeting_hides_no_choice() {
-    let rule = r#"require helo-matches="^mail[.]""#;
-    let pattern = "/^(.+)=(.+)@books\\.example$/ $1@$2";
-    Site { rule, routers: ALIASES, pattern, ..Site::default() }
-        .expect("can choose the domain")
-        .await;
-}
-
-#[tokio::test]
-async fn domains_that_a_rule_restricts_are_not_reported() {
-    let pattern = "/^(.+)@(.+)$/ BCC archive@$2";
-    for site in [
-        Site {
-            data: r#"warn sender-domains="+local" redirect="review@{sender_domain}""#,
-            ..Site::default()
-        },
-        Site {
-            rule: r#"check sender-domains="+local" sender-access="patterns/p""#,
-            pattern,
-            ..Site::default()
-        },
-        Site {
-            rule: r#"require domains="+local"; check recipient-access="patterns/p""#,
-            pattern,
-            ..Site::default()
-        },
-    ] {
-        site.expect_nothing().await;
-    }
-}
-
-#[tokio::test]
 async fn relay_for_a_wide_network_is_not_said_to_ignore_the_address() {
     let site = Site { rule: r#"accept hosts="192.0.0.0/8""#, ..Site::default() };
     site.expect("look for a prefix that is too short").await;
-}
-
-#[tokio::test]
-async fn domain_of_a_copy_is_reported() {
-    let routers = r#"bcc "copy" to="archive@{sender_domain}""#;
-    Site { routers, ..Site::default() }.expect("the domain").await;
-}
-
-#[tokio::test]
-async fn route_that_the_policy_writes_into_a_local_part_is_reported() {
-    let pattern = "/^(.+)=(.+)@books\\.example$/ $1%$2@gateway.corp.example";
-    Site { routers: ALIASES, pattern, ..Site::default() }.expect("can choose the domain").await;
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn domain_from_a_rule_is_reported() {
-    for (rule, data, pattern) in [
-        ("", r#"warn redirect="{author}""#, ""),
-        ("", r#"warn redirect="postmaster@{helo}""#, ""),
-        (r#"warn { set "d" "{local_part}" }"#, r#"warn redirect="info@{var:d}""#, ""),
-        (r#"warn settings="to=a@{sender_domain}""#, r#"warn redirect="{setting:to}""#, ""),
-        (r#"check sender-access="patterns/p""#, "", "/^(.*)$/ BCC $1"),
-        ("", r#"check header-checks="patterns/p""#, "/^X-Forward: (.*)/ REDIRECT $1"),
-        ("", r#"check header-checks="patterns/p""#, "/^X-Action: (.*)/ $1"),
-    ] {
-        Site { rule, data, pattern, ..Site::default() }.expect("can choose the domain").await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "slow"]
-async fn chosen_host_is_reported() {
-    for (routers, pattern) in [
-        (r#"manualroute "r" domains="+local" route="{local_part}" transport="smtp""#, ""),
-        (r#"manualroute "r" domains="+local" route="mail.{sender_domain}" transport="smtp""#, ""),
-        (NEXT_HOP, "/\\+(.*)\\.app/ smtp:[$1]"),
-        (NEXT_HOP, "/^port-([0-9]+)@/ smtp:[apps.corp.example]:$1"),
-    ] {
-        Site { routers, pattern, ..Site::default() }.expect("can choose a host").await;
-    }
-}
-
-#[tokio::test]
-async fn chosen_program_is_reported() {
-    let routers = r#"accept "q" domains="books.example" transport="queues""#;
-    Site { routers, ..Site::default() }.expect("can choose the program").await;
 }
 
 #[tokio::test]
@@ -302,6 +207,7 @@ async fn names_that_the_policy_spells_out_are_not_reported() {
         (ALIASES, "/^(.+)-old@(.+)$/ $1@$2"),
         (ALIASES, "/^(.*)$/ $1, archive@corp.example"),
         (NEXT_HOP, "/^store([1-3])@/ smtp:[store$1]"),
+        (ALIASES, "/^(.+)@dept([0-9])\\.books\\.example$/ $1@dept$2.example"),
     ] {
         Site { routers, pattern, ..Site::default() }.expect_nothing().await;
     }
@@ -332,4 +238,16 @@ async fn service_that_accepts_only_a_bare_postmaster_offers_no_choice() {
     let rule = r#"accept bare-recipient=#true local-parts="postmaster"; require hosts="+inside""#;
     let top = r#"rewrite { address "*=*@books.example" to="{1}@{2}" }"#;
     Site { top, rule, ..Site::default() }.expect_nothing().await;
+}
+
+#[tokio::test]
+async fn finding_names_its_table_entry() {
+    let pattern = "/^a@/ b@corp.example\n/^(.+)=(.+)@books\\.example$/ $1@$2";
+    Site { routers: ALIASES, pattern, ..Site::default() }.expect("the entry patterns/p:2").await;
+
+    let top = r#"domains "guests" { table "patterns/p" }"#;
+    let pattern = "/^north\\.example$/ OK\n/example\\.net$/ OK";
+    for rule in [r#"accept domains="+guests""#, r#"check recipient-access="patterns/p""#] {
+        Site { top, rule, pattern, ..Site::default() }.expect("the entry patterns/p:2").await;
+    }
 }

@@ -1,0 +1,194 @@
+//! The texts that a regular expression spells out.
+//!
+//! In `^(.+)@(north|south)\.example$`, a client can make the first group anything, whereas the
+//! administrator has written both texts of the second. The expression also spells out how every
+//! match ends: with `@north.example` or `@south.example`.
+
+use regex_syntax::{
+    ParserBuilder,
+    hir::{Class, Hir, HirKind, Repetition},
+};
+
+/// A part with more texts than this counts as a wildcard. Three digits still spell out a number.
+const TEXTS_MAX: usize = 1_000;
+
+/// A class with more characters than the digits counts as a wildcard.
+const CLASS_CHARS_MAX: usize = 10;
+
+/// What one expression spells out, in lower case.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Spellings {
+    /// The texts of each group. Group 0 is the whole match.
+    groups: Vec<Vec<String>>,
+    /// The texts with which a match ends.
+    ends: Vec<String>,
+}
+
+/// The written end of a text that a part of an expression matches.
+#[derive(Clone)]
+struct End {
+    text: String,
+    /// No wildcard comes before it.
+    is_whole: bool,
+}
+
+impl Spellings {
+    /// Examines an expression in the syntax of the crate `regex`. An invalid one spells out nothing.
+    pub(crate) fn of(source: &str) -> Self {
+        let parse =
+            |unicode| ParserBuilder::new().utf8(false).unicode(unicode).build().parse(source);
+        let Ok(tree) = parse(!source.is_ascii()).or_else(|_| parse(true)) else {
+            return Self::default();
+        };
+        let mut spellings = Self::default();
+        let ends = spellings.ends_of(&tree);
+        spellings.record(0, &ends);
+        spellings.ends = ends.into_iter().map(|end| end.text).collect();
+        spellings
+    }
+
+    /// Whether the expression spells out this text for a group.
+    pub(crate) fn has(&self, group: usize, text: &str) -> bool {
+        self.groups.get(group).is_some_and(|all| all.iter().any(|it| it.eq_ignore_ascii_case(text)))
+    }
+
+    /// Whether the expression spells out any text for one of its capturing groups.
+    pub(crate) fn has_any_capture(&self) -> bool {
+        self.groups.iter().skip(1).any(|texts| !texts.is_empty())
+    }
+
+    pub(crate) fn ends(&self) -> impl Iterator<Item = &str> {
+        self.ends.iter().map(String::as_str)
+    }
+
+    fn record(&mut self, group: usize, ends: &[End]) {
+        if self.groups.len() <= group {
+            self.groups.resize(group + 1, Vec::new());
+        }
+        let whole = ends.iter().filter(|end| end.is_whole);
+        self.groups[group] = whole.map(|end| end.text.clone()).collect();
+    }
+
+    /// Returns the ends of a part, and records the groups in it. The parser limits the depth.
+    fn ends_of(&mut self, part: &Hir) -> Vec<End> {
+        match part.kind() {
+            HirKind::Empty | HirKind::Look(_) => vec![whole("")],
+            HirKind::Literal(literal) => vec![whole(&String::from_utf8_lossy(&literal.0))],
+            HirKind::Class(class) => class_ends(class),
+            HirKind::Capture(group) => {
+                let ends = self.ends_of(&group.sub);
+                self.record(group.index as usize, &ends);
+                ends
+            }
+            HirKind::Repetition(repetition) => repeated(&self.ends_of(&repetition.sub), repetition),
+            HirKind::Alternation(branches) => {
+                let ends: Vec<End> = branches.iter().flat_map(|it| self.ends_of(it)).collect();
+                if ends.len() > TEXTS_MAX.max(branches.len()) { wildcard() } else { ends }
+            }
+            HirKind::Concat(parts) => {
+                let ends = vec![whole("")];
+                parts.iter().rev().fold(ends, |ends, part| joined(&self.ends_of(part), ends))
+            }
+        }
+    }
+}
+
+fn whole(text: &str) -> End {
+    End { text: text.to_ascii_lowercase(), is_whole: true }
+}
+
+fn wildcard() -> Vec<End> {
+    vec![End { text: String::new(), is_whole: false }]
+}
+
+/// Returns the ends of one part that is followed by another.
+fn joined(first: &[End], second: Vec<End>) -> Vec<End> {
+    let is_too_many = first.len() * second.len() > TEXTS_MAX.max(first.len()).max(second.len());
+    let mut ends = Vec::new();
+    for end in second {
+        if is_too_many || !end.is_whole {
+            ends.push(End { is_whole: false, ..end });
+        } else {
+            let join = |start: &End| End { text: [&*start.text, &end.text].concat(), ..*start };
+            ends.extend(first.iter().map(join));
+        }
+    }
+    ends
+}
+
+fn repeated(once: &[End], repetition: &Repetition) -> Vec<End> {
+    let Some(max) = repetition.max.filter(|max| *max <= TEXTS_MAX.ilog10()) else {
+        return wildcard();
+    };
+    let mut ends = Vec::new();
+    let mut current = vec![whole("")];
+    for count in 0..=max {
+        if count >= repetition.min {
+            ends.extend(current.iter().cloned());
+        }
+        current = joined(once, current);
+    }
+    ends
+}
+
+fn class_ends(class: &Class) -> Vec<End> {
+    let mut characters = class_characters(class);
+    if characters.len() > CLASS_CHARS_MAX {
+        // People often leave a dot unescaped. That spells out the dot, but no other character.
+        if !characters.contains(&'.') {
+            return wildcard();
+        }
+        characters = vec!['.'];
+    }
+    characters.iter().map(|c| whole(c.encode_utf8(&mut [0; 4]))).collect()
+}
+
+/// Returns the visible ASCII characters of a class. A letter that it has in both cases counts once.
+pub(crate) fn class_characters(class: &Class) -> Vec<char> {
+    let mut characters = Vec::new();
+    for byte in b' '..=b'~' {
+        let is_repeated = byte.is_ascii_uppercase() && contains(class, byte.to_ascii_lowercase());
+        if contains(class, byte) && !is_repeated {
+            characters.push(char::from(byte));
+        }
+    }
+    characters
+}
+
+fn contains(class: &Class, byte: u8) -> bool {
+    match class {
+        Class::Bytes(class) => {
+            class.iter().any(|range| (range.start()..=range.end()).contains(&byte))
+        }
+        Class::Unicode(class) => {
+            class.iter().any(|range| (range.start()..=range.end()).contains(&char::from(byte)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alternatives_and_short_numbers_are_spelled_out() {
+        let spellings = Spellings::of(r"^(.+)-(\d{1,3})-(\d+)@(North|south)([a-z]{2})$");
+        let has = [(1, "a"), (2, "417"), (3, "417"), (4, "north"), (4, "east"), (5, "de")]
+            .map(|(group, text)| spellings.has(group, text));
+        assert_eq!(has, [false, true, false, true, false, false]);
+    }
+
+    #[test]
+    fn unescaped_dot_spells_out_only_a_dot() {
+        let spellings = Spellings::of("@(mx.example.org)$");
+        assert!(spellings.has(1, "mx.example.org") && !spellings.has(1, "mx-example.org"));
+    }
+
+    #[test]
+    fn ends_reach_back_to_the_last_wildcard() {
+        let spellings = Spellings::of(r"^.+@(.*\.)?(north|south)\.example$");
+        let mut ends = Vec::from_iter(spellings.ends());
+        ends.sort_unstable();
+        assert_eq!(ends, [".north.example", ".south.example", "@north.example", "@south.example"]);
+    }
+}
