@@ -54,7 +54,8 @@ impl Site<'_> {
             }}
             transports {{ smtp "smtp"; smtp "slow"
                 {transport}
-                pipe "queues" command="/opt/queues/{{local_part}}"; pipe "admin" command="/opt/admin" }}"#
+                pipe "queues" command="/usr/bin/{{local_part}}"
+                pipe "own" command="/opt/queues/{{local_part}}"; pipe "admin" command="/opt/admin" }}"#
         );
         let files = [
             (POLICY, policy.as_str()),
@@ -211,7 +212,7 @@ async fn stranger_cannot_choose_a_host_a_transport_a_program_or_errors_to() {
             &format!(r#"{manual} route="gw" errors-to="a@{{local_part}}""#),
             "",
             "far.example",
-            "errors-to",
+            "the domain of errors-to",
         ),
     ] {
         let site = Site { routers, pattern, ..Site::default() };
@@ -289,6 +290,7 @@ async fn names_that_the_policy_spells_out_are_delivered() {
         (&format!(r#"{manual} route="{{domain}}/mx mail.{{domain}}""#), "", "a@x.books.example"),
         (&format!(r#"{manual} route="{{local_part}}.apps.corp.example""#), "", "a@books.example"),
         (&format!(r#"{manual} route="gw" errors-to="{{sender}}""#), "", "a@books.example"),
+        (r#"accept "q" transport="own""#, "", "any@books.example"),
         (&format!(r#"{queues} local-parts="sales help""#), "", "sales@books.example"),
         (&format!(r#"{queues} local-parts="^(sales|help)$""#), "", "sales@books.example"),
         (
@@ -343,6 +345,16 @@ async fn what_only_the_session_knows_counts_too() {
     ] {
         site.delivers(EVE, to).await;
     }
+
+    // What the session knows about one recipient says nothing about another.
+    let data = r#"warn label="junk""#;
+    let by_label = r#"redirect "r" domains="corp.example" label="junk" to="a@{local_part}""#;
+    let rule = r#"accept domains="books.example" local-parts="sales""#;
+    let site = Site { rule, data, routers: &format!("{by_label}; {routers}"), ..Site::default() };
+    let both = ["sales@books.example", "far.example@corp.example"];
+    let result = send(&site.load(), STRANGER, EVE, &both, "").await;
+    let delivered = result.targets().map(|it| matches!(it.result, RouteResult::Deliver(_)));
+    assert_eq!(Vec::from_iter(delivered), [true, false]);
 
     // A printer may write only to one domain, and so is no relay host.
     let site = Site { rule: r#"require hosts="10.2.0.0/16""#, routers, ..Site::default() };

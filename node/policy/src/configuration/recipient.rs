@@ -28,6 +28,7 @@ use crate::{
 /// The system is not configured correctly (X.3.5).
 const NOT_CONFIGURED: Enhanced = Enhanced::new("4.3.5");
 const NOT_AUTHORIZED: Enhanced = Enhanced::new("5.7.1");
+const NOT_AUTHORIZED_NOW: Enhanced = Enhanced::new("4.7.1");
 const BAD_SYNTAX: Enhanced = Enhanced::new("5.1.3");
 const TEMPORARY_FAILURE: Enhanced = Enhanced::new("4.3.0");
 
@@ -47,9 +48,11 @@ impl Objection {
     }
 
     fn for_violation(violation: Violation) -> Self {
+        // With the status of a wrong configuration, any stranger could turn the verdict red.
+        let status = NOT_AUTHORIZED_NOW;
         let verdict = Verdict::Defer("Relaying is not permitted for this address".to_owned());
         let rule = "defer mail whose destination a stranger has chosen";
-        Self { violation: Some(Box::new(violation)), ..Self::new(verdict, NOT_CONFIGURED, rule) }
+        Self { violation: Some(Box::new(violation)), ..Self::new(verdict, status, rule) }
     }
 
     /// Keeps a finding of the relay guard for the node's status.
@@ -69,7 +72,8 @@ impl Objection {
 
     pub(super) fn apply(self, decision: &mut Decision) {
         decision.verdict = self.verdict;
-        decision.rule = Some(Place { line: 0, text: self.rule.into() });
+        let built_in = || Place { line: 0, text: self.rule.into() };
+        decision.rule = Some(self.violation.as_deref().map_or_else(built_in, Violation::place));
         decision.codes = Codes::of(self.status);
         decision.log.extend(self.violation.map(|violation| violation.to_string()));
     }

@@ -173,7 +173,7 @@ impl Generator {
                 manualroute "store" domains="+local inner.invalid" route="store.corp.example" transport="smtp"
                 {internet}
             }}
-            transports {{ smtp "smtp"; pipe "program" command="/opt/queues/{{local_part}}" }}"#
+            transports {{ smtp "smtp"; pipe "program" command="/usr/bin/{{local_part}}" }}"#
         );
         let actions = ["REDIRECT LOCAL@NAME", "BCC LOCAL@NAME"];
         let files = [

@@ -22,6 +22,7 @@ use ppsw_mail::{AddrSpec, canonical, local_part::unquoted};
 
 use super::{
     definitions::Definitions,
+    diagnostic::Place,
     example::registered_name_len,
     filled::{Role, Run},
     list::List,
@@ -30,6 +31,18 @@ use super::{
     slots::{LocalSource, NewAddress, OpenName},
 };
 use crate::{files::POLICY, limits};
+
+/// The directories whose programs are not meant for mail.
+const SYSTEM_PROGRAMS: [&str; 8] = [
+    "/bin/",
+    "/sbin/",
+    "/usr/bin/",
+    "/usr/sbin/",
+    "/usr/lib/",
+    "/usr/libexec/",
+    "/usr/local/bin/",
+    "/usr/local/sbin/",
+];
 
 /// The kind of thing that a stranger has chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +88,12 @@ impl Violation {
     pub(crate) fn accepted_by(self, accepted_by: Option<u32>) -> Self {
         Self { accepted_by, ..self }
     }
+
+    /// Describes the statement for a refusal. Refusals are counted by that text, so it lacks the name.
+    pub(crate) fn place(&self) -> Place {
+        let text = Self { name: String::new(), ..self.clone() }.to_string();
+        Place { line: self.line, text: text.into() }
+    }
 }
 
 impl fmt::Display for Violation {
@@ -86,12 +105,18 @@ impl fmt::Display for Violation {
             }
             Chosen::Host => ("the host or port", "write out its domain and its port"),
             Chosen::Transport => ("the transport", "write out its name"),
-            Chosen::Program => ("the program", "let the router take only listed names"),
-            Chosen::ErrorsTo => ("errors-to in the domain", "end it with a domain of yours"),
+            Chosen::Program => (
+                "the program",
+                "give these programs their own directory, or take only listed names",
+            ),
+            Chosen::ErrorsTo => ("the domain of errors-to", "end it with a domain of yours"),
             Chosen::Route => ("a route in the local part", "refuse %, ! and @ in local parts"),
             Chosen::Recipient => ("the unlisted domain", "list the domains that you relay for"),
         };
-        write!(f, "{POLICY}:{line} lets a stranger choose {noun} {name:?}")?;
+        write!(f, "{POLICY}:{line} lets a stranger choose {noun}")?;
+        if !name.is_empty() {
+            write!(f, " {name:?}")?;
+        }
         if let Some(rule) = accepted_by {
             write!(f, ", which has passed the rule at {POLICY}:{rule}")?;
         }
@@ -240,7 +265,12 @@ impl Judge<'_> {
     /// Returns the violation if a stranger has chosen a name.
     pub(crate) fn violation(&self, chosen: Chosen, name: &OpenName) -> Option<Violation> {
         let span = name.filled.span();
-        let last_free = span.values().filter(|value| self.is_free(*value)).last()?;
+        let mut free = span.values().filter(|value| self.is_free(*value));
+        let first_free = free.next()?;
+        let last_free = free.last().unwrap_or(first_free);
+        if chosen == Chosen::Program && !leads_to_system(&span.shown()[..first_free.start]) {
+            return None;
+        }
         if matches!(chosen, Chosen::Domain | Chosen::Host | Chosen::ErrorsTo) {
             let (start, end) = span.shown().split_at(last_free.start + last_free.text.len());
             let is_free = |run: &Run<'_>| self.is_free(*run) || run.text.bytes().all(|b| b == b'.');
@@ -352,4 +382,10 @@ fn is_confined(start: &str, end: &str, last_free: Run<'_>) -> bool {
         return !name.contains(['.', '[']) || is_number;
     }
     !can_be_registered(start, end)
+}
+
+/// Whether a path that begins with this text can be any program of the system. Other directories,
+/// such as `/opt/queues/`, contain only what the administrator has put there.
+fn leads_to_system(start: &str) -> bool {
+    SYSTEM_PROGRAMS.iter().any(|directory| directory.starts_with(start))
 }

@@ -6,7 +6,7 @@ const ROUTER: &str = r#"aliases "patterns" tables="patterns/aliases""#;
 const HARMLESS: &str = "/=/ ben@example.edu\n";
 const OPEN: &str = "/^(.+)=(.+)@example\\.edu$/ $1@$2\n";
 const HOSTILE: &str = "victim=sink.example.org@example.edu";
-const FINDING: &str = r#"lets a stranger choose the domain "sink.example.org""#;
+const FINDING: &str = "lets a stranger choose the domain";
 
 /// Starts a site whose first router is [`ROUTER`], with the entry [`HARMLESS`].
 fn start() -> Site {
