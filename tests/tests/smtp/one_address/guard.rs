@@ -21,10 +21,10 @@ fn start() -> Site {
     site
 }
 
-/// Changes the table to [`OPEN`] without a push, which would be checked.
-fn open_table(site: &Site) {
+/// Changes the table without a push, which would be checked.
+fn set_table(site: &Site, entry: &str) {
     let file = site.dir.join("patterns/aliases");
-    fs::write(&file, OPEN).unwrap();
+    fs::write(&file, entry).unwrap();
     let set = ["tables", "set", "patterns/aliases", file.to_str().unwrap(), "--reason", "test"];
     let (code, text) = site.cluster.ctl(&set);
     assert_eq!(code, 0, "{text}");
@@ -48,7 +48,7 @@ fn wait_for_finding(site: &Site, command: &[&str]) {
 #[test]
 fn stranger_is_deferred_until_a_push_allows_the_relay() {
     let mut site = start();
-    open_table(&site);
+    set_table(&site, OPEN);
     assert_eq!([STRANGER, INSIDE].map(|source| offer(&site, source)), [451, 250]);
     for command in [&["status"][..], &["route", HOSTILE], &["log", "--recipient", HOSTILE]] {
         wait_for_finding(&site, command);
@@ -64,9 +64,9 @@ fn stranger_is_deferred_until_a_push_allows_the_relay() {
     assert!(!site.cluster.ctl(&["status"]).1.contains(FINDING));
 
     // `--force` allows nothing in a version that is no open relay.
-    fs::write(site.dir.join("patterns/aliases"), HARMLESS).unwrap();
+    set_table(&site, HARMLESS);
     assert_eq!(site.push("", &["--force"]).0, 0);
-    open_table(&site);
+    set_table(&site, OPEN);
     assert_eq!(offer(&site, STRANGER), 451);
 }
 
@@ -75,7 +75,7 @@ fn queued_mail_waits_until_its_router_is_marked_as_open() {
     let mut site = start();
     site.cluster.kill_sink();
     assert_eq!(offer(&site, STRANGER), 250);
-    open_table(&site);
+    set_table(&site, OPEN);
     site.cluster.restart_sink();
     wait_for("the deferral", PATIENCE, || {
         site.cluster.ctl(&["queue", "retry", "--all"]);
