@@ -22,7 +22,9 @@ pub(crate) async fn configuration(dir: &Path) -> Result<Arc<Configuration>, Fail
     let files = Import::read_all(dir).map_err(|failure| Failure::Usage(failure.to_string()))?;
     let configuration = Configuration::from_files(&files)
         .map_err(|reports| usage_error(dir, reports.iter().map(Problem::of_report)))?;
-    configuration.assume_push().await;
+    if configuration.assume_push().await {
+        note!("ppswctl: this policy is an open relay, so --allow-open-relay is assumed");
+    }
     Ok(configuration)
 }
 

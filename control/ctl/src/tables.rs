@@ -402,6 +402,9 @@ impl fmt::Display for Versions<'_> {
             ]);
         }
         writeln!(f, "{table}")?;
+        if self.versions.iter().any(|it| it.active && it.allows_open_relay) {
+            writeln!(f, "the relay guard is off, because the active version may be an open relay")?;
+        }
         for Change { path, credit, .. } in &self.changes {
             writeln!(f, "set separately: {path} by {} at {}", credit.who(), credit.at)?;
         }
@@ -417,6 +420,8 @@ struct Version {
     bytes: u64,
     entries: u64,
     forced: bool,
+    /// The relay guard is off while this version is active.
+    allows_open_relay: bool,
     #[serde(flatten)]
     credit: Attribution,
 }
@@ -431,6 +436,7 @@ impl Version {
             bytes: content.bytes,
             entries: content.entries,
             forced: content.forced,
+            allows_open_relay: content.allows_open_relay.unwrap_or(content.forced),
             credit: Attribution::new(version.credit.clone().unwrap_or_default()),
         }
     }

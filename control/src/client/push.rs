@@ -43,7 +43,8 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
     let NewVersion { files, author, reason, force, allow_open_relay } = version;
     let Offered { refs, reply, sent_files, sent_bytes } =
         offer(admin, &files, /* strict */ true).await?;
-    if reply.unchanged {
+    // The same files make a new version if the active one lacks the leave to be an open relay.
+    if reply.unchanged && !allow_open_relay {
         let pb::OfferReply { generation, version, .. } = reply;
         let done = ActivationResult::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });

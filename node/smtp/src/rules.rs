@@ -29,6 +29,9 @@ pub trait Rules: Send + Sync + 'static {
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) -> Decision {
-        self.current().check(stage, connection, transaction, eval_context).await
+        let configuration = self.current();
+        let decision = configuration.check(stage, connection, transaction, eval_context).await;
+        configuration.note_deferred_relay(&decision);
+        decision
     }
 }

@@ -15,7 +15,10 @@ pub(crate) use crate::language::stage::STAGES;
 pub use crate::language::stage::Stage;
 use crate::{
     clients::ClientEvent,
-    language::{diagnostic::Place, guard::Statement},
+    language::{
+        diagnostic::Place,
+        guard::{Statement, Violation},
+    },
     rate::Charge,
     rewrite::RuleSet,
 };
@@ -83,6 +86,8 @@ pub struct Decision {
     pub made_recipients: Vec<MadeRecipient>,
     /// The rule that has accepted the command.
     pub accepted_by: Statement,
+    /// The finding for which the relay guard has deferred the command.
+    pub violation: Option<Box<Violation>>,
     /// The kind of bad mail that filters have found (`data` only).
     pub bad_mail: Option<ClientEvent>,
     /// A filter has checked the message (`data` only).
@@ -246,6 +251,7 @@ impl Default for Decision {
             edits: Vec::new(),
             made_recipients: Vec::new(),
             accepted_by: Statement::default(),
+            violation: None,
             bad_mail: None,
             lock_user: None,
             filtered: false,

@@ -56,9 +56,18 @@ impl Configuration {
     }
 
     /// Prepares an unpushed directory for a simulation. If the check finds an open relay, a push
-    /// would need `--allow-open-relay`, and the guard would then be off.
-    pub async fn assume_push(&self) {
-        self.allow_open_relay(!self.open_relays().await.is_empty());
+    /// would need `--allow-open-relay`, and the guard would then be off. Returns whether it is.
+    pub async fn assume_push(&self) -> bool {
+        let is_open = !self.open_relays().await.is_empty();
+        self.allow_open_relay(is_open);
+        is_open
+    }
+
+    /// Keeps the guard's finding for the node's status. Only real sessions call this.
+    pub fn note_deferred_relay(&self, decision: &Decision) {
+        if let Some(violation) = &decision.violation {
+            self.definitions.guard.record(violation);
+        }
     }
 
     /// Describes each statement for which the guard has deferred mail under this configuration.
@@ -76,6 +85,20 @@ impl Guarded<'_> {
     /// Judges a recipient that the rules have accepted. `rule` is the one that has done so, and
     /// `stored` is the recipient after rewriting.
     pub(super) async fn recipient(
+        &mut self,
+        recipient: &str,
+        stored: &str,
+        rule: Statement,
+    ) -> Option<Violation> {
+        // A client in a private network is usually a relay host, whose mail needs no judgement.
+        let is_inside = is_private(self.connection.client.ip().to_canonical());
+        if is_inside && !self.connection.is_external && self.is_relay_host().await {
+            return None;
+        }
+        Box::pin(self.strangers_recipient(recipient, stored, rule)).await
+    }
+
+    async fn strangers_recipient(
         &mut self,
         recipient: &str,
         stored: &str,

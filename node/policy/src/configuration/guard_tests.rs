@@ -76,9 +76,10 @@ impl Site<'_> {
         let fate = &result.recipients[0].fate;
         let is_deferred = matches!(fate, Fate::Refused(_, reply) if reply.code() == 451);
         assert!(is_deferred, "{to} with {self:?}: {fate:?}");
+        assert_eq!(policy.deferred_relays(), [""; 0], "a simulation defers no real mail");
         // The site's own hosts may use the statement.
         assert_delivered(&send(&policy, INSIDE, sender, &[to], "").await, self);
-        policy.deferred_relays().join("\n")
+        result.recipients[0].rule.as_ref().map(|it| format!("{}: {}", it.line, it.text)).unwrap()
     }
 
     async fn delivers(&self, sender: &str, to: &str) {
@@ -136,7 +137,6 @@ async fn stranger_cannot_choose_a_domain() {
             pattern: r"/^(.+)=(.+)\.example@b/ $1@$2.eu.org",
             ..Site::default()
         },
-        Site { routers: r#"bcc "copy" to="archive@{sender_domain}""#, ..Site::default() },
         Site { data: r#"warn redirect="{author}""#, ..Site::default() },
         Site { data: r#"warn redirect="postmaster@{helo}""#, ..Site::default() },
         Site {
@@ -160,8 +160,8 @@ async fn finding_names_the_statement_and_the_remedy() {
     let site = Site { routers: ALIASES, pattern: SPLIT, ..Site::default() };
     assert_eq!(
         site.defers(EVE, "victim=far.example@books.example").await,
-        "policy.kdl:10 lets a stranger choose the domain \"far.example\"; end it with a domain of \
-         yours, or take it from a table, or add open=#true to the statement if it is meant to be open"
+        "10: it lets a stranger choose the domain; end it with a domain of yours, or list the \
+         possible domains, or add open=#true to the statement if it is meant to be open"
     );
 }
 
@@ -226,7 +226,24 @@ async fn route_from_the_sender_is_deferred_before_the_mail_is_accepted() {
     let routers = r#"redirect "r" domains="books.example" to="{sender_local_part}@corp.example""#;
     let policy = Site { routers, ..Site::default() };
     let finding = policy.defers("victim%far.example@home.example", "a@books.example").await;
-    assert!(finding.contains("a route in the local part"), "{finding}");
+    assert!(finding.starts_with("10: it lets a stranger choose a route"), "{finding}");
+}
+
+#[tokio::test]
+async fn blind_copy_waits_without_its_original() {
+    for to in ["archive@{sender_domain}", "{sender_local_part}@sent.corp.example"] {
+        let policy =
+            Site { routers: &format!(r#"bcc "copy" to="{to}""#), ..Site::default() }.load();
+        let result = send(&policy, STRANGER, "a%b@home.example", &["a@books.example"], "").await;
+        assert_eq!(result.targets().count(), 2, "{result:?}");
+        for target in result.targets() {
+            assert_eq!(
+                matches!(target.result, RouteResult::Defer(_)),
+                target.is_blind,
+                "{target:?}"
+            );
+        }
+    }
 }
 
 #[tokio::test]
@@ -309,6 +326,7 @@ async fn names_that_the_policy_spells_out_are_delivered() {
         (ALIASES, "/^(.+)-old@(.+)$/ $1@$2", "a-old@x.books.example"),
         (NEXT_HOP, "/^store([0-9]+)@/ smtp:[store$1.corp.example]", "store12@books.example"),
         (NEXT_HOP, "/^store([0-9]+)@/ smtp:[10.0.0.$1]", "store12@books.example"),
+        (NEXT_HOP, "/^site([0-9]+)@/ smtp:[10.$1.0.25]", "site12@books.example"),
         (NEXT_HOP, r"/@(.+)\.corp\.example$/ smtp:[$1]", "a@dept.corp.example"),
         (NEXT_HOP, r"/\+([a-z]+)@/ $1:", "a+slow@books.example"),
         (NEXT_HOP, r"/\+(admin|slow)@/ $1:", "a+admin@books.example"),

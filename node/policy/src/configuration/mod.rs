@@ -393,7 +393,6 @@ impl Configuration {
         let objection =
             self.objection(stage, &mut decision, connection, transaction, eval_context, listing);
         if let Some(objection) = objection.await {
-            objection.record(&self.definitions.guard);
             objection.apply(&mut decision);
         }
         decision

@@ -16,11 +16,7 @@ use crate::{
         decision::{Decision, Edit, Stage, Verdict},
         explanation::{Explanation, TriedRule},
     },
-    language::{
-        diagnostic::Place,
-        guard::{GuardState, Violation},
-        listing::Listing,
-    },
+    language::{diagnostic::Place, guard::Violation, listing::Listing},
     route::{MessageContext, Onward, onward},
     tables::Awaited,
 };
@@ -55,13 +51,6 @@ impl Objection {
         Self { violation: Some(Box::new(violation)), ..Self::new(verdict, status, rule) }
     }
 
-    /// Keeps a finding of the relay guard for the node's status.
-    pub(super) fn record(&self, guard: &GuardState) {
-        if let Some(violation) = &self.violation {
-            guard.record(violation);
-        }
-    }
-
     pub(super) fn for_awaited_table(awaited: &Awaited) -> Self {
         Self::new(
             Verdict::Defer(format!("Please try later: {awaited}")),
@@ -75,7 +64,8 @@ impl Objection {
         let built_in = || Place { line: 0, text: self.rule.into() };
         decision.rule = Some(self.violation.as_deref().map_or_else(built_in, Violation::place));
         decision.codes = Codes::of(self.status);
-        decision.log.extend(self.violation.map(|violation| violation.to_string()));
+        decision.log.extend(self.violation.iter().map(ToString::to_string));
+        decision.violation = self.violation;
     }
 
     pub(super) fn explain(&self, explanation: &mut Explanation) {

@@ -30,10 +30,11 @@ use super::{
     relayed::{Naming, can_be_registered},
     slots::{LocalSource, NewAddress, OpenName},
 };
-use crate::{files::POLICY, limits};
+use crate::{files::POLICY, limits, public::is_private};
 
 /// The directories whose programs are not meant for mail.
-const SYSTEM_PROGRAMS: [&str; 8] = [
+const SYSTEM_PROGRAMS: [&str; 9] = [
+    "/snap/bin/",
     "/bin/",
     "/sbin/",
     "/usr/bin/",
@@ -68,7 +69,7 @@ pub struct Statement {
 
 /// A name that a stranger has chosen, and the statement that has let them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Violation {
+pub struct Violation {
     pub(crate) chosen: Chosen,
     pub(crate) name: String,
     pub(crate) line: u32,
@@ -91,36 +92,44 @@ impl Violation {
 
     /// Describes the statement for a refusal. Refusals are counted by that text, so it lacks the name.
     pub(crate) fn place(&self) -> Place {
-        let text = Self { name: String::new(), ..self.clone() }.to_string();
-        Place { line: self.line, text: text.into() }
+        Place { line: self.line, text: format!("it {}", self.finding("")).into() }
+    }
+
+    /// Says what the statement does, and how to correct it. `name` follows the noun.
+    fn finding(&self, name: &str) -> String {
+        let (noun, remedy) = self.chosen.noun_and_remedy();
+        let rule =
+            self.accepted_by.map(|it| format!(", which has passed the rule at {POLICY}:{it}"));
+        format!(
+            "lets a stranger choose {noun}{name}{}; {remedy}, or add open=#true to the statement if \
+             it is meant to be open",
+            rule.unwrap_or_default()
+        )
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { chosen, name, line, accepted_by } = self;
-        let (noun, remedy) = match chosen {
-            Chosen::Domain => {
-                ("the domain", "end it with a domain of yours, or take it from a table")
+        write!(f, "{POLICY}:{} {}", self.line, self.finding(&format!(" {:?}", self.name)))
+    }
+}
+
+impl Chosen {
+    const fn noun_and_remedy(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Domain => {
+                ("the domain", "end it with a domain of yours, or list the possible domains")
             }
-            Chosen::Host => ("the host or port", "write out its domain and its port"),
-            Chosen::Transport => ("the transport", "write out its name"),
-            Chosen::Program => (
+            Self::Host => ("the host or port", "write out its domain or network, and its port"),
+            Self::Transport => ("the transport", "write out its name"),
+            Self::Program => (
                 "the program",
                 "give these programs their own directory, or take only listed names",
             ),
-            Chosen::ErrorsTo => ("the domain of errors-to", "end it with a domain of yours"),
-            Chosen::Route => ("a route in the local part", "refuse %, ! and @ in local parts"),
-            Chosen::Recipient => ("the unlisted domain", "list the domains that you relay for"),
-        };
-        write!(f, "{POLICY}:{line} lets a stranger choose {noun}")?;
-        if !name.is_empty() {
-            write!(f, " {name:?}")?;
+            Self::ErrorsTo => ("the domain of errors-to", "end it with a domain of yours"),
+            Self::Route => ("a route in the local part", "refuse %, ! and @ in local parts"),
+            Self::Recipient => ("the unlisted domain", "list the domains that you relay for"),
         }
-        if let Some(rule) = accepted_by {
-            write!(f, ", which has passed the rule at {POLICY}:{rule}")?;
-        }
-        write!(f, "; {remedy}, or add open=#true to the statement if it is meant to be open")
     }
 }
 
@@ -373,9 +382,9 @@ impl Judge<'_> {
 fn is_confined(start: &str, end: &str, last_free: Run<'_>) -> bool {
     let is_number = last_free.text.bytes().all(|byte| byte.is_ascii_digit());
     let name = [start, end].concat();
-    if name.parse::<IpAddr>().is_ok() {
-        // The last number of a written network, as in `10.0.0.$1`.
-        return is_number && end.is_empty();
+    if let Ok(address) = name.parse::<IpAddr>() {
+        // A number in a written network, as in `192.0.2.$1` or `10.$1.0.25`.
+        return is_number && (end.is_empty() || last_free.start > 0 && is_private(address));
     }
     // Whoever picks the last label can pick any domain, but a name like `store-$1` has none.
     if end.is_empty() {
@@ -387,5 +396,6 @@ fn is_confined(start: &str, end: &str, last_free: Run<'_>) -> bool {
 /// Whether a path that begins with this text can be any program of the system. Other directories,
 /// such as `/opt/queues/`, contain only what the administrator has put there.
 fn leads_to_system(start: &str) -> bool {
-    SYSTEM_PROGRAMS.iter().any(|directory| directory.starts_with(start))
+    let is_roundabout = ["//", "/./", "/../"].iter().any(|it| start.contains(it));
+    is_roundabout || SYSTEM_PROGRAMS.iter().any(|directory| directory.starts_with(start))
 }

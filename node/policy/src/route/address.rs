@@ -55,6 +55,8 @@ pub(super) struct Address {
     /// client input, such as `{sender_local_part}`. Routing refuses to send a stranger's mail to
     /// such an address by SMTP.
     pub(super) has_unchecked_route: bool,
+    /// The line of the router that has made that route, or 0 if the recipient came with it.
+    pub(super) route_line: u32,
     /// It is kept up to date only for mail that the relay guard examines.
     pub(super) lineage: Lineage,
 }
@@ -98,6 +100,7 @@ impl Address {
             step: None,
             blind: None,
             has_unchecked_route: false,
+            route_line: 0,
             lineage: Lineage::default(),
         }
     }

@@ -493,6 +493,7 @@ impl AddressResolver<'_> {
             return Ok(address);
         };
         new.has_unchecked_route = address.has_unchecked_route;
+        new.route_line = address.route_line;
         if self.is_watched(view) {
             new.lineage = self.rewritten_lineage(&RuleSet::default(), &address);
         }

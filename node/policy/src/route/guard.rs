@@ -19,7 +19,7 @@ use super::{
 use crate::{
     dns::FixedDns,
     language::{
-        guard::{Chosen, Evidence, Judge, Lineage, Violation},
+        guard::{Chosen, Evidence, Judge, Lineage, Statement, Violation},
         listing::{Listing, has_route},
         relayed::Naming,
         slots::{NewAddress, OpenName},
@@ -190,7 +190,9 @@ impl AddressResolver<'_> {
                 if self.judged(router, view, judge, |is_known| *is_known) {
                     return None;
                 }
-                router.statement().violation(Chosen::Route, &address.local)
+                let maker = Statement { line: address.route_line, is_open: false };
+                let blamed = if maker.line > 0 { maker } else { router.statement() };
+                blamed.violation(Chosen::Route, &address.local)
             }
             None => None,
         }
@@ -237,6 +239,7 @@ impl AddressResolver<'_> {
         child: &mut Address,
     ) {
         child.has_unchecked_route = new.adds_route && !router.is_open;
+        child.route_line = router.place.line;
         if self.is_watched(view) {
             let lineage_of = |judge: Judge<'_>| judge.lineage_of(new, router.keeps_domain);
             child.lineage = self.judged(router, view, lineage_of, |it| it.violation.is_none());

@@ -203,7 +203,12 @@ impl<'a> AddressResolver<'a> {
 
     /// Returns what the routers make of one address, including copies.
     pub(super) async fn outputs(&self, address: &Address) -> Vec<RouterOutput> {
-        self.step(address, None).await.into_iter().map(|result| result.output).collect()
+        let mut results = self.step(address, None).await;
+        // A forecast refuses the recipient, who must not suffer for a blind copy.
+        results.retain(|it| {
+            !self.is_forecast || self.blind_router_of(address, it.copy_router).is_none()
+        });
+        results.into_iter().map(|result| result.output).collect()
     }
 
     /// Returns the final addresses of a recipient, which must have been rewritten already.

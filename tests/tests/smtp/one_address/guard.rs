@@ -54,7 +54,10 @@ fn stranger_is_deferred_until_a_push_allows_the_relay() {
         wait_for_finding(&site, command);
     }
 
+    // The flag counts although the files are those of the active version.
+    fs::write(site.dir.join("patterns/aliases"), HARMLESS).unwrap();
     assert_eq!(site.push("", &["--allow-open-relay"]).0, 0);
+    assert!(site.cluster.ctl(&["tables", "versions"]).1.contains("the relay guard is off"));
     wait_for("the open relay", PATIENCE, || (offer(&site, STRANGER) == 250).then_some(()));
     site.cluster.terminate(1);
     site.cluster.restart(1);
@@ -65,7 +68,7 @@ fn stranger_is_deferred_until_a_push_allows_the_relay() {
 
     // `--force` allows nothing in a version that is no open relay.
     set_table(&site, HARMLESS);
-    assert_eq!(site.push("", &["--force"]).0, 0);
+    assert_eq!(site.push("// Closed again.", &["--force"]).0, 0);
     set_table(&site, OPEN);
     assert_eq!(offer(&site, STRANGER), 451);
 }
