@@ -113,6 +113,20 @@ impl List {
         self.result_of(decider)
     }
 
+    /// Whether both lists consist of the same named lists, and neither depends on who asks, as
+    /// placeholders and searches do.
+    pub(crate) fn always_agrees_with(&self, other: &Self, named: &[Self]) -> bool {
+        let is_same = |(a, b): (&Item, &Item)| {
+            a.negated == b.negated
+                && matches!((&a.matcher, &b.matcher), (Matcher::Named(a), Matcher::Named(b)) if a == b)
+        };
+        let is_dependent =
+            |item: &Item| matches!(item.matcher, Matcher::Placeholder(_) | Matcher::Search(_));
+        self.items.len() == other.items.len()
+            && self.items.iter().zip(&other.items).all(is_same)
+            && !self.all_items(named).into_iter().any(is_dependent)
+    }
+
     /// Like [`Self::holds`], but passes on only the misses that could change the result. A subject
     /// that a later item contains is in the list, whether an earlier table has it or not.
     fn holds_with_sources(&self, subject: Subject<'_>, world: &World<'_>) -> bool {

@@ -121,11 +121,15 @@ pub(super) fn declines(why: &'static str) -> RouterOutcome {
 impl AddressResolver<'_> {
     /// Returns the address as the router at `index` sees it, or the reason why that router is
     /// skipped. `whole` still has the prefix and suffix of the local part.
+    ///
+    /// Neighbours often begin with the same `domains`. `last_test` keeps the index of the router
+    /// that was last asked about this address, and the result of its first condition.
     pub(super) fn view<'b>(
         &self,
         index: usize,
         router: &'b Router,
         whole: View<'b>,
+        last_test: &mut Option<(usize, bool)>,
     ) -> Result<View<'b>, &'b str> {
         if whole.address.skip.contains(&index) {
             return Err(if router.repeat_use {
@@ -145,12 +149,37 @@ impl AddressResolver<'_> {
         if self.routes.definitions.tables.has_sources() {
             return self.unmet_with_sources(router, &view).map_or(Ok(view), Err);
         }
-        for (condition, source_text) in &router.conditions {
+        let Some(((first, source_text), others)) = router.conditions.split_first() else {
+            return Ok(view);
+        };
+        let holds = match *last_test {
+            Some((last, holds)) if last + 1 == index && self.repeats_domains(index) => holds,
+            _ => self.holds(first, &view),
+        };
+        *last_test = Some((index, holds));
+        if !holds {
+            return Err(source_text);
+        }
+        for (condition, source_text) in others {
             if !self.holds(condition, &view) {
                 return Err(source_text);
             }
         }
         Ok(view)
+    }
+
+    /// Whether a router begins with the same test of domains as the one before it.
+    fn repeats_domains(&self, index: usize) -> bool {
+        let routers = &self.routes.routing.routers;
+        *routers[index].repeats_domains.get_or_init(|| {
+            match [index - 1, index].map(|it| routers[it].conditions.first()) {
+                [
+                    Some((Precondition::Domains(before), _)),
+                    Some((Precondition::Domains(list), _)),
+                ] => list.always_agrees_with(before, &self.routes.definitions.lists),
+                _ => false,
+            }
+        })
     }
 
     /// Evaluates one condition of a router for an address.

@@ -509,18 +509,20 @@ impl<'a> AddressResolver<'a> {
         let mut taking_routers = Vec::new();
         let mut declines = DeclineReasons::default();
         let mut last_router = None;
+        let mut last_test = None;
         let mut next_index = 0;
         while let Some(router) = routers.get(next_index) {
             let index = next_index;
             next_index += 1;
             last_router = Some(router);
-            let view = match self.view(index, router, self.unaltered(address, notes)) {
-                Ok(view) => view,
-                Err(why) => {
-                    trace.record(router, false, || format!("not asked: {why}"));
-                    continue;
-                }
-            };
+            let view =
+                match self.view(index, router, self.unaltered(address, notes), &mut last_test) {
+                    Ok(view) => view,
+                    Err(why) => {
+                        trace.record(router, false, || format!("not asked: {why}"));
+                        continue;
+                    }
+                };
 
             taking_routers.push(index);
             let mut outcome = self.ask(index, router, &view, &taking_routers).await;

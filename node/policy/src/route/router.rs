@@ -11,7 +11,7 @@
 //! A redirection replaces an address by new ones, its *targets*, which are routed in turn. If `a`
 //! leads to `b` and `b` to `c`, then `b` is the *parent* of `c`, and both are its *ancestors*.
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 use super::{
     destination::{ClientOptions, Protocol, Tls},
@@ -92,6 +92,8 @@ pub(crate) struct Router {
     pub(crate) name: String,
     /// Each condition with its text in the policy.
     pub(crate) conditions: Vec<(Precondition, Box<str>)>,
+    /// Whether its first condition always has the same result as that of the previous router.
+    pub(super) repeats_domains: OnceLock<bool>,
     pub(crate) affix: Option<Affix>,
     /// Ask this router only in verifications.
     pub(crate) verify_only: bool,
@@ -151,6 +153,7 @@ impl Router {
             repeat_use: true,
             keeps_domain: false,
             is_open: false,
+            repeats_domains: OnceLock::new(),
             targets_skip: None,
             pass_router: None,
             pass_on_timeout: false,

@@ -80,6 +80,25 @@ const PIPE: &str =
     r#"accept "r" transport="p" local-part-suffix="-request +*" affix-optional=#true"#;
 
 #[tokio::test]
+async fn neighbours_share_only_a_test_that_is_the_same() {
+    let top = r#"domains "a" "old.example"; domains "b" "other.example"
+        domains "named" "{local_part}.example""#;
+    for (first, second, is_taken) in [
+        (r#"domains="+a" local-parts="x""#, r#"domains="+a""#, true),
+        (r#"domains="+b""#, r#"domains="+b""#, false),
+        (r#"domains="+b""#, r#"domains="+a""#, true),
+        (r#"domains="+b""#, r#"domains="!+b""#, true),
+        (r#"domains="+named""#, r#"domains="+named" local-part-suffix="+*""#, true),
+    ] {
+        let router = &format!(r#"fail "first" {first} message="No"; discard "second" {second} //"#);
+        let found =
+            Site { top, router, ..Site::default() }.routed(SENDER, "old+1@old.example").await;
+        assert_eq!(found != ["old+1@old.example at hop:25"], is_taken, "{router}: {found:?}");
+        assert!(!found[0].starts_with("fails"), "{router}: {found:?}");
+    }
+}
+
+#[tokio::test]
 async fn private_use_character_stays_what_it_is() {
     let site = Site { router: ALIAS_DOMAIN, ..Site::default() };
     let found = site.routed(SENDER, "victim\u{f0040}far.example@old.example").await;

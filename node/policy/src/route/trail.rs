@@ -45,7 +45,7 @@ impl AddressResolver<'_> {
         let keys = Keys::with_tables();
         for (index, router) in self.routes.routing.routers.iter().enumerate() {
             let whole = View { keys: Some(&keys), listing: None, ..self.unaltered(address, None) };
-            let Ok(view) = self.view(index, router, whole) else { continue };
+            let Ok(view) = self.view(index, router, whole, &mut None) else { continue };
             let has_answered = match &router.action {
                 Action::Fail { .. } => true,
                 Action::Redirect { .. } => is_answer(&self.redirect(router, &view, &[index])),
@@ -117,6 +117,7 @@ impl Routes<'_> {
         // No callout is made. The flag only makes routers ignore `verify-targets=#false`.
         resolver.calls_out = true;
         let mailbox_keys = Keys::default();
+        let mut last_test = None;
 
         for (index, router) in self.routing.routers.iter().enumerate() {
             let redirects = matches!(router.action, Action::Redirect { .. } | Action::Aliases(_));
@@ -129,7 +130,7 @@ impl Routes<'_> {
             }
 
             let whole = View { keys, ..View::whole(self.definitions, &context, address, None) };
-            let Ok(view) = resolver.view(index, router, whole) else { continue };
+            let Ok(view) = resolver.view(index, router, whole, &mut last_test) else { continue };
             // Only redirections are run in full. For the other routers, it is enough to know
             // whether they would take the address. `None` means that the router declines.
             let outcome = match &router.action {
