@@ -399,11 +399,15 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         }
         Command::Top { count } => top::top(&address::find(&target)?, count, json).await?,
         Command::Route(query) => {
-            let mut explainer = unpushed::Explainer::new(&target, &query.unpushed).await?;
+            let mut explainer =
+                unpushed::Explainer::new(&target, &query.unpushed, /* has_sessions */ false)
+                    .await?;
             return route::route(&mut explainer, &query, json).await;
         }
         Command::Session(session) => {
-            let explainer = unpushed::Explainer::new(&target, &session.unpushed).await?;
+            let explainer =
+                unpushed::Explainer::new(&target, &session.unpushed, /* has_sessions */ true)
+                    .await?;
             explain::session(explainer, &session, json).await?;
         }
         Command::Restore(restore) => backup::restore(&target, &restore, json).await?,

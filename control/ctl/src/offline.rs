@@ -17,11 +17,16 @@ use serde::Serialize;
 use crate::{Failure, args::PolicyTest, import::Import};
 
 /// Compiles the policy and the tables of a directory.
-pub(crate) async fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
+pub(crate) fn configuration(dir: &Path) -> Result<Arc<Configuration>, Failure> {
     // Report a usage error (exit code 2), because exit code 1 means that results differ.
     let files = Import::read_all(dir).map_err(|failure| Failure::Usage(failure.to_string()))?;
-    let configuration = Configuration::from_files(&files)
-        .map_err(|reports| usage_error(dir, reports.iter().map(Problem::of_report)))?;
+    Configuration::from_files(&files)
+        .map_err(|reports| usage_error(dir, reports.iter().map(Problem::of_report)))
+}
+
+/// Like [`configuration`], with the relay guard as a push would leave it.
+pub(crate) async fn for_sessions(dir: &Path) -> Result<Arc<Configuration>, Failure> {
+    let configuration = configuration(dir)?;
     if configuration.assume_push().await {
         note!("ppswctl: this policy is an open relay, so --allow-open-relay is assumed");
     }
@@ -56,7 +61,7 @@ fn usage_error(path: &Path, problems: impl Iterator<Item = Problem>) -> Failure 
 
 /// Runs all cases, and prints those that fail. Exit code 1 if there are any.
 pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode, Failure> {
-    let configuration = configuration(&options.dir).await?;
+    let configuration = for_sessions(&options.dir).await?;
     let path = options.file.clone().unwrap_or_else(|| options.dir.join(TESTS));
     let Cases { zone, cases } = read_cases(&path)?;
     if cases.is_empty() {

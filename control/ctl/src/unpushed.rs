@@ -29,10 +29,19 @@ pub(crate) enum Explainer {
 impl Explainer {
     /// Uses the simulator for a directory if `--offline` is set or no cluster is configured.
     /// Otherwise connects to a node, and uploads the directory if there is one.
-    pub(crate) async fn new(target: &Target, options: &Unpushed) -> Result<Self, Failure> {
+    pub(crate) async fn new(
+        target: &Target,
+        options: &Unpushed,
+        has_sessions: bool,
+    ) -> Result<Self, Failure> {
         let is_offline = options.offline || !address::is_given(target);
         if is_offline && let Some(dir) = &options.dir {
-            let simulator = Simulator::new(offline::configuration(dir).await?, offline::zone(dir)?);
+            let configuration = if has_sessions {
+                offline::for_sessions(dir).await?
+            } else {
+                offline::configuration(dir)?
+            };
+            let simulator = Simulator::new(configuration, offline::zone(dir)?);
             note!(
                 "ppswctl: offline: names without records in tests.kdl are assumed to exist, and no filter or other host is asked"
             );

@@ -75,6 +75,7 @@ fn backup_head(context: &Context, state: &State) -> Result<pb::BackupContent, Ve
             .cloned()
             .collect(),
         files: Vec::new(),
+        allows_open_relay: state.versions.allows_open_relay(),
     })
 }
 
@@ -205,7 +206,15 @@ pub(crate) async fn restore(
             done.map_err(|error| VersionError::Unable(error.to_string()))?;
             return Ok(activate::unchanged(&state));
         }
-        let done = try_restore(context, &state, &backup.files, &credit, command.clone()).await?;
+        let done = try_restore(
+            context,
+            &state,
+            &backup.files,
+            backup.allows_open_relay,
+            &credit,
+            command.clone(),
+        )
+        .await?;
         if let Some(done) = done {
             return Ok(ActivationOutcome::Activated(done));
         }
@@ -313,6 +322,7 @@ async fn try_restore(
     context: &Arc<Context>,
     state: &State,
     saved: &[pb::BackupFile],
+    allows_open_relay: bool,
     credit: &pb::Credit,
     command: pb::Restore,
 ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
@@ -332,8 +342,8 @@ async fn try_restore(
     files::store(context, vec![encoded]).await?;
 
     let entries = compiled.entries();
-    // A backup does not record the flags of its push, but a known open relay must have had one.
-    let allows_open_relay = Some(!compiled.objections().await.is_empty());
+    // Older backups do not record this, but an open relay that the check finds needed the flag.
+    let allows_open_relay = Some(allows_open_relay || !compiled.objections().await.is_empty());
     let version =
         pb::NewVersion { allows_open_relay, ..manifest.version(file_set.manifest, entries) };
     let version = VersionChoice::Push(version);

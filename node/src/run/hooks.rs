@@ -160,9 +160,6 @@ impl Hooks {
         // The secrets for SRS and BATV addresses are not among the files. A configuration normally
         // gets them when it is activated, which this one never is.
         configuration.set_return_paths(self.live.return_paths());
-        // The check never yields, so it needs a thread of its own.
-        let checked = Arc::clone(&configuration);
-        blocking::run(move || futures::executor::block_on(checked.assume_push())).await;
         Ok((explainer, configuration))
     }
 }
@@ -573,7 +570,13 @@ impl DiagnosticHooks for Hooks {
         open: pb::SessionOpen,
         files: Option<Files>,
     ) -> Result<Box<dyn DryRun>, HookError> {
+        let is_unpushed = files.is_some();
         let (explainer, configuration) = self.explainer_for(files).await?;
+        if is_unpushed {
+            // The check never yields, so it needs a thread of its own.
+            let checked = Arc::clone(&configuration);
+            blocking::run(move || futures::executor::block_on(checked.assume_push())).await;
+        }
         explainer.begin_dry_run(&open, configuration).map_err(Invalid)
     }
 }

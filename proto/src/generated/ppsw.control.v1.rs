@@ -6050,6 +6050,9 @@ pub struct BackupContent {
     /// The files of the active version, and the tables that replace some of them.
     #[prost(message, repeated, tag = "7")]
     pub files: ::prost::alloc::vec::Vec<BackupFile>,
+    /// The active version may be an open relay. Absent from the backups of 0.6.0 and older versions.
+    #[prost(bool, tag = "8")]
+    pub allows_open_relay: bool,
 }
 /// The parts of the state that contain secrets. In a backup, their `sealed` fields are decrypted.
 #[derive(Clone, PartialEq, ::prost::Message)]

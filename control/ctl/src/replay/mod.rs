@@ -44,7 +44,7 @@ const BATCH_RECORDS: usize = 64;
 
 /// Replays the logs, and prints the report. The exit code is 1 if anything would change.
 pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, Failure> {
-    let configuration = offline::configuration(&options.dir).await?;
+    let configuration = offline::for_sessions(&options.dir).await?;
     let zone = offline::zone(&options.dir)?;
     let logs = files::oldest_first(&options.logs);
     let report = Report::new(&logs, options.examples.into());

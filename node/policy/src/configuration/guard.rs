@@ -341,7 +341,7 @@ const fn as_test(step: &Step) -> Option<&Test> {
     if let Step::Test(test) = step { Some(test) } else { None }
 }
 
-/// Returns the lists with which rules decide about the domain of a recipient.
+/// Returns the lists with which rules decide about the domain of a recipient, or restrict senders.
 pub(super) fn relay_lists(acls: &[Acl]) -> Arc<[RelayList]> {
     let mut lists = Vec::new();
     for rule in acls.iter().flat_map(Acl::rules) {
@@ -359,7 +359,20 @@ pub(super) fn relay_lists(acls: &[Acl]) -> Arc<[RelayList]> {
                     waiting.extend(inner.iter().map(|test| (test, admits_members)));
                 }
                 Condition::InList(ListSubject::Domain, list) => {
-                    lists.push(RelayList { list: list.clone(), admits_members });
+                    lists.push(RelayList {
+                        list: list.clone(),
+                        admits_members,
+                        is_of_senders: false,
+                    });
+                }
+                Condition::InList(ListSubject::Sender | ListSubject::SenderDomain, list)
+                    if admits_members && rule.verb != Verb::Accept =>
+                {
+                    lists.push(RelayList {
+                        list: list.clone(),
+                        admits_members,
+                        is_of_senders: true,
+                    });
                 }
                 _ => {}
             }

@@ -60,6 +60,7 @@ impl Site<'_> {
         let files = [
             (POLICY, policy.as_str()),
             ("patterns/p", pattern),
+            ("lists/north/members", "anna@corp.example\n"),
             (
                 "tables/t",
                 "sales yes\nhelp@books.example sales@queues.invalid\npartner.example smtp:\n",
@@ -327,6 +328,12 @@ async fn names_that_the_policy_spells_out_are_delivered() {
         (NEXT_HOP, "/^store([0-9]+)@/ smtp:[store$1.corp.example]", "store12@books.example"),
         (NEXT_HOP, "/^store([0-9]+)@/ smtp:[10.0.0.$1]", "store12@books.example"),
         (NEXT_HOP, "/^site([0-9]+)@/ smtp:[10.$1.0.25]", "site12@books.example"),
+        (NEXT_HOP, r"/@(store\d+)\.books/ smtp:[$1]", "a@store1.books.example"),
+        (
+            r#"redirect "r" has-table="lists/{local_part}/members" to="a@{local_part}.org""#,
+            "",
+            "north@books.example",
+        ),
         (NEXT_HOP, r"/@(.+)\.corp\.example$/ smtp:[$1]", "a@dept.corp.example"),
         (NEXT_HOP, r"/\+([a-z]+)@/ $1:", "a+slow@books.example"),
         (NEXT_HOP, r"/\+(admin|slow)@/ $1:", "a+admin@books.example"),
@@ -345,6 +352,15 @@ async fn what_only_the_session_knows_counts_too() {
             "sales@books.example",
         ),
         (Site { top, routers, ..Site::default() }, "help@corp.example"),
+        (Site { data: r#"warn redirect="a%b@far.example""#, ..Site::default() }, "a@corp.example"),
+        (
+            Site {
+                rule: r#"require sender-domains="home.example""#,
+                routers: r#"redirect "r" domains="+local" to="help@{sender_domain}""#,
+                ..Site::default()
+            },
+            "a@corp.example",
+        ),
         (
             Site { data: r#"warn redirect="sales@queues.invalid""#, routers, ..Site::default() },
             "a@corp.example",

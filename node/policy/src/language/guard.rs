@@ -238,6 +238,10 @@ impl Evidence<'_> {
     pub(crate) fn add_findings(&mut self, listing: &Listing, local: &str, of: &Definitions) {
         self.local_parts.extend(listing.local_parts());
         for (table, key) in listing.hits() {
+            // The local part can also select a table, as in `lists/{local_part}/members`.
+            if key.is_empty() && table.split('/').skip(1).any(|name| name == local) {
+                self.local_parts.push(local.to_owned());
+            }
             let Some(entry) = of.tables.lookup(&table, &key) else { continue };
             let is_spelled_out = !entry.is_pattern()
                 || of

@@ -21,12 +21,13 @@ pub(crate) enum Naming {
     Exact,
 }
 
-/// A list with which a rule tests the domain of a recipient.
+/// A list with which a rule tests the domain of a recipient, or one that it requires of senders.
 #[derive(Debug)]
 pub(crate) struct RelayList {
     pub(crate) list: List,
     /// The rule lets those domains pass that the list contains, and not those that it excludes.
     pub(crate) admits_members: bool,
+    pub(crate) is_of_senders: bool,
 }
 
 impl Definitions {
@@ -38,7 +39,11 @@ impl Definitions {
             return Some(Naming::Exact);
         }
         let own = [&self.option_lists.own_domains, &self.option_lists.local_domains];
-        let of_rules = self.relay_lists.iter().map(|it| (&it.list, it.admits_members));
+        let of_rules = self
+            .relay_lists
+            .iter()
+            .filter(|it| !it.is_of_senders)
+            .map(|it| (&it.list, it.admits_members));
         let mut best = None;
         for (list, admits_members) in of_rules.chain(own.map(|list| (list, true))) {
             if let Some((naming, is_member)) = self.first_naming(list, domain)
@@ -51,6 +56,12 @@ impl Definitions {
             }
         }
         best
+    }
+
+    /// Whether a rule requires senders to be in a list that spells out this domain.
+    pub(crate) fn is_required_of_senders(&self, domain: &str) -> bool {
+        let mut lists = self.relay_lists.iter().filter(|it| it.is_of_senders);
+        lists.any(|it| self.naming_in(&it.list, domain).is_some())
     }
 
     /// Says whether a list of domains or addresses spells out a domain, other than to exclude it.

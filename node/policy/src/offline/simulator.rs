@@ -422,7 +422,8 @@ impl Simulator {
         }
         simulation.sender.clone_from(&mail.facts.sender);
         simulation.kind = Some(mail.kind);
-        simulation.judged = session.judged.clone().filter(|_| mail.kind == SenderKind::Stranger);
+        let judged = session.judged.as_ref().filter(|_| mail.kind == SenderKind::Stranger);
+        simulation.judged = judged.map(|it| mail.judged(it));
         simulation.label = disposition.label;
         if accepted.discard || disposition.discard || mail.is_discarded() {
             // Recipients start out as `Fate::Discarded`, so only the cause remains to be noted.

@@ -88,25 +88,30 @@ impl AddressResolver<'_> {
 
     /// Gives the address of a queued recipient the lineage that it had in the session.
     pub(super) fn restore_lineage(&self, recipient: &QueuedRecipient<'_>, address: &mut Address) {
+        if !self.is_guarded() {
+            return;
+        }
+        let is_by_operator = recipient.accepted.is_some_and(|it| *it.owner == Owner::Redirected);
         let judged = self.context.judged.iter().find(|it| it.address == recipient.address);
-        // Recipients without an owner were written by rules, filters or operators.
-        let owner = recipient.accepted.map(|it| it.owner);
-        let is_added = matches!(owner, Some(Owner::Unrecorded | Owner::Redirected));
-        if address.depth() > 0 || is_added && judged.is_none() {
-            address.lineage = Lineage::WRITTEN;
-        } else if self.is_guarded() {
-            address.has_unchecked_route =
-                judged.map_or_else(|| has_route(recipient.address), |it| it.has_unchecked_route);
-            if let Some(judged) = judged {
-                address.lineage = Lineage::of_stored(judged, self.routes.definitions);
+        if address.depth() > 0 {
+            // The queue does not say which `one-time` router has made this address.
+            if !self.routes.routing.routers.iter().any(Router::may_record_client_text) {
+                address.lineage = Lineage::WRITTEN;
             }
+        } else if is_by_operator {
+            address.lineage = Lineage::WRITTEN;
+        } else if let Some(judged) = judged {
+            address.has_unchecked_route = judged.has_unchecked_route;
+            address.lineage = Lineage::of_stored(judged, self.routes.definitions);
+        } else {
+            address.has_unchecked_route = has_route(recipient.address);
         }
     }
 
-    /// Whether an address may be stored as a member of a `one-time` expansion, which forgets how it
-    /// was made.
+    /// Whether an address may be stored as a member of a `one-time` expansion, which forgets its
+    /// violation.
     pub(super) fn may_record(&self, address: &Address, view: &View<'_>) -> bool {
-        !(self.is_guarded() && address.has_client_text()
+        !(self.is_guarded() && address.lineage.violation.is_some()
             || address.has_unchecked_route && self.is_for_stranger(view))
     }
 
@@ -297,6 +302,10 @@ impl AddressResolver<'_> {
             }
             // The misses were passed on when the condition was first tested.
             let (_holds, _misses) = view.definitions.tables.watch(|| self.holds(condition, &view));
+        }
+        let of_sender = AddrSpec::new(view.context.sender).canonical_domain();
+        if view.definitions.is_required_of_senders(&of_sender) {
+            evidence.keys.push(of_sender.to_string());
         }
         evidence.add_findings(&listing, view.local, view.definitions);
         evidence

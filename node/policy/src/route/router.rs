@@ -164,6 +164,14 @@ impl Router {
         }
     }
 
+    /// Whether this is a `one-time` router whose addresses may contain a client's text.
+    pub(super) fn may_record_client_text(&self) -> bool {
+        let Action::Redirect { to, one_time: true, keeps_suffix, .. } = &self.action else {
+            return false;
+        };
+        *keeps_suffix || matches!(to, To::Text(text) if text.literal().is_none())
+    }
+
     pub(super) const fn statement(&self) -> Statement {
         Statement { line: self.place.line, is_open: self.is_open }
     }

@@ -15,6 +15,9 @@ const TEXTS_MAX: usize = 1_000;
 /// A class with more characters than the digits counts as a wildcard.
 const CLASS_CHARS_MAX: usize = 10;
 
+/// Stands for the digits of a numbered name such as `store\d+`. No address contains it.
+const NUMBER: char = '\0';
+
 /// What one expression spells out, in lower case.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spellings {
@@ -22,6 +25,8 @@ pub(crate) struct Spellings {
     groups: Vec<Vec<String>>,
     /// The texts with which a match ends.
     ends: Vec<String>,
+    /// Any run of digits counts as written, in the form of [`NUMBER`].
+    writes_numbers: bool,
 }
 
 /// The written end of a text that a part of an expression matches.
@@ -40,16 +45,16 @@ impl Spellings {
         let Ok(tree) = parse(!source.is_ascii()).or_else(|_| parse(true)) else {
             return Self::default();
         };
-        let mut spellings = Self::default();
-        let ends = spellings.ends_of(&tree);
-        spellings.record(0, &ends);
-        spellings.ends = ends.into_iter().map(|end| end.text).collect();
+        let mut spellings = Self { writes_numbers: true, ..Self::default() };
+        let whole = spellings.ends_of(&tree);
+        spellings.record(0, &whole);
+        spellings.ends = Self::default().ends_of(&tree).into_iter().map(|end| end.text).collect();
         spellings
     }
 
     /// Whether the expression spells out this text for a group.
     pub(crate) fn has(&self, group: usize, text: &str) -> bool {
-        self.groups.get(group).is_some_and(|all| all.iter().any(|it| it.eq_ignore_ascii_case(text)))
+        self.groups.get(group).is_some_and(|all| all.iter().any(|it| spells(it, text)))
     }
 
     /// Whether the expression spells out any text for one of its capturing groups.
@@ -80,7 +85,14 @@ impl Spellings {
                 self.record(group.index as usize, &ends);
                 ends
             }
-            HirKind::Repetition(repetition) => repeated(&self.ends_of(&repetition.sub), repetition),
+            HirKind::Repetition(repetition) => {
+                let once = self.ends_of(&repetition.sub);
+                let is_digit = |end: &End| end.is_whole && is_number(&end.text);
+                if self.writes_numbers && repetition.max.is_none() && once.iter().all(is_digit) {
+                    return vec![whole(&NUMBER.to_string())];
+                }
+                repeated(&once, repetition)
+            }
             HirKind::Alternation(branches) => {
                 let ends: Vec<End> = branches.iter().flat_map(|it| self.ends_of(it)).collect();
                 if ends.len() > TEXTS_MAX.max(branches.len()) { wildcard() } else { ends }
@@ -91,6 +103,18 @@ impl Spellings {
             }
         }
     }
+}
+
+/// Whether a text is this spelling. A number counts only after a name, as `(\d+)` can be any port.
+fn spells(spelling: &str, text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    let Some((name, end)) = spelling.split_once(NUMBER) else { return spelling == text };
+    let number = text.strip_prefix(name).and_then(|rest| rest.strip_suffix(end));
+    name.contains(|c: char| c.is_ascii_alphabetic()) && number.is_some_and(is_number)
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 fn whole(text: &str) -> End {
@@ -176,6 +200,14 @@ mod tests {
         let has = [(1, "a"), (2, "417"), (3, "417"), (4, "north"), (4, "east"), (5, "de")]
             .map(|(group, text)| spellings.has(group, text));
         assert_eq!(has, [false, true, false, true, false, false]);
+    }
+
+    #[test]
+    fn numbered_name_is_spelled_out() {
+        let spellings = Spellings::of(r"^.+@(store\d+)\.example$");
+        let has = ["Store1234", "store", "store1x"].map(|text| spellings.has(1, text));
+        assert_eq!(has, [true, false, false]);
+        assert_eq!(Vec::from_iter(spellings.ends()), [".example"]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Applies the changes of the envelope that rules and filters want.
 
-use ppsw_base::{Quarantine, Recipient};
+use ppsw_base::{JudgedRecipient, Quarantine, Recipient};
 use ppsw_mail::{
     AddrSpec,
     message::clean,
@@ -11,7 +11,7 @@ use ppsw_mail::{
 };
 
 use super::{MailTransaction, RECIPIENTS_MAX};
-use crate::{AddressPlace, Edit, EnvelopeAddress};
+use crate::{AddressPlace, Edit, EnvelopeAddress, language::guard::Lineage};
 
 /// The maximum length of the reason for a hold. It may come from a filter, and appears in every
 /// listing of held messages.
@@ -29,6 +29,15 @@ pub struct Disposition {
 }
 
 impl MailTransaction {
+    /// Returns what the relay guard must know about the recipients, given the notes `of_session`. An
+    /// added recipient without such a note was written by the administrator or by a filter.
+    #[must_use]
+    pub fn judged(&self, of_session: &[JudgedRecipient]) -> Vec<JudgedRecipient> {
+        let is_unjudged = |address: &&String| !of_session.iter().any(|it| it.address == **address);
+        let written = self.added.iter().filter(is_unjudged).map(|it| Lineage::WRITTEN.stored(it));
+        of_session.iter().cloned().chain(written).collect()
+    }
+
     /// Applies a change of the envelope. Addresses without a domain get `qualify_domain`.
     pub fn apply(&mut self, edit: Edit, disposition: &mut Disposition, qualify_domain: &str) {
         match edit {
@@ -51,6 +60,7 @@ impl MailTransaction {
             Edit::Redirect(address) => {
                 if disposition.validate_or_hold(&address) {
                     let given = self.address_for_reports();
+                    self.added.push(address.clone());
                     self.recipients = vec![Recipient { address, given, ..Recipient::default() }];
                 }
             }
@@ -65,6 +75,7 @@ impl MailTransaction {
                     );
                 } else if is_new && disposition.validate_or_hold(&address) {
                     let given = self.address_for_reports();
+                    self.added.push(address.clone());
                     self.recipients
                         .push(Recipient { given, ..new_recipient(address, &parameters) });
                 }

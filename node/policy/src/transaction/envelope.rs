@@ -82,6 +82,7 @@ impl MailTransaction {
             groups: Groups::default(),
             kind: SenderKind::Stranger,
             rewritten: Vec::new(),
+            added: Vec::new(),
             bad_mail: None,
             filtered: false,
             has_refused_recipient: false,

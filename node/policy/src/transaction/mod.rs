@@ -108,6 +108,8 @@ pub struct MailTransaction {
     pub recipients: Vec<Recipient>,
     /// The accepted recipients that a rule has discarded at RCPT.
     pub discarded: Vec<Recipient>,
+    /// The addresses that rules and filters have added or redirected to.
+    added: Vec<String>,
     pub groups: Groups,
     /// The kind of sender. It is `Stranger` until it is determined at the start of the content.
     pub kind: SenderKind,

@@ -235,7 +235,7 @@ impl Session {
             is_outside_post: false,
             bounce_needs_all_rules: receiving.mail.bounce_needs_all_rules(),
             is_guarded,
-            judged: if is_guarded { connection.judged.clone() } else { Vec::new() },
+            judged: if is_guarded { receiving.mail.judged(&connection.judged) } else { Vec::new() },
         };
         (provenance, signing)
     }

@@ -66,11 +66,19 @@ fn stranger_is_deferred_until_a_push_allows_the_relay() {
     wait_for("the deliveries", PATIENCE, || (relayed(&site) == 3).then_some(()));
     assert!(!site.cluster.ctl(&["status"]).1.contains(FINDING));
 
-    // `--force` allows nothing in a version that is no open relay.
     set_table(&site, HARMLESS);
+    let [backup, passphrase] =
+        ["backup", "passphrase"].map(|name| site.cluster.dir().join(name).display().to_string());
+    fs::write(&passphrase, "correct horse battery staple\n").unwrap();
+    site.cluster.ctl_json(&["backup", &backup, "--passphrase-file", &passphrase]);
+
+    // `--force` allows nothing in a version that is no open relay.
     assert_eq!(site.push("// Closed again.", &["--force"]).0, 0);
     set_table(&site, OPEN);
     assert_eq!(offer(&site, STRANGER), 451);
+
+    site.cluster.ctl_json(&["restore", &backup, "--passphrase-file", &passphrase, "--replace"]);
+    assert!(site.cluster.ctl(&["tables", "versions"]).1.contains("the relay guard is off"));
 }
 
 #[test]
