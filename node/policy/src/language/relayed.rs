@@ -135,10 +135,11 @@ fn naming_by_glob(pattern: &NamePattern, domain: &str) -> Option<Naming> {
 }
 
 fn naming_by_expression(expression: &Expression, domain: &str) -> Option<Naming> {
-    let namings = expression.spellings().ends().filter_map(|end| match end.rsplit_once('@') {
-        Some((_, whole)) => (whole == domain).then_some(Naming::Exact),
-        None => naming_by_end(end, domain),
-    });
+    let namings =
+        expression.spellings().ends().filter_map(|end| match AddrSpec::new(end).parts() {
+            Some((_, whole)) => (whole == domain).then_some(Naming::Exact),
+            None => naming_by_end(end, domain),
+        });
     namings.max()
 }
 

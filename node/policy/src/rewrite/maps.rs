@@ -53,7 +53,8 @@ impl Replacer {
                     return None;
                 }
                 let domain = Some(parent.clone());
-                let (local, local_source) = (local.to_owned(), LocalSource::Recipient);
+                let local = local.to_owned();
+                let local_source = LocalSource::Recipient;
                 Some(Ok(NewAddress { local, domain, local_source, ..NewAddress::default() }))
             }
         }

@@ -291,11 +291,11 @@ impl AddressResolver<'_> {
             match condition {
                 // The router may be for a large provider, to which strangers must not write. So its
                 // list vouches only for the domain that the address has already.
-                Precondition::Domains(list) => {
-                    if view.definitions.naming_in(list, &view.address.domain) == Some(Naming::Exact)
-                    {
-                        evidence.keys.push(view.address.domain.clone());
-                    }
+                Precondition::Domains(list)
+                    if view.definitions.naming_in(list, &view.address.domain)
+                        == Some(Naming::Exact) =>
+                {
+                    evidence.keys.push(view.address.domain.clone());
                 }
                 Precondition::Senders(list) => evidence.lists.push(list),
                 _ => {}

@@ -41,8 +41,8 @@ impl Spellings {
     /// Examines an expression in the syntax of the crate `regex`. An invalid one spells out nothing.
     pub(crate) fn of(source: &str) -> Self {
         let parse =
-            |unicode| ParserBuilder::new().utf8(false).unicode(unicode).build().parse(source);
-        let Ok(tree) = parse(!source.is_ascii()).or_else(|_| parse(true)) else {
+            |unicode| ParserBuilder::new().utf8(false).unicode(unicode).build().parse(source).ok();
+        let Some(tree) = parse(!source.is_ascii()).or_else(|| parse(true)) else {
             return Self::default();
         };
         let mut spellings = Self { writes_numbers: true, ..Self::default() };

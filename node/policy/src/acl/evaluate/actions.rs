@@ -201,7 +201,8 @@ impl Evaluation<'_> {
                 let has_values =
                     new.local_source != LocalSource::Written || !new.open_names.is_empty();
                 if has_values || new.carries_route {
-                    let (statement, source) = (self.statement, self.transaction.recipient.clone());
+                    let statement = self.statement;
+                    let source = self.transaction.recipient.clone();
                     self.note_recipient(MadeRecipient {
                         address: address.clone(),
                         new,
