@@ -104,8 +104,8 @@ fn rollback_saves_the_mail_that_a_push_refuses() {
 fn wrong_rollback_is_guarded_after_the_logs_were_rotated() {
     let cluster = start();
     let aliases: Vec<String> = (0..BACKLOG).map(|number| format!("u{number}")).collect();
-    let lines: String =
-        aliases.iter().map(|it| format!("{it}: spqr1@hermes.cam.ac.uk\n")).collect();
+    // Aliases of one person would look like one leaver, and so raise no alarm.
+    let lines: String = aliases.iter().map(|it| format!("{it}: {it}@example.org\n")).collect();
     let version = push(&cluster, &format!("{LINE}{lines}"))["version"].as_u64().unwrap();
     for alias in &aliases {
         let to = format!("{alias}@botolph.cam.ac.uk");
