@@ -78,7 +78,7 @@ pub struct Provenance {
     pub judged: Vec<JudgedRecipient>,
 }
 
-/// What a session has found out about the making of a recipient, for the relay guard.
+/// A session's note on how a recipient was made, which the relay guard needs for its delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JudgedRecipient {
     pub address: String,

@@ -547,7 +547,7 @@ pub struct Provenance {
     #[prost(message, repeated, tag = "11")]
     pub judged: ::prost::alloc::vec::Vec<JudgedRecipient>,
 }
-/// What a session has found out about the making of a recipient, for the relay guard.
+/// A session's note on how a recipient was made, which the relay guard needs for its delivery.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JudgedRecipient {
     #[prost(string, tag = "1")]

@@ -98,7 +98,7 @@ pub struct Connection {
     /// The client is no relay host, but has turned out to send the site's own mail. The relay guard
     /// therefore leaves the current message alone.
     pub is_vouched_for: bool,
-    /// What the relay guard has found out about the recipients of the current message.
+    /// The notes of the relay guard on the recipients of the current message.
     pub judged: Vec<ppsw_base::JudgedRecipient>,
     /// The session is one with which the check asks what the policy would do without the guard.
     pub skips_guard: bool,

@@ -84,7 +84,7 @@ pub(super) struct AddressResolver<'a> {
     pub(super) listing: Option<&'a Listing>,
     /// Only the relay guard is asking, so no host is looked up.
     pub(super) is_forecast: bool,
-    /// What the session has found out about the recipients.
+    /// The local parts that the session has found listed for the recipients.
     pub(super) evidence: Evidence<'a>,
     /// The first violation for which an address was deferred.
     pub(super) violation: OnceLock<Violation>,

@@ -102,7 +102,7 @@ pub struct MessageContext<'a> {
     pub awaits_filter: bool,
     /// The relay guard applies: a stranger has sent the message, and no session has vouched for it.
     pub is_guarded: bool,
-    /// What the session has found out about some of its recipients.
+    /// The session's notes on how some of its recipients were made.
     pub judged: &'a [ppsw_base::JudgedRecipient],
 }
 

@@ -18,7 +18,7 @@ const CLASS_CHARS_MAX: usize = 10;
 /// Stands for the digits of a numbered name such as `store\d+`. No address contains it.
 const NUMBER: char = '\0';
 
-/// What one expression spells out, in lower case.
+/// The texts that one expression spells out, in lower case.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spellings {
     /// The texts of each group. Group 0 is the whole match.
