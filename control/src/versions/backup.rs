@@ -75,7 +75,7 @@ fn backup_head(context: &Context, state: &State) -> Result<pb::BackupContent, Ve
             .cloned()
             .collect(),
         files: Vec::new(),
-        allows_open_relay: state.versions.allows_open_relay(),
+        allows_open_relay: Some(state.versions.allows_open_relay()),
     })
 }
 
@@ -322,7 +322,7 @@ async fn try_restore(
     context: &Arc<Context>,
     state: &State,
     saved: &[pb::BackupFile],
-    allows_open_relay: bool,
+    allows_open_relay: Option<bool>,
     credit: &pb::Credit,
     command: pb::Restore,
 ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
@@ -342,8 +342,11 @@ async fn try_restore(
     files::store(context, vec![encoded]).await?;
 
     let entries = compiled.entries();
-    // Older backups do not record this, but an open relay that the check finds needed the flag.
-    let allows_open_relay = Some(allows_open_relay || !compiled.objections().await.is_empty());
+    // Older backups do not record this, but come from releases that relayed without a guard.
+    let allows_open_relay = match allows_open_relay {
+        None => Some(!compiled.objections().await.is_empty()),
+        recorded => recorded,
+    };
     let version =
         pb::NewVersion { allows_open_relay, ..manifest.version(file_set.manifest, entries) };
     let version = VersionChoice::Push(version);

@@ -6051,8 +6051,8 @@ pub struct BackupContent {
     #[prost(message, repeated, tag = "7")]
     pub files: ::prost::alloc::vec::Vec<BackupFile>,
     /// The active version may be an open relay. Absent from the backups of 0.6.0 and older versions.
-    #[prost(bool, tag = "8")]
-    pub allows_open_relay: bool,
+    #[prost(bool, optional, tag = "8")]
+    pub allows_open_relay: ::core::option::Option<bool>,
 }
 /// The parts of the state that contain secrets. In a backup, their `sealed` fields are decrypted.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -77,8 +77,15 @@ fn stranger_is_deferred_until_a_push_allows_the_relay() {
     set_table(&site, OPEN);
     assert_eq!(offer(&site, STRANGER), 451);
 
-    site.cluster.ctl_json(&["restore", &backup, "--passphrase-file", &passphrase, "--replace"]);
-    assert!(site.cluster.ctl(&["tables", "versions"]).1.contains("the relay guard is off"));
+    // A restore leaves the guard as it was, whatever the check says of the tables.
+    let guarded = format!("{backup}-guarded");
+    site.cluster.ctl_json(&["backup", &guarded, "--passphrase-file", &passphrase]);
+    for (file, is_off) in [(&backup, true), (&guarded, false)] {
+        site.cluster.ctl_json(&["restore", file, "--passphrase-file", &passphrase, "--replace"]);
+        let (_, versions) = site.cluster.ctl(&["tables", "versions"]);
+        assert_eq!(versions.contains("the relay guard is off"), is_off, "{versions}");
+    }
+    assert_eq!(offer(&site, STRANGER), 451);
 }
 
 #[test]
