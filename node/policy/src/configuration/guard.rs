@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ppsw_base::{JudgedRecipient, SenderKind};
 use ppsw_mail::{AddrSpec, local_part::unquoted};
 
-use super::{Configuration, EvaluationContext, trust::simulated_transaction};
+use super::{Configuration, EvaluationContext, relay_lists::as_test, trust::simulated_transaction};
 use crate::{
     acl::{
         access::pending::MadeRecipient,
@@ -18,12 +18,11 @@ use crate::{
         connection::{Connection, Transaction},
         decision::{Decision, Stage},
         evaluate,
-        rule::{Acl, Step, Test, Verb},
+        rule::Acl,
     },
     language::{
         guard::{Chosen, Evidence, Judge, Lineage, Statement, Violation},
         listing::{Listing, has_route},
-        relayed::RelayList,
     },
     public::is_private,
     rewrite::RuleSet,
@@ -335,48 +334,4 @@ impl Configuration {
         };
         judge.lineage_of(&made.new, false)
     }
-}
-
-const fn as_test(step: &Step) -> Option<&Test> {
-    if let Step::Test(test) = step { Some(test) } else { None }
-}
-
-/// Returns the lists with which rules decide about the domain of a recipient, or restrict senders.
-pub(super) fn relay_lists(acls: &[Acl]) -> Arc<[RelayList]> {
-    let mut lists = Vec::new();
-    for rule in acls.iter().flat_map(Acl::rules) {
-        let admits = match rule.verb {
-            Verb::Accept | Verb::Require => true,
-            Verb::Deny | Verb::Defer | Verb::Drop => false,
-            Verb::Warn | Verb::Discard | Verb::Check => continue,
-        };
-        let mut waiting =
-            Vec::from_iter(rule.steps.iter().filter_map(as_test).map(|it| (it, admits)));
-        while let Some((test, admits)) = waiting.pop() {
-            let admits_members = admits != test.negated;
-            match &test.condition {
-                Condition::Any(inner) | Condition::All(inner) => {
-                    waiting.extend(inner.iter().map(|test| (test, admits_members)));
-                }
-                Condition::InList(ListSubject::Domain, list) => {
-                    lists.push(RelayList {
-                        list: list.clone(),
-                        admits_members,
-                        is_of_senders: false,
-                    });
-                }
-                Condition::InList(ListSubject::Sender | ListSubject::SenderDomain, list)
-                    if admits_members && rule.verb != Verb::Accept =>
-                {
-                    lists.push(RelayList {
-                        list: list.clone(),
-                        admits_members,
-                        is_of_senders: true,
-                    });
-                }
-                _ => {}
-            }
-        }
-    }
-    lists.into()
 }

@@ -16,6 +16,8 @@ const EVE: &str = "eve@home.example";
 const ALIASES: &str = r#"aliases "a" tables="patterns/p""#;
 const NEXT_HOP: &str = r#"nexthop "n" domains="+local" tables="patterns/p" transport="smtp""#;
 const SPLIT: &str = r"/^(.+)=(.+)@books\.example$/ $1@$2";
+const WITHIN_IF: &str =
+    "if /\\.(north|south)[@.]/\nif /books/\n/^(.+)\\.([a-z]+)@/ $1@$2.org\nendif\nendif";
 
 /// The parts of a policy for `corp.example` and `books.example` that a test changes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,7 +65,8 @@ impl Site<'_> {
             ("lists/north/members", "anna@corp.example\n"),
             (
                 "tables/t",
-                "sales yes\nhelp@books.example sales@queues.invalid\npartner.example smtp:\n",
+                "sales yes\nhelp@books.example sales@queues.invalid\npartner.example smtp:\n\
+                 a@friend.example yes\n",
             ),
         ];
         let files = BTreeMap::from(files.map(|(path, text)| (path.to_owned(), text.into())));
@@ -337,9 +340,34 @@ async fn names_that_the_policy_spells_out_are_delivered() {
         (NEXT_HOP, r"/@(.+)\.corp\.example$/ smtp:[$1]", "a@dept.corp.example"),
         (NEXT_HOP, r"/\+([a-z]+)@/ $1:", "a+slow@books.example"),
         (NEXT_HOP, r"/\+(admin|slow)@/ $1:", "a+admin@books.example"),
+        (ALIASES, WITHIN_IF, "a.north@books.example"),
     ] {
         Site { routers, pattern, ..Site::default() }.delivers(EVE, to).await;
     }
+}
+
+#[tokio::test]
+async fn enclosing_if_vouches_only_for_the_text_that_it_has_matched() {
+    let site = Site { routers: ALIASES, pattern: WITHIN_IF, ..Site::default() };
+    site.defers(EVE, "a.north.far@books.example").await;
+    site.defers(EVE, "a.north.books@books.example").await;
+}
+
+#[tokio::test]
+async fn senders_domain_is_written_if_the_rules_admit_only_listed_senders() {
+    let routers = r#"redirect "r" domains="+local" to="help@{sender_domain}""#;
+    for (rule, sender) in [
+        (r#"require lookup="{table:t:{sender_domain}}""#, "a@partner.example"),
+        (r#"deny lookup="!{table:t:{sender}}""#, "a@friend.example"),
+        (r#"require senders="+known""#, "a@friend.example"),
+        (r#"accept domains="+local" sender-domains="home.example"; deny"#, EVE),
+    ] {
+        let top = r#"addresses "known" { table "t" }"#;
+        Site { top, rule, routers, ..Site::default() }.delivers(sender, "a@corp.example").await;
+    }
+
+    let rule = r#"accept domains="+local" lookup="{table:t:{sender_domain}}""#;
+    Site { rule, routers, ..Site::default() }.defers("a@partner.example", "a@corp.example").await;
 }
 
 #[tokio::test]
@@ -405,6 +433,16 @@ async fn open_statement_lets_a_stranger_choose_and_passes_the_check() {
     ] {
         site.delivers(EVE, "victim=far.example@books.example").await;
         assert_eq!(site.load().open_relays().await, [], "{site:?}");
+    }
+}
+
+#[tokio::test]
+async fn check_warns_if_any_local_part_names_a_program() {
+    for (options, count) in [("", 1), (r#"local-parts="sales""#, 0), ("open=#true", 0)] {
+        let routers = &format!(r#"accept "q" domains="+local" transport="own" {options}"#);
+        let warnings = Site { routers, ..Site::default() }.load().relay_warnings().await;
+        assert_eq!(warnings.len(), count, "{warnings:?}");
+        assert!(warnings.iter().all(|it| it.what.contains("names the program of router q")));
     }
 }
 

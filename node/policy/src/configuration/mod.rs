@@ -38,6 +38,7 @@ mod published;
 mod quarantine;
 mod recipient;
 mod reissued;
+mod relay_lists;
 mod removed_passwords;
 pub(crate) mod review;
 mod revived;
@@ -266,7 +267,7 @@ impl Configuration {
             options: options.into(),
             option_lists: option_lists.into(),
             lists: lists.into(),
-            relay_lists: guard::relay_lists(&acls),
+            relay_lists: relay_lists::relay_lists(&acls),
             guard: GuardState::default(),
             return_paths,
             awaits_users: OnceLock::new(),

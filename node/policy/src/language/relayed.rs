@@ -58,10 +58,28 @@ impl Definitions {
         best
     }
 
-    /// Whether a rule requires senders to be in a list that spells out this domain.
-    pub(crate) fn is_required_of_senders(&self, domain: &str) -> bool {
+    /// Whether a rule requires senders to be in a list that spells out the domain of this one.
+    pub(crate) fn is_required_of_senders(&self, sender: &str) -> bool {
+        let domain = AddrSpec::new(sender).canonical_domain();
         let mut lists = self.relay_lists.iter().filter(|it| it.is_of_senders);
-        lists.any(|it| self.naming_in(&it.list, domain).is_some())
+        lists.any(|it| {
+            self.naming_in(&it.list, &domain).is_some()
+                || self.tables.watch(|| self.has_entry_for(&it.list, sender, &domain)).0
+        })
+    }
+
+    /// Whether a table of a list has an entry for a whole address that spells out its domain.
+    fn has_entry_for(&self, list: &List, address: &str, domain: &str) -> bool {
+        list.items.iter().filter(|item| !item.negated).any(|item| match &item.matcher {
+            Matcher::Named(index) => {
+                self.lists.get(*index).is_some_and(|it| self.has_entry_for(it, address, domain))
+            }
+            Matcher::Table { name, .. } => (self.tables.lookup(name, address))
+                .is_some_and(|entry| self.naming_by_entry(name, &entry, domain).is_some()),
+            Matcher::Search(search) => (self.tables.search(search, address))
+                .is_some_and(|hit| self.naming_by_entry(hit.table, &hit.found, domain).is_some()),
+            _ => false,
+        })
     }
 
     /// Says whether a list of domains or addresses spells out a domain, other than to exclude it.

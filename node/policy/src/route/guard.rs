@@ -303,9 +303,9 @@ impl AddressResolver<'_> {
             // The misses were passed on when the condition was first tested.
             let (_holds, _misses) = view.definitions.tables.watch(|| self.holds(condition, &view));
         }
-        let of_sender = AddrSpec::new(view.context.sender).canonical_domain();
-        if view.definitions.is_required_of_senders(&of_sender) {
-            evidence.keys.push(of_sender.to_string());
+        let sender = view.context.sender;
+        if view.definitions.is_required_of_senders(sender) {
+            evidence.keys.push(AddrSpec::new(sender).canonical_domain().to_string());
         }
         evidence.add_findings(&listing, view.local, view.definitions);
         evidence

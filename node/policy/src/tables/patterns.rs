@@ -21,7 +21,7 @@
 
 mod networks;
 
-use std::net::IpAddr;
+use std::{net::IpAddr, ops::Range};
 
 use ipnet::IpNet;
 
@@ -63,6 +63,8 @@ struct Rule {
     /// A key must pass all of these tests. Captures come from the first one.
     tests: Vec<Test>,
     then: Then,
+    /// The index of the innermost `if` around it.
+    block: Option<usize>,
 }
 
 /// One pattern of a rule, which the key must match or, if it is negated, must not match.
@@ -112,6 +114,7 @@ pub(crate) struct PatternRule<'a> {
     /// Its regular expressions and those of the `if` lines around it, and whether each must match.
     pub(crate) expressions: Vec<(&'a Expression, bool)>,
     rule: &'a Rule,
+    table: &'a Patterns,
 }
 
 /// The reason why a line is invalid.
@@ -201,10 +204,11 @@ impl Patterns {
         // second error at its `endif`. No rule is stored for it then, and `index` is wrong. That
         // does no harm, because a table with errors is discarded.
         let condition = after_keyword(text, "if");
+        let block = open_blocks.last().map(|block| block.index);
         if condition.is_some() {
             open_blocks.push(OpenBlock { line, index: self.rules.len() });
         }
-        self.add_rule(line, text, condition, syntax)
+        self.add_rule(line, text, condition, block, syntax)
     }
 
     /// Parses and stores a rule. For an `if`, `condition` is the text after that keyword.
@@ -213,6 +217,7 @@ impl Patterns {
         line: u32,
         text: &str,
         condition: Option<&str>,
+        block: Option<usize>,
         syntax: Syntax,
     ) -> Result<(), BadRule> {
         let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
@@ -244,7 +249,7 @@ impl Patterns {
         } else {
             Then::Value { text: value.into(), pieces: Vec::new() }
         };
-        self.rules.push(Rule { line, text: text.into(), tests, then });
+        self.rules.push(Rule { line, text: text.into(), tests, then, block });
         Ok(())
     }
 
@@ -257,7 +262,7 @@ impl Patterns {
             let holds = rule.tests.iter().all(|test| test.holds(key, address));
             match &rule.then {
                 Then::Block { end } if !holds => next = *end,
-                Then::Value { .. } if holds => return rule.result_for(key),
+                Then::Value { .. } if holds => return self.result_of(rule, key),
                 _ => {}
             }
         }
@@ -275,29 +280,19 @@ impl Patterns {
     /// Returns the rules that have values.
     pub(super) fn rules(&self) -> Vec<PatternRule<'_>> {
         let mut found = Vec::new();
-        // The `if` rules around the current one, each with its end.
-        let mut blocks: Vec<(&Rule, usize)> = Vec::new();
-        for (index, rule) in self.rules.iter().enumerate() {
-            blocks.retain(|(_, end)| index < *end);
-            let value = match &rule.then {
-                Then::Value { text, .. } => text,
-                Then::Block { end } => {
-                    blocks.push((rule, *end));
-                    continue;
-                }
-            };
-            let mut expressions = Vec::new();
-            for test in rule.tests.iter().chain(blocks.iter().flat_map(|(block, _)| &block.tests)) {
-                if let Pattern::Expression(expression) = &test.pattern {
-                    expressions.push((expression, !test.negated));
-                }
-            }
+        for rule in &self.rules {
+            let Then::Value { text: value, .. } = &rule.then else { continue };
+            let mut blocks = Vec::from_iter(self.blocks_around(rule));
+            blocks.reverse();
+            let expressions =
+                std::iter::once(rule).chain(blocks).flat_map(Rule::expressions).collect();
             found.push(PatternRule {
                 text: &rule.text,
                 value,
                 line: rule.line as usize,
                 expressions,
                 rule,
+                table: self,
             });
         }
         found
@@ -314,17 +309,35 @@ impl Patterns {
         let bytes_per_rule = size_of::<Rule>() + size_of::<Test>();
         text_bytes + self.len() * bytes_per_rule + self.expressions * EXPRESSION_BYTES
     }
-}
 
-impl Rule {
+    /// Returns the `if` rules around a rule, the innermost first.
+    fn blocks_around(&self, rule: &Rule) -> impl Iterator<Item = &Rule> {
+        let around = |rule: &Rule| self.rules.get(rule.block?);
+        std::iter::successors(around(rule), move |block| around(block))
+    }
+
+    /// Whether an `if` around a rule spells out this part of a key.
+    fn is_spelled_out_by_block(&self, rule: &Rule, key: &str, part: &Range<usize>) -> bool {
+        let expressions = self.blocks_around(rule).flat_map(Rule::expressions);
+        expressions.filter(|(_, must_match)| *must_match).any(|(expression, _)| {
+            let Some(found) = expression.captures(key).and_then(|all| all.get(0)) else {
+                return false;
+            };
+            let Some(start) = part.start.checked_sub(found.start()) else { return false };
+            // If the key would pass without the part, a client has only copied the expression's text.
+            expression.spellings().covers(found.as_bytes(), &(start..start + part.len()))
+                && !expression.is_match(&[&key[..part.start], &key[part.end..]].concat())
+        })
+    }
+
     /// Returns the result for a key that matches, or `None` if the rule has no value.
-    fn result_for(&self, key: &str) -> Option<TableMatch<'_>> {
-        let Then::Value { text, pieces } = &self.then else { return None };
-        let mut found = TableMatch::plain(HOW, &self.text, text, self.line);
+    fn result_of<'a>(&self, rule: &'a Rule, key: &str) -> Option<TableMatch<'a>> {
+        let Then::Value { text, pieces } = &rule.then else { return None };
+        let mut found = TableMatch::plain(HOW, &rule.text, text, rule.line);
         if pieces.is_empty() {
             return Some(found);
         }
-        let expression = self.tests.first().and_then(|test| match &test.pattern {
+        let expression = rule.tests.first().and_then(|test| match &test.pattern {
             Pattern::Expression(expression) => Some(expression),
             Pattern::Net(_) => None,
         });
@@ -341,9 +354,10 @@ impl Rule {
                     let start = key.ceil_char_boundary(bytes.start);
                     let room = limits::TABLE_LINE_BYTES_MAX.saturating_sub(value.len());
                     let end = key.ceil_char_boundary(bytes.end.min(start + room));
-                    let is_spelled_out =
-                        expression.is_some_and(|it| it.spellings().has(*number, &key[start..end]));
                     let in_key = start..end;
+                    let is_spelled_out = expression
+                        .is_some_and(|it| it.spellings().has(*number, &key[start..end]))
+                        || self.is_spelled_out_by_block(rule, key, &in_key);
                     found.captures.push(Capture { start: value.len(), in_key, is_spelled_out });
                     value.push_str(&key[start..end]);
                 }
@@ -351,6 +365,16 @@ impl Rule {
         }
         found.value = value.into();
         Some(found)
+    }
+}
+
+impl Rule {
+    /// Returns its regular expressions, and whether each must match.
+    fn expressions(&self) -> impl Iterator<Item = (&Expression, bool)> {
+        self.tests.iter().filter_map(|test| match &test.pattern {
+            Pattern::Expression(expression) => Some((expression, !test.negated)),
+            Pattern::Net(_) => None,
+        })
     }
 }
 
@@ -364,7 +388,7 @@ impl<'a> PatternRule<'a> {
     /// Returns the result for a key that matches the first expression. The others are not tested.
     pub(crate) fn apply(&self, key: &str) -> Option<TableMatch<'a>> {
         let (expression, _) = self.expressions.first()?;
-        if expression.is_match(key) { self.rule.result_for(key) } else { None }
+        if expression.is_match(key) { self.table.result_of(self.rule, key) } else { None }
     }
 }
 

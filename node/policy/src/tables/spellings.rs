@@ -4,6 +4,8 @@
 //! administrator has written both texts of the second. The expression also spells out how every
 //! match ends: with `@north.example` or `@south.example`.
 
+use std::ops::Range;
+
 use regex_syntax::{
     ParserBuilder,
     hir::{Class, Hir, HirKind, Repetition},
@@ -11,6 +13,9 @@ use regex_syntax::{
 
 /// A part with more texts than this counts as a wildcard. Three digits still spell out a number.
 const TEXTS_MAX: usize = 1_000;
+
+/// Maximum number of texts between wildcards that are kept for one expression.
+const RUNS_MAX: usize = 10_000;
 
 /// A class with more characters than the digits counts as a wildcard.
 const CLASS_CHARS_MAX: usize = 10;
@@ -25,6 +30,8 @@ pub(crate) struct Spellings {
     groups: Vec<Vec<String>>,
     /// The texts with which a match ends.
     ends: Vec<String>,
+    /// The texts between its wildcards.
+    runs: Vec<String>,
     /// Any run of digits counts as written, in the form of [`NUMBER`].
     writes_numbers: bool,
 }
@@ -48,6 +55,7 @@ impl Spellings {
         let mut spellings = Self { writes_numbers: true, ..Self::default() };
         let whole = spellings.ends_of(&tree);
         spellings.record(0, &whole);
+        spellings.record_runs(&[whole]);
         spellings.ends = Self::default().ends_of(&tree).into_iter().map(|end| end.text).collect();
         spellings
     }
@@ -62,6 +70,14 @@ impl Spellings {
         self.groups.iter().skip(1).any(|texts| !texts.is_empty())
     }
 
+    /// Whether a part of a text that has matched lies within one that the expression spells out.
+    pub(crate) fn covers(&self, matched: &[u8], part: &Range<usize>) -> bool {
+        self.runs.iter().any(|run| {
+            let ends_at = |start| Some(start + length_at(run, matched.get(start..)?)?);
+            (0..=part.start).filter_map(ends_at).any(|end| end >= part.end)
+        })
+    }
+
     pub(crate) fn ends(&self) -> impl Iterator<Item = &str> {
         self.ends.iter().map(String::as_str)
     }
@@ -72,6 +88,15 @@ impl Spellings {
         }
         let whole = ends.iter().filter(|end| end.is_whole);
         self.groups[group] = whole.map(|end| end.text.clone()).collect();
+    }
+
+    /// Records the texts of each run of neighbouring parts that have no wildcard.
+    fn record_runs(&mut self, parts: &[Vec<End>]) {
+        for run in parts.split(|ends| !ends.iter().all(|end| end.is_whole)) {
+            let texts = concatenated(run).into_iter().map(|end| end.text);
+            let room = RUNS_MAX.saturating_sub(self.runs.len());
+            self.runs.extend(texts.filter(|text| !text.is_empty()).take(room));
+        }
     }
 
     /// Returns the ends of a part, and records the groups in it. The parser limits the depth.
@@ -98,8 +123,9 @@ impl Spellings {
                 if ends.len() > TEXTS_MAX.max(branches.len()) { wildcard() } else { ends }
             }
             HirKind::Concat(parts) => {
-                let ends = vec![whole("")];
-                parts.iter().rev().fold(ends, |ends, part| joined(&self.ends_of(part), ends))
+                let parts = Vec::from_iter(parts.iter().map(|part| self.ends_of(part)));
+                self.record_runs(&parts);
+                concatenated(&parts)
             }
         }
     }
@@ -113,6 +139,21 @@ fn spells(spelling: &str, text: &str) -> bool {
     name.contains(|c: char| c.is_ascii_alphabetic()) && number.is_some_and(is_number)
 }
 
+/// Returns the length of a spelling with which a text begins.
+fn length_at(spelling: &str, text: &[u8]) -> Option<usize> {
+    let mut length = 0;
+    for (index, literal) in spelling.split(NUMBER).enumerate() {
+        if index > 0 {
+            // As in `spells`, a number counts only after a name.
+            text[..length].last().filter(|byte| byte.is_ascii_alphabetic())?;
+            length += text[length..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        }
+        let found = text.get(length..length + literal.len())?;
+        length += found.eq_ignore_ascii_case(literal.as_bytes()).then_some(literal.len())?;
+    }
+    Some(length)
+}
+
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -123,6 +164,10 @@ fn whole(text: &str) -> End {
 
 fn wildcard() -> Vec<End> {
     vec![End { text: String::new(), is_whole: false }]
+}
+
+fn concatenated(parts: &[Vec<End>]) -> Vec<End> {
+    parts.iter().rev().fold(vec![whole("")], |ends, part| joined(part, ends))
 }
 
 /// Returns the ends of one part that is followed by another.
@@ -208,6 +253,14 @@ mod tests {
         let has = ["Store1234", "store", "store1x"].map(|text| spellings.has(1, text));
         assert_eq!(has, [true, false, false]);
         assert_eq!(Vec::from_iter(spellings.ends()), [".example"]);
+    }
+
+    #[test]
+    fn texts_between_wildcards_cover_their_parts() {
+        let spellings = Spellings::of(r"^(north|south)-.+\.store\d+\..+:\d+$");
+        let covered = [0..5, 1..6, 0..7, 6..7, 8..15, 16..17, 18..20]
+            .map(|part| spellings.covers(b"North-a.store12.b:25", &part));
+        assert_eq!(covered, [true, true, false, false, true, false, false]);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use crate::{
     configuration::Configuration,
-    language::template::{Key, Placeholder, Template},
+    language::template::{Key, Piece, Placeholder, Template},
     route::router::{Action, Precondition, Router},
 };
 
@@ -15,6 +15,33 @@ impl Configuration {
         let verifying =
             self.routing.routers.iter().filter(|router| !router.no_verify && !router.is_open);
         verifying.filter(|router| !self.is_confined(router))
+    }
+
+    /// Returns the routers that pass any local part to a transport whose program it names.
+    pub(super) fn routers_to_any_program(&self) -> impl Iterator<Item = &Router> {
+        self.routing.routers.iter().filter(|router| {
+            let Action::Accept { transport: Some(transport), .. } = router.action else {
+                return false;
+            };
+            let Some(command) = &self.routing.transports[transport].command else { return false };
+            let lists_names = router.conditions.iter().any(|(condition, _)| {
+                matches!(
+                    condition,
+                    Precondition::LocalParts(_)
+                        | Precondition::Lookup { negated: false, .. }
+                        | Precondition::HasTable { negated: false, .. }
+                        | Precondition::HasLines { negated: false, .. }
+                        | Precondition::FromParent(_)
+                )
+            });
+            let is_named_by_client = command.program.pieces().iter().any(|piece| match piece {
+                Piece::Placeholder(Placeholder::LocalPart | Placeholder::Address) => !lists_names,
+                Piece::Placeholder(Placeholder::Domain) => false,
+                Piece::Placeholder(other) => !other.facts().is_empty(),
+                _ => false,
+            });
+            is_named_by_client && !router.is_open && !router.verify_only
+        })
     }
 
     fn is_confined(&self, router: &Router) -> bool {

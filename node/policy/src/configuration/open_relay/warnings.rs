@@ -36,7 +36,7 @@ impl Configuration {
     /// Returns warnings about wide networks and wildcards that let strangers relay. It leaves out
     /// the personalities that [`Self::open_relays`] reports because of their rules.
     pub async fn relay_warnings(&self) -> Vec<TableError> {
-        let mut warnings = Vec::new();
+        let mut warnings = self.warnings_about_programs();
         for personality in &self.personality_names() {
             let routes_foreign_domains = self.routes_foreign_domains(personality).await;
             let mut found = self.warnings_about(personality, routes_foreign_domains);
@@ -48,6 +48,21 @@ impl Configuration {
             }
         }
         warnings
+    }
+
+    /// Warns about programs whose name is a client's text. In a directory of the site's own, the
+    /// relay guard lets strangers run each of them.
+    fn warnings_about_programs(&self) -> Vec<TableError> {
+        let warning = |router: &Router| TableError {
+            file: POLICY.to_owned(),
+            line: router.place.line as usize,
+            what: format!(
+                "a client's text names the program of router {}; take only listed names, with \
+                 `local-parts` or `lookup`, or add open=#true if every such program is meant for mail",
+                router.name
+            ),
+        };
+        self.routers_to_any_program().map(warning).collect()
     }
 
     /// Warns if only the verification of recipients protects a personality, and a router may take any
