@@ -13,7 +13,6 @@
 
 mod lineage;
 mod maps;
-mod probed;
 
 use std::{borrow::Cow, cell::RefCell, fmt};
 
@@ -31,7 +30,7 @@ use ppsw_mail::{
 };
 use regex::Regex;
 
-use self::maps::Replacer;
+pub(crate) use self::maps::Replacer;
 pub use crate::language::rule_set::RuleSet;
 use crate::{
     language::{
@@ -103,27 +102,27 @@ pub struct Rewriting {
 #[derive(Debug, Default)]
 pub(crate) struct Rewrites {
     /// The rules of all blocks, beginning with the one without a name.
-    rules: Vec<Rule>,
+    pub(crate) rules: Vec<Rule>,
     /// The domains for the addresses in a header that have none.
     qualify: Vec<(RuleSet, String)>,
 }
 
 #[derive(Debug)]
-struct Rule {
-    set: RuleSet,
+pub(crate) struct Rule {
+    pub(crate) set: RuleSet,
     /// The position of the rule in the policy file.
-    place: Place,
-    pattern: Pattern,
+    pub(crate) place: Place,
+    pub(crate) pattern: Pattern,
     /// The replacement for a pattern, or `None` if a match leaves the address as it is.
-    to: Option<Template<OneAddress>>,
+    pub(crate) to: Option<Template<OneAddress>>,
     flags: Flags,
     /// `open=#true`: a stranger may choose the new domain.
-    is_open: bool,
+    pub(crate) is_open: bool,
 }
 
 /// The addresses that a rule matches.
 #[derive(Debug)]
-enum Pattern {
+pub(crate) enum Pattern {
     /// `LOCAL@DOMAIN`, where each `*` captures a text.
     Parts { local: Glob, domain: DomainPattern },
     /// A regular expression for the whole address.
@@ -133,7 +132,7 @@ enum Pattern {
 }
 
 #[derive(Debug)]
-enum DomainPattern {
+pub(crate) enum DomainPattern {
     /// A domain that may contain `*`.
     Wild(Glob),
     /// `+NAME`, a named list of domains.
@@ -541,7 +540,7 @@ fn may_replace(new: &str, old: &str) -> bool {
 type Replaced = Result<Option<NewAddress>, Misfit>;
 
 impl Rule {
-    fn applies_to(&self, place: AddressPlace) -> bool {
+    pub(crate) fn applies_to(&self, place: AddressPlace) -> bool {
         self.flags.places & place.bit() != 0
     }
 
@@ -581,7 +580,11 @@ impl Rule {
     }
 
     /// Matches one spelling of an address, and fills in the replacement with its captures.
-    fn apply_to_spelling(&self, address: Span<'_>, definitions: &Definitions) -> Option<Replaced> {
+    pub(crate) fn apply_to_spelling(
+        &self,
+        address: Span<'_>,
+        definitions: &Definitions,
+    ) -> Option<Replaced> {
         let mut spelled_out = Filled::default();
         let mut candidate = Match::new(definitions, address);
         // Patterns contain the canonical form of domains, and ignore case.

@@ -24,6 +24,8 @@ const WITHIN_IF: &str =
 struct Site<'a> {
     top: &'a str,
     rule: &'a str,
+    /// The conditions of the last rule for recipients.
+    last: &'a str,
     data: &'a str,
     routers: &'a str,
     transport: &'a str,
@@ -34,7 +36,7 @@ struct Site<'a> {
 
 impl Site<'_> {
     fn load(&self) -> Arc<Configuration> {
-        let Self { top, rule, data, routers, transport, pattern, is_gateway } = self;
+        let Self { top, rule, last, data, routers, transport, pattern, is_gateway } = self;
         let (limit, internet) = if *is_gateway {
             ("", "")
         } else {
@@ -47,7 +49,7 @@ impl Site<'_> {
             personality "mx" name="mx.corp.example"
             acl "mx" {{ rcpt {{ accept hosts="10.1.0.0/16"; {rule}
                 {limit}
-                require verify="recipient"; accept }}
+                require verify="recipient"; accept {last} }}
                 data {{ {data}
                     accept }} }}
             routers {{ {routers}
@@ -360,12 +362,15 @@ async fn senders_domain_is_written_if_the_rules_admit_only_listed_senders() {
         (r#"require lookup="{table:t:{sender_domain}}""#, "a@partner.example"),
         (r#"deny lookup="!{table:t:{sender}}""#, "a@friend.example"),
         (r#"require senders="+known""#, "a@friend.example"),
-        (r#"accept domains="+local" sender-domains="home.example"; deny"#, EVE),
     ] {
-        let top = r#"addresses "known" { table "t" }"#;
+        let top = if rule.contains("+known") { r#"addresses "known" { table "t" }"# } else { "" };
         Site { top, rule, routers, ..Site::default() }.delivers(sender, "a@corp.example").await;
     }
 
+    let last = r#"sender-domains="home.example""#;
+    Site { last, routers, ..Site::default() }.delivers(EVE, "a@corp.example").await;
+
+    // This list only spares some senders the later rules.
     let rule = r#"accept domains="+local" lookup="{table:t:{sender_domain}}""#;
     Site { rule, routers, ..Site::default() }.defers("a@partner.example", "a@corp.example").await;
 }

@@ -18,6 +18,7 @@
 //! network.
 
 mod entries;
+mod probe;
 mod statements;
 mod unconfined;
 mod warnings;

@@ -30,9 +30,7 @@ fn add_lists(rules: &[Rule], lists: &mut Vec<RelayList>) {
     // `accept` restricts senders only if no later rule accepts the others. Otherwise its list is one
     // of exceptions, such as large providers that are spared greylisting.
     let mut accepts_other_senders = false;
-    let is_final = |rule: &Rule| rule.verb == Verb::Deny && rule.steps.is_empty();
-    let reachable = rules.iter().position(is_final).unwrap_or(rules.len());
-    for rule in rules[..reachable].iter().rev() {
+    for rule in rules.iter().rev() {
         let mut found = lists_of(rule);
         if rule.verb == Verb::Accept {
             accepts_other_senders |= !found.iter().any(|it| it.is_of_senders);

@@ -26,7 +26,6 @@ pub(crate) mod options;
 pub(crate) mod organisation;
 pub(crate) mod people_tables;
 pub(crate) mod personality;
-pub(crate) mod probe;
 pub(crate) mod relayed;
 pub(crate) mod rule_set;
 pub(crate) mod selector;

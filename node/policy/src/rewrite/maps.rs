@@ -20,7 +20,7 @@ use crate::{
 
 /// A rule that finds the new address without a pattern and a replacement.
 #[derive(Debug)]
-pub(super) enum Replacer {
+pub(crate) enum Replacer {
     Map(Mapping),
     Masquerade {
         /// Pairs of `(is_exempt, parent)`, where a leading `!` in the policy exempts the subdomains

@@ -31,9 +31,9 @@ use crate::{
 
 /// An address with its history, which determines the routers that it skips.
 #[derive(Clone, Debug)]
-pub(super) struct Address {
+pub(crate) struct Address {
     /// Local part as given.
-    pub(super) local: String,
+    pub(crate) local: String,
     /// Domain in its canonical form, which every host understands.
     pub(super) domain: String,
     /// Local part in lower case, without unnecessary quotes.
@@ -78,7 +78,7 @@ pub(super) struct Ancestor {
 impl Address {
     /// Parses the address of a recipient. A bare local part gets `default_domain`. Returns `None`
     /// if the address is invalid.
-    pub(super) fn new(text: &str, default_domain: &str) -> Option<Self> {
+    pub(crate) fn new(text: &str, default_domain: &str) -> Option<Self> {
         let (local, domain) = AddrSpec::new(text).parts_or(default_domain);
         if local.is_empty()
             || domain.is_empty()
@@ -254,14 +254,14 @@ pub(super) fn as_value(address: &Address) -> Filled {
 }
 
 /// An address as a router sees it, without the affixes that this router removes.
-pub(super) struct View<'a> {
+pub(crate) struct View<'a> {
     pub(super) definitions: &'a Definitions,
     pub(super) context: &'a MessageContext<'a>,
     pub(super) address: &'a Address,
     /// Local part in lower case, without quotes and affixes.
-    pub(super) local: &'a str,
-    pub(super) prefix: &'a str,
-    pub(super) suffix: &'a str,
+    pub(crate) local: &'a str,
+    pub(crate) prefix: &'a str,
+    pub(crate) suffix: &'a str,
     /// Whether the prefix matched without a wildcard, so that it counts as text of the policy and
     /// not as client input.
     pub(super) is_prefix_written: bool,
@@ -279,7 +279,7 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     /// Creates a view that keeps all affixes.
-    pub(super) fn whole(
+    pub(crate) fn whole(
         definitions: &'a Definitions,
         context: &'a MessageContext<'a>,
         address: &'a Address,
@@ -302,8 +302,13 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Returns a view that records its table lookups in `keys`.
+    pub(crate) const fn recording(self, keys: &'a Keys) -> Self {
+        Self { keys: Some(keys), ..self }
+    }
+
     /// Removes the affixes that the router defines. Returns `None` if a required one is missing.
-    pub(super) fn without(mut self, affix: Option<&Affix>) -> Option<Self> {
+    pub(crate) fn without(mut self, affix: Option<&Affix>) -> Option<Self> {
         let Some(affix) = affix else { return Some(self) };
         let has_prefix = self.remove_prefix(&affix.prefixes);
         if !has_prefix && !affix.prefixes.is_empty() && !affix.optional {

@@ -183,7 +183,7 @@ impl AddressResolver<'_> {
     }
 
     /// Evaluates one condition of a router for an address.
-    pub(super) fn holds(&self, condition: &Precondition, view: &View<'_>) -> bool {
+    pub(crate) fn holds(&self, condition: &Precondition, view: &View<'_>) -> bool {
         let tables = &self.routes.definitions.tables;
         let world = self.routes.definitions.world(view);
         match condition {

@@ -7,7 +7,7 @@
 //! the routers during an SMTP session, only to learn whether an address is deliverable.
 
 pub(crate) mod account_id;
-mod address;
+pub(crate) mod address;
 mod addressee;
 mod aliases;
 mod ask;
@@ -22,14 +22,13 @@ mod hosts;
 pub(crate) mod mailbox;
 mod manual_route;
 mod next_hop;
-mod notes;
+pub(crate) mod notes;
 mod onward;
 pub mod own;
 mod owner;
-pub(crate) mod probed;
 mod reason;
 pub mod redirect;
-mod resolver;
+pub(crate) mod resolver;
 pub(crate) mod router;
 mod sources;
 mod target;

@@ -16,7 +16,7 @@ const ROUTE_NOTES_MAX: usize = 64;
 
 /// The lookups of one router, in order.
 #[derive(Debug, Default)]
-pub(super) struct Notes(Mutex<Vec<String>>);
+pub(crate) struct Notes(Mutex<Vec<String>>);
 
 impl Notes {
     /// Appends a note, unless it repeats the previous one or the limit has been reached.
@@ -41,14 +41,14 @@ pub(super) struct TableKey {
 
 /// The entries in which routers find an address, and on request all tables in which they look.
 #[derive(Debug, Default)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     found: Mutex<Vec<TableKey>>,
     tables: Option<Mutex<Vec<String>>>,
 }
 
 impl Keys {
     /// Creates a recorder that also collects the names of the tables that are searched.
-    pub(super) fn with_tables() -> Self {
+    pub(crate) fn with_tables() -> Self {
         Self { tables: Some(Mutex::default()), ..Self::default() }
     }
 
@@ -75,7 +75,7 @@ impl Keys {
         std::mem::take(&mut *self.found.locked())
     }
 
-    pub(super) fn tables(&self) -> Vec<String> {
+    pub(crate) fn tables(&self) -> Vec<String> {
         self.tables.as_ref().map(|tables| tables.locked().clone()).unwrap_or_default()
     }
 }

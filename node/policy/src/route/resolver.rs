@@ -64,7 +64,7 @@ const NO_ROUTERS: &str = "the policy has no routers yet";
 const USERS_AWAITED: &str = "the policy has no users yet";
 
 /// The resolver, with the state that the recipients of one message share.
-pub(super) struct AddressResolver<'a> {
+pub(crate) struct AddressResolver<'a> {
     pub(super) routes: Routes<'a>,
     pub(super) dns: &'a dyn Dns,
     pub(super) context: &'a MessageContext<'a>,
@@ -154,7 +154,7 @@ struct DeclineReasons {
 }
 
 impl<'a> AddressResolver<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         routes: Routes<'a>,
         dns: &'a dyn Dns,
         context: &'a MessageContext<'a>,

@@ -22,7 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
 
-use super::OpenRelay;
+use super::{
+    OpenRelay,
+    probe::{Choice, Probe, Probed, ProbedRouter, Prober, examples_of},
+};
 use crate::{
     acl::{
         condition::{Condition, ListSubject},
@@ -37,16 +40,9 @@ use crate::{
         simulated::{CIPHER, NAME, Permissive, permissive_context},
         verifier::RouteVerifier,
     },
-    language::{
-        diagnostic::Place,
-        example::Example,
-        probe::{Choice, Probe, Probed, Prober, examples_of},
-        stage::STAGES,
-    },
+    language::{diagnostic::Place, example::Example, stage::STAGES},
     rewrite::RuleSet,
-    route::{
-        self, MessageContext, RouteResult, Routes, Target, probed::ProbedRouter, router::Routing,
-    },
+    route::{self, MessageContext, RouteResult, Routes, Target, router::Routing},
 };
 
 /// Maximum number of our own domains with which each statement is tried. The others are reached through

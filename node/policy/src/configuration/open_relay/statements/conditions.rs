@@ -10,13 +10,10 @@ use ppsw_mail::AddrSpec;
 
 use super::{DOMAINS_MAX, Entrance, SESSIONS_MAX, TRACED_LOCAL_PART, context_of, domain_of};
 use crate::{
+    configuration::open_relay::probe::{Choice, LABEL, Probe, ProbedRouter, Prober},
     configuration::{Configuration, simulated::Permissive},
-    language::{
-        example::Example,
-        filled::Span,
-        probe::{Choice, LABEL, Probe, Prober},
-    },
-    route::{self, probed::ProbedRouter},
+    language::{example::Example, filled::Span},
+    route,
 };
 
 /// A way into a domain that only certain senders or local parts reach.

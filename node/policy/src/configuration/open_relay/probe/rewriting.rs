@@ -4,12 +4,10 @@
 //! Probes are built from [`Example`]s, which are texts that a rule's pattern matches. A [`Trial`]
 //! records the tables that the rule consults, and whether marked characters decide the new domain.
 
-use super::{AddressPlace, DomainPattern, Pattern, Replacer, Rewrites, Rule, RuleSet};
-use crate::language::{
-    definitions::Definitions,
-    diagnostic::Place,
-    example::Example,
-    probe::{Probe, Probed, Trial, chosen_domain, examples_of},
+use super::{Probe, Probed, Trial, chosen_domain, examples_of};
+use crate::{
+    language::{definitions::Definitions, diagnostic::Place, example::Example},
+    rewrite::{AddressPlace, DomainPattern, Pattern, Replacer, Rewrites, Rule, RuleSet},
 };
 
 /// A rewriting rule for recipients, with the lists and tables needed to run it on a probe.

@@ -14,11 +14,15 @@
 //! `relay-test.example@our.example` pick any domain. With `info@{local_part}.our.example`, every
 //! domain is within the site's own, so there is no finding.
 
+mod rewriting;
+mod routers;
+
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use ppsw_mail::{AddrSpec, local_part::quoted, smtp::mailbox_fault};
 
-use super::{
+pub(super) use self::routers::ProbedRouter;
+use crate::language::{
     example::{Example, Suffixes},
     filled::{Filled, Origin, Role, Span},
     list::{List, Matcher},

@@ -1,7 +1,7 @@
 //! Tries routers with made-up envelopes (probes), to find out whether a stranger can choose the
 //! domain to which mail goes.
 //!
-//! [`crate::language::probe`] generates the probes. For each of them, this module adds the router's
+//! [`super`] generates the probes. For each of them, this module adds the router's
 //! affixes, tests its conditions and fills in its templates. It then looks for *open names* in the
 //! result: names that contain characters which the client has chosen. An [`Example`] is a text
 //! that a pattern of the policy matches.
@@ -11,22 +11,22 @@ use std::borrow::Cow;
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
 
-use super::{
-    address::{Address, View},
-    notes::Keys,
-    redirect::Redirection,
-    resolver::AddressResolver,
-    router::{Action, Precondition, Prefix, Router, Routes, Suffix, To},
-    target::MessageContext,
-};
+use super::{DOMAIN, LABEL, Probe, Probed, Trial, chosen_domain, examples_of};
 use crate::{
     dns::FixedDns,
     language::{
         example::Example,
         filled::Filled,
         mapping::Mapped,
-        probe::{DOMAIN, LABEL, Probe, Probed, Trial, chosen_domain, examples_of},
         template::{Facts, Placeholder},
+    },
+    route::{
+        MessageContext,
+        address::{Address, View},
+        notes::Keys,
+        redirect::Redirection,
+        resolver::AddressResolver,
+        router::{Action, Precondition, Prefix, Router, Routes, Suffix, To},
     },
     tables::Tables,
 };
@@ -174,7 +174,7 @@ impl ProbedRouter<'_> {
         let context = self.context_of(probe);
         let address = Address::new(probe.recipient.shown(), "")?;
         let whole = View::whole(self.routes.definitions, &context, &address, None);
-        let view = View { keys: Some(keys), ..whole }.without(self.router.affix.as_ref())?;
+        let view = whole.recording(keys).without(self.router.affix.as_ref())?;
 
         let no_dns = FixedDns::default();
         let resolver = AddressResolver::new(self.routes, &no_dns, &context);
