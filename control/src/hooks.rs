@@ -20,7 +20,7 @@ use ppsw_base::{
     people::{Cause, Entry, Moment},
 };
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
+use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage, Selected};
 use tokio::net::TcpStream;
 use tonic::Status;
 
@@ -273,7 +273,7 @@ pub trait QueueHooks: Send + Sync + 'static {
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
         Box::new(|_| None)
     }
-    /// Applies an operator's action, such as a hold or a bounce, to these recipients of a message.
+    /// Applies an operator's action, such as a hold or a bounce, to these members of a message.
     /// This node leads the partition.
     ///
     /// # Errors
@@ -282,7 +282,7 @@ pub trait QueueHooks: Send + Sync + 'static {
         &self,
         partition: Partition,
         message: MessageId,
-        recipients: &[u32],
+        selected: &[Selected],
         wanted: &QueueAction,
     ) -> Result<(), String>;
     /// Logs that a message of another cluster has entered the queue under the id `message`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientEntry, RecipientState};
+use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientEntry, RecipientState};
 use serde_json::{Value, json};
 
 use crate::{
@@ -34,7 +34,7 @@ pub fn item(
     pb::QueueItem {
         id: message.id.to_string(),
         sender: envelope.sender.clone(),
-        recipients: message.recipients.iter().map(recipient).collect(),
+        recipients: (0..).zip(&message.recipients).map(recipient).collect(),
         received_ms: envelope.received.0,
         next_retry_ms: if is_held { 0 } else { next_attempt_ms(message) },
         expires_ms: envelope.received.plus(MESSAGE_LIFETIME).0,
@@ -85,8 +85,8 @@ fn describe_hold(message: &QueuedMessage, lock: Option<&pb::UserLock>) -> Hold {
 
 /// Returns when the earliest unfinished recipient may be tried, or 0 if all are finished.
 fn next_attempt_ms(message: &QueuedMessage) -> u64 {
-    let unfinished = message.recipients.iter().filter(|entry| entry.is_open());
-    let Some(earliest_due) = unfinished.map(|entry| entry.next_due).min() else { return 0 };
+    let due = message.recipients.iter().filter_map(RecipientEntry::due);
+    let Some(earliest_due) = due.min() else { return 0 };
     earliest_due.max(message.not_before).0
 }
 
@@ -104,33 +104,75 @@ pub fn scheduler_state(item: &pb::QueueItem) -> Option<&'static str> {
     }
 }
 
-fn recipient(entry: &RecipientEntry) -> pb::QueueRecipient {
-    let state = match entry.state {
+const fn state_name(state: RecipientState) -> &'static str {
+    match state {
         RecipientState::New => "new",
         RecipientState::Deferred => "deferred",
         RecipientState::Delivered => "delivered",
         RecipientState::Failed => "failed",
-    };
+    }
+}
+
+fn recipient((number, entry): (u32, &RecipientEntry)) -> pb::QueueRecipient {
+    let is_own_member = entry.waits.is_empty() && entry.final_address.is_empty();
+    let members = entry.members(number).filter(|_| !is_own_member);
     pb::QueueRecipient {
         address: entry.recipient.address.clone(),
-        state: state.to_owned(),
+        state: state_name(entry.state).to_owned(),
         attempts: entry.attempts,
         last_error: entry.last_error.clone(),
-        next_due_ms: if entry.is_open() { entry.next_due.0 } else { 0 },
+        next_due_ms: entry.due().unwrap_or_default().0,
+        members: members.map(member).collect(),
+        held: entry.is_held,
+        selected: None,
     }
+}
+
+fn member(member: Member<'_>) -> pb::QueueRecipient {
+    let schedule = member.schedule;
+    pb::QueueRecipient {
+        address: member.address().to_owned(),
+        state: state_name(member.state).to_owned(),
+        attempts: schedule.attempts,
+        last_error: member.error.to_owned(),
+        next_due_ms: if schedule.is_held { 0 } else { schedule.due.0 },
+        held: schedule.is_held,
+        ..pb::QueueRecipient::default()
+    }
+}
+
+/// Returns the members of a recipient, or the recipient itself if it lists none.
+#[must_use]
+pub fn members_of(recipient: &pb::QueueRecipient) -> &[pb::QueueRecipient] {
+    if recipient.members.is_empty() { std::slice::from_ref(recipient) } else { &recipient.members }
+}
+
+/// Whether a recipient or a member still waits for the message.
+#[must_use]
+pub fn is_waiting(recipient: &pb::QueueRecipient) -> bool {
+    matches!(recipient.state.as_str(), "new" | "deferred")
+}
+
+fn member_json(member: &pb::QueueRecipient) -> Value {
+    json!({
+        "address": member.address,
+        "state": member.state,
+        "attempts": member.attempts,
+        "last_error": non_empty(&member.last_error),
+        "next_retry": rfc3339(member.next_due_ms),
+        "held": member.held,
+        "selected": member.selected,
+    })
 }
 
 /// Describes a message for scripts.
 #[must_use]
 pub fn item_json(item: &pb::QueueItem) -> Value {
-    let recipients = item.recipients.iter().map(|r| {
-        json!({
-            "address": r.address,
-            "state": r.state,
-            "attempts": r.attempts,
-            "last_error": non_empty(&r.last_error),
-            "next_retry": rfc3339(r.next_due_ms),
-        })
+    let recipients = item.recipients.iter().map(|recipient| {
+        let mut json = member_json(recipient);
+        let members = members_of(recipient).iter().filter(|it| is_waiting(it));
+        json["members"] = members.map(member_json).collect();
+        json
     });
     let origin = item.origin.clone().unwrap_or_default();
     json!({
@@ -173,8 +215,9 @@ pub fn address(client: &str) -> &str {
     address.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Describes a message for people, with a line for each recipient. A delivered recipient is shown
-/// only if it matches `recipient_filter`.
+/// Describes a message for people, with a line for each recipient and each member behind it. Those
+/// that wait but are not selected are only counted. A delivered recipient is shown only if it matches
+/// `recipient_filter`.
 #[must_use]
 pub fn item_lines(item: &pb::QueueItem, now_ms: u64, recipient_filter: Option<&Pattern>) -> String {
     let mut lines = format!(
@@ -186,12 +229,20 @@ pub fn item_lines(item: &pb::QueueItem, now_ms: u64, recipient_filter: Option<&P
         held_marker(item),
         if item.unconfirmed { " *** unconfirmed ***" } else { "" }
     );
-    for pb::QueueRecipient { state, address, .. } in &item.recipients {
-        if state != "delivered"
-            || recipient_filter.is_some_and(|recipient_filter| recipient_filter.matches(address))
-        {
-            lines += &format!("\n{state:>18} {address}");
+    let is_left_out = |it: &&pb::QueueRecipient| is_waiting(it) && it.selected == Some(false);
+    let held = |it: &pb::QueueRecipient| if it.held { " *** held ***" } else { "" };
+    for recipient in item.recipients.iter().filter(|it| !is_left_out(it)) {
+        let pb::QueueRecipient { state, address, members, .. } = recipient;
+        if state != "delivered" || recipient_filter.is_some_and(|it| it.matches(address)) {
+            lines += &format!("\n{state:>18} {address}{}", held(recipient));
         }
+        for member in members.iter().filter(|it| !is_left_out(it)) {
+            lines += &format!("\n{:>18}   -> {}{}", member.state, member.address, held(member));
+        }
+    }
+    let left_out = item.recipients.iter().flat_map(members_of).filter(is_left_out).count();
+    if left_out > 0 {
+        lines += &format!("\n{:>18} {left_out} not selected", "and");
     }
     lines
 }

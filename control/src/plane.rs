@@ -22,7 +22,9 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _, future::join_all};
 use ppsw_base::{
     Clock, MutexExt as _, NodeId, PartitionId,
-    levels::{BROADCAST_LEVEL, DERIVE_LEVEL, JOURNAL_LEVEL, RATES_LEVEL, WAITS_LEVEL},
+    levels::{
+        BROADCAST_LEVEL, DERIVE_LEVEL, JOURNAL_LEVEL, MEMBERS_LEVEL, RATES_LEVEL, WAITS_LEVEL,
+    },
 };
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
@@ -30,7 +32,10 @@ use ppsw_spool::{
     env::Disk,
     group::Groups,
     log::{Log, LogError, Options, SpaceLimits},
-    queue::{self, Checkpoints, DERIVE_VERSION, EntryVersion, Spool, SpoolOptions, WAITS_VERSION},
+    queue::{
+        self, Checkpoints, DERIVE_VERSION, EntryVersion, MEMBERS_VERSION, Spool, SpoolOptions,
+        WAITS_VERSION,
+    },
 };
 use tokio::{
     io::DuplexStream,
@@ -771,6 +776,7 @@ async fn open_log(options: &PlaneOptions, disk: Arc<dyn Disk>) -> Result<Log, Pl
 /// state from others.
 fn entry_version(states: [watch::Receiver<Arc<State>>; 2]) -> EntryVersion {
     Arc::new(move || match states.iter().map(|state| state.borrow().settings.feature_level).max() {
+        Some(MEMBERS_LEVEL..) => MEMBERS_VERSION,
         Some(WAITS_LEVEL..) => WAITS_VERSION,
         Some(DERIVE_LEVEL..) => DERIVE_VERSION,
         _ => DERIVE_VERSION - 1,

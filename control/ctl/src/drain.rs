@@ -30,6 +30,10 @@ pub(crate) const POLL: Duration = Duration::from_millis(200);
 /// election, and short enough not to hold up the shutdown of a whole cluster.
 const UNSAFE_TIME_MAX: Duration = Duration::from_secs(6);
 
+/// The other nodes repeat the deliveries of a silent node after this time, so an answer that it still
+/// awaits no longer matters.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
 /// Prints the steps of a long command for one node, unless the output is JSON.
 pub(crate) struct StepPrinter<'a> {
     pub(crate) node_name: &'a str,
@@ -123,6 +127,7 @@ async fn follow_drain(
 ) -> DrainEnd {
     let mut last_safe_at = Instant::now();
     let mut was_drained = false;
+    let mut may_deliver_until = Instant::now() + SILENCE_MAX;
     loop {
         let Some(status) = poll_status(cluster).await else {
             sleep(POLL).await;
@@ -133,7 +138,14 @@ async fn follow_drain(
         if was_drained && entry.is_some_and(is_undrained) {
             return DrainEnd::Undrained;
         }
-        let Handover { is_idle, text } = handover_state(&status, node);
+        match entry.and_then(own_phase) {
+            Some(Phase::Safe) => may_deliver_until = Instant::now(),
+            Some(_) => may_deliver_until = Instant::now() + SILENCE_MAX,
+            None if entry.is_some_and(|it| it.away.is_some()) => may_deliver_until = Instant::now(),
+            None => {}
+        }
+        let Handover { is_idle, text } =
+            handover_state(&status, node, Instant::now() < may_deliver_until);
         was_drained |=
             entry.is_some_and(|entry| own_phase(entry).is_some_and(|it| it != Phase::None));
         if text != *last_step {
@@ -268,8 +280,8 @@ struct Handover {
 }
 
 /// Reads the progress of a drain from the status. A node that does not answer counts as idle once
-/// other nodes lead all partitions.
-fn handover_state(status: &StatusReply, node: u64) -> Handover {
+/// other nodes lead all partitions, unless it `may_deliver` still.
+fn handover_state(status: &StatusReply, node: u64, may_deliver: bool) -> Handover {
     let node_status = names::node_status(status, node);
     let is_leader = status.partitions.iter().any(|partition| partition.leader == node);
     match node_status.and_then(|node| node.report.as_ref()) {
@@ -283,12 +295,15 @@ fn handover_state(status: &StatusReply, node: u64) -> Handover {
             // handover is not complete until another node has been elected.
             let leaderless = status.partitions.iter().find(|partition| partition.leader == 0);
             let text = match leaderless {
+                None if may_deliver => format!(
+                    "does not answer, and may be in the middle of a delivery; waiting up to {SILENCE_MAX:?}"
+                ),
                 None => "does not answer; others lead all partitions".to_owned(),
                 Some(partition) => {
                     format!("does not answer; partition {} has no leader", partition.id)
                 }
             };
-            Handover { is_idle: leaderless.is_none() && !is_leader, text }
+            Handover { is_idle: leaderless.is_none() && !is_leader && !may_deliver, text }
         }
     }
 }

@@ -18,7 +18,7 @@ use ppsw_base::{
     Clock as _, SystemClock,
     units::{counted, format_duration},
 };
-use ppsw_control::{Pattern, Verb};
+use ppsw_control::{Pattern, Verb, listing::members_of};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{BrowseRequest, QueueFilter, QueueItem, QueueRecipient, QueueRequest};
 use serde::Serialize;
@@ -122,8 +122,12 @@ impl Preview {
     }
 
     fn add(&mut self, recipient_filter: &RecipientFilter, item: QueueItem) {
-        let recipients =
-            item.recipients.iter().filter(|recipient| recipient_filter.matches(recipient)).count();
+        let recipients = item
+            .recipients
+            .iter()
+            .flat_map(members_of)
+            .filter(|it| it.selected.unwrap_or_else(|| recipient_filter.matches(it)))
+            .count();
         if recipients > 0 {
             self.messages += 1;
             self.recipients += u64::try_from(recipients).unwrap_or(u64::MAX);
@@ -153,7 +157,7 @@ impl Preview {
         match plan.standing {
             None => format!("{totals} {auxiliary} be {past}{to}."),
             Some(duration) => format!(
-                "For {}, each matching message {auxiliary} be {past}{to} when its delivery is due. \
+                "For {}, each matching message {auxiliary} be {past}{to}, unless it is held. \
                  The queue now has {totals} that match.",
                 format_duration(duration)
             ),
@@ -188,7 +192,7 @@ impl Preview {
     }
 }
 
-/// Selects recipients as the nodes do.
+/// Selects recipients as the nodes before 0.7.0 do, which do not mark them.
 struct RecipientFilter {
     recipient: Option<Pattern>,
     domain: Option<Pattern>,

@@ -18,8 +18,8 @@ use ppsw_control::{
     state,
 };
 use ppsw_proto::control::{
-    AgeSummary, BrowseRequest, CatRequest, DomainSummary, QueueFilter, QueueItem, QueueRequest,
-    QueueSummary, StatusRequest, browse_request,
+    AgeSummary, BrowseRequest, CatRequest, DomainSummary, QueueFilter, QueueItem, QueueRecipient,
+    QueueRequest, QueueSummary, StatusRequest, browse_request,
 };
 use serde::{Serialize, Serializer};
 
@@ -341,15 +341,29 @@ impl Message<'_> {
             writeln!(f, "  no bounce  before {time}, because {}", item.not_before_reason)?;
         }
         for recipient in &item.recipients {
-            let attempts = counted(recipient.attempts, "attempt");
-            writeln!(f, "  {} {}, {attempts}", recipient.address, recipient.state)?;
-            if !recipient.last_error.is_empty() {
-                let label = if recipient.state == "delivered" { "earlier error: " } else { "" };
-                writeln!(f, "      {label}{}", recipient.last_error)?;
+            write_recipient(f, "  ", recipient)?;
+            for member in &recipient.members {
+                write_recipient(f, "    -> ", member)?;
             }
         }
         Ok(())
     }
+}
+
+/// Writes the state of a recipient or a member. The error of an alias is that of one of its members.
+fn write_recipient(
+    f: &mut fmt::Formatter<'_>,
+    start: &str,
+    recipient: &QueueRecipient,
+) -> fmt::Result {
+    let attempts = counted(recipient.attempts, "attempt");
+    let held = if recipient.held { ", held by an operator" } else { "" };
+    writeln!(f, "{start}{} {}, {attempts}{held}", recipient.address, recipient.state)?;
+    if !recipient.last_error.is_empty() && recipient.members.is_empty() {
+        let label = if recipient.state == "delivered" { "earlier error: " } else { "" };
+        writeln!(f, "{:indent$}{label}{}", "", recipient.last_error, indent = start.len() + 4)?;
+    }
+    Ok(())
 }
 
 /// Prints the raw bytes of a message, even with `--json`: they may be in any character set.
@@ -531,8 +545,6 @@ impl AgeGroup {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_proto::control::QueueRecipient;
-
     use super::*;
 
     #[test]

@@ -22,9 +22,6 @@ pub(crate) async fn add(
     duration: Duration,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let filter = order.filter.as_ref();
-    let selects_recipients = filter.is_some_and(|it| it.domain.is_some() || it.recipient.is_some());
-    let holds_for_recipients = order.verb() == QueueVerb::Hold && selects_recipients;
     let order = Some(order);
     let request = AddStandingRequest {
         order,
@@ -32,12 +29,6 @@ pub(crate) async fn add(
         ..AddStandingRequest::default()
     };
     let rule = admin.add_standing(request).await?.into_inner();
-    if holds_for_recipients {
-        note!(
-            "ppswctl: the rule holds whole messages, so posts to lists with a matching member \
-             reach nobody; `ppswctl suspend` stops only the mail for one domain"
-        );
-    }
     print_new_rule(rule, as_json);
     Ok(())
 }

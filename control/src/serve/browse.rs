@@ -18,7 +18,7 @@ use futures::StreamExt as _;
 use ppsw_base::{MessageId, MutexExt as _, PartitionId, UnixMs, levels::CONSOLE_LEVEL};
 use ppsw_mail::{AddrSpec, canonical};
 use ppsw_proto::control::{self as pb, browse_request::Grouping, queue_group::Condition};
-use ppsw_spool::queue::{Class, ClassTotal, Partition, QueuedMessage};
+use ppsw_spool::queue::{Class, ClassTotal, Member, Partition, QueuedMessage};
 use tonic::{Response, Status};
 
 use super::queue;
@@ -26,6 +26,7 @@ use crate::{
     context::{Context, ask::Question},
     dial::Client,
     limits,
+    listing::members_of,
     scan::scan,
     state::filter::{self, Cause, Filter, Selection},
     tally::Tally,
@@ -262,18 +263,20 @@ impl Search {
     }
 
     fn count_message(&mut self, partition: PartitionId, message: &QueuedMessage) {
-        let Some(recipient_numbers) = self.filter.open_recipients(message) else { return };
-        self.reply.messages += 1;
-        self.reply.recipients += recipient_numbers.len() as u64;
+        let mut count = 0;
         let mut keys = Vec::new();
-        for number in recipient_numbers {
-            keys.extend(self.recipient_group(message, number));
-            if let Some(selection) = &mut self.selection
-                && let Some(recipient) = message.recipients.get(number as usize)
-            {
-                selection.add(message.id, recipient);
+        for member in self.filter.members(message) {
+            count += 1;
+            keys.extend(self.group_of(message, &member));
+            if let Some(selection) = &mut self.selection {
+                selection.add(message.id, &member);
             }
         }
+        if count == 0 {
+            return;
+        }
+        self.reply.messages += 1;
+        self.reply.recipients += count;
         let location = Location { id: message.id, partition };
         self.count_in_groups(keys, 1, message.envelope.received, location);
         let is_past_cursor = self.after.is_none_or(|after| after < message.id);
@@ -282,12 +285,10 @@ impl Search {
         }
     }
 
-    /// Returns the group of the recipient with this number.
-    fn recipient_group(&self, message: &QueuedMessage, number: u32) -> Option<GroupKey> {
+    fn group_of(&self, message: &QueuedMessage, member: &Member<'_>) -> Option<GroupKey> {
         let envelope = &message.envelope;
-        let recipient = message.recipients.get(number as usize)?;
-        let domain = AddrSpec::new(&recipient.recipient.address).domain();
-        let cause = self.filter.cause(message, recipient);
+        let domain = AddrSpec::new(member.address()).domain();
+        let cause = self.filter.cause(message, member);
         group_key(self.grouping, &envelope.sender, &envelope.origin.authenticated, domain, cause)
     }
 
@@ -330,20 +331,19 @@ impl Search {
             let Some(message) = context.spool.get(partition).and_then(|it| it.get(id)) else {
                 continue;
             };
-            let Some(recipients) = self.filter.open_recipients(&message) else { continue };
-            self.reply.items.push(describe_message(context, partition, &message, &recipients));
+            if self.filter.members(&message).next().is_some() {
+                let item = queue::describer(context)(partition, &message, &self.filter);
+                self.reply.items.push(shortened(item));
+            }
         }
         self.reply
     }
 
     /// Says why the first recipient of a message in a group waits.
     fn explain(&self, message: &QueuedMessage, key: &GroupKey) -> Option<String> {
-        let mut recipient_numbers = self.filter.open_recipients(message)?.into_iter();
-        let number = recipient_numbers
-            .find(|number| self.recipient_group(message, *number).as_ref() == Some(key))?;
-        let recipient = message.recipients.get(number as usize)?;
-        let why =
-            self.filter.cause(message, recipient).explanation().unwrap_or(&recipient.last_error);
+        let mut members = self.filter.members(message);
+        let member = members.find(|member| self.group_of(message, member).as_ref() == Some(key))?;
+        let why = self.filter.cause(message, &member).explanation().unwrap_or(member.error);
         Some(why[..why.floor_char_boundary(EXAMPLE_BYTES_MAX)].to_owned())
     }
 }
@@ -364,22 +364,21 @@ fn truncate_to_page(items: &mut Vec<pb::QueueItem>, request: &pb::BrowseRequest)
     items.truncate(page_size(request));
 }
 
-/// Describes a message with only the first few of these recipients.
-fn describe_message(
-    context: &Context,
-    partition: PartitionId,
-    message: &QueuedMessage,
-    recipients: &[u32],
-) -> pb::QueueItem {
-    let item = queue::describer(context)(partition, message);
-    let shown = recipients.iter().take(RECIPIENTS_LISTED_MAX);
-    pb::QueueItem {
-        recipients: shown
-            .filter_map(|number| item.recipients.get(*number as usize).cloned())
-            .collect(),
-        omitted_recipients: recipients.len().saturating_sub(RECIPIENTS_LISTED_MAX) as u64,
-        ..item
-    }
+/// Leaves only the first few selected members in the description of a message.
+fn shortened(mut item: pb::QueueItem) -> pb::QueueItem {
+    let is_selected = |it: &pb::QueueRecipient| it.selected == Some(true);
+    let mut room = RECIPIENTS_LISTED_MAX;
+    item.recipients.retain(is_selected);
+    item.recipients.retain_mut(|recipient| {
+        recipient.members.retain(is_selected);
+        let count = members_of(recipient).len();
+        let shown = count.min(room);
+        room -= shown;
+        recipient.members.truncate(shown);
+        item.omitted_recipients += (count - shown) as u64;
+        shown > 0
+    });
+    item
 }
 
 /// Returns the group to which a recipient belongs, unless the request wants no groups.

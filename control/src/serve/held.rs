@@ -97,7 +97,7 @@ pub(crate) async fn apply(
         by: action.by.clone(),
         reason: action.reason.clone(),
         rejection,
-        only_quarantined: action.verb == Verb::ReleaseQuarantined,
+        only_quarantined: action.verb.is_only_for_quarantine(),
         ..pb::OperateRequest::default()
     };
     // This only validates the request before it is sent to the nodes.

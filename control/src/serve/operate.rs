@@ -11,7 +11,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     limits::LEADER_SILENT_MAX,
-    queue::{Partition, QueuedMessage},
+    queue::{Partition, QueuedMessage, Selected},
 };
 
 use super::pages;
@@ -31,11 +31,11 @@ const CONCURRENT_MAX: usize = 64;
 /// Messages in one page of results.
 const PAGE_MESSAGES_MAX: usize = 1_000;
 
-/// A message that a filter has selected, with the numbers of the selected recipients.
+/// A message that a filter has selected, with the selected members.
 struct Target {
     partition: Partition,
     message: Arc<QueuedMessage>,
-    recipients: Vec<u32>,
+    selected: Vec<Selected>,
 }
 
 /// Asks the nodes one after the other. If one does not answer, or stops, its last page names it.
@@ -83,7 +83,7 @@ pub(super) fn here(
 ) -> impl Stream<Item = pb::OperatePage> + Send + 'static {
     let QueueAction { verb, by, reason } = &action;
     tracing::info!(?verb, by, reason, "operator changes messages");
-    if matches!(verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
+    if verb.makes_due() {
         // Hosts that were unreachable are to be tried again.
         context.hooks.forget_hosts();
     }
@@ -121,8 +121,8 @@ fn select(partitions: Vec<Partition>, filter: Filter) -> impl Stream<Item = Targ
         messages.map(move |message| (partition.clone(), message))
     });
     candidates.filter_map(move |(partition, message)| {
-        let recipients = filter.open_recipients(&message);
-        ready(recipients.map(|recipients| Target { partition, message, recipients }))
+        let selected = filter.select(&message, |_| true);
+        ready((!selected.is_empty()).then_some(Target { partition, message, selected }))
     })
 }
 
@@ -144,12 +144,12 @@ fn explain_missing_majority(partition: &Partition) -> Option<String> {
 
 /// Applies the verb to one message, and counts the deliveries that it came too late for.
 async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) -> pb::Operated {
-    let Target { partition, message, recipients } = target;
+    let Target { partition, message, selected } = target;
     let key = (partition.id(), message.id);
     let outcome = match explain_missing_majority(&partition) {
         // The change would wait in vain.
         Some(why) => Err(why),
-        None => context.hooks.operate(partition, message.id, &recipients, &action).await,
+        None => context.hooks.operate(partition, message.id, &selected, &action).await,
     };
 
     // A verb that is meant to stop delivery cannot stop transactions that await the server's reply.
@@ -158,14 +158,14 @@ async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) 
     if stops_delivery {
         // An address is parked while a former leader awaits such a reply. Several addresses may
         // share a transaction, so together they count as one.
-        let parked = message.parked(&recipients, context.now()).take(1).count();
-        under_way = context.hooks.unanswered(Some(key)).len().max(parked);
+        let parked = message.selected(&selected).any(|it| it.schedule.is_parked(context.now()));
+        under_way = context.hooks.unanswered(Some(key)).len().max(parked.into());
     }
     pb::Operated {
         under_way: u32::try_from(under_way).unwrap_or(u32::MAX),
         id: message.id.to_string(),
         node: context.node,
-        recipients: u32::try_from(recipients.len()).unwrap_or(u32::MAX),
+        recipients: u32::try_from(message.selected(&selected).count()).unwrap_or(u32::MAX),
         refused: outcome.err().unwrap_or_default(),
     }
 }

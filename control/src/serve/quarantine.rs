@@ -136,18 +136,15 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
 /// Describes a held message for each open recipient, or for those with the quarantine key `only`.
 fn describe_recipients(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
     let Some(hold) = &message.envelope.quarantine else { return Vec::new() };
-    if !message.is_held_as_spam() {
-        return Vec::new();
-    }
-
     let limit = match only {
         None => usize::MAX,
         Some("") => OWNERLESS_RECIPIENTS_MAX,
         // A person gets one copy, however many of their addresses the sender has used.
         Some(_) => 1,
     };
-    let open = message.recipients.iter().filter(|entry| entry.is_open());
-    open.map(|entry| &entry.recipient)
+    message
+        .quarantined()
+        .map(|entry| &entry.recipient)
         .filter(|recipient| only.is_none_or(|only| quarantine_key(recipient) == only))
         .take(limit)
         .map(|recipient| describe_recipient(message, recipient, &hold.reason))

@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt, future::join_all, stream};
 use ppsw_base::{NodeId, PartitionId, UnixMs};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientEntry, RecipientState};
+use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientState};
 use prost::Message;
 use tonic::{Response, Status};
 
@@ -25,6 +25,7 @@ use crate::{
     scan::scan,
     state::{
         Locks,
+        filter::Filter,
         overview::{self, Reports},
     },
 };
@@ -114,36 +115,45 @@ pub(super) fn replicas_to_ask(
     partitions_by_node
 }
 
-/// Whether a recipient waits only for the scheduler. Either it has never been tried, or it was
+/// Whether a member waits only for the scheduler. Either it has never been tried, or it was
 /// paused by a suspension or a user lock and is due again, which means that the pause has ended.
-fn only_waits_for_its_turn(recipient: &RecipientEntry, now: UnixMs) -> bool {
-    let was_paused = recipient.reason.is_pause();
-    let is_due = recipient.is_open() && recipient.next_due <= now;
-    recipient.state == RecipientState::New || (was_paused && is_due)
+fn only_waits_for_its_turn(member: &Member<'_>, now: UnixMs) -> bool {
+    let was_paused = member.schedule.reason.is_pause();
+    !member.schedule.is_held
+        && (member.state == RecipientState::New || was_paused && member.schedule.is_due(now))
 }
 
 /// Returns a function that describes a message for a listing. It adds what the partition's leader
 /// knows beyond the stored message: its expiry, its state in the scheduler, and why it waits.
 pub(super) fn describer(
     context: &Context,
-) -> impl Fn(PartitionId, &QueuedMessage) -> pb::QueueItem + Send + use<> {
+) -> impl Fn(PartitionId, &QueuedMessage, &Filter) -> pb::QueueItem + Send + use<> {
     let node = context.node;
     let now = context.now();
     let locks = context.state().locks.clone();
     let hooks = Arc::clone(&context.hooks);
     let why_waiting = hooks.why_waiting();
-    move |partition, message| {
+    move |partition, message, filter| {
         let lock = locks.of(&message.envelope.origin.authenticated, now);
         let given_up_ms = hooks.expiry(message).map_or(0, |expiry| expiry.0);
         let mut item = item(message, partition, node, lock);
         // The scheduler knows if a message has not been tried because of its destination. This
         // explanation is shown for recipients that have no error yet, or only an outdated one about
         // a pause. The error of a real attempt is never replaced.
-        if let Some(why) = why_waiting(message.id) {
-            for (shown, recipient) in item.recipients.iter_mut().zip(&message.recipients) {
-                if only_waits_for_its_turn(recipient, now) {
-                    shown.last_error.clone_from(&why);
-                }
+        let why = why_waiting(message.id);
+        let describe = |shown: &mut pb::QueueRecipient, member: &Member<'_>| {
+            if let Some(why) = why.as_ref().filter(|_| only_waits_for_its_turn(member, now)) {
+                shown.last_error.clone_from(why);
+            }
+            shown.selected = shown.selected.max(Some(filter.would_select(message, member)));
+        };
+        for (number, (shown, entry)) in
+            (0..).zip(item.recipients.iter_mut().zip(&message.recipients))
+        {
+            shown.selected = Some(false);
+            for (index, member) in entry.members(number).enumerate() {
+                describe(shown, &member);
+                shown.members.get_mut(index).into_iter().for_each(|it| describe(it, &member));
             }
         }
         item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
@@ -168,10 +178,9 @@ pub(crate) async fn pages_here(
         .flat_map(|Source { partition, unconfirmed, messages }| {
             scan(messages).map(move |message| (partition, unconfirmed, message))
         })
-        .filter(move |(.., message)| ready(filter.matches(message)))
-        .map(move |(partition, unconfirmed, message)| pb::QueueItem {
-            unconfirmed,
-            ..describe(partition, &message)
+        .filter_map(move |(partition, unconfirmed, message)| {
+            let item = || pb::QueueItem { unconfirmed, ..describe(partition, &message, &filter) };
+            ready(filter.matches(&message).then(item))
         });
 
     Ok(paginate(items.fuse().boxed()))
@@ -205,7 +214,7 @@ pub(crate) async fn summary_here(
     for Source { unconfirmed, messages, .. } in sources(context, &request).await {
         let mut matching = scan(messages).filter(|message| ready(filter.matches(message))).boxed();
         while let Some(message) = matching.next().await {
-            sum.add(&message);
+            sum.add(&message, &filter);
             sum.total.unconfirmed += u64::from(unconfirmed);
         }
     }
@@ -342,8 +351,8 @@ impl Summary {
         }
     }
 
-    /// Counts a message, and each of its open recipients under its domain.
-    fn add(&mut self, message: &QueuedMessage) {
+    /// Counts a message, and each of its selected members under its domain.
+    fn add(&mut self, message: &QueuedMessage, filter: &Filter) {
         let received_ms = message.envelope.received.0;
         self.total.messages += 1;
         self.total.bytes += message.size;
@@ -359,37 +368,41 @@ impl Summary {
         if let Some((_, messages)) = self.ages.range_mut(..=age).next_back() {
             *messages += 1;
         }
-        self.add_recipients(message, held);
+        self.add_members(message, filter, held);
     }
 
-    /// Counts the recipients of a message whose delivery has not ended.
+    /// Counts the selected members of a message.
     ///
     /// If one of them is deferred, the message counts under `bounces` if it is a bounce, and
     /// otherwise under `deferred`, unless it is held. So the total `deferred` has only ordinary
     /// mail that will be tried again by itself, whereas a domain's has all deferred recipients.
-    fn add_recipients(&mut self, message: &QueuedMessage, held: bool) {
+    fn add_members(&mut self, message: &QueuedMessage, filter: &Filter, held: bool) {
         let received_ms = message.envelope.received.0;
         let is_bounce = message.envelope.sender.is_empty();
         let mut is_deferred = false;
-        for entry in message.recipients.iter().filter(|entry| entry.is_open()) {
+        for member in filter.members(message) {
             self.total.recipients += 1;
-            let address = &entry.recipient.address;
+            let address = member.address();
+            let schedule = member.schedule;
             let mut part = pb::DomainSummary {
                 domain: AddrSpec::new(address).canonical_domain().into_owned(),
                 recipients: 1,
                 oldest_ms: received_ms,
                 ..Default::default()
             };
-            if entry.state == RecipientState::Deferred {
+            if member.state == RecipientState::Deferred {
                 is_deferred = true;
                 part.deferred = 1;
                 part.bounces = u64::from(is_bounce);
                 // Held mail is not retried, and 0 stands for no time at all.
-                part.next_retry_ms =
-                    if held { 0 } else { entry.next_due.max(message.not_before).0 };
+                part.next_retry_ms = if held || schedule.is_held {
+                    0
+                } else {
+                    schedule.due.max(message.not_before).0
+                };
                 // Addresses are masked, as in "452 <***> is full", so the same error for different
                 // recipients is counted as one.
-                part.last_error = public_error(entry.reason, &entry.last_error, address);
+                part.last_error = public_error(schedule.reason, member.error, address);
                 // The errors of bounces have no weight in the choice of the most frequent one.
                 part.last_error_recipients = u64::from(!is_bounce);
             }
@@ -455,7 +468,7 @@ mod tests {
         let sum = |message: &QueuedMessage| {
             let lock = pb::UserLock { user: "Anna".to_owned(), ..pb::UserLock::default() };
             let mut sum = Summary::new(UnixMs(hour + 8), Locks::new(vec![lock]));
-            sum.add(message);
+            sum.add(message, &Filter::default());
             sum.finish()
         };
         let mut held = message("a@x", &[("bo@a.test", RecipientState::Deferred)], 9);
@@ -492,7 +505,7 @@ mod tests {
         };
         let sum = |messages: &[QueuedMessage]| {
             let mut sum = Summary::new(UnixMs(90), Locks::default());
-            messages.iter().for_each(|message| sum.add(message));
+            messages.iter().for_each(|message| sum.add(message, &Filter::default()));
             sum.finish()
         };
         let one = sum(&[

@@ -2,7 +2,7 @@
 //!
 //! A standing rule stays in force for a limited time. An operator can add four kinds:
 //!
-//! * an *order* applies a queue verb, such as hold, to future messages that match a filter;
+//! * an *order* applies a queue verb, such as hold, to present and future messages that match a filter;
 //! * a *suspension* pauses deliveries to a destination;
 //! * a *shed* refuses a share of the sessions of a personality (an SMTP service in the policy);
 //! * *soft bounce* turns permanent failures into temporary ones.
@@ -27,7 +27,7 @@ use crate::{
     limits,
     state::{
         filter::{self, Filter, Pattern, comparable},
-        operate::{QueueAction, Verb},
+        operate::QueueAction,
     },
     versions::grace,
 };
@@ -166,7 +166,7 @@ fn checked_order(
     Filter::from_normalised(filter.clone(), context.now())?;
     let order = pb::OperateRequest { filter: Some(filter.clone()), ..order };
     let action = QueueAction::new(&order)?;
-    if matches!(action.verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
+    if action.verb.makes_due() {
         return Err(Status::invalid_argument(
             "expected hold, bounce, drop or redirect: a standing rule cannot use other verbs",
         ));

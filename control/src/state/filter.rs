@@ -4,23 +4,22 @@
 //! for other nodes and for storage. [`Filter::from_normalised`] then compiles that form.
 //!
 //! All conditions must hold. Some are about the message, such as its sender or its age. Others are
-//! about a recipient, and a message matches if one recipient fulfils them. Listings use
-//! [`Filter::matches`], whereas actions use [`Filter::open_recipients`] to affect only the
-//! recipients that match.
+//! about a [`Member`], which is a final address that still waits, and one member must fulfil them
+//! all. Listings, totals, actions and standing rules use the same [`Filter::members`].
 //!
-//! A recipient is *open* until it has been delivered or has failed. Its [`Cause`] says why it still
-//! waits, for example that it is held, or the status code of its last error.
+//! A member is selected by its own address, and by that of the recipient that leads to it. Its
+//! [`Cause`] says why it waits, for example that it is held, or the status code of its last error.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use ppsw_base::{
-    MessageId, PartitionId, UnixMs,
+    MessageId, Owner, PartitionId, UnixMs,
     levels::{CONSOLE_LEVEL, NO_USER_LEVEL, QUEUE_FILTER_LEVEL},
 };
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{
-    Class, MessageState, QueuedMessage, RecipientEntry, RecipientState, Recipients,
+    Class, Member, MessageState, QueuedMessage, RecipientState, Recipients, Selected,
 };
 use tonic::Status;
 
@@ -159,7 +158,7 @@ impl Filter {
         self.sender.is_some()
     }
 
-    /// Returns the open recipients of a class that match, with their causes and counts. This is
+    /// Returns the members of a class that match, with their causes and counts. This is
     /// only correct if [`Self::is_about_classes`].
     pub(crate) fn recipients_in<'a>(
         &'a self,
@@ -171,21 +170,29 @@ impl Filter {
         let all = class.recipients.iter().filter(move |_| sender_matches);
         all.filter_map(move |(recipients, count)| {
             let cause = Cause::in_class(class, recipients, is_locked);
-            let matches = self.matches_in_class(recipients, cause, is_held);
+            let matches = self.matches_in_class(recipients, cause, is_held || recipients.is_held);
             if matches { Some((recipients, cause, *count)) } else { None }
         })
     }
 
     /// Checks the conditions for the state, the domain and the cause against recipients of a class.
     fn matches_in_class(&self, recipients: &Recipients, cause: Cause, is_held: bool) -> bool {
-        let state_matches = match &self.state {
-            Some(StateCondition::Message(state)) => is_held == (*state == MessageState::Held),
-            Some(StateCondition::Recipient(state)) => recipients.state == *state,
-            None => true,
-        };
-        state_matches
-            && self.domain.as_ref().is_none_or(|pattern| pattern.matches(&recipients.domain))
+        let mut domains = std::iter::once(&recipients.domain).chain(&recipients.alias_domain);
+        self.matches_state(recipients.state, is_held)
+            && domains.any(|domain| self.matches_domain(domain))
             && self.cause.is_none_or(|wanted| wanted == cause)
+    }
+
+    fn matches_state(&self, state: RecipientState, is_held: bool) -> bool {
+        match &self.state {
+            Some(StateCondition::Message(wanted)) => is_held == (*wanted == MessageState::Held),
+            Some(StateCondition::Recipient(wanted)) => state == *wanted,
+            None => true,
+        }
+    }
+
+    fn matches_domain(&self, domain: &str) -> bool {
+        self.domain.as_ref().is_none_or(|pattern| pattern.matches(domain))
     }
 
     /// Checks the conditions for the sender and the login. `user` is empty if there was no login.
@@ -199,86 +206,103 @@ impl Filter {
         self.ids.iter().copied().collect()
     }
 
-    /// Whether a message matches. Its finished recipients count too.
-    ///
-    /// The state is checked apart from the other conditions on recipients. For example,
-    /// `--state deferred --domain a.test` matches if one recipient is deferred and another is at
-    /// `a.test`. [`Self::open_recipients`] is stricter, and requires both of the same recipient.
+    /// Whether a listing shows a message. The states of finished recipients select no member, so
+    /// they serve only for listings.
     pub(crate) fn matches(&self, message: &QueuedMessage) -> bool {
+        let Some(StateCondition::Recipient(
+            state @ (RecipientState::Delivered | RecipientState::Failed),
+        )) = self.state
+        else {
+            return self.members(message).next().is_some();
+        };
+        let mut finished = message.recipients.iter().filter(|entry| entry.state == state);
+        self.matches_envelope(message)
+            && finished.any(|entry| self.matches_names(&[&entry.recipient.address], &[]))
+    }
+
+    fn matches_envelope(&self, message: &QueuedMessage) -> bool {
         let envelope = &message.envelope;
-        let id_matches = self.ids.is_empty() || self.ids.contains(&message.id);
-        id_matches
+        (self.ids.is_empty() || self.ids.contains(&message.id))
             && self.matches_sender(&envelope.sender, &envelope.origin.authenticated)
             && self.client.as_ref().is_none_or(|client| client.matches(&envelope.origin))
             && self.received_until.is_none_or(|at| envelope.received <= at)
             && self.received_from.is_none_or(|at| envelope.received >= at)
-            && self.matches_state(message)
-            && self.matches_any_recipient(message)
     }
 
-    fn matches_state(&self, message: &QueuedMessage) -> bool {
-        match &self.state {
-            None => true,
-            Some(StateCondition::Message(state)) => self.state_of(message) == *state,
-            Some(StateCondition::Recipient(state)) => {
-                message.recipients.iter().any(|recipient| recipient.state == *state)
-            }
+    /// Returns the members of a message that match.
+    pub(crate) fn members<'a>(
+        &'a self,
+        message: &'a QueuedMessage,
+    ) -> impl Iterator<Item = Member<'a>> {
+        let members = self.matches_envelope(message).then(|| message.members());
+        members.into_iter().flatten().filter(|member| self.matches_member(message, member))
+    }
+
+    /// Whether a member would match, if the queue knew it.
+    pub(crate) fn would_select(&self, message: &QueuedMessage, member: &Member<'_>) -> bool {
+        self.matches_envelope(message) && self.matches_member(message, member)
+    }
+
+    /// Returns those matching members for an action that are `wanted`. A recipient is selected as a
+    /// whole if its own name has selected all its members.
+    pub(crate) fn select(
+        &self,
+        message: &QueuedMessage,
+        wanted: impl Fn(&Member<'_>) -> bool,
+    ) -> Vec<Selected> {
+        let members = Vec::from_iter(self.members(message).filter(wanted));
+        let by_recipient = members.chunk_by(|one, other| one.recipient == other.recipient);
+        let selected = by_recipient.map(|members| {
+            let first = &members[0];
+            let is_whole = members.len() == first.entry.waits.len().max(1)
+                && self.matches_names(
+                    &[&first.entry.recipient.address],
+                    &self.lists_of(message, first),
+                );
+            let keys = || members.iter().map(|member| member.key.to_owned()).collect();
+            Selected { recipient: first.recipient, members: (!is_whole).then(keys) }
+        });
+        selected.collect()
+    }
+
+    fn is_locked(&self, message: &QueuedMessage) -> bool {
+        self.locks.of(&message.envelope.origin.authenticated, self.now).is_some()
+    }
+
+    /// Returns why a member waits.
+    pub(crate) fn cause(&self, message: &QueuedMessage, member: &Member<'_>) -> Cause {
+        Cause::of(message, member, self.is_locked(message))
+    }
+
+    fn matches_member(&self, message: &QueuedMessage, member: &Member<'_>) -> bool {
+        let is_held = || {
+            member.schedule.is_held
+                || message.state == MessageState::Held
+                || self.is_locked(message)
+        };
+        let names = [member.address(), &member.entry.recipient.address];
+        self.matches_names(&names, &self.lists_of(message, member))
+            && (self.state.is_none() || self.matches_state(member.state, is_held()))
+            && self.within.as_ref().is_none_or(|selection| selection.has(message.id, member))
+            && self.cause.is_none_or(|cause| self.cause(message, member) == cause)
+    }
+
+    /// Checks the conditions for the recipient and the domain. `lists` count only for the former,
+    /// so that an order for our own domain spares the outside members of a list.
+    fn matches_names(&self, names: &[&str], lists: &[&str]) -> bool {
+        let mut addresses = names.iter().chain(lists);
+        self.recipient.as_ref().is_none_or(|pattern| addresses.any(|it| pattern.matches(it)))
+            && names.iter().any(|name| self.matches_domain(AddrSpec::new(name).domain()))
+    }
+
+    /// Returns the addresses that were expanded to a member, if the filter names a single one.
+    fn lists_of<'a>(&self, message: &'a QueuedMessage, member: &Member<'_>) -> Vec<&'a str> {
+        let names_one = self.recipient.as_ref().is_some_and(|it| !it.text().starts_with('*'));
+        if names_one && member.entry.recipient.owner != Owner::Redirected {
+            message.ancestors(member.recipient)
+        } else {
+            Vec::new()
         }
-    }
-
-    fn matches_any_recipient(&self, message: &QueuedMessage) -> bool {
-        let has_no_condition = self.recipient.is_none()
-            && self.domain.is_none()
-            && self.cause.is_none()
-            && self.within.is_none();
-        has_no_condition
-            || message.recipients.iter().any(|recipient| self.matches_recipient(message, recipient))
-    }
-
-    /// Returns the state that operators see, in which the mail of a locked user is held.
-    fn state_of(&self, message: &QueuedMessage) -> MessageState {
-        match self.locks.of(&message.envelope.origin.authenticated, self.now) {
-            Some(_) => MessageState::Held,
-            None => message.state,
-        }
-    }
-
-    /// Returns the numbers of a message's unfinished recipients that match, if there are any.
-    pub(crate) fn open_recipients(&self, message: &QueuedMessage) -> Option<Vec<u32>> {
-        if !self.matches(message) {
-            return None;
-        }
-
-        let mut numbers = Vec::new();
-        for (number, recipient) in (0_u32..).zip(&message.recipients) {
-            let state_matches = match &self.state {
-                Some(StateCondition::Recipient(state)) => recipient.state == *state,
-                _ => true,
-            };
-            if recipient.is_open() && state_matches && self.matches_recipient(message, recipient) {
-                numbers.push(number);
-            }
-        }
-        if numbers.is_empty() { None } else { Some(numbers) }
-    }
-
-    /// Returns why an open recipient waits.
-    pub(crate) fn cause(&self, message: &QueuedMessage, recipient: &RecipientEntry) -> Cause {
-        let lock = self.locks.of(&message.envelope.origin.authenticated, self.now);
-        Cause::of(message, recipient, lock.is_some())
-    }
-
-    /// Checks the address, the domain, the selection and the cause against one recipient. A
-    /// finished recipient is not waiting for anything, so it matches no cause.
-    fn matches_recipient(&self, message: &QueuedMessage, entry: &RecipientEntry) -> bool {
-        let address = &entry.recipient.address;
-        self.recipient.as_ref().is_none_or(|pattern| pattern.matches(address))
-            && self.within.as_ref().is_none_or(|selection| selection.has(message.id, entry))
-            && self
-                .domain
-                .as_ref()
-                .is_none_or(|pattern| pattern.matches(AddrSpec::new(address).domain()))
-            && self.cause.is_none_or(|cause| entry.is_open() && self.cause(message, entry) == cause)
     }
 }
 
@@ -424,7 +448,7 @@ fn unknown_state(state: &str) -> String {
 #[cfg(test)]
 pub(crate) mod tests {
     use ppsw_base::{Envelope, Recipient};
-    use ppsw_spool::queue::Body;
+    use ppsw_spool::queue::{Body, RecipientEntry, Wait};
     use prost::Message as _;
 
     use super::*;
@@ -449,6 +473,8 @@ pub(crate) mod tests {
                 expansion: None,
                 failed: <_>::default(),
                 waits: <_>::default(),
+                final_address: String::new(),
+                is_held: false,
             })
             .collect();
         QueuedMessage {
@@ -516,6 +542,31 @@ pub(crate) mod tests {
         Filter::new(Some(filter), UnixMs(10_000)).unwrap()
     }
 
+    fn numbers(filter: &Filter, mail: &QueuedMessage) -> Vec<u32> {
+        filter.select(mail, |_| true).iter().map(|it| it.recipient).collect()
+    }
+
+    #[test]
+    fn members_are_selected_by_their_address_or_by_their_alias() {
+        let mut mail = message("s@x", &[("team@a.test", RecipientState::Deferred)], 9_000);
+        let held = Wait { attempts: 1, is_held: true, ..Wait::default() };
+        mail.recipients[0].waits =
+            [("u@b.test".to_owned(), held), ("v@c.test via copy".to_owned(), Wait::default())]
+                .into();
+        let selected = |change: fn(&mut pb::QueueFilter)| {
+            let selected = filter(change).select(&mail, |_| true);
+            Vec::from_iter(selected.into_iter().map(|it| it.members.unwrap_or_default().concat()))
+        };
+        assert_eq!(selected(|f| f.domain = some("b.test")), ["u@b.test"]);
+        assert_eq!(selected(|f| f.recipient = some("v@c.test")), ["v@c.test via copy"]);
+        assert_eq!(selected(|f| f.state = some("held")), ["u@b.test"]);
+        assert_eq!(selected(|f| f.cause = some("new")), ["v@c.test via copy"]);
+        // The recipient is selected as a whole.
+        assert_eq!(selected(|f| f.recipient = some("team@a.test")), [""]);
+        assert_eq!(selected(|f| f.domain = some("a.test")), [""]);
+        assert!(!filter(|f| (f.state, f.domain) = (some("held"), some("c.test"))).matches(&mail));
+    }
+
     #[test]
     fn filters_match_addresses_and_patterns() {
         let mail = message(
@@ -540,10 +591,10 @@ pub(crate) mod tests {
             f.domain = some("b.test");
         });
         assert!(!both.matches(&mail));
-        assert_eq!(filter(|f| f.domain = some("b.test")).open_recipients(&mail), Some(vec![1]));
-        assert_eq!(filter(|f| f.state = some("new")).open_recipients(&mail), Some(vec![0]));
-        assert_eq!(filter(|f| f.state = some("queued")).open_recipients(&mail), Some(vec![0, 1]));
-        assert_eq!(filter(|f| f.domain = some("c.test")).open_recipients(&mail), None);
+        assert_eq!(numbers(&filter(|f| f.domain = some("b.test")), &mail), [1]);
+        assert_eq!(numbers(&filter(|f| f.state = some("new")), &mail), [0]);
+        assert_eq!(numbers(&filter(|f| f.state = some("queued")), &mail), [0, 1]);
+        assert_eq!(numbers(&filter(|f| f.domain = some("c.test")), &mail), [0; 0]);
         let ids = filter(|f| f.ids = vec![mail.id.to_string()]);
         assert!(ids.matches(&mail));
         let null = message("", &[("bo@a.test", RecipientState::New)], 1);

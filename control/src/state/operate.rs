@@ -4,6 +4,7 @@ use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
+use super::filter::Cause;
 use crate::limits;
 
 /// A local part of 64 bytes, `@`, and a domain of 255 bytes (RFC 5321 section 4.5.3.1).
@@ -21,19 +22,21 @@ pub struct QueueAction {
     pub verb: Verb,
     /// Name in the operator's certificate.
     pub by: String,
-    /// The reason for the audit trail. It is optional for verbs that apply to whole messages.
+    /// The reason for the audit trail. It is optional for verbs that can be undone.
     pub reason: String,
 }
 
 /// The verbs that change messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Makes the whole message due now. Held messages stay on hold.
+    /// Makes members due now. Held ones stay on hold.
     Retry,
-    /// Holds the whole message until it is released.
+    /// Holds members until an operator releases them.
     Hold,
-    /// Releases a held message and makes it due now.
+    /// Releases held members and makes them due now. It also ends a quarantine of the message.
     Release,
+    /// Like [`Self::Release`], but spam stays in the quarantine.
+    ReleaseExceptSpam,
     /// Like [`Self::Release`], but leaves a message alone if an operator has held it.
     ReleaseQuarantined,
     /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
@@ -44,6 +47,8 @@ pub enum Verb {
     Bounce,
     /// Gives up recipients without a notification.
     Drop,
+    /// Like [`Self::Drop`], but leaves a message alone if an operator has held it.
+    DropQuarantined,
     /// Replaces recipients by another address, which is due at the same time.
     Redirect { to: String },
     /// Bounces a post that waits for a moderator, who may explain why.
@@ -61,10 +66,12 @@ impl QueueAction {
     /// The request is invalid. The status names the expected form.
     pub fn new(request: &pb::OperateRequest) -> Result<Self, Status> {
         let pb::OperateRequest { filter, reason, to, by, all, .. } = request;
+        let cause = filter.as_ref().and_then(|it| it.cause.as_deref()?.parse().ok());
         let verb = match request.verb() {
             pb::QueueVerb::Retry => Verb::Retry,
             pb::QueueVerb::Hold => Verb::Hold,
             pb::QueueVerb::Release if request.only_quarantined => Verb::ReleaseQuarantined,
+            pb::QueueVerb::Release if cause == Some(Cause::Held) => Verb::ReleaseExceptSpam,
             pb::QueueVerb::Release => Verb::Release,
             pb::QueueVerb::ReleaseCopy if to.is_empty() => Verb::ReleaseCopy,
             pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopyTo { to: checked_address(to)? },
@@ -74,6 +81,7 @@ impl QueueAction {
                 }
                 None => Verb::Bounce,
             },
+            pb::QueueVerb::Drop if request.only_quarantined => Verb::DropQuarantined,
             pb::QueueVerb::Drop => Verb::Drop,
             pb::QueueVerb::Redirect => Verb::Redirect { to: checked_address(to)? },
             pb::QueueVerb::Unspecified => {
@@ -103,11 +111,12 @@ impl Verb {
             Self::Retry => "retried",
             Self::Hold => "held",
             Self::Release
+            | Self::ReleaseExceptSpam
             | Self::ReleaseQuarantined
             | Self::ReleaseCopy
             | Self::ReleaseCopyTo { .. } => "released",
             Self::Bounce | Self::Reject { .. } | Self::Expire => "bounced",
-            Self::Drop | Self::ExpireSilently => "dropped",
+            Self::Drop | Self::DropQuarantined | Self::ExpireSilently => "dropped",
             Self::Redirect { .. } => "redirected",
         }
     }
@@ -118,20 +127,44 @@ impl Verb {
         let verb = match self {
             Self::Retry => pb::QueueVerb::Retry,
             Self::Hold => pb::QueueVerb::Hold,
-            Self::Release | Self::ReleaseQuarantined => pb::QueueVerb::Release,
+            Self::Release | Self::ReleaseExceptSpam | Self::ReleaseQuarantined => {
+                pb::QueueVerb::Release
+            }
             Self::ReleaseCopy => pb::QueueVerb::ReleaseCopy,
             Self::ReleaseCopyTo { to } => return (pb::QueueVerb::ReleaseCopy, to.clone()),
             Self::Bounce | Self::Reject { .. } | Self::Expire => pb::QueueVerb::Bounce,
-            Self::Drop | Self::ExpireSilently => pb::QueueVerb::Drop,
+            Self::Drop | Self::DropQuarantined | Self::ExpireSilently => pb::QueueVerb::Drop,
             Self::Redirect { to } => return (pb::QueueVerb::Redirect, to.clone()),
         };
         (verb, String::new())
     }
 
-    /// Whether the verb applies to single recipients instead of whole messages.
+    /// Whether the verb removes or replaces recipients, which cannot be undone.
     #[must_use]
     pub const fn is_about_recipients(&self) -> bool {
-        !matches!(self, Self::Retry | Self::Hold | Self::Release | Self::ReleaseQuarantined)
+        !matches!(self, Self::Hold) && !self.makes_due()
+    }
+
+    /// Whether the verb only has mail tried now.
+    #[must_use]
+    pub const fn makes_due(&self) -> bool {
+        matches!(
+            self,
+            Self::Retry | Self::Release | Self::ReleaseExceptSpam | Self::ReleaseQuarantined
+        )
+    }
+
+    /// Whether users, moderators and the help desk use the verb, so that it yields to an operator's hold.
+    #[must_use]
+    pub const fn is_only_for_quarantine(&self) -> bool {
+        matches!(
+            self,
+            Self::ReleaseQuarantined
+                | Self::DropQuarantined
+                | Self::ReleaseCopy
+                | Self::ReleaseCopyTo { .. }
+                | Self::Reject { .. }
+        )
     }
 
     /// Returns the address to which the verb sends mail instead of its recipients.

@@ -8,9 +8,9 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_base::{MutexExt as _, UnixMs};
+use ppsw_base::{MutexExt as _, Owner, UnixMs};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::QueuedMessage;
+use ppsw_spool::queue::{Member, QueuedMessage, Selected};
 
 use super::{
     State,
@@ -52,8 +52,7 @@ pub struct Order {
     /// Number of the rule.
     pub rule: u64,
     pub wanted: QueueAction,
-    /// The affected recipients, as indexes into the message's list of recipients.
-    pub recipients: Vec<u32>,
+    pub selected: Vec<Selected>,
 }
 
 /// Why mail for a destination has to wait.
@@ -89,6 +88,22 @@ impl ActiveRules {
             .filter(|rule| matches!(rule.kind, RuleKind::Suspend { .. }))
             .map(|rule| rule.id)
             .collect()
+    }
+
+    /// Returns the numbers of the rules that apply a verb to messages.
+    #[must_use]
+    pub fn ordering(&self, now: UnixMs) -> Vec<u64> {
+        let orders = self.in_force(now).filter(|rule| matches!(rule.kind, RuleKind::Order { .. }));
+        orders.map(|rule| rule.id).collect()
+    }
+
+    /// Whether a rule would apply to a member, if the queue knew it.
+    #[must_use]
+    pub fn would_apply(&self, message: &QueuedMessage, member: &Member<'_>, now: UnixMs) -> bool {
+        self.in_force(now).any(|rule| {
+            matches!(&rule.kind, RuleKind::Order { filter, wanted }
+                if filter.would_select(message, member) && is_subject(filter, wanted, message, member))
+        })
     }
 
     /// Returns the action that the oldest matching rule demands for a message.
@@ -148,7 +163,11 @@ impl Rule {
             RuleKind::SoftBounce
         } else if let Some(order) = rule.order {
             RuleKind::Order {
-                wanted: QueueAction::new(&order).ok()?,
+                // Only a newer version can have made a rule that retries or releases.
+                wanted: QueueAction::new(&order).ok().filter(|it| {
+                    !it.verb.makes_due()
+                        && !matches!(it.verb, Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. })
+                })?,
                 // Standing rules have no conditions for the age, so the time does not matter.
                 filter: Filter::from_normalised(order.filter.unwrap_or_default(), UnixMs(0))
                     .ok()?
@@ -165,24 +184,31 @@ impl Rule {
         Some(Self { id: rule.id, until: UnixMs(rule.until_ms), kind })
     }
 
-    /// Returns what this rule demands for a message, if it applies to any open recipient.
+    /// Returns what this rule demands for a message, if it applies to any member.
     fn order_for(&self, message: &QueuedMessage) -> Option<Order> {
         let RuleKind::Order { filter, wanted } = &self.kind else { return None };
-        let mut recipients = filter.open_recipients(message)?;
-        if let Verb::Redirect { to } = &wanted.verb {
-            // Skip the recipients that already have the new address.
-            let to = comparable(to);
-            recipients.retain(|number| {
-                let entry = message.recipients.get(*number as usize);
-                entry.is_some_and(|entry| comparable(&entry.recipient.address) != to)
-            });
-        }
-
-        if recipients.is_empty() {
-            return None;
-        }
-        Some(Order { rule: self.id, wanted: wanted.clone(), recipients })
+        let selected = filter.select(message, |member| is_subject(filter, wanted, message, member));
+        (!selected.is_empty()).then(|| Order { rule: self.id, wanted: wanted.clone(), selected })
     }
+}
+
+/// Whether a rule acts on a member that its filter selects. Held mail waits for its release.
+fn is_subject(
+    filter: &Filter,
+    wanted: &QueueAction,
+    message: &QueuedMessage,
+    member: &Member<'_>,
+) -> bool {
+    let Verb::Redirect { to } = &wanted.verb else { return !member.schedule.is_held };
+    let recipient = &member.entry.recipient;
+    let to = comparable(to);
+    // Following the aliases behind a new address could lead back to the rule, without end.
+    let is_followed = recipient.owner != Owner::Redirected
+        || filter.would_select(message, &Member { key: "", ..*member });
+    is_followed
+        && !member.schedule.is_held
+        && comparable(&recipient.address) != to
+        && comparable(member.address()) != to
 }
 
 /// Caches what was compiled from the last state.
@@ -261,7 +287,7 @@ mod tests {
         let active_rules = ActiveRules::new(rules.into_iter());
         let about = |to: &[(&str, _)]| {
             let order = active_rules.about(&message("s@x", to, 1), NOW)?;
-            Some((order.rule, order.recipients))
+            Some((order.rule, Vec::from_iter(order.selected.iter().map(|it| it.recipient))))
         };
         assert_eq!(about(&[("bo@a.test", New), ("cy@c.example", New)]), Some((2, vec![0])));
         assert_eq!(about(&[("bo@a.test", Delivered), ("cy@b.test", New)]), Some((2, vec![1])));

@@ -25,7 +25,7 @@ use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::SystemDisk,
     group::Timing,
-    queue::{Import, Partition},
+    queue::{Import, Partition, Selected},
 };
 
 /// Returns the time limit for each step of a test.
@@ -133,7 +133,7 @@ impl QueueHooks for Hooks {
         &self,
         _: Partition,
         _: MessageId,
-        _: &[u32],
+        _: &[Selected],
         _: &QueueAction,
     ) -> Result<(), String> {
         Err("this node delivers nothing".to_owned())

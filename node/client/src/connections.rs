@@ -25,6 +25,10 @@ impl ConnectionCounter {
         Arc::strong_count(&self.limit) - 1
     }
 
+    pub fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
+    }
+
     pub fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);
     }
@@ -35,6 +39,6 @@ impl ConnectionCounter {
     }
 
     pub(super) fn is_over_limit(&self) -> bool {
-        self.count() > self.limit.load(Ordering::Relaxed)
+        self.count() > self.limit()
     }
 }

@@ -120,21 +120,19 @@ impl AddressPicker {
         false
     }
 
-    /// Returns an address of the other family that is as good as `host`.
-    pub fn other_family_address(
+    /// Returns the other addresses that are as good as `host`, beginning with the other family.
+    pub fn rivals(
         &self,
         host: &HostAddress,
         is_up: impl Fn(&HostAddress) -> bool,
-    ) -> Option<HostAddress> {
-        for rival in &self.untried {
-            if family_index(rival) != family_index(host)
-                && rival.preference == host.preference
-                && is_up(rival)
-            {
-                return Some(rival.clone());
-            }
+    ) -> Vec<HostAddress> {
+        let equal = self.untried.iter().filter(|it| it.preference == host.preference && is_up(it));
+        let mut rivals = Vec::from_iter(equal.cloned());
+        if let Some(at) = rivals.iter().position(|it| family_index(it) != family_index(host)) {
+            rivals[..=at].rotate_right(1);
         }
-        None
+        rivals.truncate(HOSTS_TRIED_MAX - 1);
+        rivals
     }
 
     /// Tries `rival` instead of `host`, which takes its place among the remaining addresses.

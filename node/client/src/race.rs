@@ -1,4 +1,5 @@
-//! Races an IPv6 address of a mail server against an IPv4 address ("Happy Eyeballs").
+//! Races the equally preferred addresses of a destination ("Happy Eyeballs"), so that neither a
+//! broken IP family nor a silent host delays the mail that another address would take.
 //!
 //! A session opens its own connection through a [`Connector`]. So [`race`] wraps its result in a
 //! [`RacedConnector`], which hands it out on the first call for the winning address, and passes all
@@ -21,57 +22,56 @@ use super::connect::{Connector, Dialer, Stream};
 
 /// A connector whose first connection is the result of a race.
 pub struct RacedConnector {
-    /// Whether the rival address has won.
-    pub has_other_family_won: bool,
-    /// The address to which `result` belongs.
-    to: SocketAddr,
+    /// The address that has won, to which `result` belongs.
+    pub to: SocketAddr,
     /// The connection or error that ended the race, until `connect` takes it.
     result: Mutex<Option<io::Result<Box<dyn Stream>>>>,
     connector: Arc<dyn Connector>,
 }
 
-/// Connects to `first`, and also to `rival` if that takes long. Each is a pair of source and server
-/// address. Any result of `first` ends the race, whereas `rival` wins only with a connection.
+/// An address that competes with the first one.
+#[derive(Clone, Copy)]
+pub struct Rival {
+    pub ends: Ends,
+    /// It wins as soon as its turn comes, without another connection.
+    pub has_idle_session: bool,
+}
+
+/// Connects to `first`, and also to one rival after the other if that takes long. Any result of
+/// `first` ends the race, so that the caller can record a failure. A rival wins only by success.
 pub async fn race(
     connector: &Arc<dyn Connector>,
     first: Ends,
-    rival: Ends,
+    rivals: &[Rival],
     limit: Duration,
 ) -> RacedConnector {
-    let attempts =
-        [attempt(&**connector, first, false, limit), attempt(&**connector, rival, true, limit)];
-    let (has_other_family_won, to, result) = match ppsw_dial::race(attempts).await {
-        Ok(DecisiveAttempt { is_other_family, to, result }) => (is_other_family, to, Some(result)),
-        // With no result to hand out, `connect` will use the real connector.
-        Err(_) => (false, first.1, None),
-    };
-    RacedConnector {
-        has_other_family_won,
-        to,
-        result: Mutex::new(result),
-        connector: Arc::clone(connector),
+    // A whole family is often broken, and each message would otherwise pay for finding that out.
+    if let Some(Rival { ends: (_, to), has_idle_session: true }) = rivals.first().copied()
+        && to.is_ipv6() != first.1.is_ipv6()
+    {
+        return RacedConnector { to, result: Mutex::default(), connector: Arc::clone(connector) };
     }
-}
-
-/// An attempt to connect that ends the race.
-struct DecisiveAttempt {
-    is_other_family: bool,
-    to: SocketAddr,
-    result: io::Result<Box<dyn Stream>>,
+    let all =
+        std::iter::once(Rival { ends: first, has_idle_session: false }).chain(rivals.to_vec());
+    let attempts = Vec::from_iter(all.map(|rival| attempt(&**connector, rival, first.1, limit)));
+    // With no result to hand out, `connect` will use the real connector.
+    let (to, result) = ppsw_dial::race(attempts).await.unwrap_or((first.1, None));
+    RacedConnector { to, result: Mutex::new(result), connector: Arc::clone(connector) }
 }
 
 /// Connects to one address. `Ok` ends the race, even if it holds an error, and `Err` lets it go on.
 async fn attempt(
     connector: &dyn Connector,
-    ends: Ends,
-    is_other_family: bool,
+    Rival { ends: (from, to), has_idle_session }: Rival,
+    first: SocketAddr,
     limit: Duration,
-) -> io::Result<DecisiveAttempt> {
-    let (from, to) = ends;
+) -> io::Result<(SocketAddr, Option<io::Result<Box<dyn Stream>>>)> {
+    if has_idle_session {
+        return Ok((to, None));
+    }
     match connector.connect(from, to, limit).await {
-        Err(error) if is_other_family => Err(error),
-        // A failure of the first address ends the race too, so that the caller can record it.
-        result => Ok(DecisiveAttempt { is_other_family, to, result }),
+        Err(error) if to != first => Err(error),
+        result => Ok((to, Some(result))),
     }
 }
 

@@ -22,7 +22,10 @@ use ppsw_control::flow::FlowRecords;
 use ppsw_control::{ActiveRules, lock_text};
 use ppsw_mail::{
     AddrSpec,
-    message::{HeaderScan, bounce::RETURNED_HEADER_BYTES_MAX},
+    message::{
+        HeaderScan,
+        bounce::{RETURNED_HEADER_BYTES_MAX, wants_warning},
+    },
 };
 use ppsw_observe::{
     maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
@@ -44,8 +47,9 @@ use super::{
         result::{AddressResult, AttemptContext},
     },
     reports::{
-        dsn::{NoMessageId, ReturnedMessage, return_limit},
+        dsn::{NoMessageId, RequestedReport, ReturnedMessage, return_limit},
         tls::TlsSessions,
+        waiting::other_late_results,
     },
     scheduling::destinations::DestinationQueues,
     traits::{self, Routing},
@@ -268,11 +272,18 @@ impl DeliveryContext {
         results: &[AddressResult],
         outcome: &mut AttemptOutcome,
     ) -> Result<(), NoMessageId> {
-        let requested = attempted.reports(results);
+        let mut requested = attempted.reports(results);
         if requested.is_empty() {
             return Ok(());
         }
         let original = self.read_for_report(replica, attempted.message, attempted.routing).await;
+        if requested.iter().any(RequestedReport::is_warning) && wants_warning(&original.first_bytes)
+        {
+            // Boxed, so that the future of every attempt does not grow.
+            let others =
+                Box::pin(other_late_results(attempted.message, attempted.routing, results)).await;
+            requested = attempted.reports(&[results, &others].concat());
+        }
         attempted.attach_reports(outcome, requested, &original, &|| self.deps.queues.new_id())
     }
 

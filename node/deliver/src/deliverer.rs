@@ -27,7 +27,7 @@ use super::{
     scheduling::{
         destinations::DestinationQueues,
         dispatch::Dispatcher,
-        reasons,
+        reasons, rerouted,
         scheduler::{Event, State},
         wakeups,
     },
@@ -58,6 +58,7 @@ impl Deliverer {
             () = self.dispatcher.run() => {}
             () = wakeups::run(&self.dispatcher) => {}
             () = reasons::follow(&self.dispatcher) => {}
+            () = rerouted::follow(&self.dispatcher) => {}
         }
         self.has_ended.send_replace(true);
     }

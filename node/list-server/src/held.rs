@@ -100,7 +100,7 @@ impl ListDeps {
     ) -> Result<bool, ListError> {
         let verb = match decision {
             Decision::Approve => Verb::ReleaseQuarantined,
-            Decision::Discard => Verb::Drop,
+            Decision::Discard => Verb::DropQuarantined,
             Decision::Reject => Verb::Reject { explanation: explanation.to_owned() },
         };
         let reason = format!("{} by a moderator of {}", past_tense(decision), list.address());

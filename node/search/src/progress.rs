@@ -447,10 +447,20 @@ impl Progress {
         let indexes = self.recipients_of_operation(event);
 
         match event.verb.as_str() {
+            "held" if !event.addresses.is_empty() => {
+                let held = End::from_event(event, State::Held, &description);
+                self.end_members(event, Some(&held));
+            }
+            "partly released" => {
+                self.end_holds(|address| event.addresses.iter().any(|it| it == address))
+            }
             "held" => self.held = Some(End::from_event(event, State::Held, &description)),
             // A release without addresses ends the hold. One with addresses sends those recipients
             // a copy, while the message stays held for the others.
-            "released" if event.addresses.is_empty() => self.held = None,
+            "released" if event.addresses.is_empty() => {
+                self.held = None;
+                self.end_holds(|_| true);
+            }
             "released" => self.release_recipients(indexes, event, &description),
             "bounced" | "dropped" => self.give_up_recipients(indexes, event, &description),
             "redirected" => self.redirect_recipients(indexes, event),
@@ -476,18 +486,47 @@ impl Progress {
                 recipient.set_own_end(given_up.clone());
             }
         }
+        self.end_members(event, Some(&given_up));
         self.given_up = Some(given_up);
     }
 
     /// Discards the results that were not final, and links the new address to the recipients.
-    fn redirect_recipients(&mut self, indexes: Vec<usize>, event: &Event) {
+    fn redirect_recipients(&mut self, mut indexes: Vec<usize>, event: &Event) {
         for index in &indexes {
             if let Some(recipient) = self.recipients.get_mut(*index) {
                 recipient.keep_final_ends();
             }
         }
+        indexes.extend(self.end_members(event, None));
         self.redirected.extend(&indexes);
         self.by_address.entry(address_key(&event.to)).or_default().extend(indexes);
+    }
+
+    /// Forgets the holds of single addresses, which are about to be tried.
+    fn end_holds(&mut self, is_released: impl Fn(&str) -> bool) {
+        for RecipientProgress { ends, .. } in &mut self.recipients {
+            for (_, end) in ends.iter_mut().filter(|(address, _)| is_released(address)) {
+                if end.state == State::Held {
+                    *end = End::default();
+                }
+            }
+        }
+    }
+
+    /// Replaces or removes the deferrals of the addresses behind an alias that an action names.
+    /// Returns the indexes of their recipients.
+    fn end_members(&mut self, event: &Event, end: Option<&End>) -> Vec<usize> {
+        let mut indexes = Vec::new();
+        for (index, RecipientProgress { ends, .. }) in self.recipients.iter_mut().enumerate() {
+            for address in &event.addresses {
+                if ends.get(address).is_some_and(|it| !it.state.is_final()) {
+                    ends.remove(address);
+                    ends.extend(end.map(|end| (address.clone(), end.clone())));
+                    indexes.push(index);
+                }
+            }
+        }
+        indexes
     }
 
     /// Returns the result for the recipients of a completed message that have none of their own.
@@ -673,6 +712,11 @@ mod tests {
         assert_eq!(with(std::slice::from_ref(&redirected))[0], is("a@x", "new", ""));
         let delivered = attempt(3, Delivery, &[], "z@y");
         assert_eq!(with(&[redirected, delivered])[0], is("a@x", "delivered", "reply 3"));
+        let mut deferral = Event { kind: Deferral, ..operated(1, "", &[], "") };
+        deferral.address = "m@y".to_owned();
+        deferral.parents = vec!["a@x".to_owned()];
+        let for_member = with(&[deferral, operated(2, "held", &["m@y"], "")]);
+        assert!(for_member[0].1 == "held" && for_member[1].1 != "held", "{for_member:?}");
         let dropped = operated(2, "dropped", &["a@x"], "");
         let expected = [is("a@x", "bounced", "dropped by admin: why"), is("b@x", "new", "")];
         assert_eq!(with(std::slice::from_ref(&dropped)), expected);

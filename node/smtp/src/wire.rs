@@ -75,6 +75,11 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
         false
     }
 
+    /// Whether no reply can reach the client any more.
+    fn is_reset(&self) -> bool {
+        false
+    }
+
     /// Whether TLS begins without a handshake, because the connection and its client are simulated.
     fn assumes_tls(&self) -> bool {
         false
@@ -89,9 +94,17 @@ impl Transport for tokio::net::TcpStream {
     fn has_proxy_header(&self) -> bool {
         ppsw_sys::proxy::is_next(self)
     }
+
+    fn is_reset(&self) -> bool {
+        ppsw_sys::net::is_reset(self)
+    }
 }
 
-impl Transport for tokio_rustls::server::TlsStream<Box<dyn Transport>> {}
+impl Transport for tokio_rustls::server::TlsStream<Box<dyn Transport>> {
+    fn is_reset(&self) -> bool {
+        self.get_ref().0.is_reset()
+    }
+}
 
 impl Transport for tokio::io::DuplexStream {}
 
@@ -254,6 +267,10 @@ impl Wire {
     /// Whether input was read that is not handled yet.
     pub(super) fn has_buffered_input(&self) -> bool {
         !self.input.is_empty()
+    }
+
+    pub(super) fn is_reset(&self) -> bool {
+        self.stream.is_reset()
     }
 
     /// Starts TLS. Nothing that came in plaintext may ever count as sent over TLS (RFC 3207 §6;

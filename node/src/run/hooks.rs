@@ -57,7 +57,7 @@ use ppsw_shared::{
     traffic::Traffic,
 };
 use ppsw_smtp::FrontEnd;
-use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage};
+use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage, Selected};
 use ppsw_sys::{blocking, contain::Suspects};
 
 use super::{
@@ -371,11 +371,11 @@ impl QueueHooks for Hooks {
         &self,
         partition: Partition,
         message: MessageId,
-        recipients: &[u32],
+        selected: &[Selected],
         action: &QueueAction,
     ) -> Result<(), String> {
         let Services { deliverer, .. } = self.services.get().ok_or_else(|| Starting.to_string())?;
-        deliverer.operate(&partition, message, recipients, action).await
+        deliverer.operate_on(&partition, message, selected, action).await
     }
 
     fn imported(&self, message: MessageId, import: &Import) {

@@ -108,6 +108,8 @@ pub const ORIGINALS_LEVEL: u32 = 10;
 pub const ADMISSION_LEVEL: u32 = 10;
 /// The option `grace_period`, and the replaced configurations that it keeps.
 pub const REPLACED_LEVEL: u32 = 10;
+/// Queue entries that name, hold, release and redirect single members of a recipient.
+pub const MEMBERS_LEVEL: u32 = 10;
 /// Credentials with the role `pusher`.
 pub const PUSHER_LEVEL: u32 = 10;
 /// Requests to the leader to run table sources.

@@ -4326,7 +4326,7 @@ pub struct QueueItem {
     #[prost(string, tag = "78")]
     pub label: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueRecipient {
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
@@ -4338,6 +4338,15 @@ pub struct QueueRecipient {
     pub last_error: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub next_due_ms: u64,
+    /// The final addresses that wait, unless the recipient's own is the only one. Releases before 0.7.0 leave out this and what follows.
+    #[prost(message, repeated, tag = "6")]
+    pub members: ::prost::alloc::vec::Vec<QueueRecipient>,
+    /// An operator holds it, apart from any hold of the whole message.
+    #[prost(bool, tag = "7")]
+    pub held: bool,
+    /// Whether the filter selects it, or one of its members.
+    #[prost(bool, optional, tag = "8")]
+    pub selected: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueSummary {
@@ -4431,7 +4440,7 @@ pub struct OperateRequest {
     /// older node ignores it and sends an ordinary bounce.
     #[prost(string, optional, tag = "7")]
     pub rejection: ::core::option::Option<::prost::alloc::string::String>,
-    /// With QUEUE_VERB_RELEASE: refuses a message that an operator holds. Releases before 0.5.0 ignore it.
+    /// With QUEUE_VERB_RELEASE, and from 0.7.0 on with QUEUE_VERB_DROP: refuses a message that an operator holds. Releases before 0.5.0 ignore it.
     #[prost(bool, tag = "8")]
     pub only_quarantined: bool,
 }

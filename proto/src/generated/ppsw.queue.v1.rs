@@ -7,7 +7,7 @@ pub struct SpoolEntry {
     pub version: u32,
     #[prost(
         oneof = "spool_entry::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20"
     )]
     pub kind: ::core::option::Option<spool_entry::Kind>,
 }
@@ -41,6 +41,8 @@ pub mod spool_entry {
         Settle(super::Settle),
         #[prost(message, tag = "14")]
         Wake(super::Wake),
+        #[prost(message, tag = "15")]
+        Members(super::Members),
         #[prost(message, tag = "20")]
         Import(super::Import),
     }
@@ -338,6 +340,78 @@ pub struct Expand {
     /// More of them follow in another entry.
     #[prost(bool, tag = "9")]
     pub partial: bool,
+    /// An operator redirects these members of the recipient, which are finished. From version 7 on.
+    #[prost(string, repeated, tag = "10")]
+    pub replaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Changes single members, which are the final addresses that still wait. From version 7 on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Members {
+    #[prost(message, optional, tag = "1")]
+    pub message: ::core::option::Option<MessageId>,
+    #[prost(message, repeated, tag = "2")]
+    pub selected: ::prost::alloc::vec::Vec<Selected>,
+    #[prost(enumeration = "members::Change", tag = "3")]
+    pub change: i32,
+    /// For a release: when they are due, in milliseconds since 1970, and whether a quarantine of the message ends too.
+    #[prost(uint64, tag = "4")]
+    pub due_ms: u64,
+    #[prost(bool, tag = "5")]
+    pub ends_quarantine: bool,
+}
+/// Nested message and enum types in `Members`.
+pub mod members {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Change {
+        Unspecified = 0,
+        /// Makes them known. An empty address says that there are no others.
+        Name = 1,
+        Hold = 2,
+        Release = 3,
+    }
+    impl Change {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "CHANGE_UNSPECIFIED",
+                Self::Name => "CHANGE_NAME",
+                Self::Hold => "CHANGE_HOLD",
+                Self::Release => "CHANGE_RELEASE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CHANGE_UNSPECIFIED" => Some(Self::Unspecified),
+                "CHANGE_NAME" => Some(Self::Name),
+                "CHANGE_HOLD" => Some(Self::Hold),
+                "CHANGE_RELEASE" => Some(Self::Release),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Selected {
+    #[prost(uint32, tag = "1")]
+    pub recipient: u32,
+    /// As in FinalAddress. None: all.
+    #[prost(string, repeated, tag = "2")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Hold {
@@ -702,6 +776,12 @@ pub struct Attempt {
     /// When its last pause ends or has ended; 0 if it had none. Releases before 0.7.0 ignore it.
     #[prost(uint64, tag = "11")]
     pub paused_until_ms: u64,
+    /// The only address that is left, if it is known and is not the recipient's own. Releases before 0.7.0 ignore it.
+    #[prost(string, tag = "12")]
+    pub final_address: ::prost::alloc::string::String,
+    /// An operator holds all its addresses. From version 7 on.
+    #[prost(bool, tag = "13")]
+    pub held: bool,
 }
 /// Until when, and why, one of a recipient's addresses waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -717,6 +797,9 @@ pub struct Wait {
     pub error: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
     pub reason: ::core::option::Option<Reason>,
+    /// An operator holds it. From version 7 on.
+    #[prost(bool, tag = "6")]
+    pub held: bool,
 }
 /// State of a checkpoint of a partition: no message, only what keeps ids unique when the log before it is gone.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -33,6 +33,7 @@ use ppsw_proto::queue::{self as pb, spool_entry::Kind};
 use prost::Message as _;
 
 use super::{
+    members::{MemberChange, Selected},
     message::{
         AttemptOutcome, Created, CreatedBody, Expand, FormerId, MessageState, QueuedMessage,
         RecipientEntry,
@@ -41,7 +42,11 @@ use super::{
 };
 
 /// Highest version of the entry format that this program reads and writes.
-pub(super) const VERSION: u32 = 6;
+pub(super) const VERSION: u32 = 7;
+
+/// Version of entries that change single members, or contain a held one. Older programs would
+/// deliver to it.
+pub const MEMBERS_VERSION: u32 = 7;
 
 /// Version of `Wake` entries, and of outcomes that schedule each address behind an alias
 /// separately. Older programs would compute other due times.
@@ -88,6 +93,8 @@ pub(super) enum Change {
     Release { id: MessageId, due: Option<UnixMs> },
     /// Sets the due time of some addresses, or of all if none is listed.
     Wake { id: MessageId, addresses: Vec<FinalAddress>, due: UnixMs },
+    /// Names, holds or releases single members.
+    Members { id: MessageId, selected: Vec<Selected>, change: MemberChange },
     /// Redirects a recipient to another address.
     Edit { id: MessageId, recipient: u32, address: String, due: UnixMs },
     /// Rewrites a message as it was after the entry `made_at`, so that its old entries can go.
@@ -226,6 +233,7 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
             addresses: e.addresses.into_iter().map(read_final_address).collect(),
             due: UnixMs(e.due_ms),
         },
+        Kind::Members(e) => read_members(e)?,
         Kind::Edit(e) => Change::Edit {
             id: read_id(e.message)?,
             recipient: e.recipient,
@@ -241,6 +249,24 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
             Change::Begin { ids: ids.collect::<Result<_, _>>()? }
         }
     })
+}
+
+fn read_members(members: pb::Members) -> Result<Change, FormatError> {
+    let change = match members.change() {
+        pb::members::Change::Name => MemberChange::Name,
+        pb::members::Change::Hold => MemberChange::Hold,
+        pb::members::Change::Release => MemberChange::Release {
+            due: UnixMs(members.due_ms),
+            ends_quarantine: members.ends_quarantine,
+        },
+        pb::members::Change::Unspecified => {
+            return Err(FormatError::Invalid("Members without a change"));
+        }
+    };
+    let selected = members.selected.into_iter().map(|pb::Selected { recipient, addresses }| {
+        Selected { recipient, members: Some(addresses).filter(|it| !it.is_empty()) }
+    });
+    Ok(Change::Members { id: read_id(members.message)?, selected: selected.collect(), change })
 }
 
 fn read_carry(carry: pb::Carry) -> Result<Change, FormatError> {
@@ -418,6 +444,26 @@ pub(super) fn wake(id: MessageId, addresses: &[FinalAddress], due: UnixMs) -> By
     }))
 }
 
+pub(super) fn members(id: MessageId, selected: Vec<Selected>, change: MemberChange) -> Bytes {
+    let selected = selected.into_iter().map(|Selected { recipient, members }| pb::Selected {
+        recipient,
+        addresses: members.unwrap_or_default(),
+    });
+    let mut members =
+        pb::Members { message: Some(write_id(id)), selected: selected.collect(), ..<_>::default() };
+    let change = match change {
+        MemberChange::Name => pb::members::Change::Name,
+        MemberChange::Hold => pb::members::Change::Hold,
+        MemberChange::Release { due, ends_quarantine } => {
+            members.due_ms = due.0;
+            members.ends_quarantine = ends_quarantine;
+            pb::members::Change::Release
+        }
+    };
+    members.set_change(change);
+    encode(Kind::Members(members))
+}
+
 pub(super) fn edit(id: MessageId, recipient: u32, address: &str, due: UnixMs) -> Bytes {
     encode(Kind::Edit(pb::Edit {
         message: Some(write_id(id)),
@@ -452,7 +498,11 @@ pub(super) fn carry_with_rest(
     }
     carry.record_chunks = rest.count;
     carry.record_checksum = rest.checksum;
-    encode(Kind::Carry(carry))
+    let kind = Kind::Carry(carry);
+    // The chunks have the holds, but only this entry applies them.
+    let has_holds = message.recipients.iter().any(RecipientEntry::has_held_member);
+    let version = if has_holds { MEMBERS_VERSION } else { required_version(&kind) };
+    pb::SpoolEntry { version, kind: Some(kind) }.encode_to_vec().into()
 }
 
 fn write_carry(
@@ -580,6 +630,10 @@ fn needs_waits_version(outcome: &pb::Outcome) -> bool {
         || outcome.results.iter().any(|result| result.began_ms.is_some() || result.has_siblings)
 }
 
+pub(super) fn has_held_member(record: &pb::Record) -> bool {
+    record.recipients.iter().any(|it| it.held || it.waits.iter().any(|wait| wait.held))
+}
+
 fn is_held(created: &pb::Created) -> bool {
     created.envelope.as_ref().is_some_and(|envelope| envelope.quarantine.is_some())
 }
@@ -606,6 +660,9 @@ fn required_version(kind: &Kind) -> u32 {
 
     // The arms go from the highest version to the lowest, because the first match wins.
     match kind {
+        Kind::Members(_) => MEMBERS_VERSION,
+        Kind::Expand(e) if !e.replaces.is_empty() => MEMBERS_VERSION,
+        _ if record.is_some_and(has_held_member) => MEMBERS_VERSION,
         Kind::Wake(_) => WAITS_VERSION,
         Kind::Outcome(e) if needs_waits_version(e) => WAITS_VERSION,
         Kind::Outcome(e) if e.creates.iter().any(|created| created.once || created.chunks > 0) => {

@@ -148,7 +148,7 @@ mod tests {
                     let address = if has_address { "l@x".to_owned() } else { String::new() };
                     let from = Expansion { recipient, address, ..Expansion::default() };
                     let (message, into) = (id(n), recipients(count));
-                    expand(&Expand { message, from, into, due, first, partial: false })
+                    expand(&Expand { replaces: Vec::new(), message, from, into, due, first, partial: false })
                 }
             ),
             1 => (0..3_u64).prop_map(handover),

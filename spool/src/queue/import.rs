@@ -38,7 +38,16 @@ impl Import {
         let record = pb::Record::decode(record)
             .map_err(|error| format!("the record of {id} cannot be decoded: {error}"))?;
         // No attempt of the former cluster runs any more.
-        let record = pb::Record { begun: false, ..record };
+        let mut record = pb::Record { begun: false, ..record };
+        // An import loses the states of single members, so a hold extends to the whole message.
+        if entry::has_held_member(&record) {
+            record.held = true;
+            record.envelope.iter_mut().for_each(|envelope| envelope.quarantine = None);
+            for recipient in &mut record.recipients {
+                recipient.held = false;
+                recipient.waits.clear();
+            }
+        }
         let decoded = entry::read_record(record.clone()).map_err(|error| error.to_string())?;
 
         let open = decoded.recipients.into_iter().filter(RecipientEntry::is_open);

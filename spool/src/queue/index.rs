@@ -546,11 +546,12 @@ impl Index {
     ///
     /// This ends the message's grace, so an operator's release or the former leader's last outcome
     /// takes effect at once. A caller that wants the grace to go on calls [`Self::add_to_grace`].
-    fn replace(&mut self, old: &Head, message: QueuedMessage, tried: AttemptFlags) -> bool {
+    fn replace(&mut self, old: &Head, mut message: QueuedMessage, tried: AttemptFlags) -> bool {
         if !message.recipients.iter().any(RecipientEntry::is_open) {
             self.remove(message.id);
             return true;
         }
+        message.hold_if_all_members_are();
 
         let Some(key) = Key::of(message.id) else { return false };
         // Rescheduling makes the backlog forget that the message was tried, so that is restored.

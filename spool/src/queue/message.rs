@@ -93,6 +93,11 @@ pub struct RecipientEntry {
     /// The retry state of each address, if several are left. `attempts`, `last_error`, `reason` and
     /// `next_due` are then a summary of these states.
     pub waits: BTreeMap<String, Wait>,
+    /// The key of the only address that is left. It is empty if there are `waits`, or if that address
+    /// is unknown or the recipient's own.
+    pub final_address: String,
+    /// An operator holds all its addresses.
+    pub is_held: bool,
     /// The position in [`QueuedMessage::expansions`] of the expansion that created this recipient.
     /// It is `None` for a recipient from the envelope.
     pub expansion: Option<u32>,
@@ -114,6 +119,8 @@ impl RecipientEntry {
             done: BTreeSet::new(),
             failed: BTreeSet::new(),
             waits: BTreeMap::new(),
+            final_address: String::new(),
+            is_held: false,
             expansion: None,
         }
     }
@@ -143,6 +150,17 @@ impl RecipientEntry {
     pub fn is_open(&self) -> bool {
         matches!(self.state, RecipientState::New | RecipientState::Deferred)
     }
+
+    /// Returns when it is tried next, unless it is finished or held.
+    #[must_use]
+    pub fn due(&self) -> Option<UnixMs> {
+        (self.is_open() && !self.is_held).then_some(self.next_due)
+    }
+
+    #[must_use]
+    pub fn is_due(&self, now: UnixMs) -> bool {
+        self.due().is_some_and(|due| due <= now)
+    }
 }
 
 /// An expansion to record.
@@ -161,6 +179,8 @@ pub struct Expand {
     pub first: u32,
     /// More recipients of this expansion follow in another entry.
     pub partial: bool,
+    /// If an operator redirects some members of the recipient, their keys.
+    pub replaces: Vec<String>,
 }
 
 /// Place of a message's body.
@@ -395,6 +415,13 @@ impl QueuedMessage {
     pub fn is_held_as_spam(&self) -> bool {
         self.state == MessageState::Held
             && self.envelope.quarantine.as_ref().is_some_and(|it| it.is_spam)
+    }
+
+    /// Returns the recipients who have the message in their quarantine. An operator's hold takes it
+    /// out of there.
+    pub fn quarantined(&self) -> impl Iterator<Item = &RecipientEntry> {
+        let all = if self.is_held_as_spam() { &self.recipients[..] } else { &[] };
+        all.iter().filter(|entry| entry.is_open() && !entry.has_held_member())
     }
 
     /// Whether the message is known to come from neither a user nor a host of this site.

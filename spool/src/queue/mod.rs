@@ -15,6 +15,7 @@ mod imports;
 mod index;
 mod machine;
 mod marks;
+mod members;
 #[cfg(any(test, feature = "simulation"))]
 pub mod memory;
 mod message;
@@ -41,10 +42,11 @@ pub use carry::CarryError;
 pub use checkpoint::Checkpoints;
 pub use derive::Draft;
 pub use entry::reason::{read_reason, take_obstacle, write_reason, write_reason_at};
-pub use entry::{DERIVE_VERSION, WAITS_VERSION};
+pub use entry::{DERIVE_VERSION, MEMBERS_VERSION, WAITS_VERSION};
 pub use import::Import;
 pub use index::{Class, ClassTotal, Recipients, Summary, quarantine_key};
 pub use machine::accepted_total;
+pub use members::{Member, MemberChange, Selected};
 pub use message::{
     AddressOutcome, AddressStatus, AttemptOutcome, Body, Created, Expand, FormerId, MessageState,
     QueuedMessage, RecipientEntry, RecipientState, Turn,

@@ -5,6 +5,7 @@ use ppsw_base::{Envelope, MessageId, PartitionId};
 
 use super::{
     entry::Change,
+    members::MemberChange,
     message::{AttemptOutcome, Expand},
 };
 
@@ -66,7 +67,11 @@ impl<'a> MessageChange<'a> {
             Change::Edit { id, recipient, address, .. } => {
                 Self::Redirected { id: *id, recipient: *recipient, address }
             }
-            Change::Chunk { .. }
+            Change::Members { id, change: MemberChange::Release { .. }, .. } => {
+                Self::Released { id: *id }
+            }
+            Change::Members { .. }
+            | Change::Chunk { .. }
             | Change::RecordChunk { .. }
             | Change::Abort { .. }
             | Change::Carry { .. }

@@ -42,6 +42,8 @@ pub struct Wait {
     pub error: String,
     pub reason: Reason,
     pub obstacle: Option<Box<Obstacle>>,
+    /// An operator holds it, so it is not tried when it is due.
+    pub is_held: bool,
 }
 
 /// The facts of a [`Wait`] by which an address is scheduled.
@@ -50,6 +52,7 @@ pub struct Schedule {
     pub due: UnixMs,
     pub attempts: u32,
     pub reason: Reason,
+    pub is_held: bool,
 }
 
 /// One of the addresses that a recipient leads to.
@@ -74,6 +77,11 @@ impl FinalAddress {
 }
 
 impl Schedule {
+    #[must_use]
+    pub fn is_due(&self, now: UnixMs) -> bool {
+        !self.is_held && self.due <= now
+    }
+
     /// Whether the address must be left alone, because it may have the message already.
     #[must_use]
     pub fn is_parked(&self, now: UnixMs) -> bool {
@@ -91,14 +99,19 @@ impl Schedule {
 }
 
 impl Wait {
-    fn wake(&mut self, due: UnixMs) {
+    pub(super) fn wake(&mut self, due: UnixMs) {
         if !self.schedule().is_parked(due) {
             self.due = due;
         }
     }
 
-    const fn schedule(&self) -> Schedule {
-        Schedule { due: self.due, attempts: self.attempts, reason: self.reason }
+    pub(super) const fn schedule(&self) -> Schedule {
+        Schedule {
+            due: self.due,
+            attempts: self.attempts,
+            reason: self.reason,
+            is_held: self.is_held,
+        }
     }
 }
 
@@ -129,8 +142,13 @@ impl RecipientEntry {
         self.obstacle.as_deref().into_iter().chain(of_waits)
     }
 
-    const fn own_schedule(&self) -> Schedule {
-        Schedule { due: self.next_due, attempts: self.attempts, reason: self.reason }
+    pub(super) const fn own_schedule(&self) -> Schedule {
+        Schedule {
+            due: self.next_due,
+            attempts: self.attempts,
+            reason: self.reason,
+            is_held: self.is_held,
+        }
     }
 
     /// Sets the due time of all addresses that are not parked.
@@ -151,21 +169,39 @@ impl RecipientEntry {
         if self.waits.contains_key(OTHERS) {
             return;
         }
-        let mut others = Wait { due: self.next_due, ..Wait::default() };
         // Without waits, the recipient's own fields describe all of its addresses, so the new wait
         // takes them over. Otherwise they summarise the known addresses, whose errors and attempts
         // do not apply to the others.
-        if self.waits.is_empty() {
-            others.attempts = self.attempts;
-            others.error.clone_from(&self.last_error);
-            others.reason = self.reason;
-            others.obstacle = self.obstacle.take();
-        }
+        let others = if self.waits.is_empty() {
+            self.final_address.clear();
+            self.take_own_wait()
+        } else {
+            Wait { due: self.next_due, is_held: self.is_held, ..Wait::default() }
+        };
         self.waits.insert(OTHERS.to_owned(), others);
     }
 
+    /// Gives the only address a wait, so that one change can serve both forms of a recipient.
+    /// [`Self::summarise_waits`] reverses this.
+    pub(super) fn spread_waits(&mut self) {
+        if self.waits.is_empty() {
+            let wait = self.take_own_wait();
+            self.waits.insert(std::mem::take(&mut self.final_address), wait);
+        }
+    }
+
+    fn take_own_wait(&mut self) -> Wait {
+        let Schedule { due, attempts, reason, is_held } = self.own_schedule();
+        let error = self.last_error.clone();
+        Wait { due, attempts, error, reason, obstacle: self.obstacle.take(), is_held }
+    }
+
+    fn set_final_address(&mut self, key: String) {
+        self.final_address = if key == self.recipient.address { String::new() } else { key };
+    }
+
     /// Returns the wait of an address. If it has none, it gets a copy of the one for [`OTHERS`].
-    fn get_or_insert_wait(&mut self, address: &str) -> &mut Wait {
+    pub(super) fn get_or_insert_wait(&mut self, address: &str) -> &mut Wait {
         self.ensure_others_wait();
         let others = self.waits.get(OTHERS).cloned().unwrap_or_default();
         self.waits.entry(address.to_owned()).or_insert(others)
@@ -173,12 +209,14 @@ impl RecipientEntry {
 
     /// Summarises the waits in the recipient's own fields. If only one wait is left, the summary
     /// replaces it.
-    fn summarise_waits(&mut self) {
+    pub(super) fn summarise_waits(&mut self) {
         let waits = self.waits.values();
-        let Some(earliest) = waits.clone().map(|wait| wait.due).min() else { return };
-        self.next_due = earliest;
+        // A held address counts only if all are held.
+        let Some(first) = waits.clone().min_by_key(|wait| (wait.is_held, wait.due)) else { return };
+        self.next_due = first.due;
+        self.is_held = first.is_held;
         let attempts = waits.clone().map(|wait| wait.attempts).max().unwrap_or(0);
-        self.attempts = attempts.max(1);
+        self.attempts = attempts.max(u32::from(self.state != RecipientState::New));
         // Show the error of the address that is retried next. An untried one is often due earlier,
         // but has no error to show.
         if let Some(wait) = waits.filter(|wait| wait.attempts > 0).min_by_key(|wait| wait.due) {
@@ -187,8 +225,11 @@ impl RecipientEntry {
         }
 
         self.obstacle = None;
-        if self.waits.len() == 1 {
-            self.obstacle = self.waits.pop_first().and_then(|(_, wait)| wait.obstacle);
+        if self.waits.len() == 1
+            && let Some((key, wait)) = self.waits.pop_first()
+        {
+            self.obstacle = wait.obstacle;
+            self.set_final_address(key);
         }
     }
 
@@ -200,6 +241,9 @@ impl RecipientEntry {
     /// Notes that an address was delivered, or has failed for good.
     fn note_final_result(&mut self, result: &AddressOutcome) {
         self.done.insert(result.address.clone());
+        if self.final_address == result.address {
+            self.final_address.clear();
+        }
         if result.verdict == AddressStatus::Failed {
             self.failed.insert(result.address.clone());
             self.note_error(result);
@@ -235,8 +279,9 @@ impl RecipientEntry {
         let only_delivers = results.iter().all(|result| result.verdict == AddressStatus::Delivered);
         // The log does not store `has_siblings` for a delivery, so existing waits are the only sign
         // that there are other addresses. Recording such a result for the whole recipient would
-        // erase their waits.
+        // erase their waits. No result may erase a hold.
         let is_per_address = results.iter().any(|result| result.has_siblings)
+            || self.waits.values().any(|wait| wait.is_held)
             || (only_delivers && !self.waits.is_empty());
         if is_per_address {
             for result in results {
@@ -266,6 +311,11 @@ impl RecipientEntry {
                     earliest_due = Some(next_due.min(earliest_due.unwrap_or(next_due)));
                     self.note_error(result);
                     self.obstacle.clone_from(&result.obstacle);
+                    // Only a transaction's result says reliably that there is no other address. In
+                    // the form for older nodes, it lacks both `began` and `has_siblings`.
+                    if result.began.is_some() {
+                        self.set_final_address(result.address.clone());
+                    }
                 }
                 AddressStatus::Delivered | AddressStatus::Failed => self.note_final_result(result),
             }
@@ -274,13 +324,15 @@ impl RecipientEntry {
     }
 
     /// Closes the recipient, and drops the state that only further attempts would need.
-    fn finish(&mut self) {
+    pub(super) fn finish(&mut self) {
         let own_address = &self.recipient.address;
         self.state =
             if self.failed.is_empty() { RecipientState::Delivered } else { RecipientState::Failed };
         self.waits.clear();
         self.obstacle = None;
         self.paused_until = UnixMs(0);
+        self.final_address = String::new();
+        self.is_held = false;
         // A recipient that the SMTP server accepted keeps its finished addresses, because other
         // recipients may lead to them, too. Its own address is implied.
         if self.expansion.is_some() {
@@ -307,20 +359,8 @@ fn due_after_deferral(result: &AddressOutcome, stored: Schedule, next_due: UnixM
 }
 
 impl QueuedMessage {
-    fn open_recipient_mut(&mut self, recipient: u32) -> Option<&mut RecipientEntry> {
+    pub(super) fn open_recipient_mut(&mut self, recipient: u32) -> Option<&mut RecipientEntry> {
         self.recipients.get_mut(recipient as usize).filter(|entry| entry.is_open())
-    }
-
-    /// Returns those of `recipients` that have a parked address, which is one for which a former
-    /// leader still awaits the next hop's reply.
-    pub fn parked<'a>(
-        &'a self,
-        recipients: &'a [u32],
-        now: UnixMs,
-    ) -> impl Iterator<Item = &'a RecipientEntry> {
-        let named = recipients.iter().filter_map(|number| self.recipients.get(*number as usize));
-        let open = named.filter(|entry| entry.is_open());
-        open.filter(move |entry| entry.schedules().any(|(_, schedule)| schedule.is_parked(now)))
     }
 
     /// Updates the message with the results of an attempt.
@@ -338,7 +378,10 @@ impl QueuedMessage {
 
         for FinalAddress { recipient, address } in &outcome.obsolete {
             if let Some(entry) = self.open_recipient_mut(*recipient) {
-                entry.waits.remove(address);
+                // A member stays held while its alias cannot be resolved, or leads elsewhere.
+                if address == OTHERS || entry.waits.get(address).is_none_or(|wait| !wait.is_held) {
+                    entry.waits.remove(address);
+                }
                 // The next loop must summarise this recipient too, even if it has no results.
                 results_by_recipient.entry(*recipient).or_default();
             }

@@ -17,6 +17,7 @@ mod grace;
 mod log_stdout;
 mod mail_log;
 mod manager_pages;
+mod members;
 mod new_site;
 mod operators;
 mod owners;

@@ -24,6 +24,7 @@ mod milters;
 mod one_address;
 mod peers;
 mod reputation;
+mod resets;
 mod satellite;
 mod senders;
 mod sendmail;

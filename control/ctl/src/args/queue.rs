@@ -9,7 +9,7 @@ use crate::age;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueCommand {
-    /// Count recipients by domain.
+    /// Count the waiting addresses by domain.
     Summary(Filter),
     /// Show the 50 largest groups of waiting messages, and why the oldest message of each waits.
     Groups {
@@ -59,8 +59,7 @@ pub(crate) enum Grouping {
     Reason,
 }
 
-/// The messages that a command changes. With --recipient, --domain or --cause, `bounce`, `drop` and `redirect` change only the matching
-/// recipients.
+/// The mail that a command changes. With --recipient, --domain, --state or --cause, it changes only the matching addresses.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub(crate) struct Selection {
     #[command(flatten)]
@@ -77,7 +76,7 @@ pub(crate) struct Selection {
     /// Show how many messages would be changed, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Create a standing rule: for this time, `hold`, `bounce`, `drop` or `redirect` each matching message when its delivery is due.
+    /// Create a standing rule: for this time, `hold`, `bounce`, `drop` or `redirect` all matching mail, whether it waits already or arrives later.
     /// Held messages stay held when the rule ends.
     #[arg(long, visible_alias = "for", value_name = "TIME", value_parser = age::duration)]
     pub(crate) standing: Option<Duration>,
@@ -91,10 +90,10 @@ pub(crate) struct Filter {
     /// Envelope sender: an address, `@example.org` for a whole domain, or `<>` for bounces. `*` matches any characters.
     #[arg(long, value_name = "ADDRESS", value_parser = Pattern::sender)]
     pub(crate) sender: Option<Pattern>,
-    /// Envelope recipient: an address, or `@example.org` for a whole domain. `*` matches any characters.
+    /// Recipient, or a final address behind it: an address, or `@example.org` for a whole domain. `*` matches any characters.
     #[arg(long, value_name = "ADDRESS", value_parser = Pattern::recipient)]
     pub(crate) recipient: Option<Pattern>,
-    /// Domain of a recipient; `*` matches any characters.
+    /// Domain of a recipient, or of a final address behind it; `*` matches any characters.
     #[arg(long, value_parser = Pattern::domain)]
     pub(crate) domain: Option<Pattern>,
     /// Authenticated user, or `<>` for none; `*` matches any characters.

@@ -3,9 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use ppsw_base::{Reason, Status};
-use ppsw_spool::queue::{
-    Class, MessageState, QueuedMessage, RecipientEntry, RecipientState, Recipients,
-};
+use ppsw_spool::queue::{Class, Member, MessageState, QueuedMessage, RecipientState, Recipients};
 
 /// Why a recipient is still in the queue. A hold takes precedence over the last attempt's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,20 +34,23 @@ const NAMES: [(Cause, &str); 6] = [
 ];
 
 impl Cause {
-    /// Returns the cause for one recipient. `is_locked` says whether the sending user is locked.
-    pub(super) fn of(message: &QueuedMessage, recipient: &RecipientEntry, is_locked: bool) -> Self {
-        let is_held = message.state == MessageState::Held;
-        let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam());
-        hold.unwrap_or_else(|| Self::of_last_attempt(recipient.state, recipient.reason))
+    /// Returns the cause for one member. `is_locked` says whether the sending user is locked.
+    pub(super) fn of(message: &QueuedMessage, member: &Member<'_>, is_locked: bool) -> Self {
+        let by_operator = member.schedule.is_held;
+        let is_held = by_operator || message.state == MessageState::Held;
+        let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam() && !by_operator);
+        hold.unwrap_or_else(|| Self::of_last_attempt(member.state, member.schedule.reason))
     }
 
-    /// Like [`Self::of`], for recipients that the queue counts together in a class of messages.
+    /// Like [`Self::of`], for members that the queue counts together in a class of messages.
     pub(super) fn in_class(class: &Class, recipients: &Recipients, is_locked: bool) -> Self {
-        let hold = Self::of_hold(is_locked, class.is_held, class.is_held_as_spam);
+        let by_operator = recipients.is_held;
+        let is_held = by_operator || class.is_held;
+        let hold = Self::of_hold(is_locked, is_held, class.is_held_as_spam && !by_operator);
         hold.unwrap_or_else(|| Self::of_last_attempt(recipients.state, recipients.reason))
     }
 
-    /// Returns the cause that keeps the whole message from being delivered, if there is one.
+    /// Returns the cause that keeps a member from being tried, if there is one.
     fn of_hold(is_locked: bool, is_held: bool, is_spam: bool) -> Option<Self> {
         if is_locked {
             return Some(Self::Locked);

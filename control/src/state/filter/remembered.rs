@@ -8,7 +8,7 @@ use std::{
 };
 
 use ppsw_base::{MessageId, PartitionId};
-use ppsw_spool::queue::RecipientEntry;
+use ppsw_spool::queue::Member;
 
 const LIFETIME: Duration = Duration::from_secs(3_600);
 
@@ -21,23 +21,26 @@ const RECIPIENTS_MAX: usize = 2_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Selection {
     pub(crate) partitions: Vec<PartitionId>,
-    /// The message and the checksum of the address, so that a redirected recipient no longer
+    /// The message and the checksum of the member's names, so that a redirected recipient no longer
     /// matches. [`Selections::insert`] sorts them for a binary search.
     recipients: Vec<(MessageId, u32)>,
 }
 
 impl Selection {
-    pub(crate) fn add(&mut self, message: MessageId, recipient: &RecipientEntry) {
-        self.recipients.push(key(message, recipient));
+    pub(crate) fn add(&mut self, message: MessageId, member: &Member<'_>) {
+        self.recipients.push(key(message, member, member.key));
     }
 
-    pub(super) fn has(&self, message: MessageId, recipient: &RecipientEntry) -> bool {
-        self.recipients.binary_search(&key(message, recipient)).is_ok()
+    /// A recipient that had not been routed yet stands for all members that it has got since.
+    pub(super) fn has(&self, message: MessageId, member: &Member<'_>) -> bool {
+        let has = |name| self.recipients.binary_search(&key(message, member, name)).is_ok();
+        has(member.key) || has("")
     }
 }
 
-fn key(message: MessageId, entry: &RecipientEntry) -> (MessageId, u32) {
-    (message, crc32c::crc32c(entry.recipient.address.as_bytes()))
+fn key(message: MessageId, member: &Member<'_>, name: &str) -> (MessageId, u32) {
+    let of_recipient = crc32c::crc32c(member.entry.recipient.address.as_bytes());
+    (message, crc32c::crc32c_append(of_recipient, name.as_bytes()))
 }
 
 /// The selections that wait for a confirmation, the oldest first.

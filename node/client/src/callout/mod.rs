@@ -44,7 +44,7 @@ use crate::{
     hosts::{AddressPicker, HostAddress, host_addresses},
     open::open,
     pool::SessionPool,
-    race::{RacedConnector, race},
+    race::{RacedConnector, Rival, race},
     secured::TlsPolicySources,
     session::{ConnectionKey, OpenLimits, RemoteServer, Session, SessionError, quit_all},
     sts::StsPolicies,
@@ -316,27 +316,24 @@ impl CalloutClient {
         let permit = self.permits.take(first.address.ip(), request.calls_back).await;
         let is_direct = request.destination.client.via.is_none();
         let may_race = permit.is_ok() && is_direct && !self.pool.has_idle_session(first.address);
-        let Some(rival) = picker.other_family_address(&first, |host| self.is_up(host)) else {
-            return ChosenAddress { host: first, raced: None, permit };
-        };
-        if !may_race {
+        let hosts = picker.rivals(&first, |host| self.is_up(host));
+        if !may_race || hosts.is_empty() {
             return ChosenAddress { host: first, raced: None, permit };
         }
 
         let limit = request.options.connect_timeout.unwrap_or(request.options.command_timeout);
-        // Each pair is a source address, which is left to the system, and a server address.
-        let ends = (None, first.address);
-        let rival_ends = (None, rival.address);
-        let raced = if self.pool.has_idle_session(rival.address) {
-            None
-        } else {
-            Some(race(&self.connector, ends, rival_ends, limit).await)
-        };
-        if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
-            return ChosenAddress { host: first, raced, permit };
-        }
+        // The source addresses are left to the system.
+        let rivals = Vec::from_iter(hosts.iter().map(|host| Rival {
+            ends: (None, host.address),
+            has_idle_session: self.pool.has_idle_session(host.address),
+        }));
+        let raced = race(&self.connector, (None, first.address), &rivals, limit).await;
+        let winner =
+            hosts.into_iter().find(|it| it.address == raced.to && it.address != first.address);
+        let raced = Some(raced);
+        let Some(rival) = winner else { return ChosenAddress { host: first, raced, permit } };
 
-        // The rival has won or has an idle session, so its permit replaces that of `first`.
+        // The rival has won, so its permit replaces that of `first`.
         drop(permit);
         picker.swap_with(first, &rival);
         let permit = self.permits.take(rival.address.ip(), request.calls_back).await;

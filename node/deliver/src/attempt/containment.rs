@@ -17,8 +17,7 @@ use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, UnixMs, lru_cache}
 use ppsw_control::Verb;
 use ppsw_observe::maillog::{AddressEvent, OperatorEvent};
 use ppsw_spool::queue::{
-    AddressOutcome, AddressStatus, AttemptOutcome, MessageState, QueuedMessage, RecordError,
-    Replica,
+    AddressOutcome, AddressStatus, MessageState, QueuedMessage, RecordError, Replica,
 };
 use ppsw_sys::{
     blocking,
@@ -238,18 +237,12 @@ async fn defer(
     let Some(message) = replica.get(id) else { return Ok(()) };
     let now = context.deps.clock.now();
     let next_due = now.plus(delay);
-    let recipients = (0_u32..).zip(&message.recipients);
-    let due = recipients.filter(|(_, entry)| entry.is_open() && entry.next_due < next_due);
+    let due = message.members().filter(|member| member.schedule.is_due(next_due));
     let reason = Reason::Local { status: Status::SYSTEM.in_class(4) };
-    let results = due.map(|(recipient, entry)| {
-        let verdict = AddressStatus::Deferred { next_due };
-        AddressOutcome::of_recipient(recipient, entry, verdict, PANIC_TEXT.to_owned(), reason)
-    });
-    let results: Vec<AddressOutcome> = results.collect();
     let outcome =
-        AttemptOutcome { message: id, results: results.clone(), ..AttemptOutcome::default() };
-    replica.record(outcome, OPERATE_TIMEOUT).await?;
-    log_deferrals(context, &message, &results, next_due);
+        message.outcome_for(due, &AddressStatus::Deferred { next_due }, PANIC_TEXT, reason);
+    replica.record(&outcome, OPERATE_TIMEOUT).await?;
+    log_deferrals(context, &message, &outcome.results, next_due);
     Ok(())
 }
 

@@ -22,8 +22,8 @@ use super::{plan::Plan, result::AddressResult};
 #[derive(Default)]
 pub(super) struct Ledger {
     /// For each recipient, the keys of all addresses that it led to when it was last routed.
-    keys_by_recipient: BTreeMap<u32, Vec<String>>,
-    delivered_keys: HashSet<String>,
+    pub(super) keys_by_recipient: BTreeMap<u32, Vec<String>>,
+    pub(super) delivered_keys: HashSet<String>,
     /// The keys that have been deferred or have failed since they were last planned.
     recorded_keys: HashSet<String>,
     /// The number of plans that have been added.

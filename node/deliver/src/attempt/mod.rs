@@ -24,6 +24,7 @@ pub(crate) mod ledger;
 pub mod loops;
 mod meeting;
 mod named_hop;
+mod naming;
 mod next_sender;
 mod not_before;
 pub(crate) mod outages;

@@ -274,7 +274,7 @@ impl Plan {
 pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
     let mut due = Vec::new();
     for (number, entry) in (0_u32..).zip(&message.recipients) {
-        if entry.is_open() && entry.next_due <= now {
+        if entry.is_due(now) {
             due.push(number);
         }
     }
@@ -325,7 +325,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             let key = target.key();
             let schedule = entry.schedule_of(&key);
             let is_finished = plan.delivered_keys.contains(&key) || entry.done.contains(&key);
-            if is_finished || schedule.due > routed_at {
+            if is_finished || !schedule.is_due(routed_at) {
                 continue;
             }
 
@@ -398,7 +398,7 @@ fn sort_position(order: &[String], delivery: &Delivery) -> usize {
 /// Returns the keys of the addresses that have received the message, so that nobody gets it twice
 /// when a second alias leads to the same address later. An address that has failed, or was dropped,
 /// is tried again for another recipient.
-fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
+pub(crate) fn delivered_keys(message: &QueuedMessage) -> HashSet<String> {
     let mut delivered = HashSet::new();
     for entry in &message.recipients {
         // Earlier versions recorded domains as they were written.
@@ -680,6 +680,7 @@ impl<'a> Expansions<'a> {
         self.recipient_count = count;
         self.newly_expanded.insert(from.address.clone());
         Admission::Accepted(Expand {
+            replaces: Vec::new(),
             message: self.message.id,
             from,
             into: new_members,
@@ -699,7 +700,7 @@ fn canonical_key(key: &str) -> String {
 
 /// Returns the sender for a target. A bounce keeps its null sender whatever `errors-to` says:
 /// otherwise it could be bounced in turn.
-fn return_path(message: &QueuedMessage, number: u32, target: &Target) -> String {
+pub(crate) fn return_path(message: &QueuedMessage, number: u32, target: &Target) -> String {
     let sender = &message.envelope.sender;
     if sender.is_empty() {
         return String::new();

@@ -9,7 +9,11 @@
 //! A *round* is a set of addresses that are routed and sent together. An attempt to deliver a
 //! message can run several rounds at once.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{
+    collections::HashSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use ppsw_base::UnixMs;
@@ -152,6 +156,14 @@ impl Attempt<'_> {
             running.review_by(next_due);
         }
         ledger.add_plan(&mut plan);
+        let ordered = self.ordered_addresses(&message, plan.addresses());
+        if !ordered.is_empty() {
+            // The next attempt applies the rule, once the queue knows the addresses that it is about.
+            let is_named = Box::pin(self.name_members(&mut ledger, &message, &ordered)).await;
+            self.is_closing.store(true, Ordering::Relaxed);
+            running.cancel(self.now());
+            return Err(if is_named { AttemptEnd::Done } else { AttemptEnd::Postponed });
+        }
         let round = Arc::new(Round::new(plan));
         running.add_round(Arc::clone(&round));
         Ok(Some(Admitted { message, round }))
@@ -224,5 +236,6 @@ async fn route_whole(
 fn first_due_after(message: &QueuedMessage, time: UnixMs) -> Option<UnixMs> {
     let open = message.recipients.iter().filter(|recipient| recipient.is_open());
     let schedules = open.flat_map(|recipient| recipient.schedules());
-    schedules.map(|(_, schedule)| schedule.due).filter(|due| *due > time).min()
+    let unheld = schedules.filter(|(_, schedule)| !schedule.is_held);
+    unheld.map(|(_, schedule)| schedule.due).filter(|due| *due > time).min()
 }

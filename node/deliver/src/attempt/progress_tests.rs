@@ -69,6 +69,8 @@ fn message(address: &str, notify: &str) -> QueuedMessage {
         expansion: None,
         failed: <_>::default(),
         waits: <_>::default(),
+        final_address: String::new(),
+        is_held: false,
     };
     QueuedMessage {
         id: MessageId { second: 1, counter: 1, node: 1 },

@@ -67,6 +67,10 @@ impl Attempt<'_> {
             waiting_indexes.iter().filter_map(|number| round.plan.deliveries.get(*number));
         let attempt_end = self.warn_or_expire_waiting(&mut ledger, routing, waiting, &mut results);
         let recorded = self.record(&mut ledger, routing, &results, moment).await;
+        if recorded.is_ok() && attempt_end == AttemptEnd::Waiting {
+            // Boxed, so that the future of every attempt does not grow.
+            Box::pin(self.name_waiting(&mut ledger, round, &waiting_indexes)).await;
+        }
         if recorded.is_err() {
             // A further round would deliver to these addresses again.
             self.is_closing.store(true, Ordering::Relaxed);
@@ -76,6 +80,15 @@ impl Attempt<'_> {
         match recorded {
             Ok(()) => attempt_end,
             Err(why) => self.report_unrecorded(&why).await,
+        }
+    }
+
+    /// Lets the queue show the addresses of these deliveries, which wait for a slot.
+    async fn name_waiting(&self, ledger: &mut Ledger, round: &Round, indexes: &[usize]) {
+        let waiting = indexes.iter().filter_map(|index| round.plan.deliveries.get(*index));
+        let addresses = Vec::from_iter(waiting.flat_map(|delivery| &delivery.addresses));
+        if let Some(message) = self.reread() {
+            self.name_members(ledger, &message, &addresses).await;
         }
     }
 

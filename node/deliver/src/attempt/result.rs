@@ -328,7 +328,7 @@ impl AttemptContext<'_> {
         numbers.filter_map(|number| self.message.recipients.get(*number as usize)).any(|entry| {
             entry.is_open()
                 && !entry.done.contains(&address.key)
-                && entry.schedule_of(&address.key).due <= self.now
+                && entry.schedule_of(&address.key).is_due(self.now)
         })
     }
 }

@@ -66,7 +66,7 @@ impl FinalDot {
         self.is_unanswered.store(false, Ordering::SeqCst);
     }
 
-    fn was_sent(&self) -> bool {
+    pub(crate) fn was_sent(&self) -> bool {
         self.was_sent.load(Ordering::SeqCst)
     }
 

@@ -10,14 +10,13 @@ use std::{
 };
 
 use ppsw_base::{MutexExt as _, Reason};
-use ppsw_spool::queue::{AddressStatus, AttemptOutcome, MessageState};
+use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Member, MessageState, QueuedMessage};
 use ppsw_sys::limits::FENCE_POLL;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{Attempt, ledger::outcome_of, record::record, result::AddressResult};
-use crate::operations::standing_rules::standing_order;
+use super::{Attempt, ledger::outcome_of, plan::Address, record::record, result::AddressResult};
 
 /// The shortest time between the starts of two rounds.
 const ROUND_PAUSE: Duration = Duration::from_millis(800);
@@ -63,13 +62,48 @@ impl Attempt<'_> {
         if latest.checked_rules.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, &rules)) {
             return false;
         }
-        if standing_order(&rules, &latest.message, self.now()).is_some() {
+        let rounds = self.running.rounds();
+        let deliveries = rounds.iter().flat_map(|round| &round.plan.deliveries);
+        let unsent = deliveries.filter(|it| !it.final_dot.was_sent()).flat_map(|it| &it.addresses);
+        if rules.about(&latest.message, self.now()).is_some()
+            || !self.ordered_addresses(&latest.message, unsent).is_empty()
+        {
             // Otherwise each remaining transaction of a long list would repeat this search.
             self.running.cancel(self.now());
             return true;
         }
         latest.checked_rules = Some(rules);
         false
+    }
+
+    /// Returns those routed addresses to which a standing rule applies. While some node is too old to
+    /// record them, rules see only the members that the queue knows.
+    pub(super) fn ordered_addresses<'p>(
+        &self,
+        message: &QueuedMessage,
+        addresses: impl Iterator<Item = &'p Address>,
+    ) -> Vec<&'p Address> {
+        let rules = (self.context.deps.active_rules)();
+        let now = self.now();
+        if rules.ordering(now).is_empty() || !self.replica.knows_members() {
+            return Vec::new();
+        }
+        let is_ordered = |address: &&Address| {
+            address.recipients.iter().any(|&recipient| {
+                let Some(entry) = message.recipients.get(recipient as usize) else { return false };
+                let Address { key, schedule, .. } = address;
+                let member = Member {
+                    recipient,
+                    entry,
+                    key,
+                    state: entry.state,
+                    schedule: *schedule,
+                    error: "",
+                };
+                rules.would_apply(message, &member, now)
+            })
+        };
+        addresses.filter(is_ordered).collect()
     }
 
     /// Polls whether the attempt may go on, because a lease expires without an event. One poll

@@ -10,16 +10,18 @@ use std::{sync::Arc, time::Duration};
 use ppsw_base::{MessageId, UnixMs};
 use ppsw_control::{DestinationAction, QueueAction, Verb};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{MessageState, QueuedMessage, Replica};
+use ppsw_spool::queue::{
+    FinalAddress, MemberChange, MessageState, QueuedMessage, Replica, Selected,
+};
 use ppsw_sys::limits::OPERATE_TIMEOUT;
 use tokio::time::{sleep, timeout};
 
 use super::{
-    actions::{give_up, into_result, log_operator, redirect},
+    actions::{give_up, hold, into_result, log_members, log_operator, redirect},
     error::OperationError,
     release::release_copy,
 };
-use crate::{deliverer::Deliverer, scheduling::claim::Claim};
+use crate::{context::DeliveryContext, deliverer::Deliverer, scheduling::claim::Claim};
 
 /// An attempt hangs if it computes, or waits for a program, for this time without a pause.
 const HANG_TIME: Duration = Duration::from_secs(1);
@@ -28,7 +30,7 @@ const HANG_TIME: Duration = Duration::from_secs(1);
 const CLAIM_POLL: Duration = Duration::from_millis(20);
 
 impl Deliverer {
-    /// Applies an operator's verb to one message, or to these of its recipients.
+    /// Applies an operator's verb to whole recipients of a message.
     ///
     /// # Errors
     /// A text for the operator: why nothing was done, or that the result is unknown.
@@ -39,14 +41,29 @@ impl Deliverer {
         recipients: &[u32],
         action: &QueueAction,
     ) -> Result<(), String> {
-        self.apply_verb(replica, id, recipients, action).await.map_err(|error| error.to_string())
+        let selected = Vec::from_iter(recipients.iter().copied().map(Selected::whole));
+        self.operate_on(replica, id, &selected, action).await
+    }
+
+    /// Applies an operator's verb to the selected members of a message.
+    ///
+    /// # Errors
+    /// As for [`Self::operate`].
+    pub async fn operate_on(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        selected: &[Selected],
+        action: &QueueAction,
+    ) -> Result<(), String> {
+        self.apply_verb(replica, id, selected, action).await.map_err(|error| error.to_string())
     }
 
     async fn apply_verb(
         &self,
         replica: &Arc<Replica>,
         id: MessageId,
-        recipients: &[u32],
+        selected: &[Selected],
         action: &QueueAction,
     ) -> Result<(), OperationError> {
         // The lock keeps new attempts from beginning, so the mail log names the operator before it
@@ -66,43 +83,42 @@ impl Deliverer {
         let message = replica.get(id).ok_or(OperationError::NotQueued)?;
         let context = &self.dispatcher.context;
         let now = context.deps.clock.now();
-        let is_held = message.state == MessageState::Held;
         if let Some((why, _)) = context.user_lock(&message.envelope.origin.authenticated)
-            && !is_held
-            && matches!(action.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
+            && !has_hold(&message, selected)
+            && action.verb.makes_due()
         {
             return Err(OperationError::UserLocked(why));
         }
-        refuse_while_parked(&message, recipients, &action.verb, now)?;
-        refuse_in_wrong_state(&message, &action.verb)?;
+        refuse_while_parked(&message, selected, &action.verb, now)?;
+        refuse_in_wrong_state(&message, selected, &action.verb)?;
 
         match &action.verb {
-            Verb::Hold => into_result(replica.hold(id, OPERATE_TIMEOUT).await)?,
-            Verb::Retry => into_result(replica.wake_all(id, now, OPERATE_TIMEOUT).await)?,
-            Verb::Release | Verb::ReleaseQuarantined => {
-                into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
+            Verb::Hold => hold(context, replica, &message, selected, action).await,
+            Verb::Retry => retry(context, replica, &message, selected, action).await,
+            Verb::Release | Verb::ReleaseExceptSpam | Verb::ReleaseQuarantined => {
+                release(context, replica, &message, selected, action).await?;
                 self.dispatcher.containment.clear_crash_record(id);
+                Ok(())
             }
             Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
-                return release_copy(context, replica, &message, recipients, action).await;
+                release_copy(context, replica, &message, selected, action).await
             }
             Verb::Redirect { to } => {
-                return redirect(context, replica, &message, recipients, to, action).await;
+                redirect(context, replica, &message, selected, to, action).await
             }
             Verb::Bounce
             | Verb::Drop
+            | Verb::DropQuarantined
             | Verb::Reject { .. }
             | Verb::Expire
             | Verb::ExpireSilently => {
-                give_up(context, replica, &message, recipients, action).await?;
+                give_up(context, replica, &message, selected, action).await?;
                 if replica.get(id).is_none() {
                     self.dispatcher.containment.clear_crash_record(id);
                 }
-                return Ok(());
+                Ok(())
             }
         }
-        log_operator(context, &message, recipients, action);
-        Ok(())
     }
 
     /// Returns when the message will be given up, if that is known.
@@ -186,53 +202,107 @@ impl Deliverer {
     }
 }
 
-/// Returns an error if a verb does not apply, given whether and why the message is held.
-fn refuse_in_wrong_state(message: &QueuedMessage, verb: &Verb) -> Result<(), OperationError> {
+async fn retry(
+    context: &DeliveryContext,
+    replica: &Replica,
+    message: &QueuedMessage,
+    selected: &[Selected],
+    action: &QueueAction,
+) -> Result<(), OperationError> {
+    let now = context.deps.clock.now();
+    if message.is_all_in(selected) {
+        into_result(replica.wake_all(message.id, now, OPERATE_TIMEOUT).await)?;
+        log_operator(context, message, &[], action);
+        return Ok(());
+    }
+    let members = message.selected(selected);
+    let addresses = Vec::from_iter(
+        members.map(|it| FinalAddress { recipient: it.recipient, address: it.key.to_owned() }),
+    );
+    into_result(replica.wake(message.id, &addresses, now, OPERATE_TIMEOUT).await)?;
+    log_operator(context, message, selected, action);
+    Ok(())
+}
+
+/// Ends the holds that the verb may end. While some node is too old for the holds of members, there is
+/// only that of the whole message.
+async fn release(
+    context: &DeliveryContext,
+    replica: &Replica,
+    message: &QueuedMessage,
+    selected: &[Selected],
+    action: &QueueAction,
+) -> Result<(), OperationError> {
+    let due = context.deps.clock.now();
+    let ends_quarantine = action.verb != Verb::ReleaseExceptSpam || !message.is_held_as_spam();
+    let is_by_operator = action.verb != Verb::ReleaseQuarantined;
+    let is_whole = ends_quarantine && (!is_by_operator || message.is_all_in(selected));
+    let released = if is_whole && is_by_operator || !replica.knows_members() {
+        replica.release(message.id, Some(due), OPERATE_TIMEOUT).await
+    } else {
+        // Other people end only the quarantine, even if an operator holds the message at this moment.
+        let selected = if is_by_operator { selected } else { &[] };
+        let change = MemberChange::Release { due, ends_quarantine };
+        replica.change_members(message.id, selected, change, OPERATE_TIMEOUT).await
+    };
+    into_result(released)?;
+    if is_whole || !replica.knows_members() {
+        log_operator(context, message, &[], action);
+    } else {
+        log_members(context, message, selected, action, "partly released");
+    }
+    Ok(())
+}
+
+/// Whether the message or one of the selected members is held.
+fn has_hold(message: &QueuedMessage, selected: &[Selected]) -> bool {
+    message.state == MessageState::Held || message.selected(selected).any(|it| it.schedule.is_held)
+}
+
+/// Returns an error if a verb does not apply, given whether and why the members are held.
+fn refuse_in_wrong_state(
+    message: &QueuedMessage,
+    selected: &[Selected],
+    verb: &Verb,
+) -> Result<(), OperationError> {
     let is_held = message.state == MessageState::Held;
+    let members = || message.selected(selected);
     match verb {
-        Verb::Hold if is_held => Err(OperationError::AlreadyHeld),
-        Verb::Retry if is_held => Err(OperationError::Held),
-        Verb::Release
-        | Verb::ReleaseQuarantined
-        | Verb::ReleaseCopy
-        | Verb::ReleaseCopyTo { .. }
-        | Verb::Reject { .. }
-        | Verb::Expire
-        | Verb::ExpireSilently
-            if !is_held =>
-        {
+        Verb::Retry if members().next().is_none() => Err(OperationError::NotQueued),
+        Verb::Retry if is_held || members().all(|it| it.schedule.is_held) => {
+            Err(OperationError::Held)
+        }
+        Verb::Release | Verb::ReleaseExceptSpam if !has_hold(message, selected) => {
             Err(OperationError::NotHeld)
         }
-        // Rules, filters and lists record why they hold a message.
-        Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
+        Verb::Expire | Verb::ExpireSilently if !is_held => Err(OperationError::NotHeld),
+        _ if !verb.is_only_for_quarantine() => Ok(()),
+        _ if members().any(|it| message.is_held_by_operator(&it)) => {
             Err(OperationError::HeldByOperator)
         }
+        _ if !is_held => Err(OperationError::NotHeld),
+        // Rules, filters and lists record why they hold a message.
+        _ if message.envelope.quarantine.is_none() => Err(OperationError::HeldByOperator),
         _ => Ok(()),
     }
 }
 
-/// Returns an error if the verb conflicts with a *parked* recipient. A former leader has sent the
-/// message to such a recipient and still awaits the answer, so it may yet be delivered.
+/// Returns an error if the verb conflicts with a *parked* member. A former leader has sent the
+/// message to such a member and still awaits the answer, so it may yet be delivered.
 fn refuse_while_parked(
     message: &QueuedMessage,
-    recipients: &[u32],
+    selected: &[Selected],
     verb: &Verb,
     now: UnixMs,
 ) -> Result<(), OperationError> {
-    let parked = Vec::from_iter(message.parked(recipients, now));
+    let parked = message.selected(selected).filter(|it| it.schedule.is_parked(now)).count();
     let is_refused = match verb {
-        // A retry is refused only if no other address could be tried: all recipients are parked,
-        // and each has a single address left.
-        Verb::Retry => {
-            parked.len() == recipients.len() && parked.iter().all(|it| it.waits.is_empty())
-        }
+        // A retry is refused only if no other address could be tried.
+        Verb::Retry => parked == message.selected(selected).count(),
         Verb::Drop => false,
         verb => verb.is_about_recipients(),
     };
-    if is_refused && !parked.is_empty() {
-        return Err(OperationError::Parked);
-    }
-    Ok(())
+    if is_refused && parked > 0 { Err(OperationError::Parked) } else { Ok(()) }
 }
 
 /// Returns an error while the former leader may still be delivering the message after a takeover.

@@ -13,10 +13,18 @@ pub(crate) enum OperationError {
     NotHeld,
     #[error("it is held; use `release`")]
     Held,
-    #[error("an operator holds it, so only an operator can release it")]
+    #[error("an operator holds it, so only an operator can release or remove it")]
     HeldByOperator,
     #[error("it is not held as spam, so only an administrator can release it")]
     NotSpam,
+    #[error(
+        "not all addresses that it leads to are known yet; select it by its recipient, or try again after its next attempt"
+    )]
+    MembersUnknown,
+    #[error(
+        "single members can be redirected only once all nodes are upgraded; select the whole recipient"
+    )]
+    OlderNodes,
     #[error("it has already been released")]
     AlreadyReleased,
     #[error("it has no sender to notify; use `drop`")]

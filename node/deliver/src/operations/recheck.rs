@@ -86,8 +86,11 @@ impl Rechecker {
         };
         let recorded = match checked {
             RecheckResult::Clean(reason) => {
-                let action =
-                    QueueAction { verb: Verb::Release, by: ACTOR_IN_LOG.to_owned(), reason };
+                let action = QueueAction {
+                    verb: Verb::ReleaseQuarantined,
+                    by: ACTOR_IN_LOG.to_owned(),
+                    reason,
+                };
                 self.deliverer.operate(partition, message.id, &[], &action).await
             }
             RecheckResult::Suspicious(quarantine) => {

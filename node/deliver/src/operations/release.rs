@@ -11,7 +11,7 @@ use ppsw_control::{QueueAction, Verb};
 use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
 use ppsw_spool::queue::{
-    AddressOutcome, AddressStatus, AttemptOutcome, BodyReader, QueuedMessage, Replica,
+    AddressOutcome, AddressStatus, AttemptOutcome, BodyReader, QueuedMessage, Replica, Selected,
 };
 
 use super::{
@@ -51,7 +51,7 @@ pub(crate) async fn release_copy(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
-    recipients: &[u32],
+    selected: &[Selected],
     action: &QueueAction,
 ) -> Result<(), OperationError> {
     let original = &message.envelope;
@@ -60,7 +60,7 @@ pub(crate) async fn release_copy(
     if is_infected || !original.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam) {
         return Err(OperationError::NotSpam);
     }
-    let released: Vec<_> = open_recipients(message, recipients).collect();
+    let released: Vec<_> = open_recipients(message, selected).collect();
     if released.is_empty() {
         return Err(OperationError::AlreadyReleased);
     }
@@ -107,7 +107,7 @@ pub(crate) async fn release_copy(
     let is_complete = completes(message, &outcome);
     record(replica, outcome).await?;
 
-    log_operator(context, message, recipients, action);
+    log_operator(context, message, selected, action);
     context.log_created(message.id, &[copy]);
     if is_complete {
         let now = context.deps.clock.now();

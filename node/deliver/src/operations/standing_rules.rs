@@ -1,20 +1,19 @@
 //! Applies standing rules: orders of operators that stay in force for all matching mail.
 //!
-//! A rule about messages holds, redirects, bounces or drops a message in place of its delivery
-//! attempt. A rule that suspends a destination defers the addresses that are routed there. Mail of
+//! A rule about messages holds, redirects, bounces or drops their matching members in place of a
+//! delivery attempt. A rule that suspends a destination defers the addresses that are routed there. Mail of
 //! locked users is deferred in the same way.
 
 use std::{collections::HashSet, sync::Arc};
 
-use ppsw_base::{Reason, UnixMs};
+use ppsw_base::{Owner, Reason, Recipient, UnixMs};
 use ppsw_control::{ActiveRules, Order, Suspension, Verb};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::route::Destination;
-use ppsw_spool::queue::{AddressOutcome, AddressStatus, AttemptOutcome, QueuedMessage, Replica};
-use ppsw_sys::limits::OPERATE_TIMEOUT;
+use ppsw_spool::queue::{AddressStatus, QueuedMessage, RecipientEntry, Replica, Selected};
 use tracing::warn;
 
-use super::actions::{REDIRECTED_RECIPIENTS_MAX, give_up, into_result, log_operator, redirect};
+use super::actions::{REDIRECTED_RECIPIENTS_MAX, give_up, hold, redirect};
 use crate::{
     attempt::{
         plan::{Address, Delivery, Plan, UnsentAddress, UnsentReason},
@@ -26,44 +25,21 @@ use crate::{
 
 const IN_A_LOOP: &str = "standing rules redirect it in a loop";
 
-/// Returns the action that a standing rule demands for a message.
-pub(crate) fn standing_order(
-    rules: &ActiveRules,
-    message: &QueuedMessage,
-    now: UnixMs,
-) -> Option<Order> {
-    // Ignore rules that retry or release. Only a newer version can have created them.
-    rules.about(message, now).filter(|order| match order.wanted.verb {
-        Verb::Retry
-        | Verb::Release
-        | Verb::ReleaseQuarantined
-        | Verb::ReleaseCopy
-        | Verb::ReleaseCopyTo { .. } => false,
-        Verb::Hold
-        | Verb::Redirect { .. }
-        | Verb::Bounce
-        | Verb::Drop
-        | Verb::Reject { .. }
-        | Verb::Expire
-        | Verb::ExpireSilently => true,
-    })
-}
-
 /// Whether the rules would go on redirecting a message for ever. Simulates them on a copy.
 fn redirects_in_a_loop(rules: &ActiveRules, message: &QueuedMessage, now: UnixMs) -> bool {
     let mut message = message.clone();
     let mut applied = HashSet::new();
-    while let Some(Order { rule, wanted: action, recipients }) =
-        standing_order(rules, &message, now)
-    {
+    while let Some(Order { rule, wanted: action, selected }) = rules.about(&message, now) {
         let Verb::Redirect { to } = action.verb else { return false };
-        for number in recipients {
+        for Selected { recipient: number, .. } in selected {
             // A rule always leads to the same address, so meeting it twice proves a cycle.
             if !applied.insert((rule, number)) {
                 return true;
             }
             if let Some(entry) = message.recipients.get_mut(number as usize) {
-                entry.recipient.address.clone_from(&to);
+                let address = to.clone();
+                let new = Recipient { address, owner: Owner::Redirected, ..Recipient::default() };
+                *entry = RecipientEntry::untried(new, now);
             }
         }
     }
@@ -79,7 +55,7 @@ pub(crate) async fn apply_standing_rule(
 ) -> Option<AttemptEnd> {
     let rules = (context.deps.active_rules)();
     let now = context.deps.clock.now();
-    let Order { rule, wanted: mut action, recipients } = standing_order(&rules, message, now)?;
+    let Order { rule, wanted: mut action, selected } = rules.about(message, now)?;
 
     if matches!(action.verb, Verb::Redirect { .. }) && redirects_in_a_loop(&rules, message, now) {
         warn!(id = %message.id, rule, "message held, because {IN_A_LOOP}; cancel one of them, and release it");
@@ -94,17 +70,11 @@ pub(crate) async fn apply_standing_rule(
     let result = match &action.verb {
         Verb::Redirect { to } => {
             // The message stays due, so the next attempt takes the next members of a long list.
-            let batch = &recipients[..recipients.len().min(REDIRECTED_RECIPIENTS_MAX)];
+            let batch = &selected[..selected.len().min(REDIRECTED_RECIPIENTS_MAX)];
             redirect(context, replica, message, batch, to, &action).await
         }
-        Verb::Hold => {
-            let held = into_result(replica.hold(message.id, OPERATE_TIMEOUT).await);
-            if held.is_ok() {
-                log_operator(context, message, &recipients, &action);
-            }
-            held
-        }
-        _ => give_up(context, replica, message, &recipients, &action).await,
+        Verb::Hold => hold(context, replica, message, &selected, &action).await,
+        _ => give_up(context, replica, message, &selected, &action).await,
     };
     match result {
         Ok(()) => Some(AttemptEnd::Done),
@@ -127,17 +97,9 @@ pub(crate) async fn wait_for_unlock(
     let latest_retry = context.deps.clock.now().plus(SUSPENDED_RETRY);
     let next_due = until.map_or(latest_retry, |until| until.min(latest_retry));
 
-    let mut results = Vec::new();
-    for (recipient, entry) in (0_u32..).zip(&message.recipients) {
-        if !entry.is_open() {
-            continue;
-        }
-        let verdict = AddressStatus::Deferred { next_due };
-        let text = text.clone();
-        results.push(AddressOutcome::of_recipient(recipient, entry, verdict, text, Reason::Locked));
-    }
-
-    let outcome = AttemptOutcome { message: message.id, results, ..AttemptOutcome::default() };
+    let members = message.members().filter(|member| !member.schedule.is_held);
+    let outcome =
+        message.outcome_for(members, &AddressStatus::Deferred { next_due }, &text, Reason::Locked);
     if let Err(why) = record(replica, &*context.deps.forward, outcome).await {
         warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
         return Some(AttemptEnd::Postponed);

@@ -35,6 +35,7 @@ use crate::attempt::{
     dsn_options::{ReportedName, notify_of, reported_name, sender_for},
     result::{AddressResult, AttemptContext},
 };
+use crate::traits::Routing;
 
 /// A report that somebody has asked for.
 #[derive(Debug)]
@@ -45,6 +46,12 @@ pub(crate) struct RequestedReport {
     /// For each of `recipients`, its index in the message and the key of its address in the
     /// outcome.
     keys: Vec<(u32, String)>,
+}
+
+impl RequestedReport {
+    pub(crate) fn is_warning(&self) -> bool {
+        self.kind.event() == Event::Delay
+    }
 }
 
 /// The facts about a message that only reports need.
@@ -63,8 +70,8 @@ pub(crate) struct ReturnedMessage {
 pub(crate) struct NoMessageId;
 
 /// The reports of an attempt while they are collected.
-#[derive(Default)]
-struct ReportCollector {
+struct ReportCollector<'a> {
+    routing: &'a dyn Routing,
     /// By kind and addressee.
     reports: BTreeMap<(Kind, String), RequestedReport>,
     /// The entries so far. A report names an alias once, however many of its members it is about.
@@ -86,7 +93,7 @@ pub(crate) fn return_limit(options: &Options) -> usize {
     limit.min(RETURNED_MESSAGE_BYTES_MAX)
 }
 
-impl ReportCollector {
+impl ReportCollector<'_> {
     /// Adds the recipients whose success this result decides to the reports for the sender.
     fn add_successes(&mut self, message: &QueuedMessage, result: &AddressResult) {
         let sender = &message.envelope.sender;
@@ -133,7 +140,7 @@ impl ReportCollector {
         let requested = self.reports.entry((kind, to.to_owned())).or_insert_with(|| {
             RequestedReport { kind, to: to.to_owned(), recipients: Vec::new(), keys: Vec::new() }
         });
-        requested.recipients.push(describe_recipient(kind, name, result));
+        requested.recipients.push(describe_recipient(kind, name, result, self.routing));
         requested.keys.push((number, result.address.key.clone()));
     }
 }
@@ -152,7 +159,12 @@ fn success_kind(result: &AddressResult, is_expanded: bool) -> Option<Kind> {
 
 /// Describes a result to somebody who knows the recipient as `name`. If the mail was forwarded from
 /// there, the addresses behind that name are concealed.
-fn describe_recipient(kind: Kind, name: ReportedName<'_>, result: &AddressResult) -> Reported {
+fn describe_recipient(
+    kind: Kind,
+    name: ReportedName<'_>,
+    result: &AddressResult,
+    routing: &dyn Routing,
+) -> Reported {
     let reported = Reported {
         recipient: name.address.to_owned(),
         original: name.orcpt.to_owned(),
@@ -176,7 +188,11 @@ fn describe_recipient(kind: Kind, name: ReportedName<'_>, result: &AddressResult
     }
     let private_addresses =
         address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
-    let reported = reported.concealing(private_addresses);
+    let is_ours = routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
+        || !result.program_output.is_empty()
+        || result.host.is_none() && matches!(result.status, Status::LOOP | Status::REFUSED);
+    let reported =
+        if is_ours { reported.concealing(private_addresses) } else { reported.with_status_only() };
     // A loop is a fault of the alias as a whole.
     if !address.has_sibling_addresses || result.status == Status::LOOP {
         return reported;
@@ -202,7 +218,11 @@ impl AttemptContext<'_> {
         } else {
             None
         };
-        let mut collector = ReportCollector::default();
+        let mut collector = ReportCollector {
+            routing: self.routing,
+            reports: BTreeMap::new(),
+            reported_aliases: BTreeSet::new(),
+        };
         for result in results {
             let address = &result.address;
             if address.return_path.is_empty() || address.is_blind {
@@ -244,7 +264,7 @@ impl AttemptContext<'_> {
         new_id: &dyn Fn() -> Option<MessageId>,
     ) -> Result<(), NoMessageId> {
         for report in requested {
-            if report.kind.event() == Event::Delay {
+            if report.is_warning() {
                 // This is set even if no warning is sent, so that the decision is made only once.
                 outcome.warned = true;
                 // Mail whose header shows that a program or a mailing list sent it gets no warning.

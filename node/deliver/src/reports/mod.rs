@@ -7,3 +7,4 @@ pub(crate) mod dsn;
 pub(crate) mod incoming;
 pub mod own_mail;
 pub mod tls;
+pub(crate) mod waiting;

@@ -246,7 +246,7 @@ impl Dispatcher {
         let Some(message) = claim.replica.get(claim.id) else { return };
         let now = self.context.deps.clock.now();
         // The outcome of a former leader may have deferred it since it was borrowed.
-        let is_due = message.recipients.iter().any(|it| it.is_open() && it.next_due <= now);
+        let is_due = message.recipients.iter().any(|it| it.is_due(now));
         if message.state != MessageState::Queued || message.not_before > now || !is_due {
             return;
         }

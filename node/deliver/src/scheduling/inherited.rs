@@ -26,7 +26,7 @@ const ROUTED_AT_ONCE: usize = 50;
 
 /// Whether an address is not due yet, and was deferred because its host was unreachable.
 pub(super) fn waits_for_host(schedule: Schedule, now: UnixMs) -> bool {
-    schedule.due > now && matches!(schedule.reason, Reason::Unreached { .. })
+    schedule.due > now && !schedule.is_held && matches!(schedule.reason, Reason::Unreached { .. })
 }
 
 /// Watches the hosts of these messages, in batches. Stops early if the leadership changes.

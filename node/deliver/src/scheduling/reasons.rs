@@ -1,10 +1,11 @@
 //! Makes addresses due when the reason that the queue has recorded for them has ended: a
-//! suspension, the lock of a user, a grace period, or a wrong clock. Each new leader does the same,
-//! so no ending is lost in a restart or a failover.
+//! suspension, the lock of a user, a grace period, or a wrong clock. It also does so when a new
+//! standing rule or lock concerns them, which their next attempt then applies. Each new leader does
+//! the same, so no order is lost in a restart or a failover.
 //!
 //! Searching a partition is expensive. So [`follow`] polls three counters: the leader's term, the
-//! endings of suspensions and locks, and the corrections of the clock. It searches a partition
-//! only if one of them has changed since the last successful search.
+//! changes of orders, and the corrections of the clock. It searches a partition only if one of them
+//! has changed since the last successful search.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,10 +15,10 @@ use std::{
 
 use ppsw_base::{MessageId, MutexExt as _, PartitionId, Reason, UnixMs};
 use ppsw_client::waiters::Waiters;
-use ppsw_mail::{AddrSpec, canonical_user};
+use ppsw_control::ActiveRules;
 use ppsw_policy::retry::DeliveryError;
 use ppsw_spool::{
-    queue::{FinalAddress, MessageState, QueuedMessage, Replica, Schedule},
+    queue::{FinalAddress, Member, MessageState, QueuedMessage, Replica, Schedule},
     ticks,
 };
 use tokio::task::{JoinSet, spawn_blocking};
@@ -38,8 +39,8 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct SearchCounters {
     term: Option<u64>,
-    /// The number of times that suspensions or locks had ended.
-    endings: u64,
+    /// The number of times that orders had begun or ended.
+    orders: u64,
     /// The counter for corrections of the clock. See [`crate::ConfirmedClock`].
     clock: u64,
 }
@@ -50,8 +51,7 @@ struct Search {
     now: UnixMs,
     /// The numbers of the rules that still suspend mail.
     suspending: BTreeSet<u64>,
-    /// All logins of the users whose locks have ended since the last search.
-    unlocked: BTreeSet<String>,
+    rules: Arc<ActiveRules>,
     /// After the clock was corrected: the retry rules that tell what it has planned too late.
     retry_rules: Option<Arc<dyn Routing>>,
     is_new_leader: bool,
@@ -70,39 +70,37 @@ struct Findings {
 pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let context = &dispatcher.context;
     let mut last_searches: BTreeMap<PartitionId, SearchCounters> = BTreeMap::new();
-    let mut endings = 0;
-    // The logins whose locks have ended, each with the value of `endings` at that time.
-    let mut unlocked: BTreeMap<String, u64> = BTreeMap::new();
+    let mut orders = 0;
+    let mut ordering = Vec::new();
     let mut host_watchers = JoinSet::new();
     loop {
         ticks::pause(POLL).await;
         // Remove the tasks that have finished.
         while host_watchers.try_join_next().is_some() {}
         let now = context.deps.clock.now();
-        let unlocked_now = refresh_locks(context, now);
+        let have_locks_changed = refresh_locks(context, now);
         let has_suspension_ended = refresh_suspensions(context, now);
         let has_grace_changed = refresh_grace(context);
-        if !unlocked_now.is_empty() || has_suspension_ended || has_grace_changed {
-            endings += 1;
+        let earlier = std::mem::replace(&mut ordering, (context.deps.active_rules)().ordering(now));
+        let has_new_rule = ordering.iter().any(|rule| !earlier.contains(rule));
+        if have_locks_changed || has_suspension_ended || has_grace_changed || has_new_rule {
+            orders += 1;
         }
-        unlocked.extend(unlocked_now.into_iter().map(|login| (login, endings)));
         let mut led_replicas = context.deps.queues.partitions();
         led_replicas.retain(|replica| replica.may_deliver());
         context.outages.poll(!led_replicas.is_empty(), now);
 
-        let mut are_all_searched = true;
         for replica in led_replicas.into_iter().filter(|replica| context.may_deliver(replica)) {
-            let never_searched = SearchCounters { term: None, endings: 0, clock: 0 };
+            let never_searched = SearchCounters { term: None, orders: 0, clock: 0 };
             let last = last_searches.get(&replica.id()).copied().unwrap_or(never_searched);
             let clock = (context.deps.confirmed_clock)().unwrap_or(0).max(last.clock);
-            let current = SearchCounters { term: replica.leading_term(), endings, clock };
+            let current = SearchCounters { term: replica.leading_term(), orders, clock };
             if current == last {
                 continue;
             }
 
-            let search = Search::new(context, last, current, &unlocked);
+            let search = Search::new(context, last, current);
             let Some(unreached) = search_and_wake(dispatcher, &replica, search).await else {
-                are_all_searched = false;
                 continue;
             };
             last_searches.insert(replica.id(), current);
@@ -113,9 +111,6 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
                     unreached,
                 ));
             }
-        }
-        if are_all_searched {
-            unlocked.clear();
         }
     }
 }
@@ -133,18 +128,14 @@ fn refresh_grace(context: &DeliveryContext) -> bool {
     revisions.extract_if(.., |revision| Some(*revision) != current).count() > 0
 }
 
-/// Updates the locks for which mail may be waiting, and returns all logins of the users whose locks
-/// have ended.
-fn refresh_locks(context: &DeliveryContext, now: UnixMs) -> Vec<String> {
+/// Updates the locks for which mail may be waiting, and returns whether one has begun or ended.
+fn refresh_locks(context: &DeliveryContext, now: UnixMs) -> bool {
     let locked = (context.deps.active_rules)().locks.users(now);
     let mut users = context.locked_users();
-    let mut logins = Vec::new();
-    for user in users.extract_if(.., |user| context.user_lock(user).is_none()) {
-        logins.extend(context.synonyms(&user));
-        logins.push(user);
-    }
+    let has_ended = users.extract_if(.., |user| context.user_lock(user).is_none()).count() > 0;
+    let has_begun = !locked.is_subset(&users);
     users.extend(locked);
-    logins
+    has_ended || has_begun
 }
 
 /// Updates the suspensions for which mail may be waiting, and returns whether one has ended.
@@ -170,26 +161,20 @@ async fn search_and_wake(
     if ended.is_empty() {
         return Some(unreached);
     }
-    info!(partition = replica.id(), "retrying mail whose reason to wait has ended");
+    info!(partition = replica.id(), "taking up mail that an order, or the end of one, concerns");
     let failed = wake_all(dispatcher, ended).await;
     if failed.is_empty() { Some(unreached) } else { None }
 }
 
 impl Search {
     /// Prepares a search of a partition whose counters have changed from `last` to `current`.
-    fn new(
-        context: &Arc<DeliveryContext>,
-        last: SearchCounters,
-        current: SearchCounters,
-        unlocked: &BTreeMap<String, u64>,
-    ) -> Self {
+    fn new(context: &Arc<DeliveryContext>, last: SearchCounters, current: SearchCounters) -> Self {
         let now = context.deps.clock.now();
-        let unlocked = unlocked.iter().filter(|(_, ending)| **ending > last.endings);
         Self {
             context: Arc::clone(context),
             now,
             suspending: suspending(context, now),
-            unlocked: unlocked.map(|(login, _)| login.clone()).collect(),
+            rules: (context.deps.active_rules)(),
             retry_rules: if current.clock > last.clock {
                 Some(context.deps.router.current())
             } else {
@@ -215,44 +200,38 @@ impl Search {
         findings: &mut Findings,
     ) {
         let mut waits_for_host = false;
-        for (recipient, state) in (0..).zip(&message.recipients) {
-            if !state.is_open() {
+        let is_locked = self.context.user_lock(&message.envelope.origin.authenticated).is_some();
+        for member in message.members() {
+            let Member { recipient, key, schedule, .. } = member;
+            if schedule.due <= self.now || schedule.is_held {
                 continue;
             }
-            for (address, schedule) in state.schedules() {
-                if schedule.due <= self.now {
-                    continue;
-                }
-                // An empty address stands for the recipient's own.
-                let to = if address.is_empty() { &state.recipient.address } else { address };
-                if self.has_ended(message, schedule)
-                    || self.is_planned_too_late(message, to, schedule)
-                {
-                    let address = FinalAddress { recipient, address: address.to_owned() };
-                    findings.ended.insert((partition, message.id), address);
-                }
-                waits_for_host |= inherited::waits_for_host(schedule, self.now);
+            if self.has_ended(schedule, is_locked)
+                || self.rules.would_apply(message, &member, self.now)
+                || self.is_planned_too_late(message, member.address(), schedule)
+            {
+                let address = FinalAddress { recipient, address: key.to_owned() };
+                findings.ended.insert((partition, message.id), address);
             }
+            waits_for_host |= inherited::waits_for_host(schedule, self.now);
         }
         if waits_for_host && self.is_new_leader {
             findings.unreached.push(message.id);
         }
     }
 
-    fn has_ended(&self, message: &QueuedMessage, schedule: Schedule) -> bool {
-        let user = &message.envelope.origin.authenticated;
+    /// Whether the recorded reason is no longer the one for which an address waits.
+    fn has_ended(&self, schedule: Schedule, is_locked: bool) -> bool {
         match schedule.reason {
             Reason::Suspended { rule } => !self.suspending.contains(&rule),
             // Only another attempt can tell whether the address is still protected.
             Reason::Grace { .. } => true,
-            Reason::Locked => self.context.user_lock(user).is_none(),
-            // A lock also prevents `queue retry`, so its end retries what was deferred before it.
+            Reason::Locked => !is_locked,
+            // The attempt records the lock as the reason, so that any leader sees when it ends.
             Reason::Other
             | Reason::Reply { .. }
             | Reason::Local { .. }
-            | Reason::Unreached { .. } => {
-                !self.unlocked.is_empty() && self.unlocked.contains(&canonical_user(user))
-            }
+            | Reason::Unreached { .. } => is_locked,
             Reason::Unanswered => false,
         }
     }
@@ -270,7 +249,7 @@ impl Search {
             Reason::Suspended { .. } | Reason::Locked | Reason::Grace { .. } => SUSPENDED_RETRY,
             Reason::Unanswered => return false,
             _ => {
-                let rule = routing.retry(AddrSpec::leading(address), &DeliveryError::default());
+                let rule = routing.retry(address, &DeliveryError::default());
                 let age = self.now.since(message.envelope.received);
                 // A node that doubts its clock plans as for new mail.
                 rule.next(age).max(rule.next(Duration::ZERO)).unwrap_or_default()

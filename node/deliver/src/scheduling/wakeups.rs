@@ -103,12 +103,14 @@ async fn start_granted_messages(
     loop {
         let Wakeups { granted, mut early_retries } = context.destinations.next_wakeups().await;
 
-        // Route all waiting mail again if the partitions, routes or suspensions have changed.
+        // Route all waiting mail again if the partitions, routes or standing rules have changed.
         let mut led_replicas = deps.queues.partitions();
         led_replicas.retain(|replica| context.may_deliver(replica));
         let partitions: Vec<_> = led_replicas.iter().map(|replica| replica.id()).collect();
-        let suspending = (deps.active_rules)().suspending(deps.clock.now());
-        let routing_inputs = (partitions, deps.router.version(), suspending);
+        let rules = (deps.active_rules)();
+        let now = deps.clock.now();
+        let routing_inputs =
+            (partitions, deps.router.version(), rules.suspending(now), rules.ordering(now));
         if last_routing_inputs.as_ref() != Some(&routing_inputs) {
             context.destinations.keep_partitions(&routing_inputs.0);
             dispatcher.claims.review_all();

@@ -11,6 +11,7 @@ mod hints;
 mod leaders;
 #[allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 mod lists;
+mod members;
 mod model;
 mod operate;
 mod patience;

@@ -30,7 +30,7 @@ const NEAR: u32 = 0;
 const FAR: u32 = 1;
 
 /// Returns routes with the alias `team@own` and the list `list@own` for these members.
-fn table(members: &[&str]) -> Table {
+pub(super) fn table(members: &[&str]) -> Table {
     let mut all = Vec::new();
     for (host, domain) in (0..).zip(DOMAINS) {
         let mut there = via(&[(domain, &[ip(host)])]);
@@ -53,7 +53,7 @@ fn refusing(reply: &'static str, seconds: u64) -> impl FnMut(Step, &Seen) -> Opt
     }
 }
 
-fn arrived(site: &Site) -> Vec<String> {
+pub(super) fn arrived(site: &Site) -> Vec<String> {
     site.delivered().into_iter().flat_map(|seen| seen.recipients).collect()
 }
 

@@ -226,7 +226,7 @@ fn queue_action(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Qu
             };
             (verb, "wanted by its recipient")
         }
-        Action::Delete | Action::Refuse => (Verb::Drop, "deleted by its recipient"),
+        Action::Delete | Action::Refuse => (Verb::DropQuarantined, "deleted by its recipient"),
     };
     QueueAction { verb, by: by.to_owned(), reason: reason.to_owned() }
 }

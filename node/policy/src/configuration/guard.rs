@@ -10,7 +10,11 @@ use std::sync::Arc;
 use ppsw_base::{JudgedRecipient, SenderKind};
 use ppsw_mail::{AddrSpec, local_part::unquoted};
 
-use super::{Configuration, EvaluationContext, relay_lists::as_test, trust::simulated_transaction};
+use super::{
+    Configuration, EvaluationContext,
+    relay_lists::{as_test, tables_in},
+    trust::simulated_transaction,
+};
 use crate::{
     acl::{
         access::pending::MadeRecipient,
@@ -309,15 +313,15 @@ impl Configuration {
     fn lineage_of_made(&self, made: &MadeRecipient, last_recipient: &str) -> Lineage {
         let rules = self.acls.iter().flat_map(Acl::rules);
         let rules = rules.filter(|rule| rule.place.line == made.statement.line);
-        let mut evidence = Evidence::default();
-        for test in rules.flat_map(|rule| &rule.steps).filter_map(as_test) {
-            if let Condition::InList(subject, list) = &test.condition
-                && !test.negated
-                && !matches!(subject, ListSubject::LocalPart)
-            {
-                evidence.lists.push(list);
-            }
-        }
+        let tests = rules.flat_map(|rule| &rule.steps).filter_map(as_test);
+        let lists = tests.filter(|test| !test.negated).filter_map(|test| match &test.condition {
+            Condition::InList(ListSubject::LocalPart, _) => None,
+            Condition::InList(_, list) => Some(list.clone()),
+            Condition::Lookup(text) => Some(tables_in(text, |_| true)),
+            _ => None,
+        });
+        let lists = Vec::from_iter(lists);
+        let evidence = Evidence { lists: lists.iter().collect(), ..Evidence::default() };
 
         // A rule may have acted on a recipient that a later rule has refused.
         let source = AddrSpec::new(made.source.as_deref().unwrap_or(last_recipient));

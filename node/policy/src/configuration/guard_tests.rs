@@ -193,6 +193,8 @@ async fn domain_of_a_large_provider_is_not_ours_because_a_router_names_it() {
 async fn labels_below_a_wildcard_are_a_strangers_choice() {
     let top = r#"rewrite { address "*@*.books.example" to="{1}@{2}" }"#;
     Site { top, ..Site::default() }.defers(EVE, "a@far.example.books.example").await;
+    let top = r#"rewrite { address "*@*.books.example" to="{1}@{2}.org" }"#;
+    Site { top, ..Site::default() }.defers(EVE, "a@example.books.example").await;
 
     // A name that one statement has confined must not be set free by the next.
     let routers = &format!(
@@ -343,6 +345,10 @@ async fn names_that_the_policy_spells_out_are_delivered() {
         (NEXT_HOP, r"/\+([a-z]+)@/ $1:", "a+slow@books.example"),
         (NEXT_HOP, r"/\+(admin|slow)@/ $1:", "a+admin@books.example"),
         (ALIASES, WITHIN_IF, "a.north@books.example"),
+        (ALIASES, "if /^a(-de|-fr)?@/\n/^a(.*)@/ b@shop$1.org\nendif", "a-de@books.example"),
+        (ALIASES, r"/^(.+)@.+\.([^.]+)\.example$/ $1@$2.org", "a@books.books.example"),
+        (ALIASES, r"/^(.+)@(.+)\.example$/ $1@$2.org", "a@shop.books.example"),
+        (NEXT_HOP, "/^site([0-9]+)@/ smtp:[131.111.$1.25]", "site12@books.example"),
     ] {
         Site { routers, pattern, ..Site::default() }.delivers(EVE, to).await;
     }
@@ -362,6 +368,8 @@ async fn senders_domain_is_written_if_the_rules_admit_only_listed_senders() {
         (r#"require lookup="{table:t:{sender_domain}}""#, "a@partner.example"),
         (r#"deny lookup="!{table:t:{sender}}""#, "a@friend.example"),
         (r#"require senders="+known""#, "a@friend.example"),
+        (r#"deny local-parts="a" sender-domains="!home.example""#, EVE),
+        (r#"accept domains="+local" sender-domains="home.example""#, EVE),
     ] {
         let top = if rule.contains("+known") { r#"addresses "known" { table "t" }"# } else { "" };
         Site { top, rule, routers, ..Site::default() }.delivers(sender, "a@corp.example").await;
@@ -370,7 +378,8 @@ async fn senders_domain_is_written_if_the_rules_admit_only_listed_senders() {
     let last = r#"sender-domains="home.example""#;
     Site { last, routers, ..Site::default() }.delivers(EVE, "a@corp.example").await;
 
-    // This list only spares some senders the later rules.
+    // This list only spares some senders the later rules, so it opens no mailboxes in their domains.
+    let routers = r#"redirect "r" domains="+local" to="{local_part}@{sender_domain}""#;
     let rule = r#"accept domains="+local" lookup="{table:t:{sender_domain}}""#;
     Site { rule, routers, ..Site::default() }.defers("a@partner.example", "a@corp.example").await;
 }

@@ -41,13 +41,15 @@ pub(crate) struct Origin {
     pub(crate) is_recipient: bool,
     /// The policy dictates the value, or a pattern spells it out, so a client cannot choose it freely.
     pub(crate) is_spelled_out: bool,
+    /// For a piece of a value, the number of bytes that followed it there.
+    pub(crate) bytes_after: u16,
 }
 
 impl Origin {
     pub(crate) const OTHER: Self = Self::new(Role::Other, false);
 
     pub(crate) const fn new(role: Role, is_recipient: bool) -> Self {
-        Self { role, is_recipient, is_spelled_out: false }
+        Self { role, is_recipient, is_spelled_out: false, bytes_after: 0 }
     }
 
     pub(crate) const fn of_recipient(role: Role) -> Self {
@@ -318,7 +320,13 @@ impl<'a> Span<'a> {
         std::iter::from_fn(move || {
             let run = if let Some(slot) = slots.next_if(|slot| self.range_of(slot).start <= start) {
                 let end = self.range_of(slot).end;
-                Run { start, text: &self.text[start..end], origin: Some(slot.origin) }
+                let cut = u16::try_from(slot.range.end - self.offset - end).unwrap_or(u16::MAX);
+                let bytes_after = slot.origin.bytes_after.saturating_add(cut);
+                Run {
+                    start,
+                    text: &self.text[start..end],
+                    origin: Some(Origin { bytes_after, ..slot.origin }),
+                }
             } else {
                 // Written text reaches up to the next value, or to the end of the span.
                 let end = match slots.peek() {

@@ -226,6 +226,9 @@ pub(crate) struct Evidence<'a> {
     pub(crate) keys: Vec<String>,
     /// The lists with which the statement tests domains and senders.
     pub(crate) lists: Vec<&'a List>,
+    /// The sender's domain, if some rule names it but others may send too. A stranger can forge such a
+    /// sender, so this must not let them choose a mailbox there.
+    pub(crate) named_sender: Option<String>,
 }
 
 impl Evidence<'_> {
@@ -285,11 +288,13 @@ impl Judge<'_> {
             return None;
         }
         if matches!(chosen, Chosen::Domain | Chosen::Host | Chosen::ErrorsTo) {
-            let (start, end) = span.shown().split_at(last_free.start + last_free.text.len());
+            let (start, end) = span
+                .shown()
+                .split_at(last_free.start + last_free.text.len() - self.registered_end(last_free));
             let is_free = |run: &Run<'_>| self.is_free(*run) || run.text.bytes().all(|b| b == b'.');
             let is_whole = span.runs().filter(|run| !run.is(Role::Quoting)).all(|it| is_free(&it));
             if self.naming(&name.text()).is_some()
-                || !is_whole && is_confined(start, end, last_free)
+                || !is_whole && is_confined(start, end, first_free, last_free)
             {
                 return None;
             }
@@ -306,12 +311,22 @@ impl Judge<'_> {
         };
         let is_derived = is_same_domain || new.carries_route || !new.open_names.is_empty();
         let inherited = self.lineage.violation.clone().filter(|_| is_derived);
-        let own = || new.open_names.iter().find_map(|name| self.violation(Chosen::Domain, name));
         let is_local_written = match new.local_source {
             LocalSource::Written => true,
             LocalSource::Recipient => self.is_known_local(self.local),
             LocalSource::Client => false,
         };
+        let own = || {
+            let named_sender = self
+                .evidence
+                .named_sender
+                .clone()
+                .filter(|_| is_local_written && new.suffix_bytes == 0);
+            let judge =
+                Judge { evidence: &Evidence { named_sender, ..self.evidence.clone() }, ..*self };
+            new.open_names.iter().find_map(|name| judge.violation(Chosen::Domain, name))
+        };
+        let own = || (!new.open_names.is_empty()).then(own).flatten();
         let local_bytes = unquoted(&new.local).len().saturating_sub(new.suffix_bytes);
         Lineage {
             written_local_bytes: if is_local_written { local_bytes } else { 0 },
@@ -339,7 +354,7 @@ impl Judge<'_> {
             _ if run.text.is_empty() => true,
             Role::Quoting | Role::Delimiter => true,
             Role::Domain => {
-                origin.is_recipient && self.is_fixed_part_of_domain(&canonical(run.text))
+                origin.is_recipient && self.is_fixed_part_of_domain(run)
                     || self.naming(run.text).is_some()
             }
             Role::Local if origin.is_recipient => self.is_known_local(run.text),
@@ -350,7 +365,7 @@ impl Judge<'_> {
 
     /// Whether the statement has found a text as a key, or as one half of an address.
     fn is_found(&self, text: &str) -> bool {
-        self.evidence.keys.iter().any(|key| {
+        self.evidence.keys.iter().chain(&self.evidence.named_sender).any(|key| {
             let (local, domain) = AddrSpec::new(key).parts_or(key);
             local.eq_ignore_ascii_case(text) || domain.eq_ignore_ascii_case(text)
         })
@@ -358,16 +373,34 @@ impl Judge<'_> {
 
     /// Whether a piece of the address's domain is fixed. If a wildcard such as `*.corp.example` has
     /// admitted the domain, the labels before `corp.example` are a stranger's choice.
-    fn is_fixed_part_of_domain(&self, piece: &str) -> bool {
+    fn is_fixed_part_of_domain(&self, run: Run<'_>) -> bool {
+        let piece = &*canonical(run.text);
+        self.domain.contains(piece)
+            && (self.lineage.is_domain_written
+                || piece.ends_with(self.registered_name())
+                || self.registered_end(run) == run.text.len()
+                || self.naming(self.domain) == Some(Naming::Exact))
+    }
+
+    /// Returns the part of the address's domain that its owner has registered.
+    fn registered_name(&self) -> &str {
         let domain = self.domain;
         let last_labels = || domain.rsplitn(3, '.').nth(2).map_or(0, |start| start.len() + 1);
-        let at = registered_name_len(domain).map_or_else(last_labels, |bytes| domain.len() - bytes);
-        let (subdomain, registered) = domain.split_at(at);
-        domain.contains(piece)
-            && (self.lineage.is_domain_written
-                || piece.ends_with(registered)
-                || !subdomain.contains(piece) && registered.contains(piece)
-                || self.naming(domain) == Some(Naming::Exact))
+        &domain
+            [registered_name_len(domain).map_or_else(last_labels, |bytes| domain.len() - bytes)..]
+    }
+
+    /// Returns how many bytes at the end of a run come from the registered name, or the dot before it.
+    fn registered_end(&self, run: Run<'_>) -> usize {
+        let Some(origin) = run.origin.filter(|it| it.is_recipient && it.role == Role::Domain)
+        else {
+            return 0;
+        };
+        let name = format!(".{}", self.registered_name());
+        let name = &name.as_bytes()[..name.len().saturating_sub(origin.bytes_after.into())];
+        let bytes = name.len().min(run.text.len());
+        let end = &run.text.as_bytes()[run.text.len() - bytes..];
+        if end.eq_ignore_ascii_case(&name[name.len() - bytes..]) { bytes } else { 0 }
     }
 
     /// Says whether the policy, or a condition of the statement, spells out a domain.
@@ -383,12 +416,14 @@ impl Judge<'_> {
 
 /// Whether a name stays within the site, whatever a stranger makes of `start`. That ends with the
 /// value `last_free`, and only fixed text follows in `end`.
-fn is_confined(start: &str, end: &str, last_free: Run<'_>) -> bool {
+fn is_confined(start: &str, end: &str, first_free: Run<'_>, last_free: Run<'_>) -> bool {
     let is_number = last_free.text.bytes().all(|byte| byte.is_ascii_digit());
     let name = [start, end].concat();
     if let Ok(address) = name.parse::<IpAddr>() {
-        // A number in a written network, as in `192.0.2.$1` or `10.$1.0.25`.
-        return is_number && (end.is_empty() || last_free.start > 0 && is_private(address));
+        // A number in a written network, as in `192.0.2.$1`, `198.18.$1.25` or `10.$1.0.25`.
+        let has_two_octets = name[..first_free.start].matches('.').count() >= 2;
+        return is_number
+            && (end.is_empty() || has_two_octets || last_free.start > 0 && is_private(address));
     }
     // Whoever picks the last label can pick any domain, but a name like `store-$1` has none.
     if end.is_empty() {

@@ -21,13 +21,22 @@ pub(crate) enum Naming {
     Exact,
 }
 
-/// A list with which a rule tests the domain of a recipient, or one that it requires of senders.
+/// A list with which a rule tests the domain of a recipient, or the sender.
 #[derive(Debug)]
 pub(crate) struct RelayList {
     pub(crate) list: List,
     /// The rule lets those domains pass that the list contains, and not those that it excludes.
     pub(crate) admits_members: bool,
-    pub(crate) is_of_senders: bool,
+    pub(crate) subject: Tested,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tested {
+    Recipient,
+    /// The sender, and mail from others does not get past the rule.
+    RequiredSender,
+    /// The sender, but other rules may accept mail from others.
+    ExemptSender,
 }
 
 impl Definitions {
@@ -42,7 +51,7 @@ impl Definitions {
         let of_rules = self
             .relay_lists
             .iter()
-            .filter(|it| !it.is_of_senders)
+            .filter(|it| it.subject == Tested::Recipient)
             .map(|it| (&it.list, it.admits_members));
         let mut best = None;
         for (list, admits_members) in of_rules.chain(own.map(|list| (list, true))) {
@@ -58,14 +67,16 @@ impl Definitions {
         best
     }
 
-    /// Whether a rule requires senders to be in a list that spells out the domain of this one.
-    pub(crate) fn is_required_of_senders(&self, sender: &str) -> bool {
+    /// Whether one of the lists of a kind admits a sender, and spells out its domain.
+    pub(crate) fn names_sender(&self, subject: Tested, sender: &str) -> bool {
+        let mut lists = self.relay_lists.iter().filter(|it| it.subject == subject);
+        lists.any(|it| self.admits_sender(&it.list, it.admits_members, sender))
+    }
+
+    pub(crate) fn admits_sender(&self, list: &List, admits_members: bool, sender: &str) -> bool {
         let domain = AddrSpec::new(sender).canonical_domain();
-        let mut lists = self.relay_lists.iter().filter(|it| it.is_of_senders);
-        lists.any(|it| {
-            self.naming_in(&it.list, &domain).is_some()
-                || self.tables.watch(|| self.has_entry_for(&it.list, sender, &domain)).0
-        })
+        self.first_naming(list, &domain).is_some_and(|(_, is_member)| is_member == admits_members)
+            || admits_members && self.tables.watch(|| self.has_entry_for(list, sender, &domain)).0
     }
 
     /// Whether a table of a list has an entry for a whole address that spells out its domain.

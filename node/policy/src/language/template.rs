@@ -207,7 +207,7 @@ impl Placeholder {
             Self::Helo | Self::Client | Self::Server | Self::TlsPeer | Self::DnsList => Role::Other,
         };
         let is_spelled_out = matches!(self, Self::Server | Self::DnsList);
-        out.push(value, Some(Origin { role, is_recipient, is_spelled_out }));
+        out.push(value, Some(Origin { is_spelled_out, ..Origin::new(role, is_recipient) }));
     }
 }
 

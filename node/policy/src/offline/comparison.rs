@@ -1,7 +1,10 @@
 //! Compares what two configurations do with the same mail. Both get the same assumed answers from
 //! the DNS and from other hosts, so every difference is due to the configurations.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use ppsw_mail::{message::Status, smtp::reply::Reply};
 
@@ -62,6 +65,32 @@ pub async fn changed_targets(
         changed.extend(new_targets);
     }
     changed
+}
+
+/// Returns for each recipient the keys of the final addresses that `new` no longer has, or routes
+/// differently.
+pub async fn rerouted_keys(
+    old: &Configuration,
+    new: &Configuration,
+    context: &MessageContext<'_>,
+    recipients: &[QueuedRecipient<'_>],
+) -> Vec<BTreeSet<String>> {
+    let dns = OfflineDns::default();
+    let before = route_recipients(old.routes(), &dns, context, recipients).await;
+    let after = route_recipients(new.routes(), &dns, context, recipients).await;
+    let fails = |target: &Target| matches!(target.result, RouteResult::Fail(_));
+    let keys = before.into_iter().zip(after).map(|(old_targets, new_targets)| {
+        let new_targets: HashMap<_, _> = new_targets.into_iter().map(|it| (it.key(), it)).collect();
+        let changed = old_targets.iter().filter(|old_target| {
+            new_targets.get(&old_target.key()).is_none_or(|target| {
+                let before = Routed { configuration: old, target: old_target };
+                fails(old_target) != fails(target)
+                    || may_harm_mail(before, Routed { configuration: new, target }, context.sender)
+            })
+        });
+        changed.map(Target::key).collect()
+    });
+    keys.collect()
 }
 
 /// Whether a target has changed in a way that could harm mail. A former failure cannot get worse.

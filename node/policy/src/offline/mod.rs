@@ -13,7 +13,7 @@ mod session;
 mod simulator;
 mod zone;
 
-pub use comparison::{Comparison, Difference, changed_targets};
+pub use comparison::{Comparison, Difference, changed_targets, rerouted_keys};
 pub use content::Content;
 pub use session::Session;
 pub use simulator::{Client, Envelope, Fate, Recipient, SimulationResult, Simulator};

@@ -13,7 +13,7 @@ use super::{
     ask::{RouterOutcome, RouterOutput},
     destination::Protocol,
     resolver::{AddressResolver, Forwards},
-    router::{Precondition, Router, Routes},
+    router::{Action, Precondition, Router, Routes},
     target::{MessageContext, QueuedRecipient},
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     language::{
         guard::{Chosen, Evidence, Judge, Lineage, Statement, Violation},
         listing::{Listing, has_route},
-        relayed::Naming,
+        relayed::{Naming, Tested},
         slots::{NewAddress, OpenName},
     },
     limits,
@@ -224,7 +224,7 @@ impl AddressResolver<'_> {
         // A route from the sender's address is stopped for all strangers, even at an open relay.
         if violation.chosen != Chosen::Route && !self.is_guarded() {
             if let Some(notes) = view.notes.filter(|_| state.is_on()) {
-                notes.add(format!("a stranger's mail would be deferred: {violation}"));
+                notes.add(format!("unless the acl has found this name listed, a stranger's mail would be deferred: {violation}"));
             }
             return None;
         }
@@ -282,6 +282,19 @@ impl AddressResolver<'_> {
         ask(Judge { evidence: &self.evidence_of(router, view), ..judge })
     }
 
+    /// Whether a `fail` router makes an exception for a sender.
+    fn is_spared(&self, sender: &str) -> bool {
+        let failing = self
+            .routes
+            .routing
+            .routers
+            .iter()
+            .filter(|it| matches!(it.action, Action::Fail { .. }));
+        failing.flat_map(|router| &router.conditions).any(|(condition, _)| {
+            matches!(condition, Precondition::Senders(list) if self.routes.definitions.admits_sender(list, false, sender))
+        })
+    }
+
     fn evidence_of<'r>(&self, router: &'r Router, view: &View<'_>) -> Evidence<'r> {
         let local_parts = self.evidence.local_parts.clone();
         let mut evidence = Evidence { local_parts, ..Evidence::default() };
@@ -304,8 +317,13 @@ impl AddressResolver<'_> {
             let (_holds, _misses) = view.definitions.tables.watch(|| self.holds(condition, &view));
         }
         let sender = view.context.sender;
-        if view.definitions.is_required_of_senders(sender) {
-            evidence.keys.push(AddrSpec::new(sender).canonical_domain().to_string());
+        let domain = AddrSpec::new(sender).canonical_domain().to_string();
+        if view.definitions.names_sender(Tested::RequiredSender, sender) {
+            evidence.keys.push(domain);
+        } else if view.definitions.names_sender(Tested::ExemptSender, sender)
+            || self.is_spared(sender)
+        {
+            evidence.named_sender = Some(domain);
         }
         evidence.add_findings(&listing, view.local, view.definitions);
         evidence

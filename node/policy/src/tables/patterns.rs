@@ -324,9 +324,9 @@ impl Patterns {
                 return false;
             };
             let Some(start) = part.start.checked_sub(found.start()) else { return false };
-            // If the key would pass without the part, a client has only copied the expression's text.
+            // If the key would pass with any other part, a client has only copied the expression's text.
             expression.spellings().covers(found.as_bytes(), &(start..start + part.len()))
-                && !expression.is_match(&[&key[..part.start], &key[part.end..]].concat())
+                && !expression.is_match(&[&key[..part.start], "\0", &key[part.end..]].concat())
         })
     }
 

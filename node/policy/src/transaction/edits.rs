@@ -61,7 +61,14 @@ impl MailTransaction {
                 if disposition.validate_or_hold(&address) {
                     let given = self.address_for_reports();
                     self.added.push(address.clone());
-                    self.recipients = vec![Recipient { address, given, ..Recipient::default() }];
+                    let (notify, original) = self.common_dsn_request();
+                    self.recipients = vec![Recipient {
+                        address,
+                        given,
+                        notify,
+                        original,
+                        ..Recipient::default()
+                    }];
                 }
             }
             Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
@@ -109,6 +116,17 @@ impl MailTransaction {
         self.recipients
             .iter()
             .any(|recipient| AddrSpec::new(&recipient.address).meaning() == meaning)
+    }
+
+    /// Returns `NOTIFY` and `ORCPT` for an address that replaces all recipients. If they have asked
+    /// for different reports, it gets the default, so that no bounce is withheld.
+    fn common_dsn_request(&self) -> (String, String) {
+        match self.recipients.first() {
+            Some(first) if self.recipients.iter().all(|it| it.notify == first.notify) => {
+                (first.notify.clone(), first.original.clone())
+            }
+            _ => <_>::default(),
+        }
     }
 
     /// Returns the address by which reports name a recipient that the sender has not chosen.

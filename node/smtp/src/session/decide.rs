@@ -18,7 +18,7 @@ use ppsw_mail::{
             Event, Forwarding, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement,
         },
     },
-    smtp::reply::Reply,
+    smtp::reply::{self, Reply},
 };
 use ppsw_policy::{
     Edit,
@@ -99,6 +99,10 @@ impl Session {
         // A header that the rules may change is not in the spool yet.
         let size = content.size + content.edited.fields.len() as u64;
         let inspection = self.inspect(mail, content, *id, body);
+        // A client that has gone, or has already sent its next command, does not wait for the reply.
+        // It would not send the message again.
+        let awaits_scan =
+            inspection.is_some() && !self.wire.has_buffered_input() && !self.wire.is_reset();
         let checks = inspection.as_ref().map(Inspection::checks);
         let milters = match &inspection {
             Some(inspection) if inspection.has_milters() => Some(inspection as _),
@@ -106,6 +110,11 @@ impl Session {
         };
         let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
         let treatment_by_rules = mildest_treatment(&parts);
+        if awaits_scan && self.wire.is_reset() {
+            // The client will send the message again, so storing it now would make a duplicate.
+            let text = "The connection was reset before the message was stored";
+            return Err(Reply::new(451, reply::SYSTEM_LATER, text));
+        }
 
         let result = if parts.len() > 1 {
             let recipients = mail.recipients.clone();

@@ -190,14 +190,15 @@ fn write_wait((address, wait): (&String, &Wait)) -> pb::Wait {
         attempts: wait.attempts,
         error: wait.error.clone(),
         reason: Some(write_reason_at(wait.reason, wait.obstacle.as_deref())),
+        held: wait.is_held,
     }
 }
 
 fn read_wait(wait: pb::Wait) -> (String, Wait) {
-    let pb::Wait { address, due_ms, attempts, error, mut reason } = wait;
+    let pb::Wait { address, due_ms, attempts, error, mut reason, held } = wait;
     let obstacle = take_obstacle(&mut reason);
     let reason = read_reason(reason, &error);
-    (address, Wait { due: UnixMs(due_ms), attempts, error, reason, obstacle })
+    (address, Wait { due: UnixMs(due_ms), attempts, error, reason, obstacle, is_held: held })
 }
 
 /// Encodes a message that a delivery attempt has created, such as a bounce.
@@ -310,6 +311,8 @@ pub(in crate::queue) fn write_progress(entry: &RecipientEntry) -> pb::Attempt {
         done: entry.done.iter().cloned().collect(),
         failed: entry.failed.iter().cloned().collect(),
         waits: entry.waits.iter().map(write_wait).collect(),
+        final_address: entry.final_address.clone(),
+        held: entry.is_held,
         // Stored numbers count from 1, so that 0 can stand for none.
         expansion: entry.expansion.map_or(0, |number| number.saturating_add(1)),
     }
@@ -350,6 +353,8 @@ pub(in crate::queue) fn read_attempts(
             done: attempt.done.into_iter().collect(),
             failed: attempt.failed.into_iter().collect(),
             waits: attempt.waits.into_iter().map(read_wait).collect(),
+            final_address: attempt.final_address,
+            is_held: attempt.held,
             expansion: attempt.expansion.checked_sub(1),
         });
     }
@@ -382,6 +387,7 @@ pub(super) fn write_expand(expand: &Expand) -> pb::Expand {
         errors_to: expansion.errors_to,
         first: expand.first,
         partial: expand.partial,
+        replaces: expand.replaces.clone(),
     }
 }
 
@@ -398,6 +404,7 @@ pub(super) fn read_expand(expand: pb::Expand) -> Result<Expand, FormatError> {
         due: UnixMs(expand.due_ms),
         first: expand.first,
         partial: expand.partial,
+        replaces: expand.replaces,
     })
 }
 

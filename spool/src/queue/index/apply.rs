@@ -106,6 +106,7 @@ impl Index {
             | Change::Hold { id, .. }
             | Change::Release { id, .. }
             | Change::Wake { id, .. }
+            | Change::Members { id, .. }
             | Change::Edit { id, .. } => {
                 let result = self.apply_revision(id, change);
                 self.touch(at.index, id);
@@ -357,6 +358,7 @@ impl Index {
             Change::Release { due, .. } => {
                 message.state = MessageState::Queued;
                 message.envelope.quarantine = None;
+                message.clear_member_holds();
                 if let Some(due) = due {
                     message.end_hold(due);
                 }
@@ -365,6 +367,7 @@ impl Index {
                 return Err(format!("{id} is held"));
             }
             Change::Wake { addresses, due, .. } => message.wake(&addresses, due),
+            Change::Members { selected, change, .. } => message.change_members(&selected, change),
             Change::Edit { recipient, address, due, .. } => {
                 redirect(require_open(&mut message, recipient)?, address, due);
             }
@@ -491,6 +494,7 @@ fn redirect(entry: &mut RecipientEntry, address: String, due: UnixMs) {
     entry.done.clear();
     entry.failed.clear();
     entry.waits.clear();
+    entry.final_address.clear();
     entry.obstacle = None;
 }
 
@@ -591,7 +595,7 @@ fn message_from_record(
 
 /// Adds the recipients of an expansion.
 fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusal> {
-    let Expand { from, into, due, first, partial, .. } = expand;
+    let Expand { from, into, due, first, partial, replaces, .. } = expand;
     let recipient_count = message.recipients.len();
     let Some(entry) = message.recipients.get_mut(from.recipient as usize) else {
         return Err(format!("{} has no recipient {}", message.id, from.recipient));
@@ -605,16 +609,19 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
     }
 
     let key = Expansion::key(&from.address);
-    if entry.done.contains(&key) {
+    if replaces.is_empty() && entry.done.contains(&key) {
         return Err(format!("<{}> of {} is expanded already", from.address, message.id));
     }
     // `first` is the count that the proposer saw, so an entry that is proposed twice applies once.
     if recipient_count != first as usize {
         return Err(format!("{} has {recipient_count} recipients, and not {first}", message.id));
     }
+    let is_held = entry.schedule_of(replaces.first().unwrap_or(&key)).is_held;
     // A long list takes several entries, and only the last one marks its address as done. If the
     // leader fails halfway, its successor can therefore add the missing members.
-    if !partial {
+    if !replaces.is_empty() {
+        entry.replace_members(replaces);
+    } else if !partial {
         entry.done.insert(key);
     }
 
@@ -627,8 +634,11 @@ fn expand_into(message: &mut QueuedMessage, expand: Expand) -> Result<(), Refusa
         }
     };
     let expansion = u32::try_from(number).ok();
-    let new_recipients =
-        into.into_iter().map(|to| RecipientEntry { expansion, ..RecipientEntry::untried(to, due) });
+    let new_recipients = into.into_iter().map(|to| RecipientEntry {
+        expansion,
+        is_held,
+        ..RecipientEntry::untried(to, due)
+    });
     message.recipients.extend(new_recipients);
     Ok(())
 }

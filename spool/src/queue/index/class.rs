@@ -11,7 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ppsw_base::{Obstacle, Reason, UnixMs};
 use ppsw_mail::AddrSpec;
 
-use crate::queue::message::{MessageState, QueuedMessage, RecipientState};
+use crate::queue::{
+    members::Member,
+    message::{MessageState, QueuedMessage, RecipientState},
+};
 
 /// The number of groups into which [`Class::coarse`] divides senders, and likewise mailboxes. The
 /// health verdict needs to be able to tell five of each apart.
@@ -26,7 +29,7 @@ pub struct Class {
     pub is_from_own_sender: bool,
     pub is_held: bool,
     pub is_held_as_spam: bool,
-    /// The kinds of open recipients, and how many there are of each.
+    /// The kinds of its members, and how many there are of each.
     pub recipients: Vec<(Recipients, u64)>,
     /// The next hops at which they wait, without times.
     pub obstacles: Vec<Obstacle>,
@@ -34,13 +37,31 @@ pub struct Class {
     sender_group: Option<u32>,
 }
 
-/// Open recipients of one message that are alike.
+/// Members of one message that are alike.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Recipients {
-    /// The domain of their addresses, as the client has written it.
-    pub domain: String,
+    /// The domain of their addresses, as it was written.
+    pub domain: Box<str>,
+    /// The domain of the recipient that leads to them, if that is another one.
+    pub alias_domain: Option<Box<str>>,
     pub state: RecipientState,
     pub reason: Reason,
+    /// An operator holds them, apart from any hold of the whole message.
+    pub is_held: bool,
+}
+
+impl Recipients {
+    fn of(member: &Member<'_>) -> Self {
+        let domain = AddrSpec::new(member.address()).domain();
+        let alias_domain = AddrSpec::new(&member.entry.recipient.address).domain();
+        Self {
+            domain: domain.into(),
+            alias_domain: (alias_domain != domain).then(|| alias_domain.into()),
+            state: member.state,
+            reason: member.schedule.reason,
+            is_held: member.schedule.is_held,
+        }
+    }
 }
 
 impl Class {
@@ -50,11 +71,10 @@ impl Class {
         let mut recipients = BTreeMap::new();
         let mut obstacles = BTreeSet::new();
         let mut latest = message.envelope.received;
+        for member in message.members() {
+            *recipients.entry(Recipients::of(&member)).or_default() += 1;
+        }
         for entry in message.recipients.iter().filter(|entry| entry.is_open()) {
-            let domain = AddrSpec::new(&entry.recipient.address).domain();
-            let kind =
-                Recipients { domain: domain.to_owned(), state: entry.state, reason: entry.reason };
-            *recipients.entry(kind).or_default() += 1;
             for obstacle in entry.obstacles() {
                 latest = latest.max(obstacle.at);
                 obstacles.insert(Obstacle { at: UnixMs(0), ..obstacle.clone() });

@@ -47,9 +47,7 @@ fn decode_if_held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
 
 /// The addresses in whose quarantine a message is. There are none unless it is held as spam.
 fn quarantine_keys(message: &QueuedMessage) -> impl Iterator<Item = String> {
-    let open =
-        message.recipients.iter().filter(|entry| entry.is_open() && message.is_held_as_spam());
-    open.map(|entry| quarantine_key(&entry.recipient))
+    message.quarantined().map(|entry| quarantine_key(&entry.recipient))
 }
 
 impl Holds {

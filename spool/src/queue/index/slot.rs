@@ -71,7 +71,7 @@ pub(super) struct Head {
     chunked: bool,
     /// Whether the message has expansions.
     expanded: bool,
-    /// Due time of the next attempt, unless all recipients are finished.
+    /// Due time of the next attempt, unless all recipients are finished or held.
     next_due: Option<UnixMs>,
     pub(super) size: u64,
     /// The oldest entry that a replay needs to restore this message.
@@ -99,14 +99,13 @@ impl Head {
     /// Creates the head of a message. `pin` is the index of its oldest record, `record` that of its
     /// envelope.
     pub(super) fn new(message: &QueuedMessage, pin: u64, record: u64, tried: AttemptFlags) -> Self {
-        let open = message.recipients.iter().filter(|entry| entry.is_open());
         Self {
             held: message.state == MessageState::Held,
             tried,
             warned: message.warned,
             chunked: matches!(message.body, Body::Chunks { .. }),
             expanded: !message.expansions.is_empty(),
-            next_due: open.map(|entry| entry.next_due).min(),
+            next_due: message.recipients.iter().filter_map(RecipientEntry::due).min(),
             size: message.size,
             pin,
             record,

@@ -431,6 +431,7 @@ fn subject(change: &Change) -> Option<MessageId> {
         | Change::Hold { id, .. }
         | Change::Release { id, .. }
         | Change::Wake { id, .. }
+        | Change::Members { id, .. }
         | Change::Edit { id, .. }
         | Change::Carry { id, .. }
         | Change::Import { id, .. } => Some(*id),

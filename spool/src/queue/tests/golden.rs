@@ -72,6 +72,8 @@ fn message() -> QueuedMessage {
         expansion: None,
         failed: <_>::default(),
         waits: <_>::default(),
+        final_address: String::new(),
+        is_held: false,
     };
     QueuedMessage {
         id: id(9),
@@ -149,9 +151,12 @@ fn entries_of_version_2() -> Vec<Bytes> {
         expansion: Some(0),
         failed: <_>::default(),
         waits: <_>::default(),
+        final_address: String::new(),
+        is_held: false,
     });
     expanded.expansions.push(from.clone());
     let expand = Expand {
+        replaces: Vec::new(),
         message: id(9),
         from,
         into: full_envelope().recipients,
@@ -245,7 +250,19 @@ fn entries_of_version_6() -> Vec<Bytes> {
     ]
 }
 
-fn entries_of_versions() -> [(u32, Vec<Bytes>); 6] {
+/// Changes of single members.
+fn entries_of_version_7() -> Vec<Bytes> {
+    let members = Some(vec!["m@example.net".to_owned()]);
+    let selected = vec![Selected::whole(0), Selected { recipient: 1, members: members.clone() }];
+    let release = MemberChange::Release { due: UnixMs(1_700_000_060_000), ends_quarantine: true };
+    let changes = [MemberChange::Name, MemberChange::Hold, release];
+    let mut entries = Vec::from(changes.map(|it| entry::members(id(9), selected.clone(), it)));
+    let replaces = members.unwrap();
+    entries.push(entry::expand(&Expand { message: id(9), replaces, ..Expand::default() }));
+    entries
+}
+
+fn entries_of_versions() -> [(u32, Vec<Bytes>); 7] {
     let (two, three) = (entries_of_version_2(), entries_of_version_3());
     [
         (1, entries()),
@@ -254,6 +271,7 @@ fn entries_of_versions() -> [(u32, Vec<Bytes>); 6] {
         (4, entries_of_version_4()),
         (5, entries_of_version_5()),
         (6, entries_of_version_6()),
+        (7, entries_of_version_7()),
     ]
     .map(|(version, entries)| (version, entries.into_iter().map(without_reasons).collect()))
 }
@@ -299,7 +317,7 @@ fn write_by_hand() {
 #[test]
 fn reads_the_entries_of_all_versions() {
     let text =
-        [1, 2, 3, 4, 5, 6].map(|version| fs::read_to_string(golden(version)).unwrap()).concat();
+        [1, 2, 3, 4, 5, 6, 7].map(|version| fs::read_to_string(golden(version)).unwrap()).concat();
     let mut kinds = BTreeSet::new();
     for expected in text.lines() {
         let (hex, _) = expected.split_once(' ').unwrap();
@@ -322,9 +340,10 @@ fn reads_the_entries_of_all_versions() {
             Change::Import { .. } => 12,
             Change::RecordChunk { .. } => 13,
             Change::Wake { .. } => 14,
+            Change::Members { .. } => 15,
         });
     }
-    assert_eq!(kinds.len(), 15, "one entry of each kind");
+    assert_eq!(kinds.len(), 16, "one entry of each kind");
 }
 
 /// If the written bytes changed without a new version, nodes that are not yet upgraded would

@@ -193,7 +193,15 @@ impl Full {
                 let partial = address == "ltrue@x";
                 let from = Expansion { recipient, address, ..Expansion::default() };
                 let (message, into) = (id(n), envelope(1).recipients);
-                Some(entry::expand(&Expand { message, from, into, due, first, partial }))
+                Some(entry::expand(&Expand {
+                    replaces: Vec::new(),
+                    message,
+                    from,
+                    into,
+                    due,
+                    first,
+                    partial,
+                }))
             }
             Step::TakeRecord(n) => return self.take_record(id(n), false),
             Step::TakeLongRecord(n) => return self.take_record(id(n), true),
@@ -271,6 +279,8 @@ pub(super) fn tried() -> QueuedMessage {
         expansion: None,
         failed: <_>::default(),
         waits: <_>::default(),
+        final_address: String::new(),
+        is_held: false,
     };
     QueuedMessage {
         id: id(0),

@@ -256,7 +256,7 @@ fn expansion(message: MessageId, recipient: u32, first: u32, into: &[&str]) -> E
         errors_to: Some("l-request@lists.example".to_owned()),
     };
     let (into, due) = (into.iter().map(to).collect(), UnixMs(1_600_000));
-    Expand { message, from, into, due, first, partial: false }
+    Expand { replaces: Vec::new(), message, from, into, due, first, partial: false }
 }
 
 #[tokio::test]
@@ -352,6 +352,8 @@ fn largest_expansion_fits_into_a_carry() {
         expansion: Some(0),
         failed: <_>::default(),
         waits: <_>::default(),
+        final_address: String::new(),
+        is_held: false,
     };
     let mut message = QueuedMessage {
         id: id(1),

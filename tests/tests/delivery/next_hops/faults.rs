@@ -359,6 +359,11 @@ fn commands_tell_of_a_missing_answer_to_the_final_dot_and_a_drain_waits_for_it()
     let node = listed[0]["node"].to_string();
     let (code, said) = cluster.ctl(&["drain", &node, "--timeout", "8s"]);
     assert!(code != 0 && said.contains(&format!("may arrive twice: {id}")), "{said}");
+    // A node that stalls is not idle, although the others lead all partitions by now.
+    cluster.stop_node(node.parse().unwrap());
+    let (code, said) = cluster.ctl(&["drain", &node, "--timeout", "8s"]);
+    cluster.continue_node(node.parse().unwrap());
+    assert!(code != 0 && !said.contains("safe to stop"), "{said}");
     let (code, said) = cluster.ctl(&["drain", &node]);
     assert!(code == 0 && said.contains("safe to stop"), "{said}");
     assert!(queue(&cluster).is_empty());

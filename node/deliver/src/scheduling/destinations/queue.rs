@@ -80,10 +80,11 @@ impl DestinationQueue {
     }
 
     /// Whether the window has room for a transaction of this size. Large messages never take the
-    /// last quarter of the slots.
+    /// last quarter of the slots, nor the last of several connections that a limit allows.
     pub(super) fn has_room(&self, is_large: bool) -> bool {
         let has_room = if is_large {
-            self.running_large < self.window.min(self.window_max * 3 / 4)
+            let but_last = self.connections.limit().saturating_sub(1).max(1);
+            self.running_large < self.window.min(self.window_max * 3 / 4).min(but_last)
         } else {
             self.running - self.running_large < self.window
         };

@@ -125,7 +125,7 @@ impl Operator {
     async fn release(&mut self, message: usize) -> Event {
         self.rules.retain(|rule| rule.reason != sender(message));
         stand(&self.site.setting, &self.rules);
-        // A standing rule holds a message only when it comes to delivery.
+        // A standing rule needs a moment to hold a message.
         if self.site.operate(self.numbers[message], Verb::Release).await.is_err() {
             let _ = self.site.operate(self.numbers[message], Verb::Retry).await;
         }

@@ -27,7 +27,7 @@ use ppsw_client::{
     hosts::{AddressPicker, HostAddress, HostPermits, host_addresses},
     open::open,
     pool::SessionPool,
-    race::{RacedConnector, race},
+    race::{RacedConnector, Rival, race},
     session::{ConnectionKey, RemoteServer, Session, SessionError},
     surplus::NextTransaction,
     tls::{Encryption, Trust},
@@ -358,33 +358,36 @@ impl Transmitter {
         let first = picker.next(|host| self.may_try(transmission, path, host))?;
         let permit = self.host_permits.acquire(first.address, transmission.is_own).await;
         let client = &transmission.destination.client;
-        let rival =
-            picker.other_family_address(&first, |host| self.may_try(transmission, path, host));
-        // The rival is an equally preferred address in the other IP family. Racing the two avoids a
-        // timeout if one family is broken, but needs this node to connect itself, with a usable
-        // source for both. An address that has an idle session wins without a race.
-        if let Some(rival) = rival
-            && client.via.is_none()
-            && !self.pool.has_idle_session(first.address)
+        // A race needs this node to connect itself. An address with an idle session needs none.
+        let may_race = client.via.is_none()
             && path == Path::Direct
-            && let Some(first_ends) = self.connection_addresses(transmission, &first)
-            && let Some(rival_ends) = self.connection_addresses(transmission, &rival)
-        {
-            let raced = if self.pool.has_idle_session(rival.address) {
-                None
-            } else {
-                Some(Box::pin(race(&self.connector, first_ends, rival_ends, CONNECT_TIMEOUT)).await)
-            };
-            if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
-                return Some(ChosenHost { candidate: first, raced, permit });
-            }
+            && !self.pool.has_idle_session(first.address);
+        let hosts = if may_race {
+            picker.rivals(&first, |host| self.may_try(transmission, path, host))
+        } else {
+            Vec::new()
+        };
+        let rivals = Vec::from_iter(hosts.iter().filter_map(|host| {
+            let ends = self.connection_addresses(transmission, host)?;
+            Some(Rival { ends, has_idle_session: self.pool.has_idle_session(host.address) })
+        }));
+        let Some(ends) =
+            rivals.first().and_then(|_| self.connection_addresses(transmission, &first))
+        else {
+            return Some(ChosenHost { candidate: first, raced: None, permit });
+        };
 
-            drop(permit);
-            picker.swap_with(first, &rival);
-            let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
-            return Some(ChosenHost { candidate: rival, raced, permit });
-        }
-        Some(ChosenHost { candidate: first, raced: None, permit })
+        let raced = Box::pin(race(&self.connector, ends, &rivals, CONNECT_TIMEOUT)).await;
+        let winner =
+            hosts.into_iter().find(|it| it.address == raced.to && it.address != first.address);
+        let raced = Some(raced);
+        let Some(rival) = winner else {
+            return Some(ChosenHost { candidate: first, raced, permit });
+        };
+        drop(permit);
+        picker.swap_with(first, &rival);
+        let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
+        Some(ChosenHost { candidate: rival, raced, permit })
     }
 
     fn may_try(&self, transmission: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {

@@ -1,10 +1,13 @@
 //! Keeps the addresses behind an alias out of a report. Servers repeat them in their replies, in
 //! full or in pieces, and so do our own reasons.
+//!
+//! No redaction can hide a provider that words or links its replies in its own way. So a report about
+//! a foreign address gives only the status, and redaction serves for the site's own servers.
 
 use std::net::{IpAddr, SocketAddr};
 
 use super::{Forwarding, Reported};
-use crate::AddrSpec;
+use crate::{AddrSpec, message::Status};
 
 /// Takes the place of a piece of a private address.
 const HIDDEN: &str = "[hidden]";
@@ -24,6 +27,14 @@ struct Secrets<'a> {
 }
 
 impl Reported {
+    /// Replaces all that was said about the address to which the recipient forwards by its status.
+    #[must_use]
+    pub fn with_status_only(self) -> Self {
+        let text = format!("{} {}", self.status, meaning(self.status));
+        let forwarding = Forwarding::ToOne;
+        Self { forwarding, text, remote: None, reply: None, output: String::new(), ..self }
+    }
+
     /// Removes the `private` addresses to which the recipient forwards, and the name of their host.
     #[must_use]
     pub fn concealing<'a>(self, private: impl IntoIterator<Item = &'a str>) -> Self {
@@ -32,6 +43,21 @@ impl Reported {
         let reply = self.reply.as_deref().map(|reply| secrets.redact(reply));
         let output = secrets.redact(&self.output);
         Self { forwarding: Forwarding::ToOne, remote: None, text, reply, output, ..self }
+    }
+}
+
+/// Explains a status code (RFC 3463).
+const fn meaning(status: Status) -> &'static str {
+    match status.subject_and_detail() {
+        (1, 7 | 8) => "The sender's address was not accepted.",
+        (1, _) => "That address is unknown or not valid.",
+        (2, 2) => "The mailbox is full.",
+        (2, 3) | (3, 4) => "The message is too large.",
+        (2, _) => "The mailbox does not accept mail.",
+        (4, _) => "Its mail server could not be reached, or has not taken the message.",
+        (6, _) => "The content of the message was not accepted.",
+        (7, _) => "The message was refused for reasons of policy or security.",
+        _ => "The message was not accepted.",
     }
 }
 

@@ -128,7 +128,11 @@ fn waiting_by_reason(
 fn error_by_node(items: &[QueueItem]) -> BTreeMap<NodeId, &str> {
     let mut errors = BTreeMap::new();
     for item in items {
-        let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
+        let deferred = item
+            .recipients
+            .iter()
+            .flat_map(ppsw_control::listing::members_of)
+            .find(|it| it.attempts > 0);
         if let Some(recipient) = deferred {
             errors.insert(item.node, recipient.last_error.as_str());
         }

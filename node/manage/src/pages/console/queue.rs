@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use ppsw_base::units::{counted, format_size};
 use ppsw_control::{
     Pattern,
-    listing::scheduler_state,
+    listing::{members_of, scheduler_state},
     report::{QueueGroup, QueueGroups},
 };
 use ppsw_proto::control::{QueueItem, browse_request::Grouping};
@@ -256,11 +256,18 @@ fn message_row(frame: &Frame, item: &QueueItem) -> Markup {
             }
             td {
                 @for recipient in &item.recipients {
-                    div { "to " (address(&recipient.address)) }
-                    @if !is_held {
-                        span.soft {
-                            @if recipient.last_error.is_empty() { "waiting for the first attempt" }
-                            @else { bdi { (recipient.last_error) } }
+                    @for member in members_of(recipient) {
+                        div {
+                            "to " (address(&member.address))
+                            @if member.address != recipient.address { " through " (address(&recipient.address)) }
+                        }
+                        @if member.held {
+                            span.soft { "held by an operator" }
+                        } @else if !is_held {
+                            span.soft {
+                                @if member.last_error.is_empty() { "waiting for the first attempt" }
+                                @else { bdi { (member.last_error) } }
+                            }
                         }
                     }
                 }

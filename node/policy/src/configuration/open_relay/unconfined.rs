@@ -7,7 +7,7 @@
 use crate::{
     configuration::Configuration,
     language::template::{Key, Piece, Placeholder, Template},
-    route::router::{Action, Precondition, Router},
+    route::router::{Action, Precondition, Prefix, Router, Suffix},
 };
 
 impl Configuration {
@@ -37,6 +37,9 @@ impl Configuration {
             let is_named_by_client = command.program.pieces().iter().any(|piece| match piece {
                 Piece::Placeholder(Placeholder::LocalPart | Placeholder::Address) => !lists_names,
                 Piece::Placeholder(Placeholder::Domain) => false,
+                Piece::Placeholder(Placeholder::Prefix | Placeholder::Suffix) => {
+                    has_open_affix(router)
+                }
                 Piece::Placeholder(other) => !other.facts().is_empty(),
                 _ => false,
             });
@@ -88,4 +91,12 @@ impl Configuration {
         // The domain may also select the table, as in `{table:domains/{domain}/routes:{local_part}}`.
         uses.iter().any(is_by_domain) || (uses.is_empty() && uses_domain)
     }
+}
+
+/// Whether a router removes a prefix or a suffix that the policy has not written out.
+fn has_open_affix(router: &Router) -> bool {
+    router.affix.as_ref().is_some_and(|affix| {
+        affix.prefixes.iter().any(|it| !matches!(it, Prefix::Exact(_)))
+            || affix.suffixes.iter().any(|it| !matches!(it, Suffix::Exact(_)))
+    })
 }
