@@ -183,6 +183,10 @@ pub trait Router: Send + Sync + 'static {
     fn current(&self) -> Arc<dyn Routing>;
     /// Returns a number that changes with the routing.
     fn version(&self) -> u64;
+    /// Returns the configuration with its changes, if the routing follows one.
+    fn watch(&self) -> Option<watch::Receiver<Arc<Configuration>>> {
+        None
+    }
 }
 
 /// Forwards an outcome to the node that leads the partition now.
@@ -360,6 +364,10 @@ impl std::fmt::Debug for ConfiguredRouter {
 }
 
 impl Router for ConfiguredRouter {
+    fn watch(&self) -> Option<watch::Receiver<Arc<Configuration>>> {
+        Some(self.configuration.clone())
+    }
+
     fn version(&self) -> u64 {
         let mut changes = self.changes.locked();
         if changes.configuration.borrow_and_update().has_changed() {

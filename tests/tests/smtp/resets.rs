@@ -36,7 +36,8 @@ fn reset_during_the_scan_stores_nothing_but_a_half_close_does() {
         let stream = TcpStream::connect(cluster.node(1).mx).unwrap();
         let mut client = Client::over(stream.try_clone().unwrap()).unwrap();
         client.ehlo().unwrap();
-        client.envelope(sender, &["spqr1@cam.ac.uk"]).unwrap();
+        client.command(&format!("MAIL FROM:<{sender}>")).unwrap().want(250).unwrap();
+        client.command("RCPT TO:<spqr1@cam.ac.uk>").unwrap().want(250).unwrap();
         // The reply to DATA stays unread, so closing the socket resets the connection.
         client.send_raw(b"DATA\r\n").unwrap();
         stream.peek(&mut [0]).unwrap();

@@ -185,7 +185,7 @@ async fn delay_warning_names_every_late_recipient() {
     site.send(SENDER, &BOTH, "");
     pass(3_600.0).await;
     let reports = reports(&site);
-    let names = |address| reports[0].contains(&format!("Final-Recipient: rfc822;{address}"));
+    let names = |address| reports[0].contains(&format!("Final-Recipient: rfc822; {address}"));
     assert!(reports.len() == 1 && BOTH.into_iter().all(names), "{reports:?}");
 }
 

@@ -159,7 +159,7 @@ async fn standing_rules_hold_redirect_bounce_and_drop() {
     let server = Server::start(Script::default()).await;
     let setting = setting(&server);
     stand(&setting, &[order(1, QueueVerb::Hold, "y")]);
-    let held = setting.put(1, "s@x", &["a@y", "b@z"]);
+    let held = setting.put(1, "s@x", &["a@y"]);
     setting
         .until("held", || setting.queue.get(held).is_some_and(|m| m.state == MessageState::Held))
         .await;

@@ -230,7 +230,7 @@ async fn redirect_to_an_address_that_was_dropped_or_has_failed_is_tried() {
             site.operate_on(number, 0, Verb::Drop).await.unwrap();
         }
         site.operate_on(number, 1, Verb::Redirect { to: "0@near".to_owned() }).await.unwrap();
-        site.operate(number, Verb::Retry).await.unwrap();
+        site.operate_on(number, 1, Verb::Retry).await.unwrap();
         pass(2.0).await;
         assert_eq!(arrived(&site), ["0@near"], "{reply}");
     }
