@@ -11,7 +11,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     limits::LEADER_SILENT_MAX,
-    queue::{Partition, QueuedMessage, Selected},
+    queue::{MessageState, Partition, QueuedMessage, Selected},
 };
 
 use super::pages;
@@ -95,7 +95,7 @@ pub(super) fn here(
     let searched = searched.map(|partition| partition.id()).collect();
     let final_page = pb::OperatePage { searched, ..pb::OperatePage::default() };
 
-    let targets = select(led, filter);
+    let targets = select(led, filter, matches!(verb, Verb::Release | Verb::ReleaseOneHold));
     let action = Arc::new(action);
     targets
         // Each change is a task, so that it is completed and logged if the operator disconnects.
@@ -109,7 +109,11 @@ pub(super) fn here(
 }
 
 /// Streams the messages that match a filter. If it names ids, only those messages are read.
-fn select(partitions: Vec<Partition>, filter: Filter) -> impl Stream<Item = Target> + Send {
+fn select(
+    partitions: Vec<Partition>,
+    filter: Filter,
+    releases: bool,
+) -> impl Stream<Item = Target> + Send {
     let ids = filter.ids();
     let candidates = stream::iter(partitions).flat_map(move |partition| {
         let messages = if ids.is_empty() {
@@ -121,7 +125,12 @@ fn select(partitions: Vec<Partition>, filter: Filter) -> impl Stream<Item = Targ
         messages.map(move |message| (partition.clone(), message))
     });
     candidates.filter_map(move |(partition, message)| {
-        let selected = filter.select(&message, |_| true);
+        // A release must not hurry the members beside the held ones.
+        let takes_only_held = releases
+            && message.state == MessageState::Queued
+            && filter.members(&message).any(|member| member.schedule.is_held);
+        let selected =
+            filter.select(&message, |member| member.schedule.is_held || !takes_only_held);
         ready((!selected.is_empty()).then_some(Target { partition, message, selected }))
     })
 }

@@ -35,8 +35,8 @@ pub enum Verb {
     Hold,
     /// Releases held members and makes them due now. It also ends a quarantine of the message.
     Release,
-    /// Like [`Self::Release`], but spam stays in the quarantine.
-    ReleaseExceptSpam,
+    /// Like [`Self::Release`], but if an operator holds quarantined mail, it returns to the quarantine.
+    ReleaseOneHold,
     /// Like [`Self::Release`], but leaves a message alone if an operator has held it.
     ReleaseQuarantined,
     /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
@@ -71,7 +71,7 @@ impl QueueAction {
             pb::QueueVerb::Retry => Verb::Retry,
             pb::QueueVerb::Hold => Verb::Hold,
             pb::QueueVerb::Release if request.only_quarantined => Verb::ReleaseQuarantined,
-            pb::QueueVerb::Release if cause == Some(Cause::Held) => Verb::ReleaseExceptSpam,
+            pb::QueueVerb::Release if cause == Some(Cause::Held) => Verb::ReleaseOneHold,
             pb::QueueVerb::Release => Verb::Release,
             pb::QueueVerb::ReleaseCopy if to.is_empty() => Verb::ReleaseCopy,
             pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopyTo { to: checked_address(to)? },
@@ -111,7 +111,7 @@ impl Verb {
             Self::Retry => "retried",
             Self::Hold => "held",
             Self::Release
-            | Self::ReleaseExceptSpam
+            | Self::ReleaseOneHold
             | Self::ReleaseQuarantined
             | Self::ReleaseCopy
             | Self::ReleaseCopyTo { .. } => "released",
@@ -127,7 +127,7 @@ impl Verb {
         let verb = match self {
             Self::Retry => pb::QueueVerb::Retry,
             Self::Hold => pb::QueueVerb::Hold,
-            Self::Release | Self::ReleaseExceptSpam | Self::ReleaseQuarantined => {
+            Self::Release | Self::ReleaseOneHold | Self::ReleaseQuarantined => {
                 pb::QueueVerb::Release
             }
             Self::ReleaseCopy => pb::QueueVerb::ReleaseCopy,
@@ -150,7 +150,7 @@ impl Verb {
     pub const fn makes_due(&self) -> bool {
         matches!(
             self,
-            Self::Retry | Self::Release | Self::ReleaseExceptSpam | Self::ReleaseQuarantined
+            Self::Retry | Self::Release | Self::ReleaseOneHold | Self::ReleaseQuarantined
         )
     }
 

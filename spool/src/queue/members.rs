@@ -8,23 +8,17 @@
 //! members are held, so is the message. A message that is held without a quarantine counts as if each
 //! member had the flag, because that is the only form that older nodes know.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use ppsw_base::{MessageId, Reason, UnixMs};
+use ppsw_base::{Reason, UnixMs};
 use ppsw_mail::AddrSpec;
 
 use super::{
-    entry::{self, MEMBERS_VERSION},
     message::{
         AddressOutcome, AddressStatus, AttemptOutcome, MessageState, QueuedMessage, RecipientEntry,
         RecipientState,
     },
-    replica::Replica,
     waits::{FinalAddress, Schedule, Wait},
-};
-use crate::{
-    group::{ProposeError, Reply},
-    limits::ADDRESSES_PER_ENTRY_MAX,
 };
 
 /// A final address that waits for a message.
@@ -137,6 +131,17 @@ impl RecipientEntry {
         self.summarise_waits();
     }
 
+    /// Holds members, including those that were unknown so far.
+    fn hold(&mut self, keys: Option<&[String]>) {
+        self.spread_waits();
+        for key in keys.unwrap_or_default() {
+            if !key.is_empty() && !self.waits.contains_key(key) && !self.done.contains(key) {
+                self.get_or_insert_wait(key);
+            }
+        }
+        self.change_waits(keys, |wait| wait.is_held = true);
+    }
+
     fn release(&mut self, keys: Option<&[String]>, due: UnixMs) {
         self.paused_until = due;
         self.change_waits(keys, |wait| {
@@ -237,7 +242,7 @@ impl QueuedMessage {
             let keys = members.as_deref();
             match change {
                 MemberChange::Name => entry.name_members(keys.unwrap_or_default()),
-                MemberChange::Hold => entry.change_waits(keys, |wait| wait.is_held = true),
+                MemberChange::Hold => entry.hold(keys),
                 MemberChange::Release { due, .. } => entry.release(keys, due),
             }
         }
@@ -266,55 +271,4 @@ impl QueuedMessage {
     fn open_entries(&mut self) -> impl Iterator<Item = &mut RecipientEntry> {
         self.recipients.iter_mut().filter(|entry| entry.is_open())
     }
-}
-
-impl Replica {
-    /// Whether every node understands changes of single members.
-    pub fn knows_members(&self) -> bool {
-        self.may_write(MEMBERS_VERSION)
-    }
-
-    /// Changes members, in several entries if one is not enough. Needs [`Self::knows_members`].
-    ///
-    /// # Errors
-    /// As for [`Self::hold`]. The entries before an error or a refusal remain.
-    pub async fn change_members(
-        &self,
-        id: MessageId,
-        selected: &[Selected],
-        change: MemberChange,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError> {
-        for part in split(selected) {
-            let reply = self.propose(entry::members(id, part, change), deadline).await?;
-            if let Reply::Refused(_) = reply {
-                return Ok(reply);
-            }
-        }
-        Ok(Reply::Done)
-    }
-}
-
-/// Splits a selection into parts that fit into an entry each. There is at least one.
-fn split(selected: &[Selected]) -> Vec<Vec<Selected>> {
-    let mut parts = Vec::new();
-    let mut part = Vec::new();
-    let mut room = ADDRESSES_PER_ENTRY_MAX;
-    for Selected { recipient, members } in selected {
-        let pieces: Vec<_> = match members {
-            Some(keys) => keys.chunks(ADDRESSES_PER_ENTRY_MAX).map(Some).collect(),
-            None => vec![None],
-        };
-        for keys in pieces {
-            let size = keys.map_or(1, <[String]>::len);
-            if size > room {
-                parts.push(std::mem::take(&mut part));
-                room = ADDRESSES_PER_ENTRY_MAX;
-            }
-            room -= size;
-            part.push(Selected { recipient: *recipient, members: keys.map(<[String]>::to_vec) });
-        }
-    }
-    parts.push(part);
-    parts
 }

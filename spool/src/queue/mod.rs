@@ -15,6 +15,7 @@ mod imports;
 mod index;
 mod machine;
 mod marks;
+mod member_changes;
 mod members;
 #[cfg(any(test, feature = "simulation"))]
 pub mod memory;

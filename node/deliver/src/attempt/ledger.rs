@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use ppsw_base::MessageId;
 use ppsw_spool::queue::{
     AddressOutcome, AddressStatus, AttemptOutcome, FinalAddress, QueuedMessage, RecipientEntry,
+    Wait,
 };
 
 use super::{plan::Plan, result::AddressResult};
@@ -135,7 +136,12 @@ impl Ledger {
             let Some(entry) = entry.filter(|entry| entry.is_open()) else { continue };
             let results = by_recipient.get(&number).unwrap_or(&no_results);
             let recipient = OpenRecipient { number, entry, keys, results };
-            if keys.iter().all(|key| self.has_ended(key, &recipient)) {
+            // A held member that has left its alias stays until an operator decides about it.
+            let is_kept =
+                |(key, wait): (&String, &Wait)| wait.is_held && !self.has_ended(key, &recipient);
+            if keys.iter().all(|key| self.has_ended(key, &recipient))
+                && !entry.waits.iter().any(is_kept)
+            {
                 finished.push(number);
             } else if recipient.uses_waits() {
                 self.append_obsolete_waits(&recipient, obsolete);

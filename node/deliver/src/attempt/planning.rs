@@ -20,7 +20,7 @@ use ppsw_base::UnixMs;
 use ppsw_policy::{limits::ROUTE_DEPTH_MAX, route::RouteResult};
 use ppsw_spool::{
     group::{ProposeError, Reply},
-    queue::{Expand, QueuedMessage},
+    queue::{Expand, MemberChange, QueuedMessage},
 };
 use ppsw_sys::limits::RECORD_DEADLINE;
 use tokio::time::sleep;
@@ -28,6 +28,7 @@ use tracing::{info, warn};
 
 use super::{
     Attempt,
+    naming::successors_of_held,
     plan::{Routed, due_recipients, plan},
     round::Round,
 };
@@ -133,6 +134,12 @@ impl Attempt<'_> {
         let message =
             if was_stale { self.reread().ok_or(AttemptEnd::Done)? } else { self.latest() };
 
+        let successors = successors_of_held(&message, &routed);
+        if !successors.is_empty() {
+            let holding = self.change_members(&mut ledger, &successors, MemberChange::Hold);
+            return Err(self.start_again(Box::pin(holding).await));
+        }
+
         let mut plan = plan(&message, routing, routed).await;
         if !plan.expansions.is_empty() {
             // If this future is dropped while the expansions are being recorded, the flag makes the
@@ -160,13 +167,18 @@ impl Attempt<'_> {
         if !ordered.is_empty() {
             // The next attempt applies the rule, once the queue knows the addresses that it is about.
             let is_named = Box::pin(self.name_members(&mut ledger, &message, &ordered)).await;
-            self.is_closing.store(true, Ordering::Relaxed);
-            running.cancel(self.now());
-            return Err(if is_named { AttemptEnd::Done } else { AttemptEnd::Postponed });
+            return Err(self.start_again(is_named));
         }
         let round = Arc::new(Round::new(plan));
         running.add_round(Arc::clone(&round));
         Ok(Some(Admitted { message, round }))
+    }
+
+    /// Ends this attempt, so that the next one plans with a change that `is_recorded`.
+    fn start_again(&self, is_recorded: bool) -> AttemptEnd {
+        self.is_closing.store(true, Ordering::Relaxed);
+        self.running.cancel(self.now());
+        if is_recorded { AttemptEnd::Done } else { AttemptEnd::Postponed }
     }
 
     /// Returns the normalised keys of the addresses that rounds are working on.

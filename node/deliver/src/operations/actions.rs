@@ -21,6 +21,7 @@ use ppsw_sys::limits::OPERATE_TIMEOUT;
 use super::error::OperationError;
 use crate::{
     attempt::{
+        dsn_options::sender_for,
         ledger::{completes, outcome_of},
         plan::Address,
         result::AddressResult,
@@ -127,8 +128,10 @@ pub(crate) async fn redirect(
 
     let mut redirected = Vec::new();
     let mut result = Ok(());
+    let routing = context.deps.router.current();
     for part in Part::all(message, selected)? {
-        result = redirect_part(replica, message, &part, to).await;
+        let addresses = addresses_of(message, std::slice::from_ref(&part), Some(&*routing)).await;
+        result = redirect_part(replica, message, &part, &addresses, to).await;
         if result.is_err() {
             break;
         }
@@ -145,11 +148,18 @@ async fn redirect_part(
     replica: &Replica,
     message: &QueuedMessage,
     part: &Part<'_>,
+    addresses: &[Address],
     to: &str,
 ) -> Result<(), OperationError> {
     let Part { number, entry, members } = part;
     let id = message.id;
-    let Some(member) = members.first().filter(|_| !part.is_all()) else {
+    // The reports about the new address go where those about the old ones would have gone.
+    let is_blind = addresses.iter().all(|address| address.is_blind);
+    let visible = addresses.iter().find(|address| !address.is_blind);
+    let errors_to =
+        visible.map(|it| it.return_path.clone()).filter(|it| *it != sender_for(message, *number));
+    let replaces_recipient = part.is_all() && !is_blind && errors_to.is_none();
+    let Some(member) = members.first().filter(|_| !replaces_recipient) else {
         return into_result(
             replica.redirect(id, *number, to, entry.next_due, OPERATE_TIMEOUT).await,
         );
@@ -160,11 +170,15 @@ async fn redirect_part(
     // An earlier part may have added a recipient.
     let recipient_count = replica.get(id).ok_or(OperationError::NotQueued)?.recipients.len();
     let address = member.address().to_owned();
-    let new =
+    let mut new =
         Recipient { address: to.to_owned(), owner: Owner::Redirected, ..entry.recipient.clone() };
+    if is_blind || errors_to.is_some() {
+        new.notify = if is_blind { "NEVER" } else { "" }.to_owned();
+        new.original.clear();
+    }
     let expand = Expand {
         message: id,
-        from: Expansion { recipient: *number, address, parents: Vec::new(), errors_to: None },
+        from: Expansion { recipient: *number, address, parents: Vec::new(), errors_to },
         into: vec![new],
         due: member.schedule.due,
         first: u32::try_from(recipient_count).unwrap_or(u32::MAX),
@@ -231,7 +245,7 @@ pub(crate) async fn give_up(
     Ok(())
 }
 
-/// Returns the addresses that are given up. Only a report needs their `routing`.
+/// Returns the addresses that an action is about. Only a report needs their `routing`.
 async fn addresses_of(
     message: &QueuedMessage,
     parts: &[Part<'_>],

@@ -95,7 +95,7 @@ impl Deliverer {
         match &action.verb {
             Verb::Hold => hold(context, replica, &message, selected, action).await,
             Verb::Retry => retry(context, replica, &message, selected, action).await,
-            Verb::Release | Verb::ReleaseExceptSpam | Verb::ReleaseQuarantined => {
+            Verb::Release | Verb::ReleaseOneHold | Verb::ReleaseQuarantined => {
                 release(context, replica, &message, selected, action).await?;
                 self.dispatcher.containment.clear_crash_record(id);
                 Ok(())
@@ -234,7 +234,8 @@ async fn release(
     action: &QueueAction,
 ) -> Result<(), OperationError> {
     let due = context.deps.clock.now();
-    let ends_quarantine = action.verb != Verb::ReleaseExceptSpam || !message.is_held_as_spam();
+    let ends_quarantine = action.verb != Verb::ReleaseOneHold
+        || !message.selected(selected).any(|it| it.schedule.is_held);
     let is_by_operator = action.verb != Verb::ReleaseQuarantined;
     let is_whole = ends_quarantine && (!is_by_operator || message.is_all_in(selected));
     let released = if is_whole && is_by_operator || !replica.knows_members() {
@@ -272,7 +273,7 @@ fn refuse_in_wrong_state(
         Verb::Retry if is_held || members().all(|it| it.schedule.is_held) => {
             Err(OperationError::Held)
         }
-        Verb::Release | Verb::ReleaseExceptSpam if !has_hold(message, selected) => {
+        Verb::Release | Verb::ReleaseOneHold if !has_hold(message, selected) => {
             Err(OperationError::NotHeld)
         }
         Verb::Expire | Verb::ExpireSilently if !is_held => Err(OperationError::NotHeld),

@@ -191,8 +191,11 @@ fn describe_recipient(
     let is_ours = routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
         || !result.program_output.is_empty()
         || result.host.is_none() && matches!(result.status, Status::LOOP | Status::REFUSED);
-    let reported =
+    let mut reported =
         if is_ours { reported.concealing(private_addresses) } else { reported.with_status_only() };
+    if !is_ours && kind == Kind::Failed && !result.status.is_permanent() {
+        reported.text.insert_str(0, "retry timeout exceeded; last: ");
+    }
     // A loop is a fault of the alias as a whole.
     if !address.has_sibling_addresses || result.status == Status::LOOP {
         return reported;

@@ -112,6 +112,47 @@ async fn member_stays_held_while_its_alias_cannot_be_resolved() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn change_of_an_alias_ends_no_hold() {
+    for (new, left) in
+        [(&["0@near"][..], &["0@far!"][..]), (&["0@near", "1@far"], &["0@far!", "1@far!"])]
+    {
+        let mut table = table(&BOTH);
+        let targets = new.iter().flat_map(|member| table.routes[*member].clone()).collect();
+        table.moved_routes.insert("team@own".to_owned(), targets);
+        let has_changed = table.moved.clone();
+        let site = Site::new(table, full);
+        let number = site.send(SENDER, &["team@own"], "");
+        pass(5.0).await;
+        operate(&site, number, "0@far", Verb::Hold).await.unwrap();
+        has_changed.store(true, Ordering::SeqCst);
+        site.world.judge_by(|_, _| None);
+        pass(7_200.0).await;
+        assert_eq!(arrived(&site), ["0@near"]);
+        assert_eq!(members(&site, number), left);
+
+        site.operate(number, Verb::Release).await.unwrap();
+        pass(2.0).await;
+        assert_eq!(arrived(&site), new);
+        assert!(site.setting.queue.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn redirected_member_keeps_its_owner_for_reports() {
+    let mut table = table(&BOTH);
+    table.routes.get_mut("team@own").unwrap()[1].errors_to = Some("8@far".to_owned());
+    let site = Site::new(table, full);
+    let number = site.send(SENDER, &["team@own"], "");
+    pass(5.0).await;
+    operate(&site, number, "0@far", Verb::Redirect { to: "no@route".to_owned() }).await.unwrap();
+    site.world.judge_by(|_, _| None);
+    pass(7_200.0).await;
+    let mut arrived = arrived(&site);
+    arrived.sort();
+    assert_eq!(arrived, ["0@near", "8@far"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_member_is_redirected_or_bounced() {
     let redirect = Verb::Redirect { to: "5@far".to_owned() };
     for (verb, expected) in [(redirect, ["0@near", "5@far"]), (Verb::Bounce, ["0@near", SENDER])] {
@@ -167,7 +208,7 @@ async fn only_an_operator_ends_an_operators_hold_on_spam() {
         assert!(site.operate(number, verb).await.unwrap_err().contains("an operator holds it"));
     }
 
-    site.operate(number, Verb::ReleaseExceptSpam).await.unwrap();
+    site.operate(number, Verb::ReleaseOneHold).await.unwrap();
     assert_eq!(queue.spam_for("0@near", 1), [id(number)]);
     site.operate(number, Verb::Hold).await.unwrap();
     site.world.judge_by(|_, _| None);

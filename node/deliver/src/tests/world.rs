@@ -303,8 +303,10 @@ impl Site {
         number
     }
 
+    /// Applies a verb to the whole message.
     pub(super) async fn operate(&self, number: u64, verb: Verb) -> Result<(), String> {
-        self.operate_on(number, 0, verb).await
+        let count = self.setting.queue.get(id(number)).map_or(0, |it| it.recipients.len());
+        self.operate_on_all(number, &Vec::from_iter((0..).take(count)), verb).await
     }
 
     pub(super) async fn operate_on(
@@ -313,9 +315,18 @@ impl Site {
         recipient: u32,
         verb: Verb,
     ) -> Result<(), String> {
+        self.operate_on_all(number, &[recipient], verb).await
+    }
+
+    async fn operate_on_all(
+        &self,
+        number: u64,
+        recipients: &[u32],
+        verb: Verb,
+    ) -> Result<(), String> {
         let wanted = QueueAction { verb, by: "test".into(), reason: String::new() };
         let (setting, id): (_, MessageId) = (&self.setting, id(number));
-        setting.deliverer.operate(&setting.queue, id, &[recipient], &wanted).await
+        setting.deliverer.operate(&setting.queue, id, recipients, &wanted).await
     }
 
     pub(super) fn delivered(&self) -> Vec<Seen> {
