@@ -382,6 +382,8 @@ async fn senders_domain_is_written_if_the_rules_admit_only_listed_senders() {
     let routers = r#"redirect "r" domains="+local" to="{local_part}@{sender_domain}""#;
     let rule = r#"accept domains="+local" lookup="{table:t:{sender_domain}}""#;
     Site { rule, routers, ..Site::default() }.defers("a@partner.example", "a@corp.example").await;
+    let rule = r#"require lookup="{table:t:{sender}}""#;
+    Site { rule, routers, ..Site::default() }.defers("a@friend.example", "b@corp.example").await;
 }
 
 #[tokio::test]

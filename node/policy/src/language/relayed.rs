@@ -30,7 +30,7 @@ pub(crate) struct RelayList {
     pub(crate) subject: Tested,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tested {
     Recipient,
     /// The sender, and mail from others does not get past the rule.
@@ -67,16 +67,24 @@ impl Definitions {
         best
     }
 
-    /// Whether one of the lists of a kind admits a sender, and spells out its domain.
-    pub(crate) fn names_sender(&self, subject: Tested, sender: &str) -> bool {
-        let mut lists = self.relay_lists.iter().filter(|it| it.subject == subject);
-        lists.any(|it| self.admits_sender(&it.list, it.admits_members, sender))
+    /// Says how the rules single out the domain of a sender, if they do. An entry for one address
+    /// does not open the rest of its domain.
+    pub(crate) fn test_of_sender(&self, sender: &str) -> Option<Tested> {
+        let domain = AddrSpec::new(sender).canonical_domain();
+        let lists = self.relay_lists.iter().filter(|it| it.subject != Tested::Recipient);
+        let tests = lists.filter_map(|it| {
+            if self.admits_domain(&it.list, it.admits_members, &domain) {
+                return Some(it.subject);
+            }
+            let (has_entry, _misses) =
+                self.tables.watch(|| self.has_entry_for(&it.list, sender, &domain));
+            (it.admits_members && has_entry).then_some(Tested::ExemptSender)
+        });
+        tests.min()
     }
 
-    pub(crate) fn admits_sender(&self, list: &List, admits_members: bool, sender: &str) -> bool {
-        let domain = AddrSpec::new(sender).canonical_domain();
-        self.first_naming(list, &domain).is_some_and(|(_, is_member)| is_member == admits_members)
-            || admits_members && self.tables.watch(|| self.has_entry_for(list, sender, &domain)).0
+    pub(crate) fn admits_domain(&self, list: &List, admits_members: bool, domain: &str) -> bool {
+        self.first_naming(list, domain).is_some_and(|(_, is_member)| is_member == admits_members)
     }
 
     /// Whether a table of a list has an entry for a whole address that spells out its domain.

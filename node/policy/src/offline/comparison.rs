@@ -67,8 +67,9 @@ pub async fn changed_targets(
     changed
 }
 
-/// Returns for each recipient the keys of the final addresses that `new` no longer has, or routes
-/// differently.
+/// Returns for each recipient the keys of the final addresses that `new` routes differently, or has
+/// replaced by others. Those that now fail or have merely gone are left out, because their table may
+/// lack a row only for a moment.
 pub async fn rerouted_keys(
     old: &Configuration,
     new: &Configuration,
@@ -81,12 +82,15 @@ pub async fn rerouted_keys(
     let fails = |target: &Target| matches!(target.result, RouteResult::Fail(_));
     let keys = before.into_iter().zip(after).map(|(old_targets, new_targets)| {
         let new_targets: HashMap<_, _> = new_targets.into_iter().map(|it| (it.key(), it)).collect();
+        let old_keys = BTreeSet::from_iter(old_targets.iter().map(Target::key));
+        let has_successor =
+            new_targets.iter().any(|(key, it)| !old_keys.contains(key) && !fails(it));
         let changed = old_targets.iter().filter(|old_target| {
-            new_targets.get(&old_target.key()).is_none_or(|target| {
-                let before = Routed { configuration: old, target: old_target };
-                fails(old_target) != fails(target)
-                    || may_harm_mail(before, Routed { configuration: new, target }, context.sender)
-            })
+            let Some(target) = new_targets.get(&old_target.key()) else { return has_successor };
+            let before = Routed { configuration: old, target: old_target };
+            !fails(target)
+                && (fails(old_target)
+                    || may_harm_mail(before, Routed { configuration: new, target }, context.sender))
         });
         changed.map(Target::key).collect()
     });

@@ -282,8 +282,8 @@ impl AddressResolver<'_> {
         ask(Judge { evidence: &self.evidence_of(router, view), ..judge })
     }
 
-    /// Whether a `fail` router makes an exception for a sender.
-    fn is_spared(&self, sender: &str) -> bool {
+    /// Whether a `fail` router makes an exception for the senders in a domain.
+    fn is_spared(&self, domain: &str) -> bool {
         let failing = self
             .routes
             .routing
@@ -291,7 +291,7 @@ impl AddressResolver<'_> {
             .iter()
             .filter(|it| matches!(it.action, Action::Fail { .. }));
         failing.flat_map(|router| &router.conditions).any(|(condition, _)| {
-            matches!(condition, Precondition::Senders(list) if self.routes.definitions.admits_sender(list, false, sender))
+            matches!(condition, Precondition::Senders(list) if self.routes.definitions.admits_domain(list, false, domain))
         })
     }
 
@@ -318,12 +318,10 @@ impl AddressResolver<'_> {
         }
         let sender = view.context.sender;
         let domain = AddrSpec::new(sender).canonical_domain().to_string();
-        if view.definitions.names_sender(Tested::RequiredSender, sender) {
-            evidence.keys.push(domain);
-        } else if view.definitions.names_sender(Tested::ExemptSender, sender)
-            || self.is_spared(sender)
-        {
-            evidence.named_sender = Some(domain);
+        match view.definitions.test_of_sender(sender) {
+            Some(Tested::RequiredSender) => evidence.keys.push(domain),
+            None if !self.is_spared(&domain) => {}
+            _ => evidence.named_sender = Some(domain),
         }
         evidence.add_findings(&listing, view.local, view.definitions);
         evidence
