@@ -75,7 +75,7 @@ pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {
         false
     }
 
-    /// Whether no reply can reach the client any more.
+    /// Whether the client has reset the connection, without sending anything else first.
     fn is_reset(&self) -> bool {
         false
     }

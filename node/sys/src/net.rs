@@ -111,9 +111,11 @@ pub fn has_input(stream: &TcpStream) -> bool {
     SockRef::from(stream).peek(&mut byte).is_ok_and(|bytes| bytes > 0)
 }
 
-/// Whether the connection has been reset. After a half-close, the socket still has its peer.
+/// Whether the connection has been reset, and no input is left to read. After a half-close, the socket
+/// still has its peer.
 pub fn is_reset(stream: &TcpStream) -> bool {
     stream.peer_addr().is_err_and(|error| error.kind() == io::ErrorKind::NotConnected)
+        && !has_input(stream)
 }
 
 /// Sends `text` if that is possible without waiting, and closes the connection.

@@ -32,7 +32,9 @@ fn reset_during_the_scan_stores_nothing_but_a_half_close_does() {
     });
     let cluster = Cluster::start_with(&["--nodes", "1", "--spamd", &address]);
 
-    for (sender, resets) in [("reset@example.org", true), ("half@example.org", false)] {
+    for (sender, resets) in
+        [("reset@example.org", true), ("quit@example.org", true), ("half@example.org", false)]
+    {
         let stream = TcpStream::connect(cluster.node(1).mx).unwrap();
         let mut client = Client::over(stream.try_clone().unwrap()).unwrap();
         client.ehlo().unwrap();
@@ -45,6 +47,9 @@ fn reset_during_the_scan_stores_nothing_but_a_half_close_does() {
         let mut scan = scans.recv_timeout(PATIENCE).unwrap();
         // The scanner gets the content a moment before the node has seen its end.
         thread::sleep(Duration::from_millis(500));
+        if sender.starts_with("quit") {
+            client.send_raw(b"QUIT\r\n").unwrap();
+        }
         let _open = if resets {
             drop((client, stream));
             None
@@ -57,6 +62,6 @@ fn reset_during_the_scan_stores_nothing_but_a_half_close_does() {
         thread::sleep(Duration::from_millis(500));
     }
     let has_arrived = |sender| mainlog(&cluster).contains(&format!("<= {sender}"));
-    wait_for("the second message", PATIENCE, || has_arrived("half@example.org").then_some(()));
-    assert!(!has_arrived("reset@example.org"));
+    wait_for("the last message", PATIENCE, || has_arrived("half@example.org").then_some(()));
+    assert!(has_arrived("quit@example.org") && !has_arrived("reset@example.org"));
 }
