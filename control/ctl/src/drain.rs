@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     Failure,
     address::{self, Cluster},
+    age::{millis, now_ms},
     names, status,
 };
 
@@ -142,6 +143,10 @@ async fn follow_drain(
             Some(Phase::Safe) => may_deliver_until = Instant::now(),
             Some(_) => may_deliver_until = Instant::now() + SILENCE_MAX,
             None if entry.is_some_and(|it| it.away.is_some()) => may_deliver_until = Instant::now(),
+            // Otherwise each repetition of the command would wait anew for a node that has failed.
+            None if force && !was_drained && entry.is_some_and(has_long_been_asked) => {
+                may_deliver_until = Instant::now();
+            }
             None => {}
         }
         let Handover { is_idle, text } =
@@ -176,6 +181,12 @@ async fn follow_drain(
         }
         sleep(POLL).await;
     }
+}
+
+fn has_long_been_asked(node: &NodeStatus) -> bool {
+    node.drain
+        .as_ref()
+        .is_some_and(|it| now_ms().saturating_sub(it.since_ms) >= millis(SILENCE_MAX))
 }
 
 /// Returns the phase of the drain that a node reports itself, if it answers.

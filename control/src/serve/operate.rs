@@ -11,7 +11,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     limits::LEADER_SILENT_MAX,
-    queue::{MessageState, Partition, QueuedMessage, Selected},
+    queue::{Member, MessageState, Partition, QueuedMessage, Selected},
 };
 
 use super::pages;
@@ -95,7 +95,8 @@ pub(super) fn here(
     let searched = searched.map(|partition| partition.id()).collect();
     let final_page = pb::OperatePage { searched, ..pb::OperatePage::default() };
 
-    let targets = select(led, filter, matches!(verb, Verb::Release | Verb::ReleaseOneHold));
+    let filter = if *verb == Verb::ReleaseOneHold { filter.with_held_spam() } else { filter };
+    let targets = select(led, filter, verb.clone());
     let action = Arc::new(action);
     targets
         // Each change is a task, so that it is completed and logged if the operator disconnects.
@@ -112,7 +113,7 @@ pub(super) fn here(
 fn select(
     partitions: Vec<Partition>,
     filter: Filter,
-    releases: bool,
+    verb: Verb,
 ) -> impl Stream<Item = Target> + Send {
     let ids = filter.ids();
     let candidates = stream::iter(partitions).flat_map(move |partition| {
@@ -125,12 +126,16 @@ fn select(
         messages.map(move |message| (partition.clone(), message))
     });
     candidates.filter_map(move |(partition, message)| {
-        // A release must not hurry the members beside the held ones.
-        let takes_only_held = releases
-            && message.state == MessageState::Queued
-            && filter.members(&message).any(|member| member.schedule.is_held);
-        let selected =
-            filter.select(&message, |member| member.schedule.is_held || !takes_only_held);
+        // A release concerns only the held members, and a retry only the others. If there are none,
+        // all are selected, so that the operator is told why nothing was done.
+        let concerns = |member: &Member<'_>| match verb {
+            _ if message.state == MessageState::Held => true,
+            Verb::Release | Verb::ReleaseOneHold => member.schedule.is_held,
+            Verb::Retry => !member.schedule.is_held,
+            _ => true,
+        };
+        let concerns_any = filter.members(&message).any(|member| concerns(&member));
+        let selected = filter.select(&message, |member| !concerns_any || concerns(member));
         ready((!selected.is_empty()).then_some(Target { partition, message, selected }))
     })
 }

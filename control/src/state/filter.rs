@@ -60,6 +60,8 @@ pub(crate) struct Filter {
     within: Option<Arc<Selection>>,
     /// Mail of these users counts as held.
     locks: Locks,
+    /// The cause `held` also selects the spam that an operator holds.
+    takes_held_spam: bool,
     now: UnixMs,
 }
 
@@ -121,6 +123,7 @@ impl Filter {
             ids: ids.collect::<Result<_, Status>>()?,
             within: None,
             locks: Locks::default(),
+            takes_held_spam: false,
             now,
         })
     }
@@ -129,6 +132,12 @@ impl Filter {
     #[must_use]
     pub(crate) fn with_locks(self, locks: Locks) -> Self {
         Self { locks, ..self }
+    }
+
+    /// Adapts the filter to a release that ends only an operator's hold, and so lets no spam in.
+    #[must_use]
+    pub(crate) fn with_held_spam(self) -> Self {
+        Self { takes_held_spam: true, ..self }
     }
 
     /// Limits the filter to the recipients that an operator has confirmed.
@@ -284,7 +293,10 @@ impl Filter {
         self.matches_names(&names, &self.lists_of(message, member))
             && (self.state.is_none() || self.matches_state(member.state, is_held()))
             && self.within.as_ref().is_none_or(|selection| selection.has(message.id, member))
-            && self.cause.is_none_or(|cause| self.cause(message, member) == cause)
+            && self.cause.is_none_or(|wanted| match self.cause(message, member) {
+                Cause::Spam if self.takes_held_spam => member.schedule.is_held,
+                cause => cause == wanted,
+            })
     }
 
     /// Checks the conditions for the recipient and the domain. `lists` count only for the former,

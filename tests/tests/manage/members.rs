@@ -226,5 +226,12 @@ fn corrected_route_is_used_at_once_and_hurries_no_other_mail() {
     site.wait_for(&expected);
     thread::sleep(Duration::from_secs(3));
     assert_eq!(site.listed(&[]), expected);
+
+    // Neither a missing route nor a missing member is a reason to hurry.
+    site.write("tables/hops", &format!("a.example {}\n", site.full.address));
+    site.write("tables/aliases", "team: t1@a.example\n");
+    site.cluster.apply_config();
+    thread::sleep(Duration::from_secs(3));
+    assert_eq!(site.listed(&[]), expected);
     assert_eq!(working.complete().iter().map(|it| it.rcpts.len()).sum::<usize>(), 2);
 }

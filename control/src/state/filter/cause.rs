@@ -36,17 +36,15 @@ const NAMES: [(Cause, &str); 6] = [
 impl Cause {
     /// Returns the cause for one member. `is_locked` says whether the sending user is locked.
     pub(super) fn of(message: &QueuedMessage, member: &Member<'_>, is_locked: bool) -> Self {
-        let by_operator = member.schedule.is_held;
-        let is_held = by_operator || message.state == MessageState::Held;
-        let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam() && !by_operator);
+        let is_held = member.schedule.is_held || message.state == MessageState::Held;
+        let hold = Self::of_hold(is_locked, is_held, message.is_held_as_spam());
         hold.unwrap_or_else(|| Self::of_last_attempt(member.state, member.schedule.reason))
     }
 
     /// Like [`Self::of`], for members that the queue counts together in a class of messages.
     pub(super) fn in_class(class: &Class, recipients: &Recipients, is_locked: bool) -> Self {
-        let by_operator = recipients.is_held;
-        let is_held = by_operator || class.is_held;
-        let hold = Self::of_hold(is_locked, is_held, class.is_held_as_spam && !by_operator);
+        let is_held = recipients.is_held || class.is_held;
+        let hold = Self::of_hold(is_locked, is_held, class.is_held_as_spam);
         hold.unwrap_or_else(|| Self::of_last_attempt(recipients.state, recipients.reason))
     }
 

@@ -188,7 +188,7 @@ fn describe_recipient(
     }
     let private_addresses =
         address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
-    let is_ours = routing.is_own_domain(AddrSpec::new(&address.rcpt.address).domain())
+    let is_ours = is_within_own_domain(AddrSpec::new(&address.rcpt.address).domain(), routing)
         || !result.program_output.is_empty()
         || result.host.is_none() && matches!(result.status, Status::LOOP | Status::REFUSED);
     let mut reported =
@@ -204,6 +204,12 @@ fn describe_recipient(
     // program that read "5.1.1 user unknown" here would stop writing to an alias that works, so the
     // reply is left out, and the status becomes 5.2.4, a problem with the expansion of a list.
     Reported { status: Status::LIST, reply: None, forwarding: Forwarding::ToSeveral, ..reported }
+}
+
+/// Whether a domain is ours, or lies below one of ours, as that of a mail store often does.
+fn is_within_own_domain(domain: &str, routing: &dyn Routing) -> bool {
+    let mut names = std::iter::successors(Some(domain), |name| Some(name.split_once('.')?.1));
+    names.any(|name| routing.is_own_domain(name))
 }
 
 impl AttemptContext<'_> {

@@ -252,12 +252,12 @@ fn entries_of_version_6() -> Vec<Bytes> {
 
 /// Changes of single members.
 fn entries_of_version_7() -> Vec<Bytes> {
-    let members = Some(vec!["m@example.net".to_owned()]);
-    let selected = vec![Selected::whole(0), Selected { recipient: 1, members: members.clone() }];
+    let replaces = vec!["m@example.net".to_owned()];
+    let selected =
+        vec![Selected::whole(0), Selected { recipient: 1, members: Some(replaces.clone()) }];
     let release = MemberChange::Release { due: UnixMs(1_700_000_060_000), ends_quarantine: true };
     let changes = [MemberChange::Name, MemberChange::Hold, release];
     let mut entries = Vec::from(changes.map(|it| entry::members(id(9), selected.clone(), it)));
-    let replaces = members.unwrap();
     entries.push(entry::expand(&Expand { message: id(9), replaces, ..Expand::default() }));
     entries
 }
