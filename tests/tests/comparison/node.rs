@@ -186,12 +186,12 @@ fn resting(listing: &Value, next_retry_min: Duration) -> Option<Vec<Waiting>> {
     let soon = now + next_retry_min;
     let mut waiting = Vec::new();
     for message in listing.as_array().unwrap() {
-        let is_held = message["state"] == "held";
         let before = waiting.len();
         for recipient in message["recipients"].as_array().unwrap() {
             if recipient["state"] == "delivered" || recipient["state"] == "failed" {
                 continue;
             }
+            let is_held = message["state"] == "held" || recipient["held"] == true;
             let next_retry: Option<jiff::Timestamp> = text(&recipient["next_retry"]).parse().ok();
             let why = if is_held {
                 format!("held: {}", text(&message["reason"]))

@@ -182,8 +182,12 @@ fn shorter_retry_rule_expires_nothing_until_it_is_confirmed() {
     site.push();
     sleep(Duration::from_secs(3));
     wait_for("the protection", PATIENCE, || {
+        // A retry ends the pause, and the error is then the host's for a while, so it comes last.
+        if queue(&site.cluster)[0].last_error.starts_with("no bounce before") {
+            return Some(());
+        }
         site.cluster.ctl(&["queue", "retry", "--all"]);
-        queue(&site.cluster)[0].last_error.starts_with("no bounce before").then_some(())
+        None
     });
     site.confirm();
     assert_eq!(site.fate(&servers, &mail, reply), Fate::Failed);

@@ -64,7 +64,7 @@ fn help_desk_releases_the_spam_of_a_group_but_not_the_hold_of_an_operator() {
     let held = office.receive(WRITER, KIM, "Evidence");
     office.ctl(&["queue", "hold", &held, "--reason", "legal hold"]);
     let path = format!("/manage/helpdesk/messages/{held}");
-    desk.post(&path, "action=release", "only an operator can release it");
+    desk.post(&path, "action=release", "only an operator can release");
 }
 
 #[test]
