@@ -41,6 +41,9 @@ pub(super) struct Change {
     /// Each line that has gone or come must match one of these.
     pub(super) old: Vec<Pattern>,
     pub(super) new: Vec<Pattern>,
+    /// One line of fate may take the place of several.
+    #[serde(default)]
+    pub(super) fewer: bool,
 }
 
 /// A whole line, in which `…` stands for any text.

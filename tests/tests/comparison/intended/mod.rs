@@ -139,15 +139,11 @@ impl Intended {
         if is_own_policy && fields.any(|field| field.covers(difference, causes)) {
             return true;
         }
-        let deliveries =
-            |lines: &[String]| lines.iter().filter(|line| line.contains("delivered to <")).count();
-        let ends_sooner = (1..=deliveries(&difference.new)).contains(&deliveries(&difference.old));
-        let loses_mail =
-            place == Place::Fate && difference.new.len() < difference.old.len() && !ends_sooner;
+        let loses_mail = place == Place::Fate && difference.new.len() < difference.old.len();
         let mut old = Vec::new();
         let mut new = Vec::new();
         for change in entries.iter().flat_map(|entry| &entry.change) {
-            let allows_loss = change.new.is_empty();
+            let allows_loss = change.new.is_empty() || change.fewer;
             if change.places.contains(&place)
                 && (allows_loss || !loses_mail)
                 && causes.iter().any(|step| change.selects(step))
