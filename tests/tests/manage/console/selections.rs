@@ -24,6 +24,17 @@ fn wait_until_tried(office: &Office) {
     });
 }
 
+/// The totals take the message with the lowest id as the oldest, but of messages that are sent at
+/// the same time, another one may have been received a moment earlier.
+fn agree(mut totals: Value, mut reading: Value) -> bool {
+    let take_times = |answer: &mut Value| -> Vec<jiff::Timestamp> {
+        let groups = answer["groups"].as_array_mut().unwrap().iter_mut();
+        groups.map(|group| group["oldest"].take().as_str().unwrap().parse().unwrap()).collect()
+    };
+    let mut times = take_times(&mut totals).into_iter().zip(take_times(&mut reading));
+    totals == reading && times.all(|(one, other)| one.duration_since(other).as_secs() == 0)
+}
+
 fn ids(office: &Office, sender: &str) -> Vec<String> {
     let list = office.cluster.ctl_json(&["queue", "list", "--sender", sender]);
     let id = |message: &Value| message["id"].as_str().unwrap().to_owned();
@@ -160,7 +171,7 @@ fn totals_equal_a_reading_of_the_whole_queue_after_each_command() {
                 // The totals know nothing of ages. Attempts may still be changing the queue.
                 let scanning = [&words[..], &["--age=-1d"]].concat();
                 wait_for(&format!("equal answers to {words:?} after {command}"), PATIENCE, || {
-                    (office.cluster.ctl_json(&words) == office.cluster.ctl_json(&scanning))
+                    agree(office.cluster.ctl_json(&words), office.cluster.ctl_json(&scanning))
                         .then_some(())
                 });
             }
