@@ -47,6 +47,13 @@ fn rows(list: Value) -> Vec<Value> {
         row.as_object_mut().unwrap().remove("node").unwrap();
         // Only the policy knows this.
         row.as_object_mut().unwrap().remove("given_up").unwrap();
+        // Only a running node selects addresses.
+        for recipient in row["recipients"].as_array_mut().unwrap() {
+            recipient["selected"].take();
+            for member in recipient["members"].as_array_mut().unwrap() {
+                member["selected"].take();
+            }
+        }
     }
     rows.sort_by_key(|row| row["id"].to_string());
     rows

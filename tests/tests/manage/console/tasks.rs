@@ -66,7 +66,7 @@ fn mail_of_a_stolen_account_is_cleared_in_six_clicks() {
     for (screen, thief) in SCREENS.into_iter().zip(["anna", "ben"]) {
         office.submit(1, thief, "example.org", 5_000);
         let task = Task::begin(&office, &visitor, screen);
-        task.click("Console", "Mail is flowing");
+        task.click("Console", "The queue has");
         task.shows("overview");
         task.click("By sender", "Why the oldest waits");
         task.shows("queue");
@@ -138,7 +138,7 @@ fn slow_provider_is_explained_in_three_clicks() {
     let visitor = operator(&office);
     for screen in SCREENS {
         let task = Task::begin(&office, &visitor, screen);
-        task.click("Console", "Mail is flowing");
+        task.click("Console", "The queue has");
         task.click("Destinations", "What the nodes have learned");
         task.shows("destinations");
         task.click("provider.example", "provider.example: 40 messages");
