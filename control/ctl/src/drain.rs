@@ -62,16 +62,30 @@ pub(crate) async fn drain(
     let name = names::label_of(&status, node);
 
     let printer = StepPrinter { node_name: &name, as_json };
-    let unsafe_reason = drain_and_wait(cluster, node, time_limit, force, &printer).await?;
+    let outcome = drain_and_wait(cluster, node, time_limit, force, &printer).await;
+    // Scripts force the drain of a dead node, and their time limit may be shorter than the wait.
+    let is_silent = force
+        && matches!(outcome, Err(Failure::TimedOut(_)))
+        && is_only_silent(cluster, node).await;
+    let unsafe_reason = if is_silent { None } else { outcome? };
     let drained = Drained {
         node,
         state: "drained",
-        safe_to_stop: unsafe_reason.is_none(),
+        safe_to_stop: unsafe_reason.is_none() && !is_silent,
         name,
         unsafe_reason,
+        is_silent,
     };
     crate::print(&drained, as_json);
     Ok(())
+}
+
+/// Whether a node does not answer, while other nodes lead all partitions.
+async fn is_only_silent(cluster: &Cluster, node: u64) -> bool {
+    poll_status(cluster).await.is_some_and(|status| {
+        names::node_status(&status, node).is_some_and(|it| it.report.is_none())
+            && handover_state(&status, node, false).is_idle
+    })
 }
 
 /// Drains a node, prints each step, and returns `None` once the node is safe to stop.
@@ -404,6 +418,9 @@ struct Drained {
     /// Why stopping the node is unsafe, if it is.
     #[serde(skip)]
     unsafe_reason: Option<UnsafeStop>,
+    /// The time limit has ended before the wait for a node that does not answer.
+    #[serde(skip)]
+    is_silent: bool,
 }
 
 impl fmt::Display for Drained {
@@ -412,6 +429,9 @@ impl fmt::Display for Drained {
         match &self.unsafe_reason {
             Some(UnsafeStop::OnlyWay(why)) => writeln!(f, "{name}: drained, but {why}"),
             Some(why) => writeln!(f, "{name}: drained, but stopping it halts mail: {why}"),
+            None if self.is_silent => {
+                writeln!(f, "{name}: drained, but it may still be delivering")
+            }
             None => writeln!(f, "{name}: drained, safe to stop"),
         }
     }

@@ -102,8 +102,9 @@ async fn ppswctl_shows_and_drains_nodes() {
     cluster.nodes[2].plane.shutdown().await;
     let refused = run(&cluster, "drain 3").await;
     assert!(code(&refused) == 1 && stderr(&refused).contains("does not answer"), "{refused:?}");
-    let forced = run(&cluster, "drain 3 --force --timeout 30s").await;
+    let forced = run(&cluster, "drain 3 --force --timeout 20s").await;
     assert!(forced.status.success(), "{forced:?}");
+    assert!(String::from_utf8_lossy(&forced.stdout).contains("still be delivering"), "{forced:?}");
     cluster.stop().await;
 }
 
