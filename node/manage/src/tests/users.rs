@@ -271,7 +271,7 @@ async fn held_spam_stays_in_reach_of_its_owner_only() {
         assert!(!visit.get(&format!("{PAGE}?q=bank.example")).await.text.contains("old@shop"));
         visit.post(PAGE, &[("id", "old"), ("action", "delete")]).await;
     }
-    assert_eq!(world.services().operations, ["uma: Drop old uma@u.example"]);
+    assert_eq!(world.services().operations, ["uma: DropQuarantined old uma@u.example"]);
     world.services().lacks_leader = true;
     let page = world.visit("vic").await.get(PAGE).await.text;
     assert!(page.contains("may be missing") && !page.contains("No mail is held"), "{page}");

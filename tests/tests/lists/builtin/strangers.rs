@@ -46,8 +46,10 @@ fn send_with(cluster: &Cluster, sender: &str, to: &str, header: &str) {
 fn settle(cluster: &Cluster) {
     wait_for("the lists to finish", PATIENCE, || {
         let queue = cluster.ctl_json(&["queue", "list"]);
-        let mut queue = queue.as_array()?.iter().map(ToString::to_string);
-        queue.all(|one| one.contains("\"held\"") || one.contains("+summary.")).then_some(())
+        let mut queue = queue.as_array()?.iter();
+        queue
+            .all(|one| one["state"] == "held" || one.to_string().contains("+summary."))
+            .then_some(())
     });
 }
 
