@@ -13,12 +13,22 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures::future::select_ok;
 use ppsw_base::MutexExt as _;
 use ppsw_healing::detours::Ends;
 use ppsw_policy::route::Protocol;
+use ppsw_sys::limits::REMOTE_REPLY_TIMEOUT;
 use rustls::sign::SingleCertAndKey;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    time::{sleep, timeout},
+};
 
 use super::connect::{Connector, Dialer, Stream};
+
+/// How long a server may take to begin its greeting before its twins are asked. Many servers pause
+/// for a few seconds, to look up the client or to catch spammers.
+const GREETING_HEAD_START: Duration = Duration::from_secs(5);
 
 /// A connector whose first connection is the result of a race.
 pub struct RacedConnector {
@@ -73,6 +83,50 @@ async fn attempt(
         Err(error) if to != first => Err(error),
         result => Ok((to, Some(result))),
     }
+}
+
+impl RacedConnector {
+    /// Turns the winner's connection into a failure if it stays silent while one of the other
+    /// `addresses` greets. A server that hangs still accepts connections, and they would keep all of
+    /// the destination's slots until their timeout.
+    ///
+    /// The failure marks the host as down, so only the messages that are under way pay for this.
+    pub async fn await_greeting(&self, addresses: impl Iterator<Item = Ends>, limit: Duration) {
+        let stream = self.result.locked().take_if(|result| result.is_ok());
+        let Some(Ok(stream)) = stream else { return };
+        let mut stream = BufReader::new(stream);
+        let others = addresses.filter(|(_, to)| *to != self.to);
+        let others = Vec::from_iter(others.map(|it| Box::pin(greets(&*self.connector, it, limit))));
+        let other_greets = async {
+            sleep(GREETING_HEAD_START).await;
+            if others.is_empty() { None } else { select_ok(others).await.ok().map(|(to, _)| to) }
+        };
+        let silence = |text: String| Err(io::Error::new(io::ErrorKind::TimedOut, text));
+        let result = tokio::select! {
+            biased;
+            read = timeout(REMOTE_REPLY_TIMEOUT, stream.fill_buf()) => match read {
+                Ok(read) => read.map(drop),
+                Err(_) => silence("the server sent no greeting".to_owned()),
+            },
+            Some(other) = other_greets => {
+                silence(format!("the server sent no greeting, while {other} did"))
+            }
+        };
+        *self.result.locked() = Some(result.map(|()| Box::new(stream) as _));
+    }
+}
+
+/// Returns the server's address if it welcomes a new connection.
+async fn greets(
+    connector: &dyn Connector,
+    (from, to): Ends,
+    limit: Duration,
+) -> io::Result<SocketAddr> {
+    let mut stream = BufReader::new(connector.connect(from, to, limit).await?);
+    let is_welcome = stream.fill_buf().await?.starts_with(b"2");
+    // The connection has served its purpose, so a failure to say goodbye does not matter.
+    let _ = stream.write_all(b"QUIT\r\n").await;
+    if is_welcome { Ok(to) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
 }
 
 #[async_trait]

@@ -14,7 +14,7 @@ use super::{
     fake::{deliver_to, id, target},
     standing::{order, stand},
     waits::{FULL, arrived, table},
-    world::{SILENT, Seen, Site, ip, pass, routes, via},
+    world::{CLOSED, HUNG, SILENT, SLOW, Seen, Site, ip, pass, routes, via},
 };
 
 const SENDER: &str = "9@far";
@@ -246,14 +246,22 @@ async fn bounce_for_a_forwarded_address_gives_only_the_status() {
 
 #[tokio::test(start_paused = true)]
 async fn silent_host_does_not_delay_mail_for_its_twins() {
-    let mut there = via(&[("a", &[ip(0)]), ("b", &[ip(1)]), ("c", &[ip(2)])]);
-    there.hosts.iter_mut().for_each(|host| host.preference = 10);
-    let site = Site::new(routes("", [("0@far".to_owned(), there)]), |step, seen| {
-        (step == Step::Connect && seen.host != ip(2)).then(|| SILENT.to_owned())
-    });
-    (0..12).for_each(|_| _ = site.send(SENDER, &["0@far"], ""));
-    pass(4.0).await;
-    assert_eq!(arrived(&site).len(), 12);
+    for (greetings, seconds) in [
+        ([SILENT, SILENT, "220 hello"], 4.0),
+        ([HUNG, HUNG, "220 hello"], 15.0),
+        // A slow host is not given up for a twin that is no better.
+        ([SLOW, CLOSED, "421 busy"], 200.0),
+    ] {
+        let mut there = via(&[("a", &[ip(0)]), ("b", &[ip(1)]), ("c", &[ip(2)])]);
+        there.hosts.iter_mut().for_each(|host| host.preference = 10);
+        let site = Site::new(routes("", [("0@far".to_owned(), there)]), move |step, seen| {
+            let host = (0..3).position(|number| ip(number) == seen.host)?;
+            (step == Step::Connect).then(|| greetings[host].to_owned())
+        });
+        (0..12).for_each(|_| _ = site.send(SENDER, &["0@far"], ""));
+        pass(seconds).await;
+        assert_eq!(arrived(&site).len(), 12, "{greetings:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -61,6 +61,10 @@ impl Seen {
 pub(super) const CLOSED: &str = "closed";
 pub(super) const SILENT: &str = "silent";
 
+/// A judge's answers for servers that accept a connection, and greet after a minute, or never.
+pub(super) const SLOW: &str = "220 at last";
+pub(super) const HUNG: &str = "hung";
+
 /// Returns the reply that replaces the usual one.
 pub(super) type Judge = Box<dyn FnMut(Step, &Seen) -> Option<String> + Send>;
 
@@ -172,6 +176,11 @@ impl World {
         mut seen: Seen,
     ) -> io::Result<()> {
         let mut stream = BufReader::new(stream);
+        match reply.as_str() {
+            SLOW => sleep(Duration::from_mins(1)).await,
+            HUNG => return stream.read_line(&mut reply).await.map(drop),
+            _ => {}
+        }
         loop {
             stream.write_all(format!("{reply}\r\n").as_bytes()).await?;
             let mut line = String::new();

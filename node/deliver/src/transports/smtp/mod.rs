@@ -378,6 +378,11 @@ impl Transmitter {
         };
 
         let raced = Box::pin(race(&self.connector, ends, &rivals, CONNECT_TIMEOUT)).await;
+        // With implicit TLS, the client speaks first.
+        if !client.implicit_tls {
+            let addresses = rivals.iter().map(|rival| rival.ends).chain([ends]);
+            Box::pin(raced.await_greeting(addresses, CONNECT_TIMEOUT)).await;
+        }
         let winner =
             hosts.into_iter().find(|it| it.address == raced.to && it.address != first.address);
         let raced = Some(raced);
