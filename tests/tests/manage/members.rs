@@ -235,3 +235,20 @@ fn corrected_route_is_used_at_once_and_hurries_no_other_mail() {
     assert_eq!(site.listed(&[]), expected);
     assert_eq!(working.complete().iter().map(|it| it.rcpts.len()).sum::<usize>(), 2);
 }
+
+#[test]
+fn corrected_route_is_used_although_the_leader_dies() {
+    let mut site = Site::start("3");
+    let mut expected = Queue::new();
+    site.send(2, &mut expected);
+    site.wait_for(&expected);
+
+    let working = site.runtime.block_on(Server::start(Script::default()));
+    site.route([&site.full, &working, &site.full]);
+    site.cluster.kill(2);
+    wait_for("new leaders", PATIENCE, || {
+        (site.cluster.ctl(&["queue", "summary"]).0 == 0).then_some(())
+    });
+    expected.retain(|(_, address), _| !address.ends_with("b.example"));
+    site.wait_for(&expected);
+}

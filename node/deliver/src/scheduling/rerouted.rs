@@ -2,7 +2,8 @@
 //!
 //! The leader of a partition routes each waiting recipient with both configurations, without asking
 //! the DNS. That takes minutes for a very long queue, so it pauses often, and all changes that arrive
-//! meanwhile share the next pass.
+//! meanwhile share the next pass. A new leader cannot know how far the old one has come, so it repeats
+//! the pass for the latest change. The mail that has been tried since then is left alone.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -20,7 +21,10 @@ use ppsw_spool::{
     ticks,
 };
 use ppsw_sys::contain::Task;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::{dispatch::Dispatcher, wakeups::wake_all};
 use crate::traits::{context_for_delivery, recipients_of};
@@ -33,10 +37,21 @@ const BATCH: usize = 100;
 /// A pause is this many times as long as the work before it.
 const PAUSE_FACTOR: u32 = 3;
 
+/// A pass has ended this long after its change, so the replaced configuration can be freed.
+const PASS_TIME_MAX: Duration = Duration::from_hours(1);
+
+/// A configuration, and the time at which this node began to use it.
+#[derive(Clone)]
+struct Version {
+    configuration: Arc<Configuration>,
+    since: UnixMs,
+}
+
 /// The latest change of the configuration.
 struct Change {
-    configuration: Arc<Configuration>,
-    at: UnixMs,
+    new: Version,
+    /// It is kept for up to [`PASS_TIME_MAX`].
+    replaced: Mutex<Option<Version>>,
     /// The messages whose attempts were running, and so went on with the old routes.
     running: HashSet<MessageId>,
 }
@@ -45,20 +60,28 @@ impl Change {
     fn now(
         dispatcher: &Dispatcher,
         configuration: &mut watch::Receiver<Arc<Configuration>>,
+        replaced: Option<Version>,
     ) -> Arc<Self> {
         let configuration = Arc::clone(&configuration.borrow_and_update());
         let running = dispatcher.claims.all_running().into_iter().map(|((_, id), _)| id).collect();
-        Arc::new(Self { configuration, at: dispatcher.context.deps.clock.now(), running })
+        let new = Version { configuration, since: dispatcher.context.deps.clock.now() };
+        Arc::new(Self { new, replaced: Mutex::new(replaced), running })
     }
 
-    /// Whether a member waits because of an attempt that has not seen this change. If that attempt is
-    /// still running, a wake-up outlasts the deferral that it may record.
-    fn has_missed(&self, message: &QueuedMessage, member: &Member<'_>) -> bool {
+    /// Returns the time of a member's last attempt, if it waits because that attempt has not seen
+    /// this change. If the attempt is still running, a wake-up outlasts the deferral that it may record.
+    fn missed_at(&self, message: &QueuedMessage, member: &Member<'_>) -> Option<UnixMs> {
+        let changed_at = self.new.since;
+        if member.schedule.is_held {
+            return None;
+        }
+        if self.running.contains(&message.id) {
+            return Some(changed_at);
+        }
         let entry = member.entry;
         let obstacle = entry.waits.get(member.key).map_or(&entry.obstacle, |wait| &wait.obstacle);
         let tried_at = obstacle.as_ref().map_or(message.envelope.received, |obstacle| obstacle.at);
-        let was_waiting = tried_at <= self.at && member.schedule.due > self.at;
-        !member.schedule.is_held && (was_waiting || self.running.contains(&message.id))
+        (tried_at <= changed_at && member.schedule.due > changed_at).then_some(tried_at)
     }
 }
 
@@ -67,10 +90,17 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let Some(mut configuration) = dispatcher.context.deps.router.watch() else {
         return pending().await;
     };
-    let latest = Mutex::new(Change::now(dispatcher, &mut configuration));
+    let latest = Mutex::new(Change::now(dispatcher, &mut configuration, None));
     let noting = async {
-        while configuration.changed().await.is_ok() {
-            *latest.locked() = Change::now(dispatcher, &mut configuration);
+        loop {
+            match timeout(PASS_TIME_MAX, configuration.changed()).await {
+                Ok(Ok(())) => {
+                    let replaced = latest.locked().new.clone();
+                    *latest.locked() = Change::now(dispatcher, &mut configuration, Some(replaced));
+                }
+                Ok(Err(_)) => break,
+                Err(_) => *latest.locked().replaced.locked() = None,
+            }
         }
     };
     tokio::join!(noting, pass_after_changes(dispatcher, &latest));
@@ -78,7 +108,7 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
 
 async fn pass_after_changes(dispatcher: &Dispatcher, latest: &Mutex<Arc<Change>>) {
     let context = &dispatcher.context;
-    // For each partition, the configuration under which its mail was deferred.
+    // For each partition, the configuration that the last pass has seen.
     let mut baselines: BTreeMap<PartitionId, Arc<Configuration>> = BTreeMap::new();
     loop {
         ticks::pause(POLL).await;
@@ -87,8 +117,10 @@ async fn pass_after_changes(dispatcher: &Dispatcher, latest: &Mutex<Arc<Change>>
         baselines.retain(|id, _| replicas.iter().any(|replica| replica.id() == *id));
         for replica in replicas.iter().filter(|replica| context.may_deliver(replica)) {
             let change = Arc::clone(&latest.locked());
-            let new = &change.configuration;
-            let old = baselines.entry(replica.id()).or_insert_with(|| Arc::clone(new));
+            let new = &change.new.configuration;
+            let old = baselines.entry(replica.id()).or_insert_with(|| {
+                Arc::clone(&change.replaced.locked().as_ref().unwrap_or(&change.new).configuration)
+            });
             if !Arc::ptr_eq(old, new) && wake_rerouted(dispatcher, replica, old, &change).await {
                 *old = Arc::clone(new);
             }
@@ -126,14 +158,32 @@ async fn wake_rerouted(
     true
 }
 
-/// Returns the waiting members whose route a change has altered.
+/// Returns the waiting members whose route is no longer that of their last attempt.
 async fn rerouted_members(
     message: &QueuedMessage,
-    old: &Configuration,
+    baseline: &Configuration,
     change: &Change,
 ) -> Vec<FinalAddress> {
-    let new = &change.configuration;
-    let waits = |member: &Member<'_>| change.has_missed(message, member);
+    let new = &change.new.configuration;
+    let missed_at = |member: &Member<'_>| change.missed_at(message, member);
+    let Some(replaced) = change.replaced.locked().clone() else {
+        return compare(message, baseline, new, |member| missed_at(member).is_some()).await;
+    };
+    // If two changes share this pass, some mail has been tried between them.
+    let is_older = |member: &Member<'_>| missed_at(member).is_some_and(|at| at < replaced.since);
+    let is_newer = |member: &Member<'_>| missed_at(member).is_some_and(|at| at >= replaced.since);
+    let mut addresses = compare(message, baseline, new, is_older).await;
+    addresses.extend(compare(message, &replaced.configuration, new, is_newer).await);
+    addresses
+}
+
+/// Returns those of the members selected by `waits` that two configurations route differently.
+async fn compare(
+    message: &QueuedMessage,
+    old: &Configuration,
+    new: &Configuration,
+    waits: impl Fn(&Member<'_>) -> bool + Copy,
+) -> Vec<FinalAddress> {
     let mut numbers = Vec::from_iter(message.members().filter(waits).map(|it| it.recipient));
     numbers.dedup();
     if message.state == MessageState::Held || numbers.is_empty() {
