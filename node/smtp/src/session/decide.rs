@@ -99,10 +99,12 @@ impl Session {
         // A header that the rules may change is not in the spool yet.
         let size = content.size + content.edited.fields.len() as u64;
         let inspection = self.inspect(mail, content, *id, body);
-        // A client that has gone, or has already sent its next command, does not wait for the reply.
-        // It would not send the message again.
-        let awaits_scan =
-            inspection.is_some() && !self.wire.has_buffered_input() && !self.wire.is_reset();
+        // A client that has gone, has already sent its next command, or has ignored an earlier reply
+        // does not wait for this one. It would not send the message again.
+        let awaits_scan = inspection.is_some()
+            && !self.sync.sent_early_input
+            && !self.wire.has_buffered_input()
+            && !self.wire.is_reset();
         let checks = inspection.as_ref().map(Inspection::checks);
         let milters = match &inspection {
             Some(inspection) if inspection.has_milters() => Some(inspection as _),
