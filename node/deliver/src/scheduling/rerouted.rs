@@ -31,8 +31,9 @@ use crate::traits::{context_for_delivery, recipients_of};
 
 const POLL: Duration = Duration::from_secs(1);
 
-/// The number of messages between two pauses.
+/// The most messages, and the most time, between two pauses. Sessions wait while a thread routes.
 const BATCH: usize = 100;
+const BATCH_TIME: Duration = Duration::from_micros(500);
 
 /// A pause is this many times as long as the work before it.
 const PAUSE_FACTOR: u32 = 3;
@@ -147,6 +148,9 @@ async fn wake_rerouted(
             // A panic is logged, and the message keeps its retry time.
             for address in work.scope(Task::Delivery).catch(search).await.unwrap_or_default() {
                 rerouted.insert((replica.id(), message.id), address);
+            }
+            if clock.instant().saturating_duration_since(started_at) >= BATCH_TIME {
+                break;
             }
         }
         let worked = clock.instant().saturating_duration_since(started_at);
