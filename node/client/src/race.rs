@@ -6,6 +6,7 @@
 //! other calls on to the real connector.
 
 use std::{
+    collections::HashMap,
     io,
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
@@ -13,15 +14,14 @@ use std::{
 };
 
 use async_trait::async_trait;
-use futures::future::select_ok;
 use ppsw_base::MutexExt as _;
 use ppsw_healing::detours::Ends;
 use ppsw_policy::route::Protocol;
 use ppsw_sys::limits::REMOTE_REPLY_TIMEOUT;
 use rustls::sign::SingleCertAndKey;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
-    time::{sleep, timeout},
+    io::{AsyncBufReadExt as _, BufReader},
+    time::{Instant, sleep, timeout},
 };
 
 use super::connect::{Connector, Dialer, Stream};
@@ -86,47 +86,47 @@ async fn attempt(
 }
 
 impl RacedConnector {
-    /// Turns the winner's connection into a failure if it stays silent while one of the other
-    /// `addresses` greets. A server that hangs still accepts connections, and they would keep all of
-    /// the destination's slots until their timeout.
-    ///
-    /// The failure marks the host as down, so only the messages that are under way pay for this.
-    pub async fn await_greeting(&self, addresses: impl Iterator<Item = Ends>, limit: Duration) {
-        let stream = self.result.locked().take_if(|result| result.is_ok());
-        let Some(Ok(stream)) = stream else { return };
+    /// Waits until the winner begins its greeting. If that takes long, and `twin_answers` returns
+    /// another address first, the winner's connection is closed and that address is returned.
+    pub async fn await_greeting<T>(
+        &self,
+        twin_answers: impl Future<Output = Option<T>>,
+    ) -> Option<T> {
+        let stream = self.result.locked().take_if(|result| result.is_ok())?.ok()?;
         let mut stream = BufReader::new(stream);
-        let others = addresses.filter(|(_, to)| *to != self.to);
-        let others = Vec::from_iter(others.map(|it| Box::pin(greets(&*self.connector, it, limit))));
-        let other_greets = async {
+        let twin = async {
             sleep(GREETING_HEAD_START).await;
-            if others.is_empty() { None } else { select_ok(others).await.ok().map(|(to, _)| to) }
+            twin_answers.await
         };
-        let silence = |text: String| Err(io::Error::new(io::ErrorKind::TimedOut, text));
         let result = tokio::select! {
             biased;
             read = timeout(REMOTE_REPLY_TIMEOUT, stream.fill_buf()) => match read {
                 Ok(read) => read.map(drop),
-                Err(_) => silence("the server sent no greeting".to_owned()),
+                Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the server sent no greeting")),
             },
-            Some(other) = other_greets => {
-                silence(format!("the server sent no greeting, while {other} did"))
-            }
+            Some(twin) = twin => return Some(twin),
         };
         *self.result.locked() = Some(result.map(|()| Box::new(stream) as _));
+        None
     }
 }
 
-/// Returns the server's address if it welcomes a new connection.
-async fn greets(
-    connector: &dyn Connector,
-    (from, to): Ends,
-    limit: Duration,
-) -> io::Result<SocketAddr> {
-    let mut stream = BufReader::new(connector.connect(from, to, limit).await?);
-    let is_welcome = stream.fill_buf().await?.starts_with(b"2");
-    // The connection has served its purpose, so a failure to say goodbye does not matter.
-    let _ = stream.write_all(b"QUIT\r\n").await;
-    if is_welcome { Ok(to) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+/// The addresses that have recently stayed silent while a twin answered. A server that hangs still
+/// accepts connections, so each message would otherwise pay for finding that out. Such an address is
+/// only tried after its twins, because it may be slow and yet the only one that takes the mail.
+#[derive(Default)]
+pub struct LateHosts(Mutex<HashMap<SocketAddr, Instant>>);
+
+impl LateHosts {
+    pub fn note(&self, address: SocketAddr) {
+        let mut hosts = self.0.locked();
+        hosts.retain(|_, since| since.elapsed() < REMOTE_REPLY_TIMEOUT);
+        hosts.insert(address, Instant::now());
+    }
+
+    pub fn contains(&self, address: SocketAddr) -> bool {
+        self.0.locked().get(&address).is_some_and(|since| since.elapsed() < REMOTE_REPLY_TIMEOUT)
+    }
 }
 
 #[async_trait]

@@ -251,12 +251,17 @@ async fn silent_host_does_not_delay_mail_for_its_twins() {
         ([HUNG, HUNG, "220 hello"], 15.0),
         // A slow host is not given up for a twin that is no better.
         ([SLOW, CLOSED, "421 busy"], 200.0),
+        ([SLOW, "220 full", "220 full"], 400.0),
     ] {
         let mut there = via(&[("a", &[ip(0)]), ("b", &[ip(1)]), ("c", &[ip(2)])]);
         there.hosts.iter_mut().for_each(|host| host.preference = 10);
         let site = Site::new(routes("", [("0@far".to_owned(), there)]), move |step, seen| {
             let host = (0..3).position(|number| ip(number) == seen.host)?;
-            (step == Step::Connect).then(|| greetings[host].to_owned())
+            match step {
+                Step::Connect => Some(greetings[host].to_owned()),
+                Step::Rcpt if greetings[host] == "220 full" => Some("451 4.3.0 Not now".to_owned()),
+                _ => None,
+            }
         });
         (0..12).for_each(|_| _ = site.send(SENDER, &["0@far"], ""));
         pass(seconds).await;

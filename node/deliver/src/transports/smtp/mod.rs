@@ -10,6 +10,7 @@
 
 mod borrowed;
 mod checks;
+mod choice;
 mod paths;
 
 use std::{
@@ -27,7 +28,7 @@ use ppsw_client::{
     hosts::{AddressPicker, HostAddress, HostPermits, host_addresses},
     open::open,
     pool::SessionPool,
-    race::{RacedConnector, Rival, race},
+    race::LateHosts,
     session::{ConnectionKey, RemoteServer, Session, SessionError},
     surplus::NextTransaction,
     tls::{Encryption, Trust},
@@ -55,7 +56,6 @@ use ppsw_policy::{
 };
 use ppsw_proto::control::Egress;
 use ppsw_sys::limits::CONNECT_TIMEOUT;
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     attempt::plan::Address,
@@ -66,13 +66,6 @@ const SMTP_PORT: u16 = 25;
 
 /// The longest pause between two probes of a host.
 const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
-
-struct ChosenHost {
-    candidate: HostAddress,
-    /// Holds the connection, if the host was chosen by a race.
-    raced: Option<RacedConnector>,
-    permit: Option<OwnedSemaphorePermit>,
-}
 
 /// Answers of one host in one transaction.
 struct HostReplies {
@@ -144,6 +137,7 @@ pub(crate) struct Transmitter {
     own_hostname: String,
     pool: SessionPool,
     down_hosts: DownHosts,
+    late_hosts: LateHosts,
     /// The hosts that currently get their mail through a peer.
     detours: Mutex<Detours<Arc<checks::DetourConnections>>>,
     host_permits: HostPermits,
@@ -202,6 +196,7 @@ impl Transmitter {
             own_hostname: name,
             pool,
             down_hosts,
+            late_hosts: LateHosts::default(),
             detours: Mutex::default(),
             host_permits: HostPermits::default(),
             own_greeting_tag: None,
@@ -285,7 +280,9 @@ impl Transmitter {
                     break;
                 }
             };
-            let Some(ChosenHost { candidate, raced, permit: _permit }) = next else { break };
+            let Some(choice::ChosenHost { candidate, raced, permit: _permit }) = next else {
+                break;
+            };
             let connector =
                 raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
 
@@ -346,53 +343,6 @@ impl Transmitter {
             answer.finalise();
         }
         results
-    }
-
-    /// Chooses the next address, and waits until its limit on transactions allows one more.
-    async fn next_host(
-        &self,
-        transmission: &Transmission<'_>,
-        path: Path,
-        picker: &mut AddressPicker,
-    ) -> Option<ChosenHost> {
-        let first = picker.next(|host| self.may_try(transmission, path, host))?;
-        let permit = self.host_permits.acquire(first.address, transmission.is_own).await;
-        let client = &transmission.destination.client;
-        // A race needs this node to connect itself. An address with an idle session needs none.
-        let may_race = client.via.is_none()
-            && path == Path::Direct
-            && !self.pool.has_idle_session(first.address);
-        let hosts = if may_race {
-            picker.rivals(&first, |host| self.may_try(transmission, path, host))
-        } else {
-            Vec::new()
-        };
-        let rivals = Vec::from_iter(hosts.iter().filter_map(|host| {
-            let ends = self.connection_addresses(transmission, host)?;
-            Some(Rival { ends, has_idle_session: self.pool.has_idle_session(host.address) })
-        }));
-        let Some(ends) =
-            rivals.first().and_then(|_| self.connection_addresses(transmission, &first))
-        else {
-            return Some(ChosenHost { candidate: first, raced: None, permit });
-        };
-
-        let raced = Box::pin(race(&self.connector, ends, &rivals, CONNECT_TIMEOUT)).await;
-        // With implicit TLS, the client speaks first.
-        if !client.implicit_tls {
-            let addresses = rivals.iter().map(|rival| rival.ends).chain([ends]);
-            Box::pin(raced.await_greeting(addresses, CONNECT_TIMEOUT)).await;
-        }
-        let winner =
-            hosts.into_iter().find(|it| it.address == raced.to && it.address != first.address);
-        let raced = Some(raced);
-        let Some(rival) = winner else {
-            return Some(ChosenHost { candidate: first, raced, permit });
-        };
-        drop(permit);
-        picker.swap_with(first, &rival);
-        let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
-        Some(ChosenHost { candidate: rival, raced, permit })
     }
 
     fn may_try(&self, transmission: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {
