@@ -3,7 +3,8 @@
 //! If two servers disagree about where a message ends, a sender can smuggle a second message past
 //! the first server. Therefore only `CR LF . CR LF` ends a message here. A bare CR or LF is either
 //! refused, after the message has been read to its proper end, or converted to a CRLF that cannot
-//! be part of that sequence. The only exception is [`LineEnds::Lf`].
+//! be part of that sequence. The only exception is [`LineEnds::Lf`]. Within the header,
+//! [`HeaderLines`] chooses what replaces it.
 //!
 //! A CR or LF is *bare* if it is not part of a CRLF. A chunk of BDAT announces its length, so no
 //! server can mistake its end. A bare LF in a chunk is therefore converted for every client. This
@@ -12,7 +13,7 @@
 //! [`ContentReader::step`] defines all this as a state machine over single bytes. For speed, blocks
 //! that need no change, and the text up to the next CR or LF, are copied without it.
 
-use super::separator::Separator;
+use super::{header_lines::HeaderLines, separator::Separator};
 
 /// [`plain_length`] checks this many bytes at once.
 const BLOCK_BYTES: usize = 64;
@@ -47,7 +48,7 @@ enum State {
     LfDot,
     /// After a CR elsewhere, which is held back.
     Cr,
-    /// After a bare CR and another CR, which is held back.
+    /// After two CRs, both held back.
     SecondCr,
     /// After `CR LF . CR LF`.
     End,
@@ -71,6 +72,7 @@ pub struct ContentReader {
     lf_begins_line: Option<bool>,
     /// Watches the line ends around the empty line after the header (BDAT only).
     separator: Separator,
+    header: HeaderLines,
 }
 
 impl ContentReader {
@@ -85,6 +87,7 @@ impl ContentReader {
             has_bare_line_end: false,
             lf_begins_line,
             separator,
+            header: HeaderLines::default(),
         }
     }
 
@@ -157,9 +160,15 @@ impl ContentReader {
 
     /// Must be called after the last BDAT chunk: a CR at its end is a bare one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
-        if matches!(self.state, State::Cr | State::SecondCr) {
-            self.convert_bare_line_end(out);
-            self.state = State::Inside;
+        if self.state == State::SecondCr {
+            self.convert_bare_line_end(b'\r', out);
+            self.state = State::Cr;
+        }
+        if self.state == State::Cr {
+            self.convert_bare_line_end(b'\r', out);
+        }
+        if !self.is_refused() {
+            self.header.decide(b'\r', out);
         }
     }
 
@@ -193,8 +202,8 @@ impl ContentReader {
     /// Advances the state machine by one byte.
     ///
     /// A CR, or a dot at the start of a line, is held back until the next byte shows what it means.
-    /// The arms that call `step` again first move to [`State::Inside`], and then handle the same
-    /// byte in that state, so the recursion is only one level deep.
+    /// The arms that call `step` again first pass on what was held, and then handle the same
+    /// byte in the new state, so the recursion is at most two levels deep.
     fn step(&mut self, byte: u8, out: &mut Vec<u8>) {
         self.state = match (self.state, byte) {
             (State::DotCr, b'\n') => State::End,
@@ -209,28 +218,34 @@ impl ContentReader {
             // the next server cannot take it for the end either.
             (State::DotCr, _) => {
                 self.emit(b".", out);
-                self.convert_bare_line_end(out);
+                self.convert_bare_line_end(b'\r', out);
                 return self.step(byte, out);
             }
             // `CR CR LF` arises when a program converts LF to CRLF in text that had CRLF already.
-            // The first CR has produced a line end, so we write nothing here. A second line end
-            // would make an empty line, which would end the header after its first field.
+            // A second line end would make an empty line, which would end the header after its first
+            // field.
             (State::SecondCr, b'\n') => {
                 self.lf_begins_line.get_or_insert(false);
+                self.emit(b"\r\n", out);
                 State::LineStart
             }
-            (State::Cr | State::SecondCr, b'\r') => {
-                self.convert_bare_line_end(out);
+            (State::Cr, b'\r') => {
+                self.has_bare_line_end = true;
                 State::SecondCr
             }
-            (State::Cr | State::SecondCr, _) => {
-                self.convert_bare_line_end(out);
+            (State::SecondCr, _) => {
+                self.convert_bare_line_end(b'\r', out);
+                self.state = State::Cr;
+                return self.step(byte, out);
+            }
+            (State::Cr, _) => {
+                self.convert_bare_line_end(b'\r', out);
                 return self.step(byte, out);
             }
             (State::Dot, b'\r') => State::DotCr,
             (State::Dot, b'\n') => {
                 self.emit(b".", out);
-                self.convert_bare_line_end(out);
+                self.convert_bare_line_end(b'\n', out);
                 State::Lf
             }
             // The stuffed dot is dropped (RFC 5321 §4.5.2).
@@ -241,11 +256,11 @@ impl ContentReader {
             (State::LineStart, b'.') if self.is_dot_stuffed => State::Dot,
             (State::LineStart | State::Inside, b'\r') => State::Cr,
             (State::LineStart | State::Inside, b'\n') if !self.is_dot_stuffed => {
-                self.emit(b"\r\n", out);
+                self.emit_bare(b'\n', out);
                 State::LineStart
             }
             (State::LineStart | State::Inside, b'\n') => {
-                self.convert_bare_line_end(out);
+                self.convert_bare_line_end(b'\n', out);
                 if *self.lf_begins_line.get_or_insert(true) { State::LineStart } else { State::Lf }
             }
             (State::Lf, b'.') => {
@@ -268,16 +283,22 @@ impl ContentReader {
 
     /// Converts a bare CR or LF. The next line does not count as a line start, so a dot on it
     /// cannot end the content.
-    fn convert_bare_line_end(&mut self, out: &mut Vec<u8>) {
+    fn convert_bare_line_end(&mut self, line_end: u8, out: &mut Vec<u8>) {
         self.has_bare_line_end = true;
-        self.emit(b"\r\n", out);
+        self.emit_bare(line_end, out);
         self.state = State::Inside;
     }
 
     /// Appends decoded bytes, unless the message is going to be refused.
-    fn emit(&self, bytes: &[u8], out: &mut Vec<u8>) {
+    fn emit(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
         if !self.is_refused() {
-            out.extend_from_slice(bytes);
+            self.header.write(bytes, out);
+        }
+    }
+
+    fn emit_bare(&mut self, line_end: u8, out: &mut Vec<u8>) {
+        if !self.is_refused() {
+            self.header.write_bare(line_end, out);
         }
     }
 }

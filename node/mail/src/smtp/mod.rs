@@ -4,6 +4,7 @@ pub mod address;
 pub mod codes;
 pub mod command;
 pub mod data;
+mod header_lines;
 pub mod line;
 mod repair;
 pub mod reply;
