@@ -388,6 +388,12 @@ fn set_once<T>(
     Ok(())
 }
 
+/// Records a parameter that only informs. It never costs the message, so a value that cannot be
+/// repaired is ignored, and so is a repetition.
+fn inform(slot: &mut Option<String>, value: Option<String>) {
+    *slot = slot.take().or(value);
+}
+
 /// Records a parameter that takes no value. It is bad if it has one, or if it is repeated.
 const fn set_flag(
     flag: &mut bool,
@@ -463,12 +469,12 @@ fn parse_mail_parameters(rest: &str, was_bare: bool) -> Result<MailParameters, C
             "PRDR" => set_flag(&mut parsed.prdr, value, "PRDR")?,
             "AUTH" => {
                 let value = value.and_then(|v| parse_xtext(v, AUTH_SENDER_BYTES_MAX));
-                set_once(&mut parsed.auth, value, "AUTH")?;
+                inform(&mut parsed.auth, value);
             }
             "RET" => set_once(&mut parsed.return_headers_only, value.and_then(parse_ret), "RET")?,
             "ENVID" => {
                 let value = value.and_then(|v| parse_xtext(v, ENVELOPE_ID_BYTES_MAX));
-                set_once(&mut parsed.envelope_id, value, "ENVID")?;
+                inform(&mut parsed.envelope_id, value);
             }
             _ => return Err(CommandError::UnknownParameter("MAIL")),
         }
@@ -495,31 +501,30 @@ fn parse_ret(value: &str) -> Option<bool> {
     }
 }
 
-/// Validates xtext (RFC 3461 §4), and returns it still encoded.
+/// Returns valid xtext (RFC 3461 §4), in which any byte that the client should have encoded is.
 ///
 /// Xtext is printable ASCII in which `+`, `=` and all other bytes are written as `+` and two hex
 /// digits. For example, `a+b@example.org` is sent as `a+2Bb@example.org`.
 fn parse_xtext(value: &str, bytes_max: usize) -> Option<String> {
-    if value.is_empty() || value.len() > bytes_max {
-        return None;
-    }
-
-    let bytes = value.as_bytes();
-    let mut normalised = value.to_owned();
-    for (at, byte) in bytes.iter().enumerate() {
-        if *byte == b'=' || !byte.is_ascii_graphic() {
-            return None;
-        }
-        if *byte == b'+' {
-            let digits = bytes.get(at + 1..at + 3)?;
-            if !digits.iter().all(u8::is_ascii_hexdigit) {
-                return None;
-            }
+    let mut repaired = String::with_capacity(value.len());
+    let mut rest = value.as_bytes();
+    while let Some((&byte, after)) = rest.split_first() {
+        rest = after;
+        if byte == b'+'
+            && let Some((digits, after_digits)) = after.split_first_chunk::<2>()
+            && digits.iter().all(u8::is_ascii_hexdigit)
+        {
             // Some gateways write the digits in lower case, which the next hop might refuse.
-            normalised.get_mut(at..at + 3)?.make_ascii_uppercase();
+            repaired.push('+');
+            repaired.extend(digits.map(|digit| char::from(digit.to_ascii_uppercase())));
+            rest = after_digits;
+        } else if byte.is_ascii_graphic() && !matches!(byte, b'+' | b'=') {
+            repaired.push(char::from(byte));
+        } else {
+            repaired.push_str(&format!("+{byte:02X}"));
         }
     }
-    Some(normalised)
+    (1..=bytes_max).contains(&repaired.len()).then_some(repaired)
 }
 
 fn parse_rcpt(rest: &str, path_parser: PathParser<'_>) -> Result<Command<'static>, CommandError> {
@@ -540,7 +545,7 @@ fn parse_rcpt_parameters(rest: &str, was_bare: bool) -> Result<RcptParameters, C
     for (key, value) in split_parameters(rest) {
         match key.as_str() {
             "NOTIFY" => set_once(&mut parsed.notify, value.and_then(parse_notify), "NOTIFY")?,
-            "ORCPT" => set_once(&mut parsed.original, value.and_then(parse_orcpt), "ORCPT")?,
+            "ORCPT" => inform(&mut parsed.original, value.and_then(parse_orcpt)),
             _ => return Err(CommandError::UnknownParameter("RCPT")),
         }
     }
@@ -561,10 +566,10 @@ fn parse_orcpt(value: &str) -> Option<String> {
     let (kind, address) = value.split_once(';')?;
     let is_valid_kind =
         !kind.is_empty() && kind.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    if !is_valid_kind || value.len() > ORIGINAL_RECIPIENT_BYTES_MAX {
+    if !is_valid_kind {
         return None;
     }
-    let address = parse_xtext(address, ORIGINAL_RECIPIENT_BYTES_MAX)?;
+    let address = parse_xtext(address, ORIGINAL_RECIPIENT_BYTES_MAX.checked_sub(kind.len() + 1)?)?;
     Some(format!("{kind};{address}"))
 }
 

@@ -73,7 +73,6 @@ fn each_error_has_its_reply_code() {
         (b"MAIL FROM:<a@b> SIZE=x", 501),
         (b"MAIL FROM:<a@b> SIZE=1 SIZE=2", 501),
         (b"MAIL FROM:<a@b> BODY=BINARYMIME", 501),
-        (b"MAIL FROM:<a@b> ENVID=a+zz", 501),
         (b"MAIL FROM:<a@b> XFOO=1", 555),
         (b"RCPT TO:<>", 501),
         (b"RCPT TO:<fred>", 501),
@@ -124,5 +123,21 @@ proptest::proptest! {
     fn arbitrary_paths_do_not_panic(text in "[MRmr](AIL|CPT) (FROM|TO):<?[a-z@\\[\\].,:\"\\\\é]{0,40}>?[ A-Z=0-9]{0,10}") {
         let _ = parse(text.as_bytes());
         let _ = super::parse(text.as_bytes(), true);
+    }
+}
+
+#[test]
+fn parameter_that_only_informs_is_repaired_or_ignored() {
+    for (given, kept) in [
+        ("ENVID=a+zz=+2b".to_owned(), Some("a+2Bzz+3D+2B")),
+        ("ENVID=a ENVID=b".to_owned(), Some("a")),
+        ("ENVID".to_owned(), None),
+        (format!("ENVID={}", "a".repeat(200)), None),
+    ] {
+        let parameters = parse_mail_parameters(&given, false).unwrap();
+        assert_eq!(parameters.envelope_id.as_deref(), kept, "{given}");
+    }
+    for (given, kept) in [("ORCPT=rfc822;a=b@c", Some("rfc822;a+3Db@c")), ("ORCPT=a@c", None)] {
+        assert_eq!(parse_rcpt_parameters(given, false).unwrap().original.as_deref(), kept);
     }
 }
