@@ -49,6 +49,8 @@ pub struct Authors {
     addresses: Vec<String>,
     /// Domains outside the addresses that a reader could take for the author's.
     claimed_domains: Vec<String>,
+    /// Mail programs may show a domain that is not among those found.
+    is_ambiguous: bool,
 }
 
 /// The kind of text in which claims are looked for.
@@ -93,6 +95,12 @@ impl Authors {
         domains
     }
 
+    /// Whether every mail program shows the same single domain, even if the field is unreadable.
+    #[must_use]
+    pub fn names_one_domain(&self) -> bool {
+        !self.is_ambiguous && self.domains().len() == 1
+    }
+
     /// Returns the first of [`Self::domains`].
     #[must_use]
     pub fn first_domain(&self) -> Option<&str> {
@@ -112,6 +120,7 @@ impl Authors {
     pub(super) fn add_field(&mut self, value: &[u8]) {
         let is_first = self.form == FromForm::Missing;
         self.worsen(if is_first { FromForm::Valid } else { FromForm::Repeated });
+        self.is_ambiguous |= !is_first;
         if self.form == FromForm::Excessive {
             return;
         }
@@ -123,7 +132,9 @@ impl Authors {
         let field_form = self.add_addresses(repaired.as_deref().unwrap_or(value));
         if field_form == FromForm::Unreadable {
             self.worsen(FromForm::Unreadable);
-            self.add_claims(&decoded(value), ClaimSource::UnreadableField);
+            let text = decoded(value);
+            self.add_claims(&text, ClaimSource::UnreadableField);
+            self.is_ambiguous |= !text.split('@').skip(1).all(begins_with_whole_domain);
         }
         if self.addresses.len() > 1 || !self.claimed_domains.is_empty() {
             self.enforce_limit();
@@ -213,6 +224,18 @@ fn without_stray_quote(value: &[u8]) -> Option<Vec<u8>> {
     Some([name, rest].concat())
 }
 
+/// Whether a text begins with a domain that cannot be read as the start of a longer one, as
+/// `bank.exa(x)mple` and `mail.bank .example` can.
+fn begins_with_whole_domain(after_at_sign: &str) -> bool {
+    let word = first_word(after_at_sign);
+    let rest = &after_at_sign.trim_start()[word.len()..];
+    let rest_of_address = rest.split(['>', ',', ';', '<']).next().unwrap_or_default();
+    let domain = word.strip_suffix('.').unwrap_or(word);
+    domain.contains('.')
+        && longest_domain_suffix(domain) == domain
+        && !rest_of_address.contains(char::is_alphanumeric)
+}
+
 /// Returns an address with its domain in lower case and without a final dot, if it is valid.
 fn normalised(mut address: String) -> Option<String> {
     if address.ends_with('.') {
@@ -272,6 +295,23 @@ mod tests {
 
     fn read(value: &str) -> Authors {
         Authors::of(format!("To: x@y.example\r\nFrom: {value}\r\n").as_bytes())
+    }
+
+    #[test]
+    fn unreadable_field_names_one_domain_only_if_no_other_can_be_seen() {
+        for (value, is_one) in [
+            (r#""Offers for 24" screens" <a@shop.example>"#, true),
+            ("Shop <a@shop.example", true),
+            (r#""a@bank.example" x" <a@shop.example>"#, false),
+            ("Bank <a@bank.exa(x)mple", false),
+            ("Bank <a@mail.bank .example", false),
+            ("Bank <a@(x)bank.example <a@shop.example", false),
+            ("Bank\r\nFrom: a@shop.example", false),
+            ("Bank", false),
+        ] {
+            assert_eq!(read(value).form(), FromForm::Unreadable, "{value}");
+            assert_eq!(read(value).names_one_domain(), is_one, "{value}");
+        }
     }
 
     #[test]

@@ -47,6 +47,7 @@ impl Finding {
             FromForm::Missing | FromForm::Valid | FromForm::Repeated => return None,
             // Old servers write `From: MAILER-DAEMON` or `<>` in their bounces.
             FromForm::Unreadable if is_bounce && authors.first_domain().is_none() => return None,
+            FromForm::Unreadable if authors.names_one_domain() => return None,
             FromForm::Unreadable => (
                 "The From field does not contain a valid address (RFC 5322 3.6.2)",
                 strictest_result().last(),

@@ -63,7 +63,8 @@ async fn strictest_policy_of_all_claimed_domains_applies() {
         ("a@bank.example <x@own.example>", &["fail", "reject"]),
         ("a@broken.example", &["temperror"]),
         ("MAILER-DAEMON", &["permerror"]),
-        ("<x@own.example> <y>", &["permerror"]),
+        ("<x@own.example> <y>", &["pass"]),
+        ("<a@bank.example> <y>", &["fail", "reject"]),
         ("<a@bank.example> <x@own.example>", &["permerror", "fail", "reject"]),
         ("a@pay!.bank.example", &["permerror", "fail", "reject"]),
         (&format!("{many}a@bank.example"), &["permerror", "fail", "reject"]),
@@ -90,7 +91,9 @@ async fn message_without_a_header_has_results() {
 
 #[tokio::test]
 async fn bounce_needs_no_address_in_from() {
-    for (from, word) in [("MAILER-DAEMON", "none"), ("<>", "none"), ("<a@x.example", "permerror")] {
+    for (from, word) in
+        [("MAILER-DAEMON", "none"), ("<>", "none"), ("<a@x.example <b@y.example", "permerror")]
+    {
         let check = check_from("", &format!("From: {from}\r\n"));
         assert_eq!(check.finding(Check::Dmarc).await.result_keywords, [word], "{from}");
     }
