@@ -196,6 +196,7 @@ pub(super) struct BottomFinder {
     body_end: Option<usize>,
     /// The offset of the last `</html`.
     document_end: Option<usize>,
+    is_in_tag: bool,
 }
 
 impl BottomFinder {
@@ -204,7 +205,19 @@ impl BottomFinder {
             self.last_bytes.copy_within(1.., 0);
             self.last_bytes[5] = byte.to_ascii_lowercase();
             self.length += 1;
+            if self.open_comment.is_none() {
+                self.note_text(*byte);
+            }
             self.note_markup();
+        }
+    }
+
+    /// Forgets the closing tags that visible text follows. They belong to a quoted document.
+    fn note_text(&mut self, byte: u8) {
+        match byte {
+            b'<' | b'>' => self.is_in_tag = byte == b'<',
+            b'!'.. if !self.is_in_tag => (self.body_end, self.document_end) = (None, None),
+            _ => {}
         }
     }
 
@@ -213,6 +226,7 @@ impl BottomFinder {
         if self.open_comment.is_some() {
             if self.last_bytes.ends_with(b"-->") {
                 self.open_comment = None;
+                self.is_in_tag = false;
             }
         } else if self.last_bytes.ends_with(b"<!--") {
             self.open_comment = Some(self.length - "<!--".len());
