@@ -117,7 +117,11 @@ fn write_qualified(value: &[u8], addresses: Vec<ListedAddress>, domain: &str, ou
             out.push(b',');
             copied_up_to = at;
         }
-        if let Some(bare_name) = listed.bare_name_range() {
+        // An encoded word is always a display name (RFC 2047 §5).
+        if let Some(bare_name) = listed.bare_name_range()
+            && !(value[bare_name.clone()].starts_with(b"=?")
+                && value[..bare_name.end].ends_with(b"?="))
+        {
             out.extend_from_slice(&value[copied_up_to..bare_name.end]);
             out.push(b'@');
             out.extend_from_slice(domain.as_bytes());

@@ -174,6 +174,8 @@ fn is_tagged(subject: &str, tag: &str) -> bool {
     let Some((before, _)) = subject.split_once(&tag) else { return false };
     // French has a space before the colon, and Chinese has a colon of its own.
     let marks = before.replace(" :", ":").replace("\u{a0}:", ":").replace('：', ": ");
+    // Anything up to a colon is a mark too, such as "Automatic reply:".
+    let marks = marks.rsplit_once(": ").map_or(&*marks, |(_, rest)| rest);
     before.chars().count() <= TAG_OFFSET_MAX && marks.split_whitespace().all(is_reply_mark_or_tag)
 }
 
