@@ -138,6 +138,11 @@ impl AddressResolver<'_> {
                 "it has already handled this address or one of its ancestors"
             });
         }
+        if self.skips_aliases
+            && matches!(router.action, Action::Redirect { .. } | Action::Aliases(_))
+        {
+            return Err("aliases are ignored");
+        }
         let view = whole.without(router.affix.as_ref());
         let view = view.ok_or("the local part lacks its prefix or suffix")?;
         if router.verify_only && !self.verify {
@@ -486,7 +491,12 @@ impl AddressResolver<'_> {
             return address;
         }
         let local = [&*unquoted(spec.local()), view.suffix].concat();
-        format!("{}@{}", quoted(&local), spec.domain())
+        let tagged = format!("{}@{}", quoted(&local), spec.domain());
+        // Some addresses, such as those of lists, take no suffix.
+        if self.looks_ahead && self.routes.is_known_only_as(&address, &tagged) {
+            return address;
+        }
+        tagged
     }
 
     /// Returns the domain that a router gives to new addresses which have none.

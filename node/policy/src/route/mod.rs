@@ -86,6 +86,19 @@ pub async fn route_to_mailboxes(
     resolver.route(&QueuedRecipient::new(address)).await
 }
 
+/// Like [`route_to_mailboxes`], but ignores aliases too, which may hide a mailbox of the same name.
+pub async fn route_past_aliases(
+    routes: Routes<'_>,
+    dns: &dyn Dns,
+    context: &MessageContext<'_>,
+    address: &str,
+) -> Vec<Target> {
+    let mut resolver = resolver::AddressResolver::new(routes, dns, context);
+    resolver.forwards = resolver::Forwards::Never;
+    resolver.skips_aliases = true;
+    resolver.route(&QueuedRecipient::new(address)).await
+}
+
 /// Routes the recipients of a queued message, and returns the targets of each.
 ///
 /// Routing stops at a mailing list that is expanded only once, because the caller must record the

@@ -72,6 +72,9 @@ pub(crate) struct AddressResolver<'a> {
     pub(super) verify: bool,
     /// A callout follows the verification, so it must find the final address and its hosts.
     pub(super) calls_out: bool,
+    /// `keep-suffix` may ask the routers about its new address. This is off while they answer.
+    pub(super) looks_ahead: bool,
+    pub(super) skips_aliases: bool,
     /// The address to verify is a sender.
     pub(super) is_sender: bool,
     /// Set for deliveries: stop at an expansion that must be recorded, and begin each reason with
@@ -165,6 +168,8 @@ impl<'a> AddressResolver<'a> {
             context,
             verify: false,
             calls_out: false,
+            looks_ahead: true,
+            skips_aliases: false,
             is_sender: false,
             expands: false,
             forwards: Forwards::UnlessLooping,

@@ -108,14 +108,31 @@ impl Routes<'_> {
         keys.tables()
     }
 
+    /// Whether the routers take `plain`, but do not know its form `tagged`. An alias that refuses
+    /// that form does know it.
+    pub(super) fn is_known_only_as(&self, plain: &str, tagged: &str) -> bool {
+        let is_known = |text| {
+            let keys = Keys::default();
+            let address = Address::new(text, &self.definitions.options.qualify_domain);
+            address.is_some_and(|it| !matches!(self.answer(&it, Some(&keys), false), End::Unknown))
+                || !keys.take_found().is_empty()
+        };
+        !is_known(tagged) && is_known(plain)
+    }
+
     /// Asks the routers as a verification does, and returns the answer of the first that decides.
     /// `alias_keys` records the lookups of redirecting routers. If it is `None`, they are skipped.
     fn first_answer(&self, address: &Address, alias_keys: Option<&Keys>) -> End {
+        self.answer(address, alias_keys, true)
+    }
+
+    fn answer(&self, address: &Address, alias_keys: Option<&Keys>, looks_ahead: bool) -> End {
         let context = MessageContext::default();
         let no_dns = FixedDns::default();
         let mut resolver = AddressResolver::new(*self, &no_dns, &context).verifying(true);
         // No callout is made. The flag only makes routers ignore `verify-targets=#false`.
         resolver.calls_out = true;
+        resolver.looks_ahead = looks_ahead;
         let mailbox_keys = Keys::default();
         let mut last_test = None;
 

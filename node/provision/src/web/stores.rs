@@ -132,15 +132,26 @@ async fn store_for_address(
         return Err(NoStore::Temporary);
     };
 
-    // An alias may also copy the user's mail to colleagues, so the user's own mailbox comes first.
-    if targets.len() > 1
-        && let Some(account) = configuration.owner_of(address)
-    {
-        targets.sort_by_cached_key(|target| {
-            !configuration.is_same_mailbox(account.address(), &target.address)
-        });
+    let Some(account) = configuration.owner_of(address) else { return first_lmtp_server(targets) };
+    let is_own =
+        |target: &Target| configuration.is_same_mailbox(account.address(), &target.address);
+    // An alias may send all of the user's mail to a deputy, but their own mailbox stays where it is.
+    let is_colleagues = |target: &Target| {
+        target.address != address
+            && configuration
+                .owner_of(&target.address)
+                .is_some_and(|it| it.address() != account.address())
+    };
+    if targets.iter().all(is_colleagues) {
+        let own = route::route_past_aliases(configuration.routes(), dns, &context, address);
+        if let Ok(Ok(store)) = timeout(ROUTE_TIMEOUT, own).await.map(first_lmtp_server) {
+            return Ok(store);
+        }
     }
-
+    // An alias may also copy the user's mail to colleagues, so the user's own mailbox comes first.
+    if targets.len() > 1 {
+        targets.sort_by_cached_key(|target| !is_own(target));
+    }
     first_lmtp_server(targets)
 }
 
@@ -385,8 +396,8 @@ mod tests {
     fn site() -> Arc<Configuration> {
         let files = [
             (POLICY, SITE),
-            ("tables/aliases", "anna ben@x.example, anna@x.example\n"),
-            ("users/stores", "anna 192.0.2.1\nben 192.0.2.2\n"),
+            ("tables/aliases", "anna ben@x.example, anna@x.example\ncarl ben@x.example\n"),
+            ("users/stores", "anna 192.0.2.1\nben 192.0.2.2\ncarl 192.0.2.1\n"),
             ("users/helpdesk", "ben\nnobody\n"),
         ];
         let files = files.map(|(path, text)| (path.to_owned(), Vec::from(text)));
@@ -395,8 +406,10 @@ mod tests {
 
     #[tokio::test]
     async fn own_store_comes_before_that_of_a_colleague_who_gets_a_copy() {
-        let store = store_for_address(&site(), &FixedDns::default(), "anna@x.example").await;
-        assert_eq!(store.ok(), Some([192, 0, 2, 1].into()));
+        for user in ["anna@x.example", "carl@x.example"] {
+            let store = store_for_address(&site(), &FixedDns::default(), user).await;
+            assert_eq!(store.ok(), Some([192, 0, 2, 1].into()), "{user}");
+        }
     }
 
     #[test]
