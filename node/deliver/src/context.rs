@@ -15,7 +15,7 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_base::{Clock, MessageId, MutexExt as _, UnixMs};
+use ppsw_base::{Clock, MessageId, MutexExt as _, SenderKind, UnixMs};
 use ppsw_client::{connect::Connector, tokens::Tokens};
 use ppsw_config::Sources;
 use ppsw_control::flow::FlowRecords;
@@ -32,6 +32,7 @@ use ppsw_observe::{
     otlp,
     trace::Tracer,
 };
+use ppsw_signing::provenance::kind_of;
 use ppsw_signing::sign::Keys;
 use ppsw_spool::queue::{
     AddressStatus, AttemptOutcome, BodyReader, Created, QueuedMessage, Replica,
@@ -143,6 +144,7 @@ pub(crate) struct DeliveryContext {
     pub(crate) logged_deliveries: LoggedDeliveries,
     pub(crate) outages: Outages,
     pub(crate) hop_memory: crate::attempt::hop_memory::HopMemory,
+    pub(crate) lost_bounces: crate::reports::lost_bounces::LostBounces,
     /// Counts the changes of routes and suspensions. An attempt notes the value when it starts. If
     /// the value changes, the mail may be waiting for the wrong destination, and is routed again.
     pub(crate) route_generation: AtomicU64,
@@ -182,6 +184,32 @@ impl DeliveryContext {
         }
     }
 
+    /// Notes our own reports that have been refused for one of our senders.
+    fn note_lost_bounces(&self, attempted: &AttemptContext<'_>, results: &[AddressResult]) {
+        let message = attempted.message;
+        if !attempted.is_bounce() || kind_of(&message.envelope) != SenderKind::Notice {
+            return;
+        }
+        let Some(sender) = message.envelope.recipients.first() else { return };
+        let address = AddrSpec::new(&sender.address);
+        // A summary that fails must not cause the next one.
+        if address.local().eq_ignore_ascii_case("postmaster")
+            || !attempted.routing.is_own_domain(&address.canonical_domain())
+        {
+            return;
+        }
+        // A refused bounce stays queued for a while, so it counts as deferred.
+        let refused = results.iter().find(|result| match &result.verdict {
+            AddressStatus::Deferred { .. } => {
+                result.reason.status().is_some_and(|it| it.is_permanent())
+            }
+            verdict => *verdict == AddressStatus::Failed,
+        });
+        if let Some(result) = refused {
+            self.lost_bounces.note(&sender.address, message.id, &result.text);
+        }
+    }
+
     /// Logs one line for each address.
     pub(crate) fn log(&self, attempted: &AttemptContext<'_>, results: &[AddressResult]) {
         let message = attempted.message;
@@ -189,6 +217,7 @@ impl DeliveryContext {
         // The replies of other hosts that have been logged. Addresses often share them.
         let mut logged_host_replies = HashSet::new();
         self.note_losses(message, results);
+        self.note_lost_bounces(attempted, results);
         for result in results {
             let was_logged_early = self.logged_deliveries.take(message.id, &result.address);
             if was_logged_early {

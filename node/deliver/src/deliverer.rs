@@ -33,6 +33,7 @@ use super::{
     },
     transports::smtp::Transmitter,
 };
+use crate::reports::lost_bounces::LostBounces;
 
 /// Delivers the messages of the partitions that this node leads. Clones share it.
 #[derive(Clone)]
@@ -43,6 +44,11 @@ pub struct Deliverer {
 }
 
 impl Deliverer {
+    #[must_use]
+    pub fn lost_bounces(&self) -> LostBounces {
+        self.dispatcher.context.lost_bounces.clone()
+    }
+
     /// Starts to deliver; [`Self::finish`] ends it.
     #[must_use]
     pub fn start(deps: DeliveryDeps, suspects: Suspects) -> Self {
@@ -88,6 +94,7 @@ impl Deliverer {
             is_stopping: AtomicBool::new(false),
             logged_deliveries: LoggedDeliveries::default(),
             hop_memory: Default::default(),
+            lost_bounces: LostBounces::default(),
             route_generation: AtomicU64::new(0),
         };
         Self {

@@ -3,15 +3,17 @@
 //! must then be rewritten with SRS.
 
 use std::{
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use ppsw_base::{AuthResult, MutexExt as _};
+use ppsw_base::{AuthResult, Envelope, MutexExt as _};
 use ppsw_policy::{
+    Configuration,
     dns::{Dns, DnsError},
     public::is_private,
+    route::{Destination, MessageContext, QueuedRecipient, RouteResult, route_recipients},
 };
 use ppsw_signing::verify::{Sender, SpfCheck};
 use tokio::time::{Instant, timeout};
@@ -39,6 +41,24 @@ struct PublicAddresses {
     expires: Instant,
 }
 
+/// The versions of IP by which a next hop can be reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Families {
+    ipv4: bool,
+    ipv6: bool,
+}
+
+impl Families {
+    pub(crate) fn of(destination: &Destination) -> Self {
+        let mut addresses = destination.hosts.iter().flat_map(|host| &host.addresses);
+        Self { ipv4: addresses.clone().any(IpAddr::is_ipv4), ipv6: addresses.any(IpAddr::is_ipv6) }
+    }
+
+    const fn has(self, address: IpAddr) -> bool {
+        if address.is_ipv4() { self.ipv4 } else { self.ipv6 }
+    }
+}
+
 impl SendingHost {
     /// `local_addresses` returns the addresses from which the node sends at present.
     pub fn new(
@@ -48,22 +68,40 @@ impl SendingHost {
         Self { name, local_addresses: Box::new(local_addresses), cached: Mutex::default() }
     }
 
-    /// Whether the sender's SPF record excludes this node, or may do so because the DNS does not
-    /// answer. The next hop may be able to read the record, and would then refuse the sender.
-    pub(crate) async fn may_be_excluded(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
-        timeout(CHECK_TIMEOUT, self.may_fail_for_all_addresses(dns, sender)).await.unwrap_or(true)
+    /// Whether the sender's SPF record excludes every address of this node that the next hop may see.
+    /// `None` if the DNS does not answer, or the address behind a NAT is unknown.
+    pub(crate) async fn is_excluded(
+        &self,
+        dns: &Arc<dyn Dns>,
+        sender: &str,
+        next_hop: Families,
+    ) -> Option<bool> {
+        let check = self.fails_for_all_addresses(dns, sender, next_hop);
+        timeout(CHECK_TIMEOUT, check).await.ok().flatten()
     }
 
-    async fn may_fail_for_all_addresses(&self, dns: &Arc<dyn Dns>, sender: &str) -> bool {
+    async fn fails_for_all_addresses(
+        &self,
+        dns: &Arc<dyn Dns>,
+        sender: &str,
+        next_hop: Families,
+    ) -> Option<bool> {
         let own_addresses = self.public_addresses(&**dns).await;
-        for client in own_addresses.iter().copied().take(ADDRESSES_MAX) {
+        if own_addresses.is_empty() {
+            return Some(false);
+        }
+        let usable = own_addresses.iter().copied().filter(|address| next_hop.has(*address));
+        let usable = Vec::from_iter(usable.take(ADDRESSES_MAX));
+        let mut is_known = !usable.is_empty();
+        for client in usable {
             let sender = Sender { client, helo: self.name.clone(), address: sender.to_owned() };
-            let result = SpfCheck::when_needed(Arc::clone(dns), sender).outcome().await;
-            if !matches!(result, AuthResult::Fail | AuthResult::SoftFail | AuthResult::TempError) {
-                return false;
+            match SpfCheck::when_needed(Arc::clone(dns), sender).outcome().await {
+                AuthResult::Fail | AuthResult::SoftFail => {}
+                AuthResult::TempError => is_known = false,
+                _ => return Some(false),
             }
         }
-        !own_addresses.is_empty()
+        is_known.then_some(true)
     }
 
     async fn public_addresses(&self, dns: &dyn Dns) -> Arc<[IpAddr]> {
@@ -93,6 +131,22 @@ impl SendingHost {
     }
 }
 
+/// Whether the client of a message is a server to which we deliver our postmaster's mail.
+pub(crate) async fn is_from_store(
+    configuration: &Configuration,
+    dns: &dyn Dns,
+    envelope: &Envelope,
+) -> bool {
+    let Ok(client) = envelope.origin.client.parse::<SocketAddr>() else { return false };
+    let postmaster = format!("postmaster@{}", configuration.options().qualify_domain);
+    let (context, recipients) = (MessageContext::default(), [QueuedRecipient::new(&postmaster)]);
+    let targets = route_recipients(configuration.routes(), dns, &context, &recipients).await;
+    targets.iter().flatten().any(|target| {
+        matches!(&target.result, RouteResult::Deliver(destination)
+            if destination.hosts.iter().any(|host| host.addresses.contains(&client.ip())))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use ppsw_policy::dns::FixedDns;
@@ -100,18 +154,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn sender_is_kept_only_if_an_address_is_known_not_to_fail() {
+    async fn sender_is_excluded_only_if_all_addresses_are_known_to_fail() {
         let public = "192.0.2.1";
         for (record, local, is_excluded) in [
-            ("ip4:198.51.100.1 -all", public, true),
-            ("ip4:198.51.100.1 ~all", public, true),
-            ("ip4:198.51.100.1 ?all", public, false),
-            ("include:broken.example -all", public, true),
-            ("ip4:192.0.2.1 include:broken.example -all", public, false),
-            ("nonsense -all", public, false),
-            ("ip4:192.0.2.1 -all", public, false),
-            ("ip4:192.0.2.99 -all", "10.0.0.1", false),
-            ("ip4:198.51.100.1 -all", "10.0.0.1", true),
+            ("ip4:198.51.100.1 -all", public, Some(true)),
+            ("ip4:198.51.100.1 ~all", public, Some(true)),
+            ("ip4:198.51.100.1 ?all", public, Some(false)),
+            ("include:broken.example -all", public, None),
+            ("ip4:192.0.2.1 include:broken.example -all", public, Some(false)),
+            ("nonsense -all", public, Some(false)),
+            ("ip4:192.0.2.1 -all", public, Some(false)),
+            ("ip4:192.0.2.99 -all", "10.0.0.1", Some(false)),
+            ("ip4:198.51.100.1 -all", "10.0.0.1", Some(true)),
         ] {
             let dns = FixedDns::default()
                 .with_text("far.example", &format!("v=spf1 {record}"))
@@ -120,8 +174,22 @@ mod tests {
             let dns: Arc<dyn Dns> = Arc::new(dns);
             let host =
                 SendingHost::new("node.example".to_owned(), move || vec![local.parse().unwrap()]);
-            let found = host.may_be_excluded(&dns, "a@far.example").await;
+            let found =
+                host.is_excluded(&dns, "a@far.example", Families { ipv4: true, ipv6: true }).await;
             assert_eq!(found, is_excluded, "{record} from {local}");
+        }
+    }
+
+    #[tokio::test]
+    async fn public_ipv6_address_says_nothing_about_mail_through_a_nat() {
+        let dns = FixedDns::default().with_text("far.example", "v=spf1 ip4:198.51.100.1 -all");
+        let dns: Arc<dyn Dns> = Arc::new(dns);
+        let local = ["10.0.0.1", "2001:db8::1"].map(|text| text.parse().unwrap());
+        let host = SendingHost::new("node.example".to_owned(), move || local.to_vec());
+        for (ipv6, expected) in [(false, None), (true, Some(true))] {
+            let found =
+                host.is_excluded(&dns, "a@far.example", Families { ipv4: true, ipv6 }).await;
+            assert_eq!(found, expected);
         }
     }
 }

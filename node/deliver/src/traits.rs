@@ -47,7 +47,10 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::reports::tls::{CountSessions as _, TlsSessions};
-use crate::{fresh_routes, spf_of_sender::SendingHost};
+use crate::{
+    fresh_routes,
+    spf_of_sender::{Families, SendingHost, is_from_store},
+};
 
 /// The partitions of this node.
 pub trait Queues: Send + Sync + 'static {
@@ -112,9 +115,9 @@ pub trait Routing: Send + Sync + 'static {
     ) -> Option<String> {
         None
     }
-    /// Whether a sender is outside our own domains, and its SPF record may exclude this node.
+    /// Whether a sender is outside our own domains, and its SPF record excludes this node.
     /// Our client has then probably forwarded the mail, so it needs SRS like mail that we forward.
-    async fn fails_spf(&self, _sender: &str) -> bool {
+    async fn fails_spf(&self, _envelope: &Envelope, _next_hop: Families) -> bool {
         false
     }
     /// Returns the sender of a list's mail to one member, so that a bounce names the member.
@@ -526,11 +529,15 @@ impl Routing for ConfiguredRouting {
         tagged
     }
 
-    async fn fails_spf(&self, sender: &str) -> bool {
-        let Some(host) = &self.sending_host else { return false };
+    async fn fails_spf(&self, envelope: &Envelope, next_hop: Families) -> bool {
         // `can_tag` tests whether the sender's domain is one of the policy's `own_domains`.
-        let is_ours = self.configuration.can_tag(sender);
-        !is_ours && host.may_be_excluded(&self.dns, sender).await
+        let is_ours = self.configuration.can_tag(&envelope.sender);
+        let Some(host) = self.sending_host.as_ref().filter(|_| !is_ours) else { return false };
+        match host.is_excluded(&self.dns, &envelope.sender, next_hop).await {
+            Some(is_excluded) => is_excluded,
+            // A store has no foreign senders of its own, whereas other hosts may have.
+            None => is_from_store(&self.configuration, &*self.dns, envelope).await,
+        }
     }
 
     fn verp_sender_for_member(&self, return_path: &str, member: &str) -> Option<String> {

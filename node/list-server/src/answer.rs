@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use ppsw_base::Status;
 use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult};
-use ppsw_deliver::content::derived::derive;
 use ppsw_lists::{Automatic, Instruction, Notice};
 use ppsw_manage::Decision;
 use ppsw_spool::queue::BodyReader;
@@ -45,8 +44,7 @@ impl Job<'_> {
         let id = self.deps().new_id()?;
         let envelope = self.envelope_to("owner");
         let mut content = BodyReader::new(Arc::clone(self.replica), self.message);
-        let created = derive(self.replica, id, envelope, &mut content).await;
-        self.created.push(created.map_err(ListError::Queue)?);
+        self.pass_on(id, envelope, &mut content).await?;
         Ok(done(format!("passed to the managers as {id}")))
     }
 

@@ -1,5 +1,7 @@
 //! The temporary failures of the list program.
 
+use ppsw_deliver::content::derived::DeriveError;
+
 /// Why a list cannot handle a message now. The message is deferred with this text.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ListError {
@@ -12,7 +14,10 @@ pub(crate) enum ListError {
     /// The content of the message could not be read or processed.
     #[error("{0}")]
     Content(String),
-    /// A message could not be created or changed in the queue.
+    /// A message could not be created. A loop is the only failure that is permanent.
+    #[error(transparent)]
+    Derive(#[from] DeriveError),
+    /// A message could not be changed in the queue.
     #[error("{0}")]
     Queue(String),
     /// The members or their bounce scores could not be saved.

@@ -39,10 +39,11 @@ use ppsw_base::{
     Clock, Envelope, FilterVerdict, MessageId, Origin, Provenance, Recipient, SenderKind,
     SystemClock, UnixMs, levels::SUMMARY_LEVEL,
 };
-use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::InMemoryBody};
+use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::BodySource};
 use ppsw_control::{Plane, Verb};
 use ppsw_deliver::{
-    content::derived::derive,
+    attempt::loops::LoopGuard,
+    content::derived::{DeriveError, Parent, store_notice},
     reports::own_mail::{OwnMail, form_in, rewrite_recipients},
     traits::{ListProgram, ListResult},
 };
@@ -58,7 +59,7 @@ use ppsw_manage::{Decision, Site};
 use ppsw_observe::maillog::MailLog;
 use ppsw_policy::{Configuration, dns::Dns, rate::Rates, tables::Awaited};
 use ppsw_signing::{
-    provenance::{is_from_outside, is_verified_post, kind_of},
+    provenance::{is_from_outside, is_verified_post, kind_of, original_kind},
     sign,
 };
 use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
@@ -207,6 +208,10 @@ impl ListProgram for Lists {
         let answer = job.run(purpose).await;
         match answer {
             Ok(answer) => ListResult { answer, new_messages: job.created },
+            Err(ListError::Derive(why @ (DeriveError::Loop(_) | DeriveError::Hops))) => {
+                let why = Diagnostic::local(ppsw_base::Status::LOOP, &why.to_string());
+                ListResult::from(RecipientResult::Failed(why))
+            }
             // The messages created so far are dropped, because the next attempt creates them again.
             Err(why) => {
                 ListResult::from(retry_later(message, program.deps.clock.now(), why.to_string()))
@@ -270,7 +275,7 @@ fn refusal_by_envelope(
 
 /// Adds what was established about a message and its sender when it was accepted.
 fn add_provenance(received: &mut Received, envelope: &Envelope, configuration: &Configuration) {
-    let kind = kind_of(envelope);
+    let kind = original_kind(envelope);
     received.is_from_site = matches!(kind, SenderKind::User | SenderKind::RelayHost);
 
     let Some(provenance) = &envelope.provenance else { return };
@@ -280,9 +285,9 @@ fn add_provenance(received: &mut Received, envelope: &Envelope, configuration: &
     // post is marked, so that it does not gain that author's right to post to the list.
     if !provenance.signs {
         let domain = AddrSpec::new(&provenance.author).domain();
-        received.is_on_behalf = kind == SenderKind::User
-            && !configuration.knows_domain(domain)
-            && configuration.allows_on_behalf();
+        received.is_on_behalf = provenance.is_on_behalf
+            // Older releases did not record it.
+            || kind == SenderKind::User && !configuration.knows_domain(domain) && configuration.allows_on_behalf();
     }
 }
 
@@ -329,9 +334,7 @@ impl ListDeps {
         about.envelope.address_to_sender(&mut envelope);
         let form = form_in(&about.envelope, &notice.to);
         rewrite_recipients(&self.configuration.borrow(), &mut envelope, form);
-        derive(replica, id, envelope, &mut InMemoryBody(Some(content)))
-            .await
-            .map_err(ListError::Queue)
+        Ok(store_notice(replica, id, envelope, content).await?)
     }
 
     /// Returns the envelope and the content of a notice.
@@ -412,9 +415,7 @@ impl Job<'_> {
         let id = self.deps().new_id()?;
         let content =
             HeaderBuilder::default().field("From", from).text("Subject", subject).body("");
-        let created =
-            derive(self.replica, id, envelope, &mut InMemoryBody(Some(content.into()))).await;
-        self.created.push(created.map_err(ListError::Queue)?);
+        self.created.push(store_notice(self.replica, id, envelope, content.into()).await?);
         Ok(id)
     }
 
@@ -437,17 +438,33 @@ impl Job<'_> {
             smtputf8: incoming.smtputf8,
             nul_count: incoming.nul_count,
             message_id_field: incoming.message_id_field.clone(),
-            received_count: incoming.received_count,
             provenance: Some(Provenance {
                 kind: SenderKind::ListPost,
                 author: site_provenance.map(|it| it.author.clone()).unwrap_or_default(),
                 signs: site_provenance.is_some_and(|it| it.signs),
                 is_verified_post: is_verified_post(incoming),
                 is_outside_post: incoming.provenance.as_ref().is_some_and(is_from_outside),
+                needs_short_lines: incoming
+                    .provenance
+                    .as_ref()
+                    .is_some_and(|it| it.needs_short_lines),
                 ..Provenance::default()
             }),
             ..Envelope::default()
         }
+    }
+
+    /// Adds a copy of this message to those that this job creates.
+    async fn pass_on(
+        &mut self,
+        id: MessageId,
+        envelope: Envelope,
+        content: &mut dyn BodySource,
+    ) -> Result<(), ListError> {
+        let loops = &LoopGuard::new(&self.deps().plane.cluster_id());
+        let parent = Parent { replica: self.replica, message: self.message, loops };
+        self.created.push(parent.derive(id, envelope, content).await?);
+        Ok(())
     }
 
     /// Adds a notice to the messages that this job creates.

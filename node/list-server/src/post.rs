@@ -9,7 +9,7 @@
 
 use ppsw_base::{Envelope, MessageId, Provenance, SenderKind, Status, levels::HOLD_LEVEL};
 use ppsw_client::{diagnostic::Diagnostic, envelope::RecipientResult};
-use ppsw_deliver::content::{copy::MessageCopy, derived::derive};
+use ppsw_deliver::content::copy::{MessageCopy, Urgency};
 use ppsw_lists::{Author, List, Notice, PostVerdict, Settings, compose, judge, personal_fields};
 use ppsw_mail::{
     canonical,
@@ -82,8 +82,7 @@ impl Job<'_> {
         // A footer or description may add 8-bit characters.
         let envelope = Envelope { eight_bit: true, quarantine, ..self.envelope_to("outgoing") };
         let mut copy = copy.reader(self.replica, self.message);
-        let created = derive(self.replica, id, envelope, &mut copy).await;
-        self.created.push(created.map_err(ListError::Queue)?);
+        self.pass_on(id, envelope, &mut copy).await?;
         Ok(done(text))
     }
 
@@ -101,6 +100,13 @@ impl Job<'_> {
 
         if !settings.footer.is_empty() {
             self.add_footer(&mut copy, &settings.footer).await?;
+        }
+
+        // Later, this would break the signature for the author.
+        if provenance.needs_short_lines {
+            copy.shorten_lines(self.replica, self.message, Urgency::Submitted)
+                .await
+                .map_err(ListError::content)?;
         }
 
         match author {
@@ -273,7 +279,8 @@ impl Job<'_> {
         let mut reader = copy.reader(self.replica, self.message);
         let hash = SharedHash::default();
         let signer = Signer::Dkim(domain, &self.configuration.options().dkim_sign_headers);
-        let signature = sign(&ring, signer, &mut reader, Form::default(), &hash, now).await;
+        let form = Form { fold_long_lines: copy.folds_long_lines, ..Form::default() };
+        let signature = sign(&ring, signer, &mut reader, form, &hash, now).await;
         Ok(copy.with_fields_before(signature.map_err(ListError::content)?))
     }
 }

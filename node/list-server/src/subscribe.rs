@@ -132,7 +132,13 @@ impl ListDeps {
 impl Job<'_> {
     /// Returns the request of the message's author to join or leave, if it has an author.
     fn author_request(&self, joins: bool) -> Option<MembershipRequest> {
-        let address = self.received.authors.first()?.clone();
+        let mut address = self.received.authors.first()?.clone();
+        let is_listed = |it: &String| is_member(self.configuration.tables(), &self.list, it);
+        // A member may be listed under another address of the same person.
+        if !joins && !is_listed(&address) {
+            let mut others = self.configuration.addresses_of_author(&address).into_iter();
+            address = others.find(is_listed).unwrap_or(address);
+        }
         Some(MembershipRequest { joins, list: self.list.name.to_owned(), address })
     }
 

@@ -47,7 +47,9 @@ pub use acl::{
     author::Ownership,
     callout::{CalloutOptions, ReversePath},
     check::{Check, Checks, FilterResult, Finding},
-    connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction, Unverified},
+    connection::{
+        ClientCertificate, Connection, DkimSwitch, PassedOn, Service, Transaction, Unverified,
+    },
     context::LoadMetrics,
     decision::{Decision, Edit, EnvelopeAddress, Stage, Submission, Verdict},
     evaluate::{ContentNeeds, PartReader},

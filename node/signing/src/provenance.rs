@@ -39,7 +39,18 @@ pub fn kind_of(envelope: &Envelope) -> SenderKind {
     }
 }
 
-/// Whether an untrusted client has sent a message, directly or through one of our lists.
+/// Whether one of our clients forwards a stranger's message.
+pub fn is_returned(envelope: &Envelope) -> bool {
+    envelope.provenance.as_ref().is_some_and(|it| it.is_returned)
+}
+
+/// Like [`kind_of`], but names the first sender of a message that one of our clients forwards.
+pub fn original_kind(envelope: &Envelope) -> SenderKind {
+    if is_returned(envelope) { SenderKind::Stranger } else { kind_of(envelope) }
+}
+
+/// Whether a message needs the marks of outside mail: an untrusted client has sent it, directly or
+/// through one of our lists, or a user has sent it in another author's name.
 pub fn is_from_outside(provenance: &Provenance) -> bool {
     provenance.kind == SenderKind::Stranger || provenance.is_outside_post
 }
@@ -54,7 +65,7 @@ pub fn awaits_filter(envelope: &Envelope) -> bool {
 /// Judges from the recorded provenance whether the return path is plausible or may be forged
 /// (`Disowned`). Returns `None` for a stranger's message if no SPF result was recorded.
 pub fn return_path(envelope: &Envelope) -> Option<ReturnPath> {
-    match kind_of(envelope) {
+    match original_kind(envelope) {
         SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => {
             Some(ReturnPath::Plausible)
         }
@@ -88,7 +99,7 @@ pub async fn checked_return_path(dns: &Arc<dyn Dns>, envelope: &Envelope) -> Ret
 /// its return path. Only then may a notice to either of them quote it.
 pub fn is_verified_post(envelope: &Envelope) -> bool {
     let Some(provenance) = &envelope.provenance else { return false };
-    match provenance.kind {
+    match original_kind(envelope) {
         SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => true,
         SenderKind::ListPost => provenance.is_verified_post,
         SenderKind::Stranger => {

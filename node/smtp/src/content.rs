@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use ppsw_mail::{
-    message::{HeaderEnd, HeaderScan, MimeScan, scan_header},
+    message::{HeaderEnd, HeaderScan, LongLineScan, MimeScan, scan_header},
     smtp::{
         ContentReader,
         reply::{self, Reply},
@@ -132,6 +132,7 @@ pub(super) struct Content {
     stored_bytes: u64,
     pub(super) nul_count: u64,
     pub(super) eight_bit: bool,
+    pub(super) long_lines: LongLineScan,
     /// If rules inspect the message, its fields stay here. The spool then gets them with the
     /// envelope, so that rules can still change them.
     pub(super) edited: EditedHeader,
@@ -163,6 +164,7 @@ impl Content {
             stored_bytes: 0,
             nul_count: 0,
             eight_bit: false,
+            long_lines: LongLineScan::default(),
             edited: EditedHeader::default(),
         }
     }
@@ -220,10 +222,6 @@ impl Content {
         if self.editor.is_some() {
             let end = HeaderEnd { fields: self.header.len(), separator_missing: false };
             self.end_header(end).await;
-        }
-        // The "folder" breaks overlong lines, and may still have bytes in its buffer.
-        if let Some(mut folder) = self.edited.folder.take() {
-            self.store(&folder.finish()).await;
         }
         self.size = self.stored_bytes;
         if self.reader.is_refused() {
@@ -353,29 +351,29 @@ impl Content {
         // The header ended at a line that is not a field, so we insert the missing empty line.
         // Otherwise `body` already begins with that CRLF, unless the message has no body at all.
         if end.separator_missing {
-            self.fold_and_store(b"\r\n").await;
+            self.store_body(b"\r\n").await;
         }
         if let Some(inspected) = &mut self.inspected {
             // The empty line after the header is not part of the body.
             let separator_length = if end.separator_missing { 0 } else { body.len().min(2) };
             inspected.add(&body[separator_length..]).await;
         }
-        self.fold_and_store(&body).await;
+        self.store_body(&body).await;
     }
 
     async fn add_body(&mut self, bytes: &[u8]) {
         if let Some(inspected) = &mut self.inspected {
             inspected.add(bytes).await;
         }
-        self.fold_and_store(bytes).await;
+        self.store_body(bytes).await;
     }
 
-    /// Passes bytes on to the spool, with long lines folded if necessary.
-    async fn fold_and_store(&mut self, bytes: &[u8]) {
-        let Some(folder) = &mut self.edited.folder else { return self.store(bytes).await };
-        let (folded, rest) = folder.feed(bytes);
-        self.store(&folded).await;
-        self.store(rest).await;
+    /// Passes bytes of the body on to the spool, and notes whether they need the fix-up of long lines.
+    async fn store_body(&mut self, bytes: &[u8]) {
+        if self.edited.wants_short_lines {
+            self.long_lines.add(bytes);
+        }
+        self.store(bytes).await;
     }
 
     async fn store(&mut self, bytes: &[u8]) {

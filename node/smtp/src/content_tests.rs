@@ -51,7 +51,13 @@ async fn stored(message: &str, submits: bool, chunk: usize) -> String {
     let kept = Arc::default();
     let writer = Box::new(Kept(Arc::clone(&kept)));
     let reader = ContentReader::data(LineEnds::Refuse);
-    let editor = HeaderEditor { policy: None, spares_signed: false, keeps_author: false, fix_up };
+    let editor = HeaderEditor {
+        policy: None,
+        spares_signed: false,
+        keeps_author: false,
+        fix_up,
+        stamps: None,
+    };
     let mut content = Content::new(reader, writer, editor, None, 1 << 30);
     for chunk in format!("{message}.\r\n").as_bytes().chunks(chunk) {
         assert_eq!(content.feed(chunk).await, chunk.len());
@@ -68,11 +74,12 @@ fn longest(text: &str) -> usize {
 }
 
 #[tokio::test]
-async fn long_lines_are_folded_on_submission() {
+async fn only_the_header_is_folded_on_submission() {
     let words = "word ".repeat(1_000);
     let message = format!("Subject: {words}end\r\n\r\n<p>{words}</p>\r\nshort\r\n");
     let folded = stored(&message, true, 4_096).await;
-    assert!(longest(&folded) <= LINE, "{}", longest(&folded));
+    let (header, body) = folded.split_once("\r\n\r\n").unwrap();
+    assert!(longest(header) <= LINE && message.ends_with(body), "{}", longest(header));
     assert!(folded.replace("\r\n ", " ") == message);
     for chunk in [1, 7, 999, 1_001, 1 << 20] {
         assert!(stored(&message, true, chunk).await == folded, "{chunk}");

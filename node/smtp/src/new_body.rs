@@ -8,7 +8,13 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_filter::NewBodies;
-use ppsw_mail::smtp::{ContentReader, LineEnds};
+use ppsw_mail::{
+    message::{
+        LineFolder, MimeScan,
+        change::{BodyEditor, LongLineSurvey, Shortened},
+    },
+    smtp::{ContentReader, LineEnds},
+};
 use ppsw_spool::queue::AcceptError;
 use ppsw_sys::limits::COMMIT_DEADLINE;
 use tokio::{sync::Mutex, time::timeout};
@@ -86,6 +92,40 @@ impl ReplacementBodies {
         Ok(copy)
     }
 
+    /// Returns the header and the body of a message after its long lines have been shortened, unless
+    /// that would do harm.
+    pub(super) async fn with_short_lines(
+        &self,
+        header: &[u8],
+        source: &dyn StoredBody,
+    ) -> Result<Option<(Vec<u8>, NewBody)>, BodyError> {
+        let mut scan = MimeScan::new(header);
+        let mut body = BodyParts::of(source);
+        while let Some(part) = body.next().await? {
+            scan.add(&part);
+        }
+        let mut survey = LongLineSurvey::new(&scan.finish());
+        let mut body = BodyParts::of(source);
+        while let Some(part) = body.next().await? {
+            survey.add(&part);
+        }
+        let Shortened { changed, does_harm: false } = survey.finish(header) else {
+            return Ok(None);
+        };
+
+        let (mut editor, mut folder) =
+            (BodyEditor::new(Arc::new(changed.body)), LineFolder::default());
+        let mut copy = self.begin().await?;
+        copy.store_folded(&mut folder, b"\r\n").await?;
+        let mut body = BodyParts::of(source);
+        while let Some(part) = body.next().await? {
+            copy.store_folded(&mut folder, &editor.add(&part)).await?;
+        }
+        copy.store_folded(&mut folder, &editor.finish()).await?;
+        copy.store(&folder.finish()).await?;
+        Ok(Some((changed.header, copy)))
+    }
+
     /// Begins an empty message in the spool.
     async fn begin(&self) -> Result<NewBody, BodyError> {
         let begun = timeout(COMMIT_DEADLINE, self.intake.begin()).await;
@@ -125,7 +165,9 @@ impl NewBodies for ReplacementBodies {
         if !bodies_by_filter.contains_key(filter) {
             let mut body = self.begin().await?;
             // The header is stored with the envelope, so the content begins at the empty line.
-            body.store(b"\r\n").await?;
+            let mut empty_line = Vec::new();
+            body.reader.read(b"\r\n", &mut empty_line);
+            body.store(&empty_line).await?;
             bodies_by_filter.insert(filter.to_owned(), body);
         }
         let Some(body) = bodies_by_filter.get_mut(filter) else { return Ok(()) };
@@ -150,6 +192,16 @@ impl NewBody {
         Ok(())
     }
 
+    async fn store_folded(
+        &mut self,
+        folder: &mut LineFolder,
+        bytes: &[u8],
+    ) -> Result<(), BodyError> {
+        let (folded, rest) = folder.feed(bytes);
+        self.store(&folded).await?;
+        self.store(rest).await
+    }
+
     async fn store(&mut self, bytes: &[u8]) -> Result<(), BodyError> {
         let Some(last) = bytes.last() else { return Ok(()) };
         self.ends_with_crlf = *last == b'\n';
@@ -159,5 +211,30 @@ impl NewBody {
         let written = timeout(COMMIT_DEADLINE, self.writer.write(bytes)).await;
         written.map_err(|_| BodyError::TimedOut)??;
         Ok(())
+    }
+}
+
+/// Reads a stored body without the empty line at its start.
+struct BodyParts<'a> {
+    source: &'a dyn StoredBody,
+    number: usize,
+    bytes_to_skip: usize,
+}
+
+impl<'a> BodyParts<'a> {
+    const fn of(source: &'a dyn StoredBody) -> Self {
+        Self { source, number: 0, bytes_to_skip: b"\r\n".len() }
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, BodyError> {
+        // Other sessions get their turn, because the parts may all be in memory.
+        tokio::task::yield_now().await;
+        let part = self.source.part(self.number).await.map_err(BodyError::Spool)?;
+        self.number += 1;
+        Ok(part.map(|part| {
+            let skipped = self.bytes_to_skip.min(part.len());
+            self.bytes_to_skip -= skipped;
+            part.slice(skipped..)
+        }))
     }
 }

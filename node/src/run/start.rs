@@ -374,6 +374,7 @@ impl Node<'_> {
         let plane = self.plane;
         Arc::new(FrontEnd {
             cluster_tag: LoopGuard::new(&self.plane.cluster_id()).greeting_tag(),
+            stamp_key: ppsw_policy::transaction::StampKey::new(&self.plane.cluster_id()),
             host_name: self.host_name(),
             rules: Arc::new(CurrentRules {
                 refresher: Refresher::new(plane.clone(), self.configuration.clone()),
@@ -597,7 +598,7 @@ impl Node<'_> {
         tasks.spawn(reporter.run());
     }
 
-    /// Starts the expiry and the rechecks of held mail.
+    /// Starts the expiry and the rechecks of held mail, and the summaries of undeliverable bounces.
     fn start_queue_upkeep(&self, front: &FrontEnd, deliverer: &Deliverer, tasks: &mut Tasks) {
         let expiry = Expiry {
             grace: self.hooks.grace.clone(),
@@ -607,6 +608,9 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(expiry.run());
+
+        let rates = Arc::clone(&front.eval_context.rates);
+        tasks.spawn(deliverer.lost_bounces().report(self.own_mail(), rates, self.host_name()));
 
         let rechecker = Rechecker {
             host_name: self.host_name(),

@@ -68,7 +68,8 @@ pub struct Provenance {
     pub is_reinjected: bool,
     /// For a list's copy of a post: neither the author nor the return path of the post is forged.
     pub is_verified_post: bool,
-    /// For a list's copy of a post: an untrusted client has sent the post.
+    /// The text is not that of its trusted sender: a list passes on the post of an untrusted client,
+    /// or a user passes on another author's message.
     pub is_outside_post: bool,
     /// No rewriting rule for recipients has changed the sender, so a bounce needs all of them.
     pub bounce_needs_all_rules: bool,
@@ -76,6 +77,13 @@ pub struct Provenance {
     pub is_guarded: bool,
     /// The recipients of guarded mail about which the session knew more than their addresses show.
     pub judged: Vec<JudgedRecipient>,
+    /// A stranger's message that one of our clients forwards, such as a store with a Sieve rule.
+    /// `authentication` has the results of its first arrival.
+    pub is_returned: bool,
+    /// A submitted message has lines that are too long for SMTP, so their parts must be encoded.
+    pub needs_short_lines: bool,
+    /// A user has sent it in the name of another author, whom nobody has verified.
+    pub is_on_behalf: bool,
 }
 
 /// A session's note on how a recipient was made, which the relay guard needs for its delivery.
@@ -110,6 +118,16 @@ impl SenderKind {
 }
 
 impl AuthResult {
+    pub const ALL: [Self; 7] = [
+        Self::None,
+        Self::Pass,
+        Self::Fail,
+        Self::SoftFail,
+        Self::Neutral,
+        Self::TempError,
+        Self::PermError,
+    ];
+
     /// Returns the keyword of RFC 8601.
     #[must_use]
     pub const fn word(self) -> &'static str {

@@ -620,6 +620,15 @@ pub struct Provenance {
     /// The recipients of guarded mail about which the session knew more than their addresses show.
     #[prost(message, repeated, tag = "11")]
     pub judged: ::prost::alloc::vec::Vec<JudgedRecipient>,
+    /// A stranger's message that one of our clients forwards. `authentication` has the results of its first arrival.
+    #[prost(bool, tag = "12")]
+    pub is_returned: bool,
+    /// A submitted message has lines that are too long for SMTP, so their parts must be encoded.
+    #[prost(bool, tag = "13")]
+    pub needs_short_lines: bool,
+    /// A user has sent it in the name of another author, whom nobody has verified.
+    #[prost(bool, tag = "14")]
+    pub is_on_behalf: bool,
 }
 /// A session's note on how a recipient was made, which the relay guard needs for its delivery.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -56,6 +56,9 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         bounce_needs_all_rules,
         is_guarded,
         judged,
+        is_returned,
+        needs_short_lines,
+        is_on_behalf,
     } = provenance;
     let authentication = authentication.map(|checks| pb::Authentication {
         spf: write_auth(checks.spf),
@@ -77,6 +80,9 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         bounce_needs_all_rules,
         is_guarded,
         judged: judged.into_iter().map(write_judged).collect(),
+        is_returned,
+        needs_short_lines,
+        is_on_behalf,
     }
 }
 
@@ -102,6 +108,9 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         bounce_needs_all_rules: stored.bounce_needs_all_rules,
         is_guarded: stored.is_guarded,
         judged: stored.judged.into_iter().map(read_judged).collect(),
+        is_returned: stored.is_returned,
+        needs_short_lines: stored.needs_short_lines,
+        is_on_behalf: stored.is_on_behalf,
     }
 }
 
@@ -167,6 +176,9 @@ mod tests {
             is_outside_post: false,
             bounce_needs_all_rules: false,
             is_guarded: false,
+            is_returned: false,
+            needs_short_lines: false,
+            is_on_behalf: false,
             judged: Vec::new(),
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";

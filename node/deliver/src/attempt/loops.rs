@@ -17,9 +17,9 @@ use std::{
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use ppsw_base::SenderKind;
+use ppsw_base::{MessageId, SenderKind};
 use ppsw_mail::message::{Status, field_texts};
-use ppsw_policy::route::Protocol;
+use ppsw_policy::{route::Protocol, transaction::RECEIVED_FIELDS_MAX};
 use ppsw_signing::{provenance::kind_of, sign::read_header};
 use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
 
@@ -64,6 +64,20 @@ impl LoopGuard {
         let mut text = parts.join("\0");
         text.make_ascii_lowercase();
         URL_SAFE_NO_PAD.encode(&hmac::sign(&self.key, text.as_bytes()).as_ref()[..MARK_BYTES])
+    }
+
+    /// Returns the field for a message that a list has made for one of its addresses.
+    pub(crate) fn passing_field(&self, id: MessageId, address: &str) -> String {
+        let salt = id.to_string();
+        format!("{FIELD}: {salt} {}\r\n", self.loop_mark([&salt, "", address]))
+    }
+
+    /// Whether a header has the [`Self::passing_field`] for an address.
+    pub(crate) fn has_passed(&self, header: &[u8], address: &str) -> bool {
+        field_texts(header, FIELD).iter().take(RECEIVED_FIELDS_MAX as usize).any(|field| {
+            let words = field.trim().split_once(' ');
+            words.is_some_and(|(salt, mark)| mark == self.loop_mark([salt, "", address]))
+        })
     }
 
     /// Puts the marks of a delivery before its other added fields.

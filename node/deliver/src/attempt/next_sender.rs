@@ -6,27 +6,27 @@
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Destination, Protocol};
-use ppsw_signing::provenance::kind_of;
+use ppsw_signing::provenance::{is_returned, kind_of};
 use ppsw_spool::queue::QueuedMessage;
 
 use super::{named_hop::named_hop, plan::Address};
-use crate::traits::Routing;
+use crate::{spf_of_sender::Families, traits::Routing};
 
 /// Up to this message size, each member of a list gets a separate copy, so that bounces name the
 /// member and one click ends a subscription. Larger messages go to many members at once.
 const VERP_MESSAGE_BYTES_MAX: u64 = 256 << 10;
 
-/// Chooses the senders for the addresses of one message, with at most one SPF check.
+/// Chooses the senders for the addresses of one message, which share their SPF checks.
 pub(super) struct NextSender<'a> {
     message: &'a QueuedMessage,
     routing: &'a dyn Routing,
-    /// Whether the sender fails SPF, once that is known.
-    fails_spf: Option<bool>,
+    /// Whether the sender fails SPF, for each kind of next hop so far.
+    fails_spf: Vec<(Families, bool)>,
 }
 
 impl<'a> NextSender<'a> {
     pub(super) const fn new(message: &'a QueuedMessage, routing: &'a dyn Routing) -> Self {
-        Self { message, routing, fails_spf: None }
+        Self { message, routing, fails_spf: Vec::new() }
     }
 
     /// Returns the tagged sender for an address, or `None` if the plain return path is to be used.
@@ -51,18 +51,20 @@ impl<'a> NextSender<'a> {
             return None;
         }
         let user = &message.envelope.origin.authenticated;
-        let is_redirected =
-            !address.parents.is_empty() || message.expansion_of(recipient_index).is_some();
+        let is_redirected = !address.parents.is_empty()
+            || message.expansion_of(recipient_index).is_some()
+            || is_returned(&message.envelope);
         let tagged = routing.tagged_sender(sender, user, &address.rcpt.address, is_redirected);
         if tagged.is_some() || is_redirected || !self.may_forward_to(address, destination) {
             return tagged;
         }
-        // We have not redirected the message, but our client may have. If the sender would fail SPF
-        // from this node, it is tagged as for forwarded mail.
-        if self.fails_spf.is_none() {
-            self.fails_spf = Some(routing.fails_spf(sender).await);
+        // We have not redirected the message, but our client may forward one that it has not
+        // got from us. If the sender would fail SPF from this node, it is tagged as for forwarded mail.
+        let next_hop = Families::of(destination);
+        if !self.fails_spf.iter().any(|(families, _)| *families == next_hop) {
+            self.fails_spf.push((next_hop, routing.fails_spf(&message.envelope, next_hop).await));
         }
-        if self.fails_spf != Some(true) {
+        if !self.fails_spf.contains(&(next_hop, true)) {
             return None;
         }
         let is_forwarded = true;

@@ -159,7 +159,6 @@ async fn send_copy(
     }
 
     let mut copy = copy.map_err(|error| RecipientResult::Unread(error.to_string()))?;
-    copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
     // A content filter sends the message back to us. It is recognised then by its *ticket*, a
     // random value in the header, which is valid only until `ticket` is dropped. The variable is
     // declared out here so that it lives until the transport has finished.
@@ -169,7 +168,9 @@ async fn send_copy(
             delivery.addresses.iter().map(|it| recipient_after_filter(message, it)).collect();
         ticket =
             context.deps.reinjection_tickets.issue(Original::new(&message.envelope, recipients));
-        copy.fields = ticket.field(&context.deps.own_hostname).into();
+        copy = copy.with_fields_before(ticket.field(&context.deps.own_hostname).into());
+    } else {
+        copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
     }
 
     // The transports are boxed, so that a transaction that has to wait does not pay for their size.

@@ -135,7 +135,7 @@ impl Outgoing<'_> {
         let obstacle = added.unwrap_or_else(Some);
         if addition.purpose == Purpose::Banner
             && changes.external_tag.is_none()
-            && matches!(obstacle, Some(AdditionError::Text(_) | AdditionError::Structure(_)))
+            && obstacle.is_some()
         {
             let tag = FieldChange::PrefixSubject(TAG_INSTEAD_OF_BANNER.to_owned());
             copy.edit_header(|header| tag.apply(header));
@@ -177,6 +177,7 @@ impl Outgoing<'_> {
             return configuration.options().texts.addition(name, Purpose::Banner);
         }
         let mut author = match provenance.kind {
+            _ if provenance.is_returned => return None,
             SenderKind::User | SenderKind::RelayHost => first_author(&Authors::of(header)),
             // The list may have put its own address into `From`.
             SenderKind::ListPost if !provenance.author.is_empty() => provenance.author.clone(),

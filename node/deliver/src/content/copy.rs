@@ -11,13 +11,15 @@ use bytes::{Buf as _, Bytes};
 use ppsw_client::traits::BodySource;
 use ppsw_mail::message::{
     Header, LongLineScan, MimeScan, SignatureScan,
-    change::{Addition, AdditionError, BodyEdit, BodyEditor, Survey},
+    change::{Addition, AdditionError, BodyEdit, BodyEditor, LongLineSurvey, Shortened, Survey},
     header_and_body,
 };
 use ppsw_spool::{
     log::LogError,
     queue::{BodyReader, QueuedMessage, Replica},
 };
+
+use super::rewriting::read_stored_header;
 
 /// Bytes that are recoded before other tasks get their turn.
 const BYTES_BETWEEN_YIELDS: usize = 64 * 1024;
@@ -31,13 +33,25 @@ pub struct MessageCopy {
     replaced_bytes: usize,
     body: Option<ChangedBody>,
     /// The SMTP client folds its long lines.
-    pub(crate) folds_long_lines: bool,
+    pub folds_long_lines: bool,
+}
+
+/// How much a next hop needs short lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// Any sign of a signature, even in an attached message, prevents the change.
+    UnlessSigned,
+    /// The message had no signature of its own when it was submitted.
+    Submitted,
+    /// Even at the cost of a signature, or of a part that cannot be encoded.
+    Always,
 }
 
 #[derive(Clone, Debug)]
 struct ChangedBody {
-    edit: Arc<BodyEdit>,
-    /// The size of the body after the edit.
+    /// Each edit applies to the result of the one before it.
+    edits: Vec<Arc<BodyEdit>>,
+    /// The size of the body after the edits.
     size: u64,
 }
 
@@ -74,55 +88,97 @@ impl MessageCopy {
         addition: Addition<'_>,
     ) -> Result<Result<Option<AdditionError>, AdditionError>, LogError> {
         let (header, _) = header_and_body(&self.fields);
-        let stored_body = Self { replaced_bytes: self.replaced_bytes, ..Self::default() };
+        let old_body = Self { fields: Bytes::new(), ..self.clone() };
 
         // The first pass over the body finds its MIME structure.
         let mut scan = MimeScan::new(header);
-        stored_body.reader(replica, message).for_each(|chunk| scan.add(chunk)).await?;
+        old_body.reader(replica, message).for_each(|chunk| scan.add(chunk)).await?;
         let mut survey = match Survey::new(&scan.finish(), addition) {
             Ok(survey) => survey,
             Err(obstacle) => return Ok(Err(obstacle)),
         };
 
         // The second pass examines the content, and yields the new header and the edit.
-        stored_body.reader(replica, message).for_each(|chunk| survey.add(chunk)).await?;
+        old_body.reader(replica, message).for_each(|chunk| survey.add(chunk)).await?;
         let boundary = format!("=_{:032x}", rand::random::<u128>());
         let changed = match survey.finish(header, &boundary) {
             Ok(changed) => changed,
             Err(obstacle) => return Ok(Err(obstacle)),
         };
 
-        // The third pass measures the edited body. The next hop is told the size beforehand, and a
-        // new encoding can triple it.
-        let edit = Arc::new(changed.body);
-        let mut editor = BodyEditor::new(Arc::clone(&edit));
-        let mut size = 0;
-        let reader = stored_body.reader(replica, message);
-        reader.for_each(|chunk| size += editor.add(chunk).len() as u64).await?;
-        size += editor.finish().len() as u64;
-
-        *self = Self::with_header(changed.header, self.replaced_bytes);
-        self.body = Some(ChangedBody { edit, size });
+        self.apply(replica, message, changed.header, changed.body).await?;
         Ok(Ok(changed.omitted))
     }
 
-    /// Whether the copy has long lines, and no signature that folding them could break.
-    pub(crate) async fn is_foldable(
-        &self,
+    /// Takes a new header and a further edit of the body.
+    async fn apply(
+        &mut self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
-    ) -> Result<bool, LogError> {
+        header: Vec<u8>,
+        edit: BodyEdit,
+    ) -> Result<(), LogError> {
+        let mut edits = self.body.as_ref().map(|body| body.edits.clone()).unwrap_or_default();
+        edits.push(Arc::new(edit));
+        // The next hop is told the size beforehand, and a new encoding can triple it.
+        let mut size = 0;
+        let body = Some(ChangedBody { edits: edits.clone(), size });
+        let new_body = Self { fields: Bytes::new(), body, ..self.clone() };
+        new_body.reader(replica, message).for_each(|chunk| size += chunk.len() as u64).await?;
+
+        *self = Self::with_header(header, self.replaced_bytes);
+        self.body = Some(ChangedBody { edits, size });
+        Ok(())
+    }
+
+    /// Encodes the parts that have long lines, and has the SMTP client fold the remaining ones.
+    /// The copy stays as it is if that would do harm which the `urgency` does not allow.
+    pub async fn shorten_lines(
+        &mut self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        urgency: Urgency,
+    ) -> Result<(), LogError> {
         let mut lines = LongLineScan::default();
         let mut reader = self.reader(replica, message);
         while let Some(chunk) = reader.next().await? {
             lines.add(&chunk);
         }
         if !lines.has_found {
-            return Ok(false);
+            return Ok(());
         }
-        let mut signatures = SignatureScan::default();
-        self.reader(replica, message).for_each(|chunk| signatures.add(chunk)).await?;
-        Ok(!signatures.has_found)
+        if urgency == Urgency::UnlessSigned {
+            let mut signatures = SignatureScan::default();
+            self.reader(replica, message).for_each(|chunk| signatures.add(chunk)).await?;
+            if signatures.has_found {
+                return Ok(());
+            }
+        }
+
+        let mut copy = self.clone();
+        if !copy.replaces_header() {
+            let (fields, body_start) =
+                read_stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
+            copy = Self::with_header(fields, body_start);
+        }
+        let (header, _) = header_and_body(&copy.fields);
+        let old_body = Self { fields: Bytes::new(), ..copy.clone() };
+        let mut scan = MimeScan::new(header);
+        old_body.reader(replica, message).for_each(|chunk| scan.add(chunk)).await?;
+        let parts = scan.finish();
+        let mut survey = LongLineSurvey::new(&parts);
+        old_body.reader(replica, message).for_each(|chunk| survey.add(chunk)).await?;
+        let Shortened { changed, does_harm } = survey.finish(header);
+
+        if urgency != Urgency::Always && does_harm {
+            return Ok(());
+        }
+        if !changed.body.is_empty() {
+            copy.apply(replica, message, changed.header, changed.body).await?;
+            *self = copy;
+        }
+        self.folds_long_lines = true;
+        Ok(())
     }
 
     pub(crate) const fn replaces_header(&self) -> bool {
@@ -142,11 +198,12 @@ impl MessageCopy {
     }
 
     pub fn reader(&self, replica: &Arc<Replica>, message: &QueuedMessage) -> CopyReader {
+        let edits = self.body.iter().flat_map(|body| &body.edits);
         CopyReader {
             fields: self.fields.clone(),
             bytes_to_skip: self.replaced_bytes,
             stored: Some(BodyReader::new(Arc::clone(replica), message)),
-            editor: self.body.as_ref().map(|it| Box::new(BodyEditor::new(Arc::clone(&it.edit)))),
+            editors: edits.map(|edit| BodyEditor::new(Arc::clone(edit))).collect(),
         }
     }
 }
@@ -157,7 +214,7 @@ pub struct CopyReader {
     bytes_to_skip: usize,
     /// The reader of the stored message, or `None` once it is exhausted.
     stored: Option<BodyReader>,
-    editor: Option<Box<BodyEditor>>,
+    editors: Vec<BodyEditor>,
 }
 
 impl CopyReader {
@@ -183,7 +240,7 @@ impl BodySource for CopyReader {
             let skipped = self.bytes_to_skip.min(bytes.len());
             self.bytes_to_skip -= skipped;
             bytes.advance(skipped);
-            if let Some(editor) = &mut self.editor {
+            for editor in &mut self.editors {
                 bytes = editor.add(&bytes).into();
             }
             if !bytes.is_empty() {
@@ -191,7 +248,11 @@ impl BodySource for CopyReader {
             }
         }
         self.stored = None;
-        let rest = self.editor.take().map(|editor| editor.finish()).unwrap_or_default();
+        let mut rest = Vec::new();
+        for mut editor in self.editors.drain(..) {
+            rest = editor.add(&rest);
+            rest.extend(editor.finish());
+        }
         Ok(if rest.is_empty() { None } else { Some(rest.into()) })
     }
 }

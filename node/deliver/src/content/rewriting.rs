@@ -117,7 +117,9 @@ impl Editor {
 
 /// Returns the fields exactly as they are stored, and the offset of the body. Their size was
 /// limited when the message arrived.
-async fn read_stored_header(mut content: BodyReader) -> Result<(Vec<u8>, usize), LogError> {
+pub(super) async fn read_stored_header(
+    mut content: BodyReader,
+) -> Result<(Vec<u8>, usize), LogError> {
     let mut first_bytes = Vec::new();
     let mut scan = HeaderScan::default();
     while let Some(bytes) = content.next().await? {

@@ -26,7 +26,11 @@ use ppsw_spool::{
 use tokio::sync::OnceCell;
 
 use super::{
-    additions::Outgoing, copy::MessageCopy, journal, rewriting::Editor, short_domains::ShortDomains,
+    additions::Outgoing,
+    copy::{MessageCopy, Urgency},
+    journal,
+    rewriting::Editor,
+    short_domains::ShortDomains,
 };
 use crate::{attempt::plan::Address, traits::Routing};
 
@@ -58,11 +62,17 @@ impl Signatures {
     /// Returns the copy for a delivery, with its changes and its signatures.
     pub(crate) async fn copy_for(&self, outgoing: Outgoing<'_>) -> Result<MessageCopy, LogError> {
         let Outgoing { replica, message, routing, delivery, .. } = outgoing;
+        let is_submitted =
+            message.envelope.provenance.as_ref().is_some_and(|it| it.needs_short_lines);
+        let mut copy = MessageCopy::default();
         // A filter may change the message, so it is signed when it has come back.
         if delivery.destination.client.is_content_filter {
-            return Ok(MessageCopy::default());
+            // The filter may sign it too, after which its lines could no longer be shortened.
+            if is_submitted {
+                Box::pin(copy.shorten_lines(replica, message, Urgency::Submitted)).await?;
+            }
+            return Ok(copy);
         }
-        let mut copy = MessageCopy::default();
         let mut provenance = None;
         if let Some(editor) = Editor::with_short_domains(routing, delivery, &self.short_domains) {
             // Boxed, so that other mail does not pay for the size of this future.
@@ -70,12 +80,16 @@ impl Signatures {
             copy = changed;
             provenance = Some(changed_provenance);
         }
-        copy.folds_long_lines = match delivery.destination.client.long_lines {
-            _ if delivery.destination.program.is_some() => false,
-            LongLines::Send => false,
-            LongLines::Fold => true,
-            LongLines::FoldUnsigned => Box::pin(copy.is_foldable(replica, message)).await?,
+        let urgency = match delivery.destination.client.long_lines {
+            _ if delivery.destination.program.is_some() => None,
+            LongLines::Fold => Some(Urgency::Always),
+            _ if is_submitted => Some(Urgency::Submitted),
+            LongLines::FoldUnsigned => Some(Urgency::UnlessSigned),
+            LongLines::Send => None,
         };
+        if let Some(urgency) = urgency {
+            Box::pin(copy.shorten_lines(replica, message, urgency)).await?;
+        }
         let fields = self.signature_fields(outgoing, &copy, provenance.as_ref()).await?;
         let copy = copy.with_fields_before(fields);
         if delivery.destination.client.names_envelope {

@@ -18,7 +18,7 @@ use super::{
     actions::{log_operator, open_recipients, record},
     error::OperationError,
 };
-use crate::{attempt::ledger::completes, content::derived::derive, context::DeliveryContext};
+use crate::{attempt::ledger::completes, content::derived::Parent, context::DeliveryContext};
 
 /// Reads a message without the `X-Spam` field that we have added, which would send it to the spam
 /// folder.
@@ -89,8 +89,9 @@ pub(crate) async fn release_copy(
         reader: BodyReader::new(Arc::clone(replica), message),
         has_read_first_chunk: false,
     };
-    let copy =
-        derive(replica, id, envelope, &mut content).await.map_err(OperationError::NewMessage)?;
+    let parent = Parent { replica, message, loops: &context.deps.loops };
+    let copy = parent.derive(id, envelope, &mut content).await;
+    let copy = copy.map_err(|error| OperationError::NewMessage(error.to_string()))?;
 
     // In the original, the released recipients count as delivered.
     let results = released.iter().map(|(number, entry)| {

@@ -20,14 +20,16 @@ use ppsw_client::reply::printable;
 use ppsw_mail::{
     AddrSpec,
     message::{
-        Status,
+        STAMP_FIELD, Status,
         bounce::{
             Event, Forwarding, Kind, RETURNED_MESSAGE_BYTES_MAX, Report, Reported, ReturnPath,
             Returned, asks, divide, entitlement, wants_warning,
         },
+        fields, header_and_body,
     },
 };
 use ppsw_policy::{AddressForm, Options, retry::DeliveryError};
+use ppsw_signing::provenance::is_returned;
 use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created, QueuedMessage};
 
 use super::own_mail::{form_in, rewrite_recipients};
@@ -143,6 +145,13 @@ impl ReportCollector<'_> {
         requested.recipients.push(describe_recipient(kind, name, result, self.routing));
         requested.keys.push((number, result.address.key.clone()));
     }
+}
+
+/// Leaves out the fields above our stamp. They were added on the way through a mail store, and may
+/// name the address to which it has forwarded the message.
+fn as_first_received(content: &[u8]) -> &[u8] {
+    let stamp = fields(header_and_body(content).0).find(|it| it.value_of(STAMP_FIELD).is_some());
+    &content[stamp.map_or(0, |field| field.range.start)..]
 }
 
 /// Returns the report for a recipient who has asked to hear of success, if it is ours to send.
@@ -302,8 +311,12 @@ impl AttemptContext<'_> {
         let path = if is_for_sender { original.path } else { ReturnPath::Plausible };
         // A sender that appears to be forged hears only of failures, and gets only the header back.
         let Some(extent) = entitlement(kind.event(), envelope, path) else { return Ok(()) };
-        let mut returned =
-            Returned::of(&original.first_bytes, original.is_whole, extent, return_limit(options));
+        let content = if is_returned(envelope) {
+            as_first_received(&original.first_bytes)
+        } else {
+            &original.first_bytes
+        };
+        let mut returned = Returned::of(content, original.is_whole, extent, return_limit(options));
         // If mail that we sent has come back to us, its sender may be one of our own SRS or BATV
         // addresses. Nobody else would decode that, so the report goes to the address behind it.
         let configuration = self.routing.configuration();

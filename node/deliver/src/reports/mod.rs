@@ -5,6 +5,7 @@ pub(crate) mod attachment;
 pub mod dmarc;
 pub(crate) mod dsn;
 pub(crate) mod incoming;
+pub mod lost_bounces;
 pub mod own_mail;
 pub mod tls;
 pub(crate) mod waiting;

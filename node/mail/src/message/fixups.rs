@@ -9,7 +9,7 @@ use std::ops::Range;
 use ppsw_base::MessageId;
 
 use super::{
-    authors::Authors,
+    authors::{Authors, FromForm},
     builder::HeaderBuilder,
     reader::{RawField, fields, name_and_value},
 };
@@ -35,10 +35,14 @@ pub struct HeaderFacts {
     pub authors: Authors,
     /// The `Sender` fields, read like `From`.
     pub agents: Authors,
+    /// The newest `Resent-From` field, which names whoever has redirected the message.
+    pub resenders: Authors,
     /// `TLS-Required: No`: the sender prefers a delivery without TLS to none (RFC 8689 §3).
     pub tls_optional: bool,
     /// There is a [`TICKET_FIELD`].
     pub has_ticket: bool,
+    /// There is a [`STAMP_FIELD`].
+    pub has_stamp: bool,
 }
 
 /// The client that submits a message, and the values for missing fields.
@@ -74,6 +78,9 @@ struct Block {
 /// The field by which a message is recognised when a content filter returns it.
 pub const TICKET_FIELD: &str = "Ppswitch-Ticket";
 
+/// The field by which a stranger's message is recognised when one of our clients forwards it.
+pub const STAMP_FIELD: &str = "Ppswitch-Stamp";
+
 /// Fields that appear at most once in each block.
 const BLOCK_FIELDS: [&str; 7] = ["Date", "Message-ID", "From", "Sender", "To", "Cc", "Bcc"];
 
@@ -100,6 +107,10 @@ pub fn scan_header(header: &[u8]) -> HeaderFacts {
             facts.authors.add_field(value);
         } else if is_named(name, "Sender") {
             facts.agents.add_field(value);
+        } else if is_named(name, "Resent-From") && facts.resenders.form() == FromForm::Missing {
+            facts.resenders.add_field(value);
+        } else if is_named(name, STAMP_FIELD) {
+            facts.has_stamp = true;
         } else if is_named(name, TICKET_FIELD) {
             facts.has_ticket = true;
         } else if is_named(name, "TLS-Required") {

@@ -1,8 +1,11 @@
 //! Breaks lines that are longer than SMTP allows, where it does the least harm. Without this,
 //! servers such as Exim with its stock configuration refuse the message.
 //!
+//! This would alter the content of a part, so a [`LongLineSurvey`](super::change::LongLineSurvey)
+//! comes first.
+//!
 //! A line is broken before white space, which is kept. This does not change the meaning of a header
-//! field (RFC 5322 §2.2.3), of HTML, or of most text. A line without white space is broken between
+//! field (RFC 5322 §2.2.3). A line without white space is broken between
 //! two characters; in quoted-printable, by a soft line break.
 //!
 //! Runs of short lines pass through unchanged. A line that is incomplete or too long is *held* in a
@@ -57,6 +60,16 @@ impl Break {
 }
 
 impl LineFolder {
+    /// Folds whole header fields.
+    #[must_use]
+    pub fn fold_fields(fields: &[u8]) -> Vec<u8> {
+        let mut folder = Self::default();
+        let (mut folded, rest) = folder.feed(fields);
+        folded.extend_from_slice(rest);
+        folded.extend(folder.finish());
+        folded
+    }
+
     /// Takes the next chunk and returns the output: first the new bytes, then an unchanged part of
     /// the chunk.
     pub fn feed<'a>(&mut self, chunk: &'a [u8]) -> (Vec<u8>, &'a [u8]) {

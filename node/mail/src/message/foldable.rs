@@ -25,6 +25,13 @@ pub struct LongLineScan {
 }
 
 impl LongLineScan {
+    #[must_use]
+    pub fn finds_one_in(text: &[u8]) -> bool {
+        let mut scan = Self::default();
+        scan.add(text);
+        scan.has_found
+    }
+
     pub fn add(&mut self, chunk: &[u8]) {
         let Some(end) = memchr::memchr(b'\n', chunk) else {
             self.line_length += chunk.len();

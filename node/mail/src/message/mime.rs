@@ -70,7 +70,7 @@ pub struct Part {
 pub(super) struct Body {
     /// Offset in the body of the message.
     pub(super) start: usize,
-    /// Offset of the header, for a part of a multipart.
+    /// Offset of the header, for a part of a multipart or of an attached message.
     pub(super) header_start: usize,
     /// Offset of the next boundary, if one has followed.
     pub(super) end: Option<usize>,
@@ -518,6 +518,7 @@ impl MimeScan {
             self.begin_encoded_message(encoding);
         } else if is_message {
             self.header = Some(Vec::new());
+            self.header_start = self.parts.containers[index].body.start;
         } else {
             self.begin_multipart(index, media_type, first_media_type);
         }

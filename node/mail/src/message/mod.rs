@@ -34,7 +34,9 @@ pub use builder::{HeaderBuilder, OwnMessage, copied_field, local_origin, plain, 
 pub use clean::clean;
 pub use edit::{claimed_server, field, verbatim_field};
 pub use excerpts::{EXCERPT_BODY_BYTES, Excerpts, Section};
-pub use fixups::{HeaderFacts, Submitter, TICKET_FIELD, UNSENT_FIELDS, fix_up, scan_header};
+pub use fixups::{
+    HeaderFacts, STAMP_FIELD, Submitter, TICKET_FIELD, UNSENT_FIELDS, fix_up, scan_header,
+};
 pub use fold::LineFolder;
 pub use foldable::{LongLineScan, SignatureScan};
 pub use header::Header;

@@ -1,9 +1,13 @@
 //! Decides whether an address in `From` belongs to an authenticated user.
 
-use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted, message::FromForm};
+use ppsw_mail::{
+    AddrSpec, canonical, canonical_address,
+    local_part::unquoted,
+    message::{Authors, FromForm, change::is_invitation},
+};
 
 use super::{
-    connection::{Connection, Transaction},
+    connection::{Connection, PassedOn, Transaction},
     context::{Request, Verifier},
 };
 use crate::{
@@ -83,26 +87,40 @@ impl<'a> User<'a> {
         self.owns_as_given(author, verifier).await
     }
 
-    /// Whether the user names themselves in `Sender`, and passes on the message of somebody at another
-    /// site. A colleague does not count: the message would pass DMARC, and so impersonate them.
-    pub(crate) async fn acts_for_outsider(
+    /// Returns what the user passes on, if they say so by naming themselves in `Sender` or
+    /// `Resent-From`. `Sender` is enough for a colleague's message only if that is an invitation.
+    pub(crate) async fn passes_on(
         &self,
         transaction: &Transaction,
         verifier: &dyn Verifier,
-    ) -> bool {
-        // The agent is the address in the `Sender` field.
-        let [agent] = transaction.agents.addresses() else { return false };
-        let own_addresses = [agent, &self.address, &transaction.sender];
-        let own_domains = own_addresses.map(|address| AddrSpec::new(address).canonical_domain());
-        for domain in transaction.authors.domains() {
-            let domain = canonical(domain);
-            let is_aligned =
-                own_domains.iter().any(|own| organisation(own) == organisation(&domain));
-            if is_aligned || self.is_site_domain(&domain) {
-                return false;
+    ) -> Option<PassedOn> {
+        let is_user = async |field: &Authors| match field.addresses() {
+            [address] if field.form() == FromForm::Valid => {
+                self.owns(address, verifier).await.is_some()
+            }
+            _ => false,
+        };
+        if is_user(&transaction.agents).await {
+            if !self.has_author_at_site(transaction) {
+                return Some(PassedOn::Message);
+            }
+            if transaction.content_checks.as_ref().is_some_and(|it| is_invitation(it.parts())) {
+                return Some(PassedOn::Invitation);
             }
         }
-        transaction.agents.form() == FromForm::Valid && self.owns(agent, verifier).await.is_some()
+        is_user(&transaction.resenders).await.then_some(PassedOn::Message)
+    }
+
+    /// Whether an author is a colleague, so that the message would pass DMARC.
+    fn has_author_at_site(&self, transaction: &Transaction) -> bool {
+        let own_addresses =
+            transaction.agents.addresses().iter().chain([&self.address, &transaction.sender]);
+        let own_domains =
+            Vec::from_iter(own_addresses.map(|it| AddrSpec::new(it).canonical_domain()));
+        transaction.authors.domains().into_iter().map(canonical).any(|domain| {
+            own_domains.iter().any(|own| organisation(own) == organisation(&domain))
+                || self.is_site_domain(&domain)
+        })
     }
 
     /// Whether the policy knows a domain, or one of its parents.

@@ -49,7 +49,7 @@ pub(crate) enum Condition {
     Service(Vec<Service>),
     /// There is one `From` field, and the authenticated user may use every address in it.
     AuthorIsUser {
-        /// `From` may also be outside the site's own domains, if `Sender` names the user.
+        /// The user may also pass on another author's message.
         on_behalf: bool,
     },
     /// The authenticated user may use the envelope sender. That is always true of the null sender.

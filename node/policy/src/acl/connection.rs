@@ -37,6 +37,15 @@ pub(crate) fn address_outside_network_of(stranger: IpAddr) -> IpAddr {
     }
 }
 
+/// What a user sends in the name of another author. Neither is signed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PassedOn {
+    /// A colleague's request for a meeting.
+    Invitation,
+    /// Anything else, which gets the marks of outside mail.
+    Message,
+}
+
 /// The effect of `control="dkim on"` and `control="dkim off"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DkimSwitch {
@@ -93,6 +102,8 @@ pub struct Connection {
     pub is_relay_host: bool,
     /// Whether a rule has switched DKIM signing on or off for the current message.
     pub dkim_signing: Option<DkimSwitch>,
+    /// Set if `on-behalf` has allowed another author for the current message.
+    pub passes_on: Option<PassedOn>,
     /// Set by `control="external"`, for the current message.
     pub is_external: bool,
     /// The client is no relay host, but has turned out to send the site's own mail. The relay guard
@@ -146,6 +157,7 @@ impl Connection {
             queue_length: None,
             is_relay_host: false,
             dkim_signing: None,
+            passes_on: None,
             is_external: false,
             is_vouched_for: false,
             judged: Vec::new(),
@@ -165,6 +177,7 @@ impl Connection {
             variables: Variables::default(),
             is_relay_host: false,
             dkim_signing: None,
+            passes_on: None,
             is_external: false,
             unverified: None,
             pending_actions: Pending::default(),
@@ -188,6 +201,7 @@ impl Connection {
     /// Removes the variables and controls of the current message.
     pub fn forget_message(&mut self) {
         self.dkim_signing = None;
+        self.passes_on = None;
         self.is_external = false;
         self.is_vouched_for = false;
         self.judged.clear();
@@ -235,6 +249,8 @@ pub struct Transaction {
     pub authors: Authors,
     /// The `Sender` fields that the client has written, after rewriting (`data` only).
     pub agents: Authors,
+    /// The same for the newest `Resent-From` field.
+    pub resenders: Authors,
     /// The addresses in `From` that rewriting has changed (`data` only).
     pub rewritten_authors: Vec<Rewriting>,
     /// The domain that `control="submission"` gives users whose names have none (`data` only).

@@ -30,6 +30,8 @@ pub(crate) struct RateKey {
 pub(super) trait KeyFacts: Facts + Sized {
     /// Returns the login under which all names of the user count. It is empty if there is no user.
     fn usual_login(&self) -> &str;
+    /// Returns the address under which all its spellings count.
+    fn usual_address(&self, address: String) -> String;
     /// Returns the key of the text that a variable was set to.
     fn key_of_variable(&self, name: &str) -> Option<&RateKey>;
 }
@@ -133,9 +135,15 @@ fn normalized_value(placeholder: Placeholder, facts: &impl KeyFacts) -> String {
     match placeholder {
         Placeholder::User => facts.usual_login().to_owned(),
         Placeholder::Address | Placeholder::Sender | Placeholder::Author => {
-            AddrSpec::new(&AddrSpec::new(&value).meaning()).key()
+            facts.usual_address(AddrSpec::new(&AddrSpec::new(&value).meaning()).key())
         }
-        Placeholder::LocalPart | Placeholder::SenderLocalPart => unquoted(&value).to_lowercase(),
+        Placeholder::LocalPart | Placeholder::SenderLocalPart => {
+            let local = unquoted(&value).to_lowercase();
+            let is_recipient = placeholder == Placeholder::LocalPart;
+            let domain = if is_recipient { Placeholder::Domain } else { Placeholder::SenderDomain };
+            let usual = facts.usual_address(format!("{local}@{}", facts.placeholder(domain)));
+            AddrSpec::new(&usual).local().to_owned()
+        }
         Placeholder::Helo => canonical(&value).into_owned(),
         _ => value.to_lowercase(),
     }

@@ -81,7 +81,15 @@ impl SignedNames {
 impl Configuration {
     /// Returns the disclaimer that a transport adds to the mail of an author.
     pub fn disclaimer(&self, changes: &Changes, author: &str) -> Option<Addition<'_>> {
-        let hit = self.tables().search(changes.disclaimers.as_ref()?, author)?;
+        let table = changes.disclaimers.as_ref()?;
+        let usual;
+        let hit = match self.tables().search(table, author) {
+            Some(hit) => hit,
+            None => {
+                usual = self.definitions.usual_address(author, self.owner_of(author));
+                self.tables().search(table, &usual)?
+            }
+        };
         self.options().texts.addition(&hit.found.value, Purpose::Disclaimer)
     }
 

@@ -55,6 +55,8 @@ pub enum Signing {
     RelayHost,
     SwitchedOn,
     Stranger,
+    /// One of our clients hands back a message that has not passed DMARC on its first arrival.
+    Returned,
     SwitchedOff,
     /// The personality is not in `dkim_personalities`.
     OtherPersonality,
@@ -89,6 +91,7 @@ impl fmt::Display for Signing {
             Self::RelayHost => "the client is a relay host",
             Self::SwitchedOn => "a rule has control=\"dkim on\"",
             Self::Stranger => "the client has not logged in and is not a relay host",
+            Self::Returned => "the message first came from outside, without passing DMARC",
             Self::SwitchedOff => "a rule has control=\"dkim off\"",
             Self::OtherPersonality => "the ACL is not in dkim_personalities",
             Self::LocalProgram => "dkim_personalities does not name the ACL \"local\"",
@@ -125,6 +128,9 @@ impl Configuration {
         }
         if !authors.iter().all(|author| self.signs_for(&AddrSpec::new(author).canonical_domain())) {
             return Signing::OtherDomain;
+        }
+        if connection.passes_on.is_some() {
+            return Signing::NotUsersAddress;
         }
         match connection.dkim_signing {
             Some(DkimSwitch::Off) => return Signing::SwitchedOff,

@@ -11,7 +11,10 @@ use super::{
     list::Subject,
     template::{Facts, Placeholder, Template},
 };
-use crate::tables::{Tables, local_part::without_suffix};
+use crate::{
+    accounts::Account,
+    tables::{Tables, local_part::without_suffix},
+};
 
 impl Definitions {
     /// Returns the local part of a recipient as the subject of a list.
@@ -19,6 +22,20 @@ impl Definitions {
         match self.delimiters_in(local) {
             Some(delimiters) => Subject::Subaddress(local, delimiters),
             None => Subject::LocalPart(local),
+        }
+    }
+
+    /// Returns the address for which this one is another spelling. That is the main address of its
+    /// `owner`, who may be reached through a suffix, an alias or an alias domain. Any other address of
+    /// ours only loses its suffix.
+    pub(crate) fn usual_address(&self, address: &str, owner: Option<Account>) -> String {
+        if let Some(owner) = owner {
+            return AddrSpec::new(owner.address()).key();
+        }
+        let (local, domain) = AddrSpec::new(address).parts_or("");
+        match self.delimiters_in(local).and_then(|it| without_suffix(local, it)) {
+            Some(base) if self.knows_domain(domain) => format!("{base}@{domain}"),
+            _ => address.to_owned(),
         }
     }
 

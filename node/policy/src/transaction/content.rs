@@ -21,7 +21,7 @@ use ppsw_mail::{
     smtp::reply::{self, Reply},
 };
 
-use super::{Dialogue, Driver, MailTransaction, user};
+use super::{Dialogue, Driver, MailTransaction, Stamp, StampKey, user};
 use crate::{
     AddressPlace, Configuration, ContentNeeds, Options, Rewriting, RuleSet, Stage, Verdict,
     configuration::outgoing::SignedNames, tables::Awaited,
@@ -33,7 +33,7 @@ pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
 
 /// A message with more `Received` fields is in a loop (RFC 5321 §6.3: at least 100; Exim's own
 /// default is 30).
-const RECEIVED_FIELDS_MAX: u32 = 100;
+pub const RECEIVED_FIELDS_MAX: u32 = 100;
 
 /// A limit for which a message is refused before the rules see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +133,7 @@ impl MailTransaction {
         let keeps_author =
             spares_signed && needs.as_ref().is_some_and(|needs| needs.sender_authentication);
         let policy = if is_reinjection { None } else { Some((policy, self.rewriting.clone())) };
-        (HeaderEditor { policy, spares_signed, keeps_author, fix_up }, needs)
+        (HeaderEditor { policy, spares_signed, keeps_author, fix_up, stamps: None }, needs)
     }
 
     /// Returns the needs of the rules, or `None` if nothing inspects or changes the message.
@@ -218,6 +218,8 @@ pub struct HeaderEditor<P> {
     /// otherwise name a domain without a policy that is rewritten to ours.
     pub keeps_author: bool,
     pub fix_up: Option<FixUp>,
+    /// For one of our own clients: the key of our stamps, and the sender of this message.
+    pub stamps: Option<(StampKey, String)>,
 }
 
 /// The result of a [`HeaderEditor`].
@@ -233,8 +235,10 @@ pub struct EditedHeader {
     /// The value of the first [`TICKET_FIELD`], which identifies a message that a content filter
     /// returns. All such fields are removed.
     pub ticket: Option<String>,
-    /// The state of line folding, if that applies. The caller must feed the body to it next.
-    pub folder: Option<LineFolder>,
+    /// The fix-ups apply to the long lines of the body too.
+    pub wants_short_lines: bool,
+    /// Set if this is a stranger's message that one of our clients hands back.
+    pub stamp: Option<Stamp>,
 }
 
 impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
@@ -243,6 +247,9 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         let mut header = EditedHeader { fields, facts, ..EditedHeader::default() };
         if header.facts.has_ticket {
             header.take_ticket();
+        }
+        if let Some((key, sender)) = self.stamps.as_ref().filter(|_| header.facts.has_stamp) {
+            header.stamp = key.find(&header.fields, &header.facts, sender);
         }
         if let Some((policy, rule_set)) = &self.policy {
             // `submission_drop_headers` applies to our own clients, and to any message for which a
@@ -254,7 +261,9 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
                 policy.tables().watch(|| self.rewrite_addresses(policy, rule_set, &mut header));
             header.awaited_table = misses.unknown();
         }
-        if let Some(inputs) = &self.fix_up {
+        // A stranger may have signed the absence of a field that the fix-ups would add.
+        let is_signed_by_stranger = header.stamp.is_some() && header.facts.has_dkim;
+        if let Some(inputs) = self.fix_up.as_ref().filter(|_| !is_signed_by_stranger) {
             self.apply_fix_ups(inputs, &mut header);
         }
         header
@@ -267,19 +276,25 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         rule_set: &RuleSet,
         header: &mut EditedHeader,
     ) {
-        if !policy.rewrites_headers(rule_set) || (self.spares_signed && header.facts.has_dkim) {
+        let is_from_stranger = self.spares_signed || header.stamp.is_some();
+        if !policy.rewrites_headers(rule_set) || (is_from_stranger && header.facts.has_dkim) {
             return;
         }
         if let Some((fields, rewritten)) =
             policy.rewrite_header(rule_set, &header.fields, self.keeps_author)
         {
-            header.fields = fields;
-            header.rewritten = rewritten;
-            header.facts = scan_header(&header.fields);
+            let facts = scan_header(&fields);
+            // We could not replace the signature of an author at another site.
+            let is_foreign =
+                facts.authors.first_domain().is_some_and(|it| !policy.knows_domain(it));
+            if facts.has_dkim && is_foreign && facts.authors == header.facts.authors {
+                return;
+            }
+            (header.fields, header.rewritten, header.facts) = (fields, rewritten, facts);
         }
     }
 
-    /// Adds the fields that a submitted message lacks, and folds its long lines.
+    /// Adds the fields that a submitted message lacks, and folds its long fields.
     fn apply_fix_ups(&self, inputs: &FixUp, header: &mut EditedHeader) {
         let own_addresses = match (&self.policy, &inputs.authenticated) {
             (Some((policy, _)), Some(user)) => other_addresses_of(user, &header.facts, policy),
@@ -304,9 +319,8 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         }
         // Folding would break a signature.
         if !header.facts.signed {
-            let (mut folded, rest) = header.folder.get_or_insert_default().feed(&header.fields);
-            folded.extend_from_slice(rest);
-            header.fields = folded;
+            header.fields = LineFolder::fold_fields(&header.fields);
+            header.wants_short_lines = true;
         }
     }
 }
@@ -323,6 +337,13 @@ fn other_addresses_of(user: &str, facts: &HeaderFacts, policy: &Configuration) -
         {
             own_addresses.push(address.clone());
         }
+    }
+    // The login of a server or a device is no address, so `Sender` must not name it.
+    if let [author] = facts.authors.addresses()
+        && !AddrSpec::new(author).is_same(user)
+        && !policy.routes().is_routed(user)
+    {
+        own_addresses.push(author.clone());
     }
     own_addresses
 }

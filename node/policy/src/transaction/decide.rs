@@ -196,6 +196,7 @@ impl MailTransaction {
             header.rewritten.iter().filter(|change| change.place == from).cloned().collect();
         self.facts.authors = std::mem::take(&mut header.facts.authors);
         self.facts.agents = std::mem::take(&mut header.facts.agents);
+        self.facts.resenders = std::mem::take(&mut header.facts.resenders);
         self.facts.awaited_table =
             self.facts.awaited_table.take().or_else(|| header.awaited_table.take());
         self.facts.size = Some(size);

@@ -288,22 +288,12 @@ fn offers_parameters(driver: &mut impl Driver, parameters: &MailParameters) -> b
         && (!uses_dsn || offers(dialogue, Extension::Dsn))
         && (!parameters.prdr || (is_esmtp && dialogue.offers_prdr(&policy)))
         && (!parameters.requires_tls || dialogue.offers_requiretls())
-        && parameters.auth.as_deref().is_none_or(|auth| accepts_auth(dialogue, &policy, auth))
+        // `AUTH` only informs, so it need not have been offered.
+        && (parameters.auth.is_none() || is_esmtp)
 }
 
 fn offers(dialogue: &Dialogue, extension: Extension) -> bool {
     dialogue.connection.is_esmtp && !dialogue.hides(extension)
-}
-
-/// Whether the client may give this value for the parameter `AUTH`.
-fn accepts_auth(dialogue: &Dialogue, policy: &Configuration, value: &str) -> bool {
-    // Sendmail may give `AUTH=<>` unasked, which claims nothing.
-    if value == "<>" && dialogue.connection.is_esmtp {
-        return true;
-    }
-    // AUTH is offered for passwords, and to clients that may name their users.
-    !dialogue.hides(Extension::Auth)
-        && (policy.takes_password(&dialogue.connection) || dialogue.is_trusted(policy))
 }
 
 /// Returns the address in a path. Without SMTPUTF8, it must be ASCII (RFC 6531 §3.5).

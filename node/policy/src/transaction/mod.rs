@@ -12,6 +12,7 @@ mod dialogue;
 mod edits;
 mod envelope;
 mod groups;
+mod stamp;
 mod tolerance;
 mod trace;
 mod user;
@@ -25,12 +26,15 @@ use ppsw_mail::smtp::{
 };
 
 pub use self::{
-    content::{EditedHeader, ExceededLimit, FixUp, HEADER_BYTES_MAX, HeaderEditor},
+    content::{
+        EditedHeader, ExceededLimit, FixUp, HEADER_BYTES_MAX, HeaderEditor, RECEIVED_FIELDS_MAX,
+    },
     decide::{Accepted, FinalReplies, Part, RecipientFilters},
     dialogue::{Dialogue, SESSION_MESSAGES_MAX},
     edits::Disposition,
     envelope::RECIPIENTS_MAX,
     groups::Groups,
+    stamp::{Stamp, StampKey},
 };
 use crate::{
     Configuration, Decision, EvaluationContext, Rewriting, RuleSet, Stage, Submission, Transaction,

@@ -69,6 +69,7 @@ pub struct FrontEnd {
     pub host_name: String,
     /// Last word of the banner, by which a delivery notices that it has reached its own cluster.
     pub cluster_tag: String,
+    pub stamp_key: ppsw_policy::transaction::StampKey,
     pub rules: Arc<dyn Rules>,
     /// Evaluation context: everything outside the configuration that rules may ask.
     pub eval_context: EvaluationContext,

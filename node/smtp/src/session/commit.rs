@@ -17,7 +17,7 @@ use ppsw_base::{
 };
 use ppsw_mail::{canonical, smtp::reply::Reply};
 use ppsw_policy::{
-    AddressPlace, DkimSwitch, Signing,
+    AddressPlace, DkimSwitch, PassedOn, Signing,
     clients::ClientEvent,
     transaction::{Accepted, Driver as _, MailTransaction},
 };
@@ -28,7 +28,7 @@ use super::{
     inspection::{Changes, Inspection},
     owners,
     receive::Receiving,
-    reinjection, srs_reply,
+    reinjection, returned, srs_reply,
 };
 use crate::{Arrival, SigningNote, content::Failure};
 
@@ -66,6 +66,10 @@ impl Session {
         let discard = discard || changes.disposition.discard || receiving.mail.is_discarded();
         let (provenance, decision) = self.provenance(receiving, &mut changes).await;
         let kind = provenance.kind;
+        let stamp = receiving.content.edited.stamp.as_ref().filter(|_| provenance.is_returned);
+        if let Some(stamp) = stamp {
+            returned::conceal(&mut receiving.mail.recipients, stamp, &self.policy());
+        }
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
         // `replaced` lists the recipients that were accepted but will not get the message, so that
         // the log can still name them. It starts with those discarded at RCPT. `owners::record`
@@ -171,7 +175,7 @@ impl Session {
     ///
     /// Conversely, a stranger counts as a relay host if a rule with `control="dkim on"` has
     /// identified it by its address or certificate.
-    fn effective_sender_kind(&self, kind: SenderKind) -> SenderKind {
+    pub(super) fn effective_sender_kind(&self, kind: SenderKind) -> SenderKind {
         let connection = &self.dialogue.connection;
         if self.dialogue.personality.is_reinjection || connection.is_external {
             return SenderKind::Stranger;
@@ -197,8 +201,11 @@ impl Session {
         }
 
         let kind = self.effective_sender_kind(receiving.mail.kind);
+        let stamp = receiving.content.edited.stamp.as_ref();
         let signing = if kind == SenderKind::Stranger {
             Signing::Stranger
+        } else if stamp.is_some_and(|stamp| !stamp.has_passed_dmarc) {
+            Signing::Returned
         } else {
             let mut rewritings = receiving.mail.rewritten.iter();
             let rewritten = rewritings.find(|change| change.place == AddressPlace::EnvelopeSender);
@@ -224,7 +231,7 @@ impl Session {
         let authentication = changes.authentication.take();
         let connection = &self.dialogue.connection;
         let is_guarded = kind == SenderKind::Stranger && self.policy().guards(connection);
-        let provenance = Provenance {
+        let mut provenance = Provenance {
             kind,
             author,
             signs,
@@ -232,11 +239,17 @@ impl Session {
             filters,
             is_reinjected,
             is_verified_post: false,
-            is_outside_post: false,
+            is_outside_post: connection.passes_on == Some(PassedOn::Message),
             bounce_needs_all_rules: receiving.mail.bounce_needs_all_rules(),
             is_guarded,
             judged: if is_guarded { receiving.mail.judged(&connection.judged) } else { Vec::new() },
+            is_returned: false,
+            is_on_behalf: connection.passes_on.is_some(),
+            needs_short_lines: receiving.content.long_lines.has_found,
         };
+        if let Some(stamp) = stamp {
+            returned::restore(&mut provenance, stamp);
+        }
         (provenance, signing)
     }
 
@@ -246,8 +259,8 @@ impl Session {
 
     /// Builds the envelope, including the header fields that go before the stored content.
     ///
-    /// These fields are, in order: our trace fields such as `Received`, the fields that fix-ups
-    /// have added, and the header that was held back for inspection, if any. `provenance` is `None`
+    /// These fields are, in order: our trace fields such as `Received`, the stamp of a stranger's
+    /// message, the fields that fix-ups have added, and the header that was held back for inspection, if any. `provenance` is `None`
     /// for an envelope that only describes a refused message in a bounce.
     pub(super) fn envelope(
         &self,
@@ -262,16 +275,17 @@ impl Session {
             Some(trace) => trace,
             None => self.trace(mail, *id, &origin, received).into_bytes(),
         };
-        prepend.extend_from_slice(content.edited.added.as_bytes());
-        prepend.extend_from_slice(changes.header.as_bytes());
+        let needs_stamp = provenance.as_ref().is_some_and(|it| {
+            (it.kind == SenderKind::Stranger || it.is_on_behalf) && !it.is_reinjected
+        });
 
         let policy = self.policy();
         let user = self.dialogue.connection.authenticated.as_ref();
-        Envelope {
+        let mut envelope = Envelope {
             sender: mail.facts.sender.clone(),
             recipients: mail.recipients.clone(),
             received,
-            prepend: Bytes::from(prepend),
+            prepend: Bytes::new(),
             eight_bit: mail.parameters.eight_bit == Some(true)
                 || content.eight_bit
                 || !changes.header.as_bytes().is_ascii(),
@@ -292,7 +306,14 @@ impl Session {
             label: changes.disposition.label,
             origin,
             provenance,
+        };
+        if needs_stamp {
+            prepend.extend_from_slice(self.front.stamp_key.field(&envelope).as_bytes());
         }
+        prepend.extend_from_slice(content.edited.added.as_bytes());
+        prepend.extend_from_slice(changes.header.as_bytes());
+        envelope.prepend = Bytes::from(prepend);
+        envelope
     }
 
     /// Returns our `Received` field.

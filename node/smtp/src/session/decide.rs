@@ -94,6 +94,9 @@ impl Session {
         &mut self,
         receiving: &mut Receiving,
     ) -> Result<FinalReplies, Reply> {
+        if receiving.content.long_lines.has_found {
+            Box::pin(receiving.shorten_lines_for_filters()).await?;
+        }
         let Receiving { mail, content, id, .. } = &mut *receiving;
         let body = content.body_for_filters().await;
         // A header that the rules may change is not in the spool yet.

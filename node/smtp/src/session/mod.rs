@@ -28,6 +28,7 @@ mod receive;
 mod refresh;
 mod refusal;
 mod reinjection;
+mod returned;
 mod srs_reply;
 #[cfg(test)]
 pub(super) mod testing;

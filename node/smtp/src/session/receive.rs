@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Envelope, MessageId};
+use ppsw_base::{Envelope, MessageId, SenderKind};
 use ppsw_mail::smtp::{
     ContentReader, LineEnds,
     reply::{self, Reply},
@@ -69,6 +69,26 @@ impl Receiving {
         self.id = body.writer.id();
         self.content.replace_body(body).await;
         Ok(())
+    }
+
+    /// Shortens the long lines of a submitted message now if filters will see it. They may sign it,
+    /// and a later change would break their signature.
+    pub(super) async fn shorten_lines_for_filters(&mut self) -> Result<(), Reply> {
+        let inspected = self.content.inspected.as_ref().filter(|it| it.filtering.has_filters());
+        let Some(bodies) = inspected.map(|it| Arc::clone(&it.filtering.new_bodies)) else {
+            return Ok(());
+        };
+        let shortened = match self.content.so_far().await {
+            Ok(body) => bodies.with_short_lines(&self.content.edited.fields, &*body).await,
+            Err(error) => Err(error),
+        };
+        self.content.long_lines.has_found = false;
+        let Some(shortened) = shortened.transpose() else { return Ok(()) };
+        let body = shortened.map(|(fields, body)| {
+            self.content.edited.fields = fields;
+            body
+        });
+        self.replace_body(body).await
     }
 
     /// Passes the message on to the spool. It is safe when this returns `Ok`.
@@ -306,8 +326,11 @@ impl Session {
         }
 
         let front = Arc::clone(&self.front);
-        let (editor, needs) =
+        let (mut editor, needs) =
             mail.begin_content(self, id, &front.host_name, front.clock.now()).await;
+        if self.effective_sender_kind(mail.kind) != SenderKind::Stranger {
+            editor.stamps = Some((front.stamp_key.clone(), mail.facts.sender.clone()));
+        }
         let line_ends = self.line_ends(&mail).await;
         let size_limit = self.dialogue.personality.size_limit;
         // `needs` is `None` if the rules neither inspect nor change the message.

@@ -115,6 +115,9 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
         kind: before_filter.kind,
         is_guarded: before_filter.is_guarded,
         judged: before_filter.judged.clone(),
+        is_returned: before_filter.is_returned,
+        is_on_behalf: before_filter.is_on_behalf,
+        is_outside_post: before_filter.is_outside_post,
         signs: before_filter.signs
             && after_filter.author == before_filter.author
             && authors.form() == FromForm::Valid,

@@ -356,6 +356,7 @@ impl Bench {
         let front = FrontEnd {
             host_name: "ppsw-1.example".into(),
             cluster_tag: "(tag)".into(),
+            stamp_key: ppsw_policy::transaction::StampKey::new("cluster"),
             rules: Arc::new(TestRules { policy: Arc::clone(&policy), rule }),
             eval_context,
             keys: Keys::default(),

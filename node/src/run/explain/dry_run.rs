@@ -105,6 +105,7 @@ fn simulated_front_end(
     FrontEnd {
         host_name: front.host_name.clone(),
         cluster_tag: front.cluster_tag.clone(),
+        stamp_key: front.stamp_key.clone(),
         rules: Arc::clone(rules) as _,
         eval_context,
         keys: front.keys.clone(),

@@ -49,8 +49,12 @@ impl Claim {
         }
     }
 
+    pub(super) fn is_invitation(&self) -> bool {
+        self.obstacle == AdditionError::Invitation
+    }
+
     pub(super) fn is_calendar_in(&self, container: Option<usize>) -> bool {
-        self.obstacle == AdditionError::Invitation && self.parent == container
+        self.is_invitation() && self.parent == container
     }
 
     /// Takes a chunk of the message's body, which begins at `offset`.

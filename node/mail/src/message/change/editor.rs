@@ -38,6 +38,13 @@ pub struct BodyEdit {
     pub(super) after: Vec<u8>,
 }
 
+impl BodyEdit {
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.before.is_empty() && self.texts.is_empty() && self.after.is_empty()
+    }
+}
+
 /// The change to one text part.
 #[derive(Debug)]
 pub(super) struct TextEdit {
@@ -144,7 +151,10 @@ impl TextWriter {
             decoder: Decoder::new(text.old_encoding, text.old_charset),
             encoder: Encoder::new(text.new_encoding).with_base64_lines(text.base64_line_bytes),
             bytes_before_addition: Some(text.insert_at),
-            keeps_lines: text.old_charset.is_none() && encodings == [Encoding::QuotedPrintable; 2],
+            // A text without an addition is changed for the sake of its long lines.
+            keeps_lines: text.old_charset.is_none()
+                && !text.inserted.is_empty()
+                && encodings == [Encoding::QuotedPrintable; 2],
             raw_line: Vec::new(),
             decoded: Vec::new(),
             is_recoding: false,

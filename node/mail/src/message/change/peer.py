@@ -71,10 +71,11 @@ def attachment():
 
 
 def follower(body):
-    """After the body, even a text without a name is no part of it, except for a page after an empty text."""
+    """After the body, even a text without a name is no part of it, except for the first page."""
     is_blank = len(body.partition(b"\r\n\r\n")[2]) <= 2
+    has_page = b"text/html" in body and not is_blank
     more = random.choice(["", "\r\nContent-Disposition: inline", "\r\nContent-Disposition: file", "; name=a.txt"])
-    return random.choice([attachment(), text(random.choice(["plain"] if is_blank else ["plain", "html"]), more + OPAQUE)])
+    return random.choice([attachment(), text(random.choice(["plain", "html"] if has_page else ["plain"]), more + OPAQUE)])
 
 
 def message():

@@ -12,7 +12,7 @@ use base64::{
 };
 use encoding_rs::{Decoder as CharsetDecoder, Encoding as Charset};
 
-use crate::message::transfer::Encoding;
+use crate::message::{Header, HeaderBuilder, field_values, transfer::Encoding};
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
@@ -157,6 +157,26 @@ fn escaped_byte(text: &[u8]) -> Option<u8> {
     let [b'=', high, low, ..] = text else { return None };
     let value = char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?;
     u8::try_from(value).ok()
+}
+
+/// Chooses the shorter encoding for a text. Quoted-printable adds two bytes for each non-ASCII byte,
+/// and Base64 a third of the length.
+pub(super) const fn densest_encoding(bytes: usize, non_ascii_bytes: usize) -> Encoding {
+    if non_ascii_bytes > bytes / 6 { Encoding::Base64 } else { Encoding::QuotedPrintable }
+}
+
+/// Returns the fields of a part or a message whose content has got another transfer encoding.
+pub(super) fn relabelled(fields: &[u8], encoding: Encoding, is_message: bool) -> Vec<u8> {
+    let mut header = Header::new(fields.to_vec());
+    header.remove("Content-Length", |_| true);
+    header.remove("Content-Transfer-Encoding", |_| true);
+    let mut new = HeaderBuilder::default();
+    if is_message && field_values(fields, "MIME-Version").next().is_none() {
+        new.field("MIME-Version", "1.0");
+    }
+    let name = if encoding == Encoding::Base64 { "base64" } else { "quoted-printable" };
+    new.field("Content-Transfer-Encoding", name);
+    [header.as_bytes(), new.finish().as_bytes()].concat()
 }
 
 /// Applies a transfer encoding. The encoded text ends with a line break, and none of its lines can be

@@ -63,6 +63,15 @@ impl<'a> Selection<'a> {
         Ok(selection)
     }
 
+    /// Adds the first page that programs show, if only plain text has been selected. Those that
+    /// prefer HTML may skip the plain text before it, so a banner must be in both.
+    pub(super) fn add_first_page(&mut self, parts: &'a Parts) {
+        if !self.texts.is_empty() && !self.texts.iter().copied().any(is_html) {
+            self.texts.extend(parts.list.iter().find(|it| is_letter(it) && !it.body.is_enclosed));
+            self.texts.sort_by_key(|text| text.body.start);
+        }
+    }
+
     /// Whether the body has been found, even if it cannot be changed.
     fn has_body(&self) -> bool {
         !self.texts.is_empty() || self.obstacle.is_some()
@@ -158,9 +167,13 @@ impl<'a> Selection<'a> {
         subparts: Vec<Node<'a>>,
     ) -> Result<(), AdditionError> {
         for node in subparts {
-            if !is_attached_alternative(node.part) {
-                self.add_body_part(parts, node)?;
+            if is_attached_alternative(node.part) {
+                continue;
             }
+            if matches!(&*node.part.content_type, "text/enriched" | "text/richtext") {
+                self.obstacle.get_or_insert(AdditionError::Text("a format that we cannot write"));
+            }
+            self.add_body_part(parts, node)?;
         }
         Ok(())
     }
@@ -224,6 +237,15 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// Whether mail programs show a message as a request for a meeting, or as an answer to one.
+#[must_use]
+pub fn is_invitation(parts: &Parts) -> bool {
+    let is_scheduling =
+        |part: &Part| part.content_type == "text/calendar" && part.body.is_scheduling;
+    parts.list.iter().any(|part| is_scheduling(part) && !part.body.is_enclosed)
+        && Selection::of(parts).is_ok_and(|it| it.claims.iter().any(Claim::is_invitation))
+}
+
 /// Refuses a message that is nothing but a signed or encrypted object, or a fragment.
 fn check_whole_message(root: &Part) -> Result<(), AdditionError> {
     match &*root.content_type {
@@ -278,7 +300,17 @@ fn is_attached_alternative(part: &Part) -> bool {
 }
 
 fn is_text(part: &Part) -> bool {
-    part.content_type == "text/plain" || is_html(part)
+    let is_faulty = subtype_of_text(part).is_some_and(|(subtype, rest)| {
+        subtype.is_empty() || subtype.starts_with("plain") && !rest.is_empty()
+    });
+    // A type that cannot be read means plain text (RFC 2045 §5.2).
+    part.content_type == "text/plain" || is_faulty || is_html(part)
+}
+
+/// Returns the subtype of a text, and the rest that a missing semicolon has joined to it.
+fn subtype_of_text(part: &Part) -> Option<(&str, &str)> {
+    let subtype = part.content_type.strip_prefix("text/")?;
+    Some(subtype.split_at(subtype.find([' ', '\t', '=', ',']).unwrap_or(subtype.len())))
 }
 
 /// Whether a part has at most the length of a line end. Another line end belongs to the boundary after it.
@@ -291,8 +323,10 @@ fn is_letter(part: &Part) -> bool {
     is_html(part) && !is_file(part) && !is_blank(part) && part.body.fault.is_none()
 }
 
-fn is_html(part: &Part) -> bool {
-    part.content_type == "text/html"
+pub(super) fn is_html(part: &Part) -> bool {
+    subtype_of_text(part).is_some_and(|(subtype, rest)| {
+        subtype == "html" || subtype.starts_with("html") && !rest.is_empty()
+    })
 }
 
 /// Whether a part can be the machine-readable one of a `multipart/report`.

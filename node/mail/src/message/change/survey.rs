@@ -32,7 +32,11 @@ impl<'a> Survey<'a> {
     /// # Errors
     /// The types of the parts show that the body must stay as it is.
     pub fn new(parts: &Parts, addition: Addition<'a>) -> Result<Self, AdditionError> {
-        let Selection { texts: selected_parts, claims, mut obstacle, .. } = Selection::of(parts)?;
+        let mut selection = Selection::of(parts)?;
+        if addition.purpose == Purpose::Banner {
+            selection.add_first_page(parts);
+        }
+        let Selection { texts: selected_parts, claims, mut obstacle, .. } = selection;
         let mut texts = Vec::new();
         for part in selected_parts {
             match TextPart::new(part, &addition, boundaries_around(parts, part)) {

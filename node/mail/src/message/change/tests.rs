@@ -336,3 +336,28 @@ fn addition_creates_no_boundary() {
         assert_eq!(memchr::memmem::find_iter(&copy, b"\n--b").count(), 2);
     }
 }
+
+#[test]
+fn banner_is_in_the_text_that_the_reader_sees() {
+    for kind in ["text", "text/html charset=utf-8", "text/plain charset=utf-8"] {
+        let message = format!("Content-Type: {kind}\r\n\r\nHello\r\n");
+        let copy = changed(message.as_bytes(), Purpose::Banner, "mind").unwrap();
+        let copy = String::from_utf8(copy).unwrap();
+        assert!(copy.contains("mind") && !copy.contains("multipart"), "{copy}");
+    }
+    let message = multipart("mixed", &["\r\n.   .", "Content-Type: text/html\r\n\r\n<p>Pay now"]);
+    let copy = changed(&message, Purpose::Banner, "mind").unwrap();
+    assert_eq!(String::from_utf8(copy).unwrap().matches("mind").count(), 2);
+}
+
+#[test]
+fn disclaimer_stays_out_of_a_quoted_document() {
+    let quoted = "<blockquote><html><body>Question</body></html></blockquote><p>Answer</p>";
+    for (page, rest) in [(quoted, ""), ("<body>Answer", "</body> <!-- end --></html>")] {
+        let message = format!("Content-Type: text/html\r\n\r\n{page}{rest}\r\n");
+        let copy = changed(message.as_bytes(), Purpose::Disclaimer, "legal").unwrap();
+        let copy = String::from_utf8(copy).unwrap();
+        let (before, after) = copy.split_once("legal").unwrap();
+        assert!(before.contains(page) && after.contains(rest), "{copy}");
+    }
+}

@@ -18,8 +18,9 @@ use super::{
     claim::MarkerSearch,
     editor::{TextEdit, overlap},
     html::{self, BottomFinder},
-    recode::Decoder,
+    recode::{Decoder, densest_encoding, relabelled},
     repetition::DisclaimerSearch,
+    selection::is_html,
 };
 use crate::message::{
     Header, HeaderBuilder, MediaType, field_values, header_and_body, mime::Part, transfer::Encoding,
@@ -90,7 +91,7 @@ impl TextPart {
 
         // The line break before a boundary belongs to that boundary (RFC 2046 §5.1.1).
         let end = body.end.map_or(usize::MAX, |end| end.saturating_sub(2).max(body.start));
-        let is_html = part.content_type == "text/html";
+        let is_html = is_html(part);
         let declared_charset = DeclaredCharset::of(body.charset.as_deref());
         // HTML can write any character as a numeric reference. `false` asks for that ASCII form, so
         // that a character which the declared set lacks does not force a conversion.
@@ -288,10 +289,7 @@ impl TextPart {
             Encoding::Identity if needs_no_encoding => Encoding::Identity,
             Encoding::QuotedPrintable if self.old_charset.is_none() => Encoding::QuotedPrintable,
             Encoding::Base64 => Encoding::Base64,
-            // Quoted-printable adds two bytes for each non-ASCII byte, and Base64 a third of the
-            // length. So Base64 is shorter once such bytes are more than a sixth of the text.
-            _ if self.non_ascii_bytes > self.decoded_length / 6 => Encoding::Base64,
-            _ => Encoding::QuotedPrintable,
+            _ => densest_encoding(self.decoded_length, self.non_ascii_bytes),
         }
     }
 
@@ -327,14 +325,13 @@ impl TextPart {
         }
         if self.old_charset.is_some() {
             header.remove("Content-Type", |_| true);
-            new.field("Content-Type", &type_in_utf8(&MediaType::of(old)));
+            new.field("Content-Type", &type_in_utf8(&MediaType::of(old), self.is_html));
         }
-        if new_encoding != self.encoding {
-            header.remove("Content-Transfer-Encoding", |_| true);
-            let name = if new_encoding == Encoding::Base64 { "base64" } else { "quoted-printable" };
-            new.field("Content-Transfer-Encoding", name);
+        let fields = [header.as_bytes(), new.finish().as_bytes()].concat();
+        if new_encoding == self.encoding {
+            return fields;
         }
-        [header.as_bytes(), new.finish().as_bytes()].concat()
+        relabelled(&fields, new_encoding, self.is_whole_message)
     }
 }
 
@@ -385,8 +382,9 @@ fn with_short_lines(text: &str) -> String {
 }
 
 /// Returns a type with the new character set, and with the parameters of flowed text (RFC 3676).
-fn type_in_utf8(old: &MediaType) -> String {
-    let mut new = format!("text/{}; charset=utf-8", old.sub);
+fn type_in_utf8(old: &MediaType, is_html: bool) -> String {
+    let subtype = if is_html { "html" } else { "plain" };
+    let mut new = format!("text/{subtype}; charset=utf-8");
     for (name, value) in [("format", "flowed"), ("delsp", "yes")] {
         if old.parameter(name).is_some_and(|given| given.eq_ignore_ascii_case(value)) {
             new += &format!("; {name}={value}");

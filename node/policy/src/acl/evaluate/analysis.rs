@@ -182,6 +182,10 @@ impl NeedsCollector {
                 self.uses_content = true;
                 self.needs.sender_authentication = true;
             }
+            Condition::AuthorIsUser { on_behalf: true } => {
+                self.uses_content = true;
+                self.needs.parts = true;
+            }
             Condition::Content(content) => {
                 self.uses_content = true;
                 self.needs.parts |= content.needs_parts();

@@ -19,10 +19,19 @@ impl Evaluation<'_> {
         self.transaction.authors.addresses().first().map_or("", String::as_str)
     }
 
-    /// Evaluates `author-is-user`, and records the reason if it fails. With `on_behalf`, an author
-    /// at another site is allowed if the `Sender` field names the user.
+    /// Evaluates `author-is-user`, and records the reason if it fails. With `on_behalf`, the user
+    /// may also pass on another author's message.
     pub(super) async fn author_is_user(&mut self, on_behalf: bool) -> Truth {
-        self.reason = self.author_mismatch_reason(on_behalf).await;
+        self.reason = self.author_mismatch_reason().await;
+        if self.reason.is_some()
+            && on_behalf
+            && self.transaction.authors.form() == FromForm::Valid
+            && let Some(user) = User::of(self.acls.definitions, self.connection, self.transaction)
+            && let Some(passed_on) = user.passes_on(self.transaction, self.context.verifier).await
+        {
+            self.connection.passes_on = Some(passed_on);
+            self.reason = None;
+        }
         Truth::of(self.reason.is_none())
     }
 
@@ -42,7 +51,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns the reason why `From` is not the user's, as a sentence for the client.
-    async fn author_mismatch_reason(&self, on_behalf: bool) -> Option<String> {
+    async fn author_mismatch_reason(&self) -> Option<String> {
         let Some(user) = User::of(self.acls.definitions, self.connection, self.transaction) else {
             return Some("The client has not logged in".to_owned());
         };
@@ -51,9 +60,6 @@ impl Evaluation<'_> {
             return Some(
                 "The message needs exactly one From field with a valid address".to_owned(),
             );
-        }
-        if on_behalf && user.acts_for_outsider(self.transaction, self.context.verifier).await {
-            return None;
         }
         for author in authors.addresses() {
             if user.owns(author, self.context.verifier).await.is_none() {

@@ -81,6 +81,13 @@ impl KeyFacts for Evaluation<'_> {
         primary_login.or(connection.authenticated.as_deref()).unwrap_or_default()
     }
 
+    fn usual_address(&self, address: String) -> String {
+        if !self.acls.definitions.options.is_delimiter_everywhere {
+            return address;
+        }
+        self.acls.definitions.usual_address(&address, self.context.verifier.owner_of(&address))
+    }
+
     fn key_of_variable(&self, name: &str) -> Option<&RateKey> {
         self.connection.variables.key(name)
     }

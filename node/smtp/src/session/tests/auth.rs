@@ -88,7 +88,8 @@ async fn trusted_client_names_its_user() {
     bench.client = "127.200.1.2".parse().unwrap();
     let mut client = bench.hello().await;
     client.ask("AUTH EXTERNAL c3BxcjE=", "538").await;
-    client.ask("MAIL FROM:<spqr1@hermes.example> AUTH=spqr1@hermes.example", "555").await;
+    client.ask("MAIL FROM:<spqr1@hermes.example> AUTH=spqr1@hermes.example", "250").await;
+    client.ask("RSET", "250").await;
     client.ask("STARTTLS", "220").await;
     let mut client = client.start_tls().await;
     let hello = client.ask("EHLO c", "250").await;
