@@ -2,7 +2,7 @@
 
 use std::{
     fmt::Write as _,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
     process::Command,
 };
@@ -35,12 +35,36 @@ impl Dovecot {
     /// Starts a Dovecot on two addresses with the same port. If a mailbox is full, `address` gives
     /// a temporary error (452), and `strict` a permanent one (552).
     pub fn start(address: SocketAddr, strict: IpAddr) -> Self {
+        Self::start_in(address, strict, |_| String::new())
+    }
+
+    /// Starts a Dovecot that runs a Sieve script for all users, and sends mail through `relay`.
+    pub fn start_with_sieve(address: SocketAddr, script: &str, relay: SocketAddr) -> Self {
+        Self::start_in(address, Ipv4Addr::LOCALHOST.into(), |dir| {
+            let path = dir.join("mail/all.sieve");
+            std::fs::write(&path, script).unwrap();
+            format!(
+                "submission_host = {relay}\npostmaster_address = postmaster@example.org\n\
+                 plugin {{\n  sieve_before = {}\n}}\n\
+                 protocol lmtp {{\n  mail_plugins = $mail_plugins sieve\n}}\n",
+                path.display()
+            )
+        })
+    }
+
+    /// `more_settings` gets the directory of this Dovecot.
+    fn start_in(
+        address: SocketAddr,
+        strict: IpAddr,
+        more_settings: impl Fn(&Path) -> String,
+    ) -> Self {
         assert!(Path::new(PROGRAM).exists(), "{PROGRAM} is missing: tests/run installs it");
         let dir = open_directory("dovecot");
         directory_of(&dir, "run", None);
         directory_of(&dir, "mail", Some(OWNER));
         let path = dir.path().join("dovecot.conf");
-        std::fs::write(&path, configuration(dir.path(), address, strict)).unwrap();
+        let settings = configuration(dir.path(), address, strict) + &more_settings(dir.path());
+        std::fs::write(&path, settings).unwrap();
         std::fs::write(dir.path().join("users"), "").unwrap();
         let log = dir.path().join("log");
         let master = Guard::spawn(Command::new(PROGRAM).arg("-F").arg("-c").arg(&path), &log);

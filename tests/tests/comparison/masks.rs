@@ -21,6 +21,7 @@ const MASKS: &[(&str, &str)] = &[
     (r"(prvs=)[0-9a-f]{10}=", "$1{signature}="),
     (r"(-(?:moderate|confirm)\+)[0-9a-z.]+", "$1{signature}"),
     (r"(Ppswitch-Passed: \S+)(?:(?:\r\n)? [A-Za-z0-9_-]{8})+", "$1 {signature}"),
+    (r"(Ppswitch-Stamp: \S+ \S+ \S+) \S+ \S+", "$1 {signature}"),
     (r"=_[0-9a-f]{32}", "=_{id}"),
     (r"(/confirm\?link=)\S+", "$1{signature}"),
     (r"( by rule )[0-9]+", "$1{id}"),

@@ -20,6 +20,7 @@ mod dkim_peer;
 mod dmarc;
 mod filters;
 mod garbage;
+mod history;
 mod milters;
 mod one_address;
 mod peers;

@@ -5,9 +5,9 @@ use std::sync::OnceLock;
 use regex::Regex;
 use serde::Deserialize;
 
-use crate::{differences::Difference, transcript::Place};
+use crate::transcript::Place;
 
-/// The new policy adds header fields. This can hide nothing else, so it may select any amount of work.
+/// Copies have gained header fields. This can hide nothing else, so it may select any amount of work.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Field {
@@ -72,17 +72,18 @@ impl Pattern {
 }
 
 impl Field {
-    pub(super) fn covers(&self, difference: &Difference, causes: &[String]) -> bool {
-        let is_selected =
-            causes.iter().any(|step| self.work.iter().all(|pattern| pattern.matches(step)));
-        let mut first_lines =
-            difference.new.iter().filter(|line| !line.starts_with('\t')).peekable();
-        is_selected
-            && difference.key.place == Place::Copy
-            && difference.old.is_empty()
-            && first_lines.peek().is_some()
-            && first_lines
-                .all(|line| self.names.iter().any(|name| line.starts_with(&format!("{name}:"))))
+    /// Removes these fields from the lines that a copy has gained.
+    pub(super) fn remove_from(&self, lines: &mut Vec<String>, causes: &[String]) {
+        if !causes.iter().any(|step| self.work.iter().all(|pattern| pattern.matches(step))) {
+            return;
+        }
+        let mut is_named = false;
+        lines.retain(|line| {
+            if !line.starts_with('\t') {
+                is_named = self.names.iter().any(|name| line.starts_with(&format!("{name}:")));
+            }
+            !is_named
+        });
     }
 }
 

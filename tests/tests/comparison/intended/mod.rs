@@ -126,17 +126,22 @@ impl Intended {
         let mut entries = Vec::from_iter(&self.entries);
         entries.retain(|entry| is_own_policy || !matches!(entry.reason, Reason::Option(_)));
         let place = difference.key.place;
+        let mut gained = difference.new.clone();
+        if matches!(place, Place::Copy | Place::Scan) {
+            for field in entries.iter().flat_map(|entry| &entry.field) {
+                field.remove_from(&mut gained, causes);
+            }
+            if gained.len() < difference.new.len() && gained == difference.old {
+                return true;
+            }
+        }
         let mut replaced = difference.old.join("\n");
         for replacement in entries.iter().flat_map(|entry| &entry.replacement) {
             if replacement.place == place {
                 replaced = replaced.replace(&replacement.old, &replacement.new);
             }
         }
-        if replaced == difference.new.join("\n") && replaced != difference.old.join("\n") {
-            return true;
-        }
-        let mut fields = entries.iter().flat_map(|entry| &entry.field);
-        if is_own_policy && fields.any(|field| field.covers(difference, causes)) {
+        if replaced == gained.join("\n") && replaced != difference.old.join("\n") {
             return true;
         }
         let loses_mail = place == Place::Fate && difference.new.len() < difference.old.len();
@@ -152,6 +157,6 @@ impl Intended {
                 new.extend(&change.new);
             }
         }
-        all_match(&difference.old, &old) && all_match(&difference.new, &new)
+        all_match(&difference.old, &old) && all_match(&gained, &new)
     }
 }

@@ -19,7 +19,8 @@ pub(crate) const RESOLVER: &str = "127.20.0.53:53";
 pub(crate) const PEER: Ipv4Addr = Ipv4Addr::new(127, 20, 0, 1);
 pub(crate) const ID_FIELD: &str = "X-Test-Id";
 
-const TRACE_FIELDS: [&str; 3] = ["Received:", "Delivered-To:", "Ppswitch-Passed:"];
+const TRACE_FIELDS: [&str; 4] =
+    ["Received:", "Delivered-To:", "Ppswitch-Passed:", "Ppswitch-Stamp:"];
 
 /// The ports of each next hop.
 const PORTS: [u16; 7] = [24, 25, 587, 2525, SMTPUTF8_PORT, IMPLICIT_TLS_PORT, STARTTLS_PORT];
