@@ -139,7 +139,8 @@ pub(crate) async fn is_from_store(
 ) -> bool {
     let Ok(client) = envelope.origin.client.parse::<SocketAddr>() else { return false };
     let postmaster = format!("postmaster@{}", configuration.options().qualify_domain);
-    let (context, recipients) = (MessageContext::default(), [QueuedRecipient::new(&postmaster)]);
+    let context = MessageContext::default();
+    let recipients = [QueuedRecipient::new(&postmaster)];
     let targets = route_recipients(configuration.routes(), dns, &context, &recipients).await;
     targets.iter().flatten().any(|target| {
         matches!(&target.result, RouteResult::Deliver(destination)

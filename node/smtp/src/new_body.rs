@@ -113,8 +113,8 @@ impl ReplacementBodies {
             return Ok(None);
         };
 
-        let (mut editor, mut folder) =
-            (BodyEditor::new(Arc::new(changed.body)), LineFolder::default());
+        let mut editor = BodyEditor::new(Arc::new(changed.body));
+        let mut folder = LineFolder::default();
         let mut copy = self.begin().await?;
         copy.store_folded(&mut folder, b"\r\n").await?;
         let mut body = BodyParts::of(source);

@@ -84,7 +84,8 @@ fn summary(bounces: &BTreeMap<String, (MessageId, String)>) -> String {
 
 async fn send(mail: &OwnMail, host_name: &str, text: &str) -> Result<MessageId, String> {
     let domain = mail.configuration.borrow().options().qualify_domain.clone();
-    let (from, to) = (format!("MAILER-DAEMON@{domain}"), format!("postmaster@{domain}"));
+    let from = format!("MAILER-DAEMON@{domain}");
+    let to = format!("postmaster@{domain}");
     mail.send(AddressForm::Original, |id, now| {
         let subject = "Bounces that could not be delivered";
         let from = ("Mail Delivery System", from.as_str());

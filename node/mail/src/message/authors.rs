@@ -132,9 +132,7 @@ impl Authors {
         let field_form = self.add_addresses(repaired.as_deref().unwrap_or(value));
         if field_form == FromForm::Unreadable {
             self.worsen(FromForm::Unreadable);
-            let text = decoded(value);
-            self.add_claims(&text, ClaimSource::UnreadableField);
-            self.is_ambiguous |= !text.split('@').skip(1).all(begins_with_whole_domain);
+            self.add_claims(&decoded(value), ClaimSource::UnreadableField);
         }
         if self.addresses.len() > 1 || !self.claimed_domains.is_empty() {
             self.enforce_limit();
@@ -182,6 +180,9 @@ impl Authors {
         for after_at_sign in text.split('@').skip(1) {
             let word = first_word(after_at_sign).to_lowercase();
             let domain = longest_domain_suffix(word.trim_end_matches(|c| !is_domain_char(c)));
+            if matches!(source, ClaimSource::UnreadableField) {
+                self.is_ambiguous |= !begins_with_whole_domain(after_at_sign);
+            }
             let is_claim = match source {
                 ClaimSource::DisplayName => domain.contains('.'),
                 ClaimSource::UnreadableField => !domain.is_empty(),

@@ -148,6 +148,7 @@ fn is_named(name: &[u8], wanted: &str) -> bool {
 /// `From` does not name. If the message was resent, changes only the fields of the last resending.
 /// Returns fields to put before `header`.
 pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
+    complete_author(header, submitter);
     let block = Block::newest(header);
     let mut added = block.missing_fields(submitter);
 
@@ -172,6 +173,17 @@ pub fn fix_up(header: &mut Vec<u8>, submitter: &Submitter<'_>) -> String {
         *header = block.edited_header(header, "", removed);
     }
     added
+}
+
+/// Adds the sender's address to a `From` that has only an encoded name, as some scanners write it.
+fn complete_author(header: &mut Vec<u8>, submitter: &Submitter<'_>) {
+    let is_name =
+        |value: &[u8]| value.starts_with(b"=?") && value.ends_with(b"?=") && !value.contains(&b'@');
+    let from = fields(header).find(|field| field.value_of("From").is_some_and(is_name));
+    let address = submitter.authenticated.unwrap_or(submitter.envelope_sender);
+    if let Some(end) = from.map(|field| field.range.end).filter(|_| !address.is_empty()) {
+        header.splice(end..end, format!(" <{}>\r\n", preferably_ascii(address)).into_bytes());
+    }
 }
 
 impl Block {

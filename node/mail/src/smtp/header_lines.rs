@@ -123,8 +123,8 @@ mod tests {
             ("A: a\r\nHello\r\n1%\r2%", "A: a|Hello|1%|2%"),
         ] {
             for size in [1, 3, 100] {
-                let (mut reader, mut out) =
-                    (ContentReader::chunks(LineEnds::Normalise), Vec::new());
+                let mut reader = ContentReader::chunks(LineEnds::Normalise);
+                let mut out = Vec::new();
                 sent.as_bytes().chunks(size).for_each(|chunk| _ = reader.read(chunk, &mut out));
                 reader.finish(&mut out);
                 assert_eq!(

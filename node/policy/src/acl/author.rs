@@ -108,7 +108,14 @@ impl<'a> User<'a> {
                 return Some(PassedOn::Invitation);
             }
         }
-        is_user(&transaction.resenders).await.then_some(PassedOn::Message)
+        if !is_user(&transaction.resenders).await {
+            return None;
+        }
+        Some(if self.has_author_at_site(transaction) {
+            PassedOn::ColleaguesMessage
+        } else {
+            PassedOn::Message
+        })
     }
 
     /// Whether an author is a colleague, so that the message would pass DMARC.

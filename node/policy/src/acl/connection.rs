@@ -37,12 +37,14 @@ pub(crate) fn address_outside_network_of(stranger: IpAddr) -> IpAddr {
     }
 }
 
-/// What a user sends in the name of another author. Neither is signed.
+/// What a user sends in the name of another author. None of it is signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassedOn {
     /// A colleague's request for a meeting.
     Invitation,
-    /// Anything else, which gets the marks of outside mail.
+    /// Another message of a colleague. It would pass for their own, so its subject names the user.
+    ColleaguesMessage,
+    /// Anything else. Both kinds of messages get the marks of outside mail.
     Message,
 }
 

@@ -312,10 +312,13 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             date: &inputs.date,
         };
         header.added = fix_up(&mut header.fields, &submitter);
-        // The header was scanned before the fix-ups. If they have supplied the missing `From`, the
+        // The header was scanned before the fix-ups. If they have supplied or completed `From`, the
         // rules must see that author.
         if header.facts.authors.form() == FromForm::Missing {
             header.facts.authors = Authors::of(header.added.as_bytes());
+        }
+        if header.facts.authors.form() == FromForm::Unreadable {
+            header.facts.authors = Authors::of(&header.fields);
         }
         // Folding would break a signature.
         if !header.facts.signed {

@@ -414,6 +414,6 @@ mod tests {
 
     #[test]
     fn users_without_a_password_are_listed_if_a_server_checks_them() {
-        assert_eq!(logins(&site()), ["anna", "ben"]);
+        assert_eq!(logins(&site()), ["anna", "ben", "carl"]);
     }
 }

@@ -15,7 +15,7 @@ use ppsw_base::{
     Envelope, FilterVerdict, MessageId, Origin, Owner, Provenance, Ret, SenderKind, TlsDemand,
     UnixMs, levels::HOLD_LEVEL,
 };
-use ppsw_mail::{canonical, smtp::reply::Reply};
+use ppsw_mail::{canonical, message::change::tag_subject, smtp::reply::Reply};
 use ppsw_policy::{
     AddressPlace, DkimSwitch, PassedOn, Signing,
     clients::ClientEvent,
@@ -61,6 +61,14 @@ impl Session {
         self.check_hold_is_supported(&changes)?;
         if let Some(body) = changes.new_body.take() {
             receiving.replace_body(body).await?;
+        }
+
+        let connection = &self.dialogue.connection;
+        if connection.passes_on == Some(PassedOn::ColleaguesMessage)
+            && let Some(user) = &connection.authenticated
+        {
+            // Unlike the marks of a transport, this needs no setting, and the user cannot avoid it.
+            tag_subject(&mut changes.header, &format!("[Resent by {user}]"), |_| false);
         }
 
         let discard = discard || changes.disposition.discard || receiving.mail.is_discarded();
@@ -239,7 +247,7 @@ impl Session {
             filters,
             is_reinjected,
             is_verified_post: false,
-            is_outside_post: connection.passes_on == Some(PassedOn::Message),
+            is_outside_post: connection.passes_on.is_some_and(|it| it != PassedOn::Invitation),
             bounce_needs_all_rules: receiving.mail.bounce_needs_all_rules(),
             is_guarded,
             judged: if is_guarded { receiving.mail.judged(&connection.judged) } else { Vec::new() },

@@ -18,13 +18,12 @@ pub struct LongLineSurvey {
     /// The number of leaves that have been read to their end.
     finished_count: usize,
     offset: usize,
-    is_signed: bool,
 }
 
 /// The plan for a body with long lines.
 pub struct Shortened {
     pub changed: Changed,
-    /// The body has a signed part, or one with a long line that cannot be encoded and would be folded.
+    /// A long line is in a signed part, or in one that cannot be encoded and would be folded.
     pub does_harm: bool,
 }
 
@@ -38,6 +37,7 @@ struct Leaf {
     /// Its header is that of a message, and so needs `MIME-Version`.
     is_message: bool,
     is_faulty: bool,
+    is_signed: bool,
     lines: LongLineScan,
     bytes: usize,
     non_ascii_bytes: usize,
@@ -56,8 +56,7 @@ impl LongLineSurvey {
                 && part.content_type != "message/delivery-status"
         };
         let leaves = parts.list.iter().filter(is_plain).map(|part| Leaf::new(parts, part));
-        let is_signed = parts.containers.iter().any(|it| it.content_type == "multipart/signed");
-        Self { leaves: leaves.collect(), finished_count: 0, offset: 0, is_signed }
+        Self { leaves: leaves.collect(), finished_count: 0, offset: 0 }
     }
 
     /// Takes the next bytes of the body.
@@ -77,13 +76,16 @@ impl LongLineSurvey {
     #[must_use]
     pub fn finish(self, header: &[u8]) -> Shortened {
         let mut header = header.to_vec();
-        let (mut body, mut does_harm) = (BodyEdit::default(), self.is_signed);
+        let mut body = BodyEdit::default();
+        let mut does_harm = false;
         for leaf in self.leaves {
             let has_long_lines = leaf.lines.has_found && leaf.encoding != Encoding::Base64;
             let (fields, rest) = header_and_body(&leaf.header);
             let overlaps = body.texts.last().is_some_and(|it| it.content.end > leaf.header_start);
             let is_faulty = leaf.is_faulty || overlaps || !rest.is_empty();
-            if has_long_lines && (is_faulty || leaf.encoding == Encoding::Unknown) {
+            does_harm |=
+                leaf.is_signed && (leaf.lines.has_found || LongLineScan::finds_one_in(fields));
+            if has_long_lines && is_faulty {
                 does_harm = true;
             } else if has_long_lines && leaf.is_root {
                 header = relabelled(&header, leaf.new_encoding(), true);
@@ -111,10 +113,18 @@ impl Leaf {
             header_start: body.header_start,
             header: Vec::new(),
             content: body.start..end,
-            encoding: body.encoding,
+            // Readers show the bytes as they are if the label is wrong, such as `8-bit`.
+            encoding: if body.encoding == Encoding::Unknown {
+                Encoding::Identity
+            } else {
+                body.encoding
+            },
+            is_signed: containers_of(parts, part).any(|it| it.content_type == "multipart/signed"),
             is_root: parent.is_none(),
             is_message: parent.is_none_or(|it| it.content_type.starts_with("message/")),
+            // With two types, a part may be both a leaf and a container.
             is_faulty: body.fault.is_some()
+                && parts.containers.iter().any(|it| it.body.start == body.start)
                 || body.end.is_some_and(|end| end < body.start)
                 || body.start.saturating_sub(body.header_start) > HEADER_BYTES_MAX,
             lines: LongLineScan::default(),
