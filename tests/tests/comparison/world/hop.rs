@@ -169,8 +169,14 @@ impl Hop {
         let sender = path(&self.mail[4..], "FROM:").unwrap();
         let opening = self.opening.join("\r\n");
         let mail = with_relative_size(&self.mail, content.len());
+        // A timer sends this summary, so it belongs to no step.
+        let is_summary = ppsw_tests::sink::field(&content, "Subject")
+            .is_some_and(|it| it == "Bounces that could not be delivered");
         for line in &recipients {
             self.state.withdraw_envelope(&self.envelope(line));
+            if is_summary {
+                continue;
+            }
             let recipient = path(&line[4..], "TO:").unwrap();
             let outcome = if refusal.is_some() { "offered" } else { "delivered" };
             let mut host = format!("{}:{}", self.name, self.port);

@@ -14,7 +14,7 @@ fn user_passes_on_invitations_and_marked_messages() {
     let [sender, resent] = ["Sender", "Resent-From"].map(|name| format!("{name}: {USER}\r\n"));
     for (subject, author, fields, mark) in [
         ("meeting", BEN, sender.clone() + INVITATION, Some("")),
-        ("redirected", BEN, resent, Some("[EXT] ")),
+        ("redirected", BEN, resent, Some("[EXT] [Resent by spqr1] ")),
         ("bank", "security@bank.example", sender.clone(), Some("[EXT] ")),
         ("boss", BEN, sender, None),
         ("unnamed", BEN, INVITATION.to_owned(), None),
@@ -54,7 +54,7 @@ fn odd_input_is_delivered_and_spellings_count_as_one_address() {
     let fields = "Comments: one\rtwo\r\nBcc: hidden@far.example\r\nX-Last: 1\r\n";
     site.send_from_inside(ANNA, BEN, letter(name, "scan", fields).as_bytes());
     let copy = arrived(&site.store, "scan");
-    assert!(text_of(&copy).contains(&format!("From: {name}\r\n")), "{copy:?}");
+    assert!(text_of(&copy).contains(&format!("From: {name}\r\n <{ANNA}>\r\n")), "{copy:?}");
     assert_eq!(field(&copy.data, "Comments").unwrap(), "one two");
     assert_eq!(field(&copy.data, "X-Last").unwrap(), "1");
 

@@ -34,7 +34,8 @@ const NAMES: [&str; 12] = [
 
 /// Writes the graphs. Returns the addresses to which stores and other providers forward.
 fn write_graphs(site: &Site, random: &mut StdRng) -> BTreeMap<String, String> {
-    let (mut aliases, mut users) = (String::new(), vec!["anna".to_owned()]);
+    let mut aliases = String::new();
+    let mut users = vec!["anna".to_owned()];
     let mut forwards = BTreeMap::new();
     for graph in 0..GRAPHS {
         let moderated = random.random_bool(0.5);
@@ -91,7 +92,8 @@ fn one_message_causes_a_bounded_number_of_copies() {
         let content = letter(STRANGER, &format!("graph{graph}"), "");
         let to = [format!("g{graph}{name}@example.edu")];
         let _ = send_message(site.cluster.node(1).mx, STRANGER, &to, content.as_bytes());
-        let (mut count, mut quiet_rounds) = (before, 0);
+        let mut count = before;
+        let mut quiet_rounds = 0;
         while quiet_rounds < 4 {
             thread::sleep(Duration::from_millis(200));
             for (server, done) in [&site.store, &site.far].into_iter().zip(&mut forwarded) {

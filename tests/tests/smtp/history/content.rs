@@ -41,7 +41,14 @@ fn part(random: &mut StdRng, depth: u32) -> String {
         |name: &str| format!("Content-Type: text/plain\r\nContent-Transfer-Encoding: {name}");
     let (fields, body) = match random.random_range(0..if depth < 3 { 9 } else { 6 }) {
         0 => ("Content-Type: application/json".to_owned(), text(random, &ascii)),
-        1 => ("X-No-Type: 1".to_owned(), text(random, &ascii)),
+        1 => {
+            let odd = [
+                "X-No-Type: 1",
+                "Content-Transfer-Encoding: 8-bit",
+                "Content-Type: text/x\r\nContent-Type: text/x",
+            ];
+            ((*odd.choose(random).unwrap()).to_owned(), text(random, &ascii))
+        }
         2 => (encoded("8bit"), text(random, &["ü", "a", " ", "語"])),
         3 => (encoded("quoted-printable"), text(random, &["a", "b ", "=3D", "=C3=BC", "-"])),
         4 => (encoded("base64"), "QUJD".repeat(random.random_range(1..900))),
