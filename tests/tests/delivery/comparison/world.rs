@@ -9,6 +9,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use mail_parser::decoders::quoted_printable::quoted_printable_decode;
 use ppsw_tests::client::server::path;
 
 use super::secure::{Tls, wait_for_starttls};
@@ -21,6 +22,10 @@ pub(crate) const ID_FIELD: &str = "X-Test-Id";
 
 const TRACE_FIELDS: [&str; 4] =
     ["Received:", "Delivered-To:", "Ppswitch-Passed:", "Ppswitch-Stamp:"];
+
+/// The fields that a message gains if its long lines are encoded, where other servers fold them.
+const ENCODING_FIELDS: [&str; 2] =
+    ["Content-Transfer-Encoding: quoted-printable", "MIME-Version: 1.0"];
 
 /// The ports of each next hop.
 const PORTS: [u16; 7] = [24, 25, 587, 2525, SMTPUTF8_PORT, IMPLICIT_TLS_PORT, STARTTLS_PORT];
@@ -213,7 +218,7 @@ fn mailbox(argument: &str, keyword: &str) -> String {
 }
 
 /// Returns the header and the body, without what the guide lists as known differences: the text of a
-/// bounce, trace fields, the order of the fields, and the way in which a long line is folded.
+/// bounce, trace fields, the order of the fields, and the way in which a long line is shortened.
 fn comparable(content: &[String]) -> (Vec<String>, String) {
     let end = content.iter().position(String::is_empty).unwrap_or(content.len());
     let (header, body) = content.split_at(end);
@@ -224,6 +229,18 @@ fn comparable(content: &[String]) -> (Vec<String>, String) {
     let mut fields: Vec<_> = fields.map(|lines| lines.join("\n")).collect();
     fields.retain(|field| !TRACE_FIELDS.iter().any(|name| field.starts_with(name)));
     fields.sort();
+    let mut body = body.to_vec();
+    if fields.iter().any(|field| field == ENCODING_FIELDS[0]) {
+        fields.retain(|field| !ENCODING_FIELDS.contains(&field.as_str()));
+        let decoded = quoted_printable_decode((body.join("\r\n") + "\r\n").as_bytes()).unwrap();
+        let decoded = String::from_utf8_lossy(&decoded);
+        let lines = decoded.lines().map(str::to_owned);
+        // The encoded lines were short, so the long one counts as folded.
+        body = Vec::from_iter(lines.flat_map(|line| match line.len() {
+            0..=998 => vec![line],
+            _ => line.as_bytes().chunks(900).map(|it| String::from_utf8_lossy(it).into()).collect(),
+        }));
+    }
     let (long, short): (Vec<_>, Vec<_>) = body.iter().partition(|line| line.contains("0123456789"));
     let is_folded = long.iter().all(|line| line.len() <= 998);
     let digits: usize = long.iter().map(|line| line.trim().len()).sum();
