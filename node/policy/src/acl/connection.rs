@@ -37,7 +37,7 @@ pub(crate) fn address_outside_network_of(stranger: IpAddr) -> IpAddr {
     }
 }
 
-/// What a user sends in the name of another author. None of it is signed.
+/// The kind of message that a user sends in another author's name. No such message is signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassedOn {
     /// A colleague's request for a meeting.

@@ -32,7 +32,7 @@ const ON_BEHALF: &str = "on-behalf";
 #[derive(Clone, Debug)]
 pub struct StampKey(hmac::Key);
 
-/// What was known about a message when it first arrived.
+/// The facts that a stamp records about a message's first arrival.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// `None` if SPF was not checked.

@@ -268,7 +268,8 @@ impl Session {
     /// Builds the envelope, including the header fields that go before the stored content.
     ///
     /// These fields are, in order: our trace fields such as `Received`, the stamp of a stranger's
-    /// message, the fields that fix-ups have added, and the header that was held back for inspection, if any. `provenance` is `None`
+    /// message, the fields that fix-ups have added, and the header that was held back for
+    /// inspection, if any. `provenance` is `None`
     /// for an envelope that only describes a refused message in a bounce.
     pub(super) fn envelope(
         &self,
