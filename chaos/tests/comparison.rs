@@ -5,7 +5,7 @@
 
 use std::process::Command;
 
-use ppsw_kit::program;
+use ppsw_smtp_kit::program;
 
 /// Returns whether the comparison has held, and its violations and summary.
 fn compare(words: &[&str], broken_rule: &str) -> (bool, String) {

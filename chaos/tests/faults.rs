@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use ppsw_kit::program;
+use ppsw_smtp_kit::program;
 
 /// Number of seeds in which a bug must be found.
 const SEEDS: &str = "40";

@@ -6,7 +6,7 @@
 
 use std::process::Command;
 
-use ppsw_kit::program;
+use ppsw_smtp_kit::program;
 
 fn heals(faults: &str) {
     let output = Command::new(program("ppsw-chaos"))

@@ -5,7 +5,7 @@
 
 use std::process::{Command, Output, Stdio};
 
-use ppsw_kit::program;
+use ppsw_smtp_kit::program;
 
 /// Runs the harness with the programs beside it, and checks that it removes its namespaces.
 fn chaos(arguments: &[&str]) -> (Output, String) {

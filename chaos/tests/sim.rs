@@ -9,7 +9,7 @@
 
 use std::process::{Command, Output};
 
-use ppsw_kit::program;
+use ppsw_smtp_kit::program;
 
 /// Runs `ppsw-chaos sim`.
 fn sim(args: &[&str]) -> Output {

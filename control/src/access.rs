@@ -20,6 +20,7 @@ use axum::{
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use ppsw_base::NodeId;
+use ppsw_interface::QueueAction;
 use ppsw_proto::control::{NEEDED_ROLES, NeededRole, Removal};
 use tokio::sync::{mpsc, watch};
 use tonic::{
@@ -32,7 +33,7 @@ use crate::{
     credential,
     levels::{Levels, StatedLevel},
     pki::{self, Peer, Role},
-    state::{State, operate::QueueAction},
+    state::State,
 };
 
 /// The service for operators.

@@ -28,6 +28,7 @@ use std::{
 
 use futures::future::join_all;
 use ppsw_base::{Clock, MutexExt as _, NodeId, PartitionId, UnixMs, levels::FEATURE_LEVEL};
+use ppsw_interface::filter::{Filter, Selections};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     group::{Group, Groups, Timing},
@@ -49,11 +50,7 @@ use crate::{
     pki::{self, PkiError},
     secrets::vault::{Vault, VaultError},
     source_runs::Schedule,
-    state::{
-        ControlMachine, State,
-        filter::{Filter, Selections},
-        rules::RuleCache,
-    },
+    state::{ControlMachine, State, rules::RuleCache},
     versions::store::VersionStore,
 };
 

@@ -19,15 +19,13 @@ use ppsw_base::{
     MessageId, PartitionId, Review, UnixMs,
     people::{Cause, Entry, Moment},
 };
+use ppsw_interface::{DestinationAction, QueueAction, Unanswered, deferrals::Deferrals};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage, Selected};
 use tokio::net::TcpStream;
 use tonic::Status;
 
-use crate::{
-    state::operate::QueueAction,
-    versions::{Deferrals, Files},
-};
+use crate::versions::Files;
 
 /// A grace period, as the part of the node that handles mail gets it.
 pub struct GracePeriod {
@@ -102,17 +100,6 @@ pub enum Announcement {
     Withdrawn,
 }
 
-/// A delivery that has sent its final dot or started its program, and waits for the answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unanswered {
-    pub partition: PartitionId,
-    pub message: MessageId,
-    /// The best host, or else the name of the transport.
-    pub destination: String,
-    pub hosts: Vec<String>,
-    pub domains: Vec<String>,
-}
-
 /// The functions by which a node finds its own faults, and does work that another node cannot.
 #[async_trait]
 pub trait HealingHooks: Send + Sync + 'static {
@@ -158,7 +145,7 @@ pub trait StatusHooks: Send + Sync + 'static {
         pb::TrafficReply::default()
     }
     /// Returns how the steps that mail depends on have fared, with the mail that waits for them.
-    fn flow_steps(&self, _waiting: &crate::flow::Waiting) -> Vec<pb::StepReport> {
+    fn flow_steps(&self, _waiting: &ppsw_interface::flow::Waiting) -> Vec<pb::StepReport> {
         Vec::new()
     }
     /// Returns the time zone of the organisation.
@@ -244,13 +231,6 @@ pub trait SharedStateHooks: Send + Sync + 'static {
     fn forget_clients(&self, _network: &str) -> Result<pb::ForgetClientsReply, HookError> {
         Ok(pb::ForgetClientsReply::default())
     }
-}
-
-/// The action on the state that a node has learned about a destination.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DestinationAction {
-    Show,
-    Forget,
 }
 
 /// The operations on queued messages that need the deliverer or the mail log.

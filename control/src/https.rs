@@ -1,13 +1,11 @@
 //! Checks the settings of managed domains whose aliases are fetched from a web server.
 
-use std::fmt;
-
+use ppsw_interface::https::{Password, Url};
 use ppsw_proto::control as pb;
 use rustls::pki_types::{
     CertificateDer,
     pem::{self, PemObject},
 };
-use zeroize::Zeroizing;
 
 use crate::limits;
 
@@ -42,93 +40,18 @@ impl From<SettingsError> for tonic::Status {
     }
 }
 
-/// A password. It is never logged, and its memory is wiped.
-pub struct Password(Zeroizing<String>);
-
-/// An `https://` URL without user and password.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Url(url::Url);
-
-impl Password {
-    /// Wraps a password.
-    #[must_use]
-    pub fn new(text: String) -> Self {
-        Self(Zeroizing::new(text))
+/// Checks that a password fits into an HTTP header.
+pub(crate) fn check_password(password: &Password) -> Result<(), SettingsError> {
+    let password = password.expose();
+    if password.is_empty() || password.len() > limits::PASSWORD_BYTES_MAX {
+        let max = limits::PASSWORD_BYTES_MAX;
+        return Err(SettingsError::PasswordLength { bytes: password.len(), max });
     }
-
-    /// Returns the password, to send it to the web server.
-    #[must_use]
-    pub fn expose(&self) -> &str {
-        &self.0
+    // RFC 7617 section 2.
+    if password.chars().any(char::is_control) {
+        return Err(SettingsError::PasswordCharacter);
     }
-
-    /// Checks that the password fits into an HTTP header.
-    pub(crate) fn check(&self) -> Result<(), SettingsError> {
-        if self.0.is_empty() || self.0.len() > limits::PASSWORD_BYTES_MAX {
-            let max = limits::PASSWORD_BYTES_MAX;
-            return Err(SettingsError::PasswordLength { bytes: self.0.len(), max });
-        }
-        // RFC 7617 section 2.
-        if self.0.chars().any(char::is_control) {
-            return Err(SettingsError::PasswordCharacter);
-        }
-        Ok(())
-    }
-}
-
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Password(…)")
-    }
-}
-
-impl Url {
-    /// Parses the URL of a file.
-    ///
-    /// # Errors
-    /// Why the URL is not allowed. The text never contains a password from the URL.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        if text.len() > limits::URL_BYTES_MAX {
-            return Err(format!("a URL has at most {} bytes", limits::URL_BYTES_MAX));
-        }
-        let mut url = url::Url::parse(text).map_err(|error| {
-            format!("this is not a valid URL ({error}); expected one like https://www.example.org/aliases")
-        })?;
-        if url.scheme() != "https" {
-            return Err(format!(
-                "expected a URL that begins with https://, not {}: the password must be encrypted in transit",
-                url.scheme()
-            ));
-        }
-        if !url.username().is_empty() || url.password().is_some() {
-            return Err("the URL contains a user or password: use --user and \
-                        --password-file, where they are kept secret"
-                .to_owned());
-        }
-        if url.host().is_none() {
-            return Err("the URL has no host".to_owned());
-        }
-        url.set_fragment(None);
-        Ok(Self(url))
-    }
-
-    /// Returns the URL as the `url` crate's type.
-    #[must_use]
-    pub const fn as_url(&self) -> &url::Url {
-        &self.0
-    }
-}
-
-impl fmt::Display for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.0.as_str())
-    }
-}
-
-impl fmt::Debug for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
+    Ok(())
 }
 
 /// Checks the settings of a domain, except the password.
@@ -197,9 +120,9 @@ mod tests {
         let request = pb::SetHttpsRequest { password: "hunter2".into(), ..Default::default() };
         let shown = format!("{request:?}");
         assert!(shown.contains("domain") && !shown.contains("hunter2"), "{shown}");
-        assert!(password.check().is_ok());
+        assert!(check_password(&password).is_ok());
         for bad in [String::new(), "a\nb".to_owned(), "x".repeat(limits::PASSWORD_BYTES_MAX + 1)] {
-            assert!(Password::new(bad).check().is_err());
+            assert!(check_password(&Password::new(bad)).is_err());
         }
     }
 

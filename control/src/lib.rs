@@ -29,7 +29,7 @@ mod files;
 pub mod flow;
 pub mod founding;
 mod hooks;
-pub mod https;
+mod https;
 pub mod identity;
 mod import;
 pub mod kept;
@@ -54,22 +54,20 @@ pub mod slowed;
 mod sockets;
 pub mod source_runs;
 pub mod state;
-mod tally;
 pub mod token;
 mod tunnel;
 pub mod versions;
 
 pub use context::PlaneOptions;
-pub use context::condition::Lenders;
 pub use credential::{NewCredential, make_credential};
 pub use enrol::{Applicant, init, join};
 pub use error::PlaneError;
 pub use files::{write_public_file, write_secret_file};
 pub use flow::census::Census;
 pub use hooks::{
-    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
-    DiagnosticHooks, DrainHooks, DryRun, GracePeriod, HealingHooks, HookError, NodeHooks,
-    QueueHooks, SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
+    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks,
+    DrainHooks, DryRun, GracePeriod, HealingHooks, HookError, NodeHooks, QueueHooks,
+    SharedStateHooks, StatusHooks, Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};
@@ -81,8 +79,4 @@ pub use serve::{
     rates::MailRates,
     view::ClusterView,
 };
-pub use state::{
-    ActiveRules, Cause, Locks, Order, Pattern, QueueAction, Suspension, Verb, lock_text, no_leader,
-    unknown_partitions,
-};
-pub use tally::Tally;
+pub use state::{no_leader, unknown_partitions};

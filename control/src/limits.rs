@@ -4,6 +4,8 @@ use std::time::Duration;
 
 // === the cluster ===
 
+pub use ppsw_interface::limits::*;
+
 /// Voters of the control group. Five survive the loss of two nodes, and more would slow commits.
 pub const CONTROL_VOTERS_MAX: usize = 5;
 
@@ -88,12 +90,6 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The different addresses of each kind that the check of a new version keeps.
 pub const IMPACT_ADDRESSES_MAX: usize = 20;
 
-/// Time for a node's check of its disk, resolver or scanner. It allows for a second name server.
-pub const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Time for a second attempt to connect to a mail server. It is short, as every dead host costs it.
-pub const SECOND_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Time for a node to send the next page of its queue.
 pub const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -103,9 +99,6 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest certificate request. Anybody who can connect may send one.
 pub const CSR_BYTES_MAX: usize = 16 << 10;
 
-/// How long nodes keep the message history. Most questions about a message come up sooner.
-pub const HISTORY_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-
 /// Longest time for which events can be watched.
 pub const EVENTS_TIME_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
 
@@ -114,17 +107,11 @@ pub const EVENTS_TIME_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
 /// Longest name or address.
 pub const NAME_BYTES_MAX: usize = 255;
 
-/// Longest reason that an operator gives.
-pub const REASON_BYTES_MAX: usize = 500;
-
 /// Size of a command's id, which is random.
 pub const COMMAND_ID_BYTES: usize = 16;
 
 /// How long users stay signed in at the web pages, in milliseconds: a working day.
 pub const LOGIN_MS: u64 = 12 * 3_600 * 1_000;
-
-/// Longest URL. Web servers accept 8,000 bytes at most.
-pub const URL_BYTES_MAX: usize = 2048;
 
 /// Longest password for a web server.
 pub const PASSWORD_BYTES_MAX: usize = 1024;

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use ppsw_base::NodeId;
+use ppsw_interface::{Pattern, lock_text};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientEntry, RecipientState};
 use serde_json::{Value, json};
 
-use crate::{
-    outcome::write_origin,
-    state::{Pattern, lock_text},
-};
+use crate::outcome::write_origin;
 
 /// The fixed lifetime behind the field `expires`, which only remains because scripts read it. The
 /// field `given_up` has the real time.

@@ -6,26 +6,21 @@
 //! The rest of the node calls the control plane through [`Plane`]. Calls in the other direction,
 //! for example to stop taking SMTP sessions, go through [`NodeHooks`].
 
+mod cluster;
 mod help_desk;
-mod refresh;
 mod start;
-mod substitutes;
 
 use std::{
-    io,
-    net::SocketAddr,
     sync::{Arc, Mutex, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt as _, future::join_all};
 use ppsw_base::{
     Clock, MutexExt as _, NodeId, PartitionId,
-    levels::{
-        BROADCAST_LEVEL, DERIVE_LEVEL, JOURNAL_LEVEL, MEMBERS_LEVEL, RATES_LEVEL, WAITS_LEVEL,
-    },
+    levels::{DERIVE_LEVEL, JOURNAL_LEVEL, MEMBERS_LEVEL, WAITS_LEVEL},
 };
+use ppsw_interface::{ActiveRules, Cluster as _, QueueAction, https::Password};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
     Opaque,
@@ -33,12 +28,11 @@ use ppsw_spool::{
     group::Groups,
     log::{Log, LogError, Options, SpaceLimits},
     queue::{
-        self, Checkpoints, DERIVE_VERSION, EntryVersion, MEMBERS_VERSION, Spool, SpoolOptions,
+        Checkpoints, DERIVE_VERSION, EntryVersion, MEMBERS_VERSION, Spool, SpoolOptions,
         WAITS_VERSION,
     },
 };
 use tokio::{
-    io::DuplexStream,
     sync::{Notify, mpsc, watch},
     task::JoinHandle,
     time::timeout,
@@ -55,9 +49,8 @@ use crate::{
     error::{PlaneError, copy_of_running},
     events::{EventKind, EventLog, observe},
     hooks::{HookError, NodeHooks},
-    https::Password,
     identity::{AddressBook, Identity},
-    limits, metrics, outcome,
+    limits, metrics,
     peers::{self, Search},
     pki::Peer,
     reach,
@@ -71,12 +64,8 @@ use crate::{
         view::{ClusterView, Views},
         waiting::Waiting,
     },
-    state::{
-        CONTROL_GROUP, ControlMachine, State, Versions,
-        operate::QueueAction,
-        rules::{ActiveRules, RuleCache},
-    },
-    tunnel,
+    source_runs::SourceRuns,
+    state::{CONTROL_GROUP, ControlMachine, State, Versions, rules::RuleCache},
     versions::{
         self, File, NewContents, NewLines, Stamp, VersionError, active, change, edit, files, fold,
         follow, reissued,
@@ -237,12 +226,6 @@ impl Plane {
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
 
-    /// Returns the number of this node.
-    #[must_use]
-    pub fn node(&self) -> NodeId {
-        self.context.node
-    }
-
     /// Returns the standing rules and locked users, compiled.
     #[must_use]
     pub fn active_rules(&self) -> Arc<ActiveRules> {
@@ -278,94 +261,6 @@ impl Plane {
     /// nodes that do not answer in time. Returns `None` if the process is about to end.
     pub async fn view(&self) -> Option<Arc<ClusterView>> {
         self.views.get(&self.context).await
-    }
-
-    /// Returns the nodes that share rate limits. Until all nodes support that, it is only this one.
-    #[must_use]
-    pub fn sharing(&self) -> Vec<NodeId> {
-        let state = self.context.state();
-        if state.require_level(RATES_LEVEL).is_err() {
-            return vec![self.context.node];
-        }
-        state.members.values().filter(|member| member.started).map(|member| member.id).collect()
-    }
-
-    /// Whether all nodes support the features of a level.
-    #[must_use]
-    pub fn supports(&self, level: u32) -> bool {
-        self.context.state().require_level(level).is_ok()
-    }
-
-    /// Tells the other nodes what clients have done here, if all of them support that. Returns the
-    /// nodes that have answered in time. The others miss the update.
-    pub async fn broadcast(&self, update: pb::ClientNews) -> Vec<NodeId> {
-        if self.context.state().require_level(BROADCAST_LEVEL).is_err() {
-            return Vec::new();
-        }
-        let others = self.sharing().into_iter().filter(|node| *node != self.context.node);
-        let calls = others.map(|node| {
-            let update = update.clone();
-            async move {
-                let call = self.context.dialer.call(
-                    node,
-                    limits::REPORT_TIMEOUT,
-                    |mut client| async move { client.learn_clients(update).await },
-                );
-                call.await.ok()?;
-                Some(node)
-            }
-        });
-        join_all(calls).await.into_iter().flatten().collect()
-    }
-
-    /// Asks another node for everything that it knows about a topic of shared state. The caller
-    /// limits the time and the number of pages.
-    ///
-    /// # Errors
-    /// The node cannot be reached, is still starting, or is too old.
-    pub async fn snapshot(
-        &self,
-        node: NodeId,
-        topic: &str,
-    ) -> Result<impl Stream<Item = Result<pb::ClientNews, PlaneError>> + use<>, PlaneError> {
-        let Some(mut client) = self.context.dialer.node(node) else {
-            return Err(PlaneError::Peer(format!("the address of node {node} is unknown")));
-        };
-        let pages = client.snapshot(pb::SnapshotRequest { topic: topic.to_owned() }).await;
-        Ok(pages.map_err(peer_error)?.into_inner().map_err(peer_error))
-    }
-
-    /// Borrows shares of another node's allowance under cluster-wide rate limits, and gives other
-    /// shares back. Returns `None` if the node does not answer in time.
-    pub async fn borrow_shares(
-        &self,
-        node: NodeId,
-        shares: Vec<pb::RateShare>,
-    ) -> Option<pb::BorrowReply> {
-        let call =
-            self.context.dialer.call(node, limits::BORROW_TIMEOUT, |mut client| async move {
-                client.borrow(pb::BorrowRequest { shares }).await
-            });
-        call.await.ok()
-    }
-
-    /// Records an outcome with its partition's leader, after `Replica::record` said `NotLeader`.
-    ///
-    /// # Errors
-    /// If no node confirmed it in time. It may still be recorded, so retry with the same outcome.
-    pub async fn forward_outcome(
-        &self,
-        partition: PartitionId,
-        outcome: queue::AttemptOutcome,
-        deadline: Duration,
-    ) -> Result<(), PlaneError> {
-        let work = outcome::forward(&self.context, partition, &outcome);
-        let forwarded = timeout(deadline, work).await.map_err(|_| {
-            PlaneError::Peer(format!(
-                "no leader of partition {partition} recorded the outcome within {deadline:?}"
-            ))
-        })?;
-        forwarded.map_err(|error| PlaneError::Refused(error.to_string()))
     }
 
     /// Waits until this node is removed from the cluster, and returns who did it and why. The
@@ -437,13 +332,6 @@ impl Plane {
                 task.abort();
             }
         }
-    }
-
-    /// Whether this node leads the control group, and so does the work that only one node may do.
-    /// This is never true of a witness.
-    #[must_use]
-    pub fn leads_control(&self) -> bool {
-        self.context.leads_control()
     }
 
     /// Returns the state of the control group, as far as this node knows it.
@@ -622,35 +510,16 @@ impl Plane {
         held::read(&self.context, id, limit).await
     }
 
-    /// Whether a name means this node.
+    /// Whether this node has to lead a partition in place of the partition's home node, which hands
+    /// over its work because of a fault.
     #[must_use]
-    pub fn is_here(&self, node: &str) -> bool {
-        tunnel::is_here(&self.context, node)
+    pub fn stands_in_for(&self, partition: PartitionId) -> bool {
+        self.context.stands_in_for(partition)
     }
 
-    /// Connects to a server that only the machine of another node can reach.
-    ///
-    /// # Errors
-    /// Those of that connection, or of the one to the node.
-    pub async fn reach(
-        &self,
-        node: &str,
-        to: SocketAddr,
-        limit: Duration,
-    ) -> io::Result<DuplexStream> {
-        tunnel::open(&self.context, node, to, limit).await
-    }
-
-    /// Runs a program on the machine of another node. It starts when the last piece arrives.
-    ///
-    /// # Errors
-    /// Why it did not run, or that this is not known.
-    pub async fn run_program(
-        &self,
-        node: &str,
-        chunks: impl Stream<Item = pb::ProgramPiece> + Send + 'static,
-    ) -> Result<pb::ProgramEnd, String> {
-        tunnel::run_program(&self.context, node, chunks).await.map_err(|error| error.to_string())
+    /// Names the table sources that this node runs while it leads the control group.
+    pub fn set_sources(&self, sources: Vec<SourceRuns>) {
+        self.context.source_runs.set_sources(sources);
     }
 
     /// Returns the domains whose aliases are fetched from a web server. On the leader of the
@@ -695,10 +564,6 @@ impl Plane {
         let password = self.context.vault()?.decrypt_text(purpose, &domain.sealed_password)?;
         Ok(Password::new(password))
     }
-}
-
-fn peer_error(status: tonic::Status) -> PlaneError {
-    PlaneError::Peer(status.to_string())
 }
 
 /// Starts the background tasks. `last_version` is what the node ran before it stopped.

@@ -47,7 +47,7 @@ impl LoadMetrics for Quiet {
 
 fn cambridge() -> Arc<Configuration> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/cambridge");
-    Configuration::load(&dir).unwrap()
+    ppsw_policy_dir::load(&dir).unwrap()
 }
 
 fn dns() -> FixedDns {

@@ -4,3 +4,5 @@
 //! stops them.
 
 pub mod run;
+pub mod runner;
+pub mod salvage;

@@ -16,19 +16,18 @@ use clap::{CommandFactory, Parser, Subcommand};
 use ppsw_base::units::duration_argument;
 use ppsw_config::NodeConfig;
 use ppsw_control::{Recovered, pki::Role};
-use ppsw_node::run;
-use ppsw_policy::{Configuration, faults};
+use ppsw_node::{
+    run, runner,
+    salvage::{SalvageArgs, salvage},
+};
+use ppsw_policy::Configuration;
+use ppsw_sendmail::explode::{self, EX_TEMPFAIL, Posting};
+use ppsw_setup::{
+    InitArgs, JoinArgs,
+    container::{self, ContainerArgs},
+};
 use ppsw_smtp::Certificates;
 use ppsw_sys::{Failure, contain, files, journal, owner::for_owner};
-use ppsw_tools::{
-    container::{self, ContainerArgs},
-    dev,
-    explode::{self, EX_TEMPFAIL, Posting},
-    runner,
-    salvage::{SalvageArgs, salvage},
-    sendmail,
-    setup::{self, InitArgs, JoinArgs},
-};
 
 /// Exit code for usage errors.
 const EXIT_USAGE: u8 = 2;
@@ -136,7 +135,7 @@ enum Command {
     /// Write man pages for ppswd, its commands and ppswd.toml into a directory.
     Man { dir: PathBuf },
     /// Start a development cluster on loopback addresses, with a mail sink and a DNS server.
-    Dev(dev::DevArgs),
+    Dev(ppsw_demo::DevArgs),
     /// Start one program for the node, outside its sandbox. systemd runs this.
     ///
     /// Standard input is a connection to ppswd-runner.socket. The program runs as the node's user, for whom the queue and the keys
@@ -219,7 +218,7 @@ fn run_as_sendmail() -> Option<ExitCode> {
     let name = words.next().unwrap_or_default();
     let name = name.rsplit('/').next().unwrap_or_default();
     if ["sendmail", "mailq", "newaliases"].contains(&name) {
-        return Some(ExitCode::from(sendmail::run(name, words.collect())));
+        return Some(ExitCode::from(ppsw_sendmail::run(name, words.collect())));
     }
 
     // The arguments of `ppswd sendmail` must not go through clap, which would swallow a leading
@@ -228,7 +227,7 @@ fn run_as_sendmail() -> Option<ExitCode> {
         && command == "sendmail"
         && arguments != ["--help"]
     {
-        return Some(ExitCode::from(sendmail::run(command, arguments.to_vec())));
+        return Some(ExitCode::from(ppsw_sendmail::run(command, arguments.to_vec())));
     }
     None
 }
@@ -239,8 +238,8 @@ fn run_command(command: Command) -> Result<(), Failure> {
             run::die_with_parent(die_with_parent);
             read_config(&config).and_then(run::node)
         }
-        Command::Init(args) => run::blocking(setup::init(*args)),
-        Command::Join(args) => run::blocking(setup::join(args)),
+        Command::Init(args) => run::blocking(ppsw_setup::init(*args)),
+        Command::Join(args) => run::blocking(ppsw_setup::join(args)),
         Command::Rejoin { config } => run::blocking(rejoin(&config)),
         Command::Recover { config, cluster } => run::blocking(recover(&config, cluster.as_deref())),
         Command::Salvage(args) => run::blocking(salvage(args)),
@@ -262,10 +261,10 @@ fn run_command(command: Command) -> Result<(), Failure> {
             Ok(())
         }
         Command::Man { dir } => write_man_pages(&dir),
-        Command::Dev(args) => run::blocking(async { dev::dev(args).await }),
+        Command::Dev(args) => run::blocking(async { ppsw_demo::dev(args).await }),
         Command::Sink { smtp, lmtp, maildir, die_with_parent } => {
             run::die_with_parent(die_with_parent);
-            run::blocking(async { dev::sink(smtp, lmtp, &maildir).await })
+            run::blocking(async { ppsw_demo::sink(smtp, lmtp, &maildir).await })
         }
     }
 }
@@ -393,13 +392,14 @@ fn list_programs(path: &Path) -> Result<(), Failure> {
 /// Runs `ppswd check`: prints all errors and warnings, and fails if there are any errors.
 fn check(path: &Path) -> Result<(), Failure> {
     let config = read_config(path)?;
-    let problems = futures::executor::block_on(Configuration::problems(&config.config));
+    let loaded = ppsw_policy_dir::load(&config.config);
+    let problems = futures::executor::block_on(Configuration::problems_of(&loaded));
     for problem in &problems {
         eprintln!("{}", problem.report);
     }
     // A "problem" keeps the configuration from loading, while a "fault" is an entry that loads but
     // does not work for mail. A push refuses faults, but a node starts with them, so we only warn.
-    for fault in faults(&config.config) {
+    for fault in ppsw_policy_dir::faults(&config.config) {
         eprintln!("warning: {fault}");
     }
 

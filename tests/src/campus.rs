@@ -2,8 +2,8 @@
 //! `deploy/cambridge`, on the university's own addresses and the real ports. It talks to a real
 //! name server, and to a real Exim and Postfix.
 //!
-//! The surrounding world is that of the golden cases (`node/policy/src/golden/world.zone` and
-//! `node/policy/src/example/answers.txt`). Needs root.
+//! The surrounding world is that of the golden cases (`node/rules/policy/src/golden/world.zone` and
+//! `node/rules/policy/src/example/answers.txt`). Needs root.
 
 mod departments;
 mod names;
@@ -38,7 +38,7 @@ use crate::{
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Answers to callouts, by address.
-const ANSWERS: &str = include_str!("../../node/policy/src/example/answers.txt");
+const ANSWERS: &str = include_str!("../../node/rules/policy/src/example/answers.txt");
 
 /// Changes to the usual setup.
 #[derive(Default)]

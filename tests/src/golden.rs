@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
-const CASES: &str = include_str!("../../node/policy/src/golden/cambridge.txt");
+const CASES: &str = include_str!("../../node/rules/policy/src/golden/cambridge.txt");
 const VERBS: [&str; 7] = ["accept", "defer", "deny", "discard", "drop", "require", "warn"];
 
 /// A message, and the result for its last recipient.

@@ -43,7 +43,7 @@ pub mod web;
 
 use std::time::{Duration, Instant};
 
-pub use ppsw_kit::{self as client, patient};
+pub use ppsw_smtp_kit::{self as client, patient};
 
 /// Limits of the pause between two questions.
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-pub use ppsw_kit::program;
+pub use ppsw_smtp_kit::program;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 
 /// A process that is killed when this is dropped.

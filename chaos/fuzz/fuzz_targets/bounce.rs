@@ -2,7 +2,7 @@
 #![no_main]
 
 use ppsw_fuzz::{MESSAGE, generate, without_recursion};
-use ppsw_lists::failed_members;
+use ppsw_list_rules::failed_members;
 
 /// The beginning of a report, which the fuzzer would rarely find by itself.
 const REPORT: &[u8] = b"Content-Type: multipart/report; boundary=b\r\n\r\n\

@@ -4,8 +4,8 @@
 use std::io::Write as _;
 
 use flate2::{Compression, write::GzEncoder};
+use ppsw_documents::feedback::{aggregate, unpack};
 use ppsw_fuzz::{generate, without_recursion};
-use ppsw_import::feedback::{aggregate, unpack};
 
 const PIECES: &[&str] = &[
     "<?xml version=\"1.0\" encoding=\"UTF-8\"?>",

@@ -4,7 +4,7 @@
 use std::sync::{Arc, LazyLock};
 
 use ppsw_fuzz::{MESSAGE, generate, without_recursion};
-use ppsw_lists::{Author, List, Received, Settings, compose, judge};
+use ppsw_list_rules::{Author, List, Received, Settings, compose, judge};
 use ppsw_mail::{
     message::{
         HeaderScan, MimeScan,

@@ -3,7 +3,7 @@
 
 use ppsw_fuzz::generate;
 
-#[path = "../../../node/client/src/sts/policy.rs"]
+#[path = "../../../node/mail-path/client/src/sts/policy.rs"]
 mod policy;
 
 const PIECES: &[&str] = &[

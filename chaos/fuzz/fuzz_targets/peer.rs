@@ -2,9 +2,9 @@
 #![no_main]
 #![allow(dead_code, reason = "only the parsers are needed")]
 
-#[path = "../../../node/sys/src/proxy/header.rs"]
+#[path = "../../../node/mail-path/sys/src/proxy/header.rs"]
 mod proxy;
-#[path = "../../../node/client/src/reply.rs"]
+#[path = "../../../node/mail-path/client/src/reply.rs"]
 mod reply;
 
 use futures::FutureExt;

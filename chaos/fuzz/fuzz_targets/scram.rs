@@ -6,7 +6,7 @@ use ppsw_fuzz::generate;
 use ppsw_policy::Decoy;
 
 #[allow(dead_code, reason = "only the exchange is needed")]
-#[path = "../../../node/smtp/src/auth/scram.rs"]
+#[path = "../../../node/mail-path/smtp/src/auth/scram.rs"]
 mod scram;
 
 const PIECES: &[&str] = &[

@@ -1,14 +1,14 @@
 //! SPF and DMARC records. Every name has the same one, so `include` and `redirect` nest without end.
 #![no_main]
 
-use ppsw_auth::{
-    arc::Chain,
-    dmarc,
-    spf::{self, Query, SpfResult},
-};
 use ppsw_fuzz::{
     dns::{Everywhere, block_on},
     generate, without_recursion,
+};
+use ppsw_sender_auth::{
+    arc::Chain,
+    dmarc,
+    spf::{self, Query, SpfResult},
 };
 
 const PIECES: &[&str] = &[
@@ -74,5 +74,7 @@ async fn check(text: &str) {
     let spf = spf::Spf { result: SpfResult::Pass, ..spf };
     let authors = dmarc::check(&dns, &["sub.x.example".to_owned()], &spf, &[]).await;
     assert!(!matches!(authors[0].result, dmarc::DmarcResult::TempError(_)), "no query has failed");
-    assert!(ppsw_auth::results("mx.example", &spf, &[], &authors, &Chain::default()).is_ascii());
+    assert!(
+        ppsw_sender_auth::results("mx.example", &spf, &[], &authors, &Chain::default()).is_ascii()
+    );
 }

@@ -8,18 +8,18 @@ use ppsw_fuzz::{MESSAGE, generate, with_stack};
 use ppsw_mail::message::{HeaderScan, field_values};
 
 // The rest of `ppswd` would double the time of the build.
-#[path = "../../../node/tools/src/sendmail/aliases.rs"]
+#[path = "../../../node/programs/sendmail/src/aliases.rs"]
 mod aliases;
-#[path = "../../../node/tools/src/sendmail/compose.rs"]
+#[path = "../../../node/programs/sendmail/src/compose.rs"]
 mod compose;
 #[allow(dead_code, reason = "only the type is needed")]
-#[path = "../../../node/client/src/diagnostic.rs"]
+#[path = "../../../node/mail-path/client/src/diagnostic.rs"]
 mod diagnostic;
-#[path = "../../../node/tools/src/sendmail/dialogue.rs"]
+#[path = "../../../node/programs/sendmail/src/dialogue.rs"]
 mod dialogue;
-#[path = "../../../node/tools/src/sendmail/options.rs"]
+#[path = "../../../node/programs/sendmail/src/options.rs"]
 mod options;
-#[path = "../../../node/tools/src/sendmail/report.rs"]
+#[path = "../../../node/programs/sendmail/src/report.rs"]
 mod report;
 
 // This puts `diagnostic` where `report` expects it.

@@ -7,15 +7,15 @@ use aws_lc_rs::{
     signature::{Ed25519KeyPair, KeyPair as _},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ppsw_auth::{
+use ppsw_fuzz::{
+    dns::{Everywhere, block_on},
+    generate, without_recursion,
+};
+use ppsw_sender_auth::{
     BodyHashes, Hashes,
     arc::{self, ChainResult},
     dkim::{self, DkimResult, Key},
     spf::{Spf, SpfResult},
-};
-use ppsw_fuzz::{
-    dns::{Everywhere, block_on},
-    generate, without_recursion,
 };
 
 const PIECES: &[&str] = &[
@@ -108,7 +108,7 @@ async fn as_header(header: &[u8], key: &OurKey, dns: &Everywhere) {
     assert!(signatures.iter().all(|signature| signature.result != DkimResult::Pass));
     assert_ne!(chain.result, ChainResult::Pass);
     let spf = Spf { result: SpfResult::None, domain: "".into(), is_helo: false, why: "".into() };
-    let results = ppsw_auth::results("mx.example", &spf, &signatures, &[], &chain);
+    let results = ppsw_sender_auth::results("mx.example", &spf, &signatures, &[], &chain);
     assert!(results.split(";\r\n\t").all(|line| line.len() < 990 && !line.contains([';', '\n'])));
     let hashes = BodyHashes::for_signing().finish();
     arc::seal(key, header, &hashes, &results, chain.result, 1).expect("the key signs");

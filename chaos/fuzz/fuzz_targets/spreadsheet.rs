@@ -41,5 +41,5 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     let mut file = generate(data, PIECES);
     // Each row is checked several times, so longer files would leave time for few others.
     file.truncate(16 << 10);
-    without_recursion(|| ppsw_manage::fuzzing::upload(&file));
+    without_recursion(|| ppsw_web::fuzzing::upload(&file));
 });

@@ -6,7 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_auth::{Family, Lookup, LookupError};
+use ppsw_sender_auth::{Family, Lookup, LookupError};
 use tokio::runtime::Builder;
 
 /// Has the same records at every name.

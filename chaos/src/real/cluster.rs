@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_kit::{Client, stuff};
+use ppsw_smtp_kit::{Client, stuff};
 use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use super::{

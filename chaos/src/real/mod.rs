@@ -37,7 +37,7 @@ use std::{
 };
 
 use clap::Args;
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 
 use crate::report::{Report, Row};
 use carriers::Carriers;

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
 

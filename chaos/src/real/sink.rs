@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_kit::server::{Connection, path};
+use ppsw_smtp_kit::server::{Connection, path};
 use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 use tokio::{
     net::{TcpListener, TcpStream},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::ValueEnum;
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use serde_json::Value;
 
 use super::{

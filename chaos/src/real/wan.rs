@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 
 use super::{
     HarnessError,

@@ -5,7 +5,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
-use ppsw_control::Pattern;
+use ppsw_interface::Pattern;
 
 use crate::age;
 

@@ -1,6 +1,7 @@
 //! `destination`: what the cluster has learned about other mail servers.
 
-use ppsw_control::{DestinationAction, report::Destinations};
+use ppsw_control::report::Destinations;
+use ppsw_interface::DestinationAction;
 use ppsw_proto::control::DestinationRequest;
 
 use crate::{Failure, address::Admin, args::DestinationCommand};

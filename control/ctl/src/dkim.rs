@@ -5,9 +5,9 @@ use std::fmt;
 
 use ppsw_control::{
     report::Time,
-    secrets::dkim::{short_rsa_bits, zone_text},
     state::dkim::{RETIRED_KEY_MS, signs},
 };
+use ppsw_interface::dkim::{short_rsa_bits, zone_text};
 use ppsw_proto::control::{
     AddDkimRequest, DkimKey, ListDkimRequest, RemoveDkimRequest, RotateSecretRequest,
 };

@@ -1,15 +1,13 @@
 //! Converts files of aliases, members, moderators and managers into the text format of tables.
 //!
-//! The files may be plain text, CSV or Excel workbooks. [`ppsw_import`] parses them, as it does for
+//! The files may be plain text, CSV or Excel workbooks. [`ppsw_spreadsheets`] parses them, as it does for
 //! uploads on the managers' web pages.
 
 use std::{collections::BTreeMap, path::Path};
 
-use ppsw_import::{Author, RowStatus};
-use ppsw_policy::{
-    files::{self, FileError},
-    tables::TableError,
-};
+use ppsw_policy::tables::TableError;
+use ppsw_policy_dir::FileError;
+use ppsw_spreadsheets::{Author, RowStatus};
 
 use crate::Failure;
 
@@ -26,15 +24,17 @@ impl Import {
     /// Returns the content for the table at `path`. Only aliases and lists of people are converted.
     pub(crate) fn convert(&mut self, path: &str, file: Vec<u8>) -> Vec<u8> {
         let parsed = match *path.split('/').collect::<Vec<_>>().as_slice() {
-            ["domains", domain, "aliases"] => ppsw_import::aliases(&file, domain, Author::Operator),
+            ["domains", domain, "aliases"] => {
+                ppsw_spreadsheets::aliases(&file, domain, Author::Operator)
+            }
             ["domains", _, "managers"] | ["lists", _, "members" | "moderators" | "managers"] => {
-                ppsw_import::people(&file, Author::Operator)
+                ppsw_spreadsheets::people(&file, Author::Operator)
             }
             _ => return file,
         };
         let table = parsed.unwrap_or_else(|error| {
             self.errors.push(row_error(path, None, error.to_string()));
-            ppsw_import::Table::default()
+            ppsw_spreadsheets::Table::default()
         });
         self.collect_remarks(path, &table);
 
@@ -45,7 +45,7 @@ impl Import {
     }
 
     /// Records each of the parser's remarks about a row as an error or a warning.
-    fn collect_remarks(&mut self, path: &str, table: &ppsw_import::Table) {
+    fn collect_remarks(&mut self, path: &str, table: &ppsw_spreadsheets::Table) {
         let remarks = table.report.remarks();
         for remark in &remarks {
             let text = remark.text.clone();
@@ -70,7 +70,7 @@ impl Import {
         &mut self,
         dir: &Path,
     ) -> Result<BTreeMap<String, Vec<u8>>, Vec<FileError>> {
-        files::read_tree_with(dir, &mut |path, file| self.convert(path, file))
+        ppsw_policy_dir::read_tree_with(dir, &mut |path, file| self.convert(path, file))
     }
 
     /// Reads a directory like [`Self::read_tree`], prints the warnings, and fails on invalid rows.
@@ -84,7 +84,7 @@ impl Import {
         mut on_file: impl FnMut(&str, &[u8]),
     ) -> Result<BTreeMap<String, Vec<u8>>, Failure> {
         let mut import = Self::default();
-        let files = files::read_tree_with(dir, &mut |path, file| {
+        let files = ppsw_policy_dir::read_tree_with(dir, &mut |path, file| {
             on_file(path, &file);
             import.convert(path, file)
         });

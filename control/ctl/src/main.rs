@@ -86,7 +86,8 @@ use std::{
 };
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
-use ppsw_control::{Verb, client, report::Report};
+use ppsw_control::{client, report::Report};
+use ppsw_interface::Verb;
 use tonic::Code;
 
 use crate::{

@@ -41,7 +41,7 @@ pub(crate) fn zone(dir: &Path) -> Result<Arc<Zone>, Failure> {
 
 fn read_cases(path: &Path) -> Result<Cases, Failure> {
     let name = path.display().to_string();
-    let bytes = files::read(path, FILE_BYTES_MAX).map_err(|error| {
+    let bytes = ppsw_sys::files::read(path, FILE_BYTES_MAX).map_err(|error| {
         Failure::Usage(format!(
             "cannot read the test cases {name}: {error}; docs/guides/testing-a-policy.md describes this file"
         ))

@@ -3,7 +3,7 @@
 use std::{fmt, process::ExitCode};
 
 use ppsw_base::units::counted;
-use ppsw_control::{QueueAction, Verb};
+use ppsw_interface::{QueueAction, Verb};
 use ppsw_proto::control::{OperateRequest, Operated};
 use serde::Serialize;
 

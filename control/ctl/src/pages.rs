@@ -4,7 +4,7 @@ use std::{fmt, io, path::Path};
 
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
-use ppsw_policy::files;
+use ppsw_sys::files;
 use serde::Serialize;
 
 use crate::{Failure, args::Args};

@@ -4,11 +4,12 @@ use std::{collections::BTreeMap, io, path::Path, process::ExitCode};
 
 use bytes::Bytes;
 use ppsw_policy::{
-    Configuration, Problem, faults_of, files,
+    Configuration, Problem, faults_of,
     limits::TABLE_BYTES_MAX,
     passwords,
     tables::{TableError, Tables},
 };
+use ppsw_sys::files;
 use serde::Serialize;
 
 use crate::{Failure, import::Import};
@@ -20,7 +21,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     let files = import.read_tree(dir);
     let loaded = match &files {
         Ok(files) => Configuration::from_files(files),
-        Err(errors) => Err(Configuration::file_errors(errors)),
+        Err(errors) => Err(ppsw_policy_dir::file_errors(errors)),
     };
     let problems = Configuration::problems_of(&loaded).await;
 

@@ -12,8 +12,9 @@ use std::{
 };
 
 use ppsw_base::units::counted;
-use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
-use ppsw_postfix::{Choices, Directory, Finding, Imported, REPORT, Severity};
+use ppsw_policy::limits::TABLE_BYTES_MAX;
+use ppsw_postfix_import::{Choices, Directory, Finding, Imported, REPORT, Severity};
+use ppsw_sys::files;
 use serde::Serialize;
 
 use crate::{
@@ -66,8 +67,9 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
     let choices =
         Choices { no_local_mailboxes: *no_local_mailboxes, node_directory: &node_directory };
     let directory = ConfigDirectory { path_text: path.display().to_string(), path };
-    let imported =
-        ppsw_postfix::import(&directory, choices).await.map_err(|error| unusable(dir, error))?;
+    let imported = ppsw_postfix_import::import(&directory, choices)
+        .await
+        .map_err(|error| unusable(dir, error))?;
 
     write_directory(out, &imported.files)?;
     for (name, content) in &imported.node_files {

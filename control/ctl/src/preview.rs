@@ -18,7 +18,8 @@ use ppsw_base::{
     Clock as _, SystemClock,
     units::{counted, format_duration},
 };
-use ppsw_control::{Pattern, Verb, listing::members_of};
+use ppsw_control::listing::members_of;
+use ppsw_interface::{Pattern, Verb};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{BrowseRequest, QueueFilter, QueueItem, QueueRecipient, QueueRequest};
 use serde::Serialize;

@@ -11,12 +11,12 @@ use std::fmt;
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
 use ppsw_control::{
-    Pattern,
     listing::{address, item_json, item_lines, scheduler_state},
     report::{QueueGroups, Time},
     slowed::Slowed,
     state,
 };
+use ppsw_interface::{Pattern, filter::level_for};
 use ppsw_proto::control::{
     AgeSummary, BrowseRequest, CatRequest, DomainSummary, QueueFilter, QueueItem, QueueRecipient,
     QueueRequest, QueueSummary, StatusRequest, browse_request,
@@ -463,7 +463,7 @@ pub(crate) async fn prepare(
 
     // An older node would silently ignore a condition that it does not know.
     let settings = status.settings.unwrap_or_default();
-    state::check_filter_supported(&filter, &settings).map_err(Failure::Refused)?;
+    state::require_level(&settings, level_for(&filter)).map_err(Failure::Refused)?;
     Ok((LeadersBefore::new(status), filter))
 }
 

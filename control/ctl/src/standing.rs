@@ -6,7 +6,8 @@ use std::{fmt, time::Duration};
 
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
-use ppsw_control::{Pattern, report::Time};
+use ppsw_control::report::Time;
+use ppsw_interface::Pattern;
 use ppsw_proto::control::{
     AddStandingRequest, CancelStandingRequest, ListStandingRequest, OperateRequest, QueueFilter,
     QueueVerb, Shed, StandingRule,

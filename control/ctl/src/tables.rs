@@ -138,7 +138,7 @@ pub(crate) async fn set(
     let mut import = Import::default();
     for (table, file) in files {
         let Some(file) = file else { continue };
-        let content = files::read(file, TABLE_BYTES_MAX)
+        let content = ppsw_sys::files::read(file, TABLE_BYTES_MAX)
             .map_err(|e| Failure::Usage(format!("cannot read {}: {e}", file.display())))?;
         let path = table_path(place, table);
         let content = files::as_utf8(import.convert(&path, content))

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use ppsw_base::units::counted;
-use ppsw_control::Pattern;
+use ppsw_interface::Pattern;
 use ppsw_proto::control::{TraceLine, TracePage, TraceRequest, trace_line::Way};
 use serde::Serialize;
 use serde_json::Value;

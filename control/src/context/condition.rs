@@ -15,6 +15,7 @@ use std::{
 
 use ppsw_base::{MutexExt as _, NodeId, PartitionId, UnixMs, levels::HEALING_LEVEL};
 use ppsw_healing::fitness::{Checkups, Fitness, falls_short, stops_all_mail};
+use ppsw_interface::Lenders;
 use ppsw_mail::message::date::rfc3339;
 use ppsw_proto::control::{self as pb, FaultKind};
 
@@ -28,16 +29,6 @@ const MISSES_MAX: u32 = 2;
 
 /// How many peers are asked for help with one failure.
 const SUBSTITUTES_MAX: usize = 2;
-
-/// The peers from whose addresses a node can deliver.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lenders {
-    /// Those that can be asked now, the fittest first.
-    pub present: Vec<NodeId>,
-    /// Whether a peer that would lend its address is drained or silent. A server might accept that
-    /// address later.
-    pub is_one_away: bool,
-}
 
 /// The results of the latest checkups of this node and its peers.
 #[derive(Debug, Default)]

@@ -4,9 +4,9 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use ppsw_base::{PartitionId, UnixMs};
+use ppsw_interface::flow::{Waiting, counts::window_start, measure::LASTING};
 use ppsw_spool::queue::Replica;
 
-use super::{counts::window_start, evidence::Waiting, measure::LASTING};
 use crate::scan::scan;
 
 /// Younger mail is not counted, because most of it is about to leave.

@@ -2,39 +2,27 @@
 //!
 //! A *step* is something that mail depends on: a *path*, such as an entrance or a next hop, or a
 //! *service*, such as a filter. Each node counts what becomes of the mail on its paths, and tests its
-//! services. [`verdict`] judges the reports of all nodes, and `measure` has its rule for paths.
+//! services. [`verdict`] judges the reports of all nodes.
 //!
 //! Anybody may read the status page, so no sentence contains a mail address or an operator's words.
 
 pub(crate) mod census;
 mod cluster;
-pub mod counts;
 pub(crate) mod entrances;
-mod evidence;
 mod facts;
-mod measure;
-mod node_report;
 mod paths;
-mod records;
 mod rules;
 mod services;
 mod steps;
 #[cfg(test)]
 mod tests;
-mod window;
 
 use std::cmp::Reverse;
 
 pub use jiff::tz::TimeZone;
 use ppsw_proto::control::{FlowProblem, FlowVerdict};
 
-pub use self::{
-    entrances::entrance_notes,
-    evidence::Waiting,
-    facts::Facts,
-    records::{FlowRecords, RunningTransaction},
-    rules::certificate_warnings,
-};
+pub use self::{entrances::entrance_notes, facts::Facts, rules::certificate_warnings};
 
 /// Judges a cluster.
 #[must_use]

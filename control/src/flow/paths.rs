@@ -6,12 +6,14 @@
 use std::time::Duration;
 
 use ppsw_base::NodeId;
+use ppsw_interface::flow::{
+    counts::{Counts, Fate, WINDOW, Weight},
+    measure::{Finding, Kind},
+};
 use ppsw_proto::control::{FlowStep, flow_verdict::Level};
 
 use super::{
-    counts::{Counts, Fate, WINDOW, Weight},
     facts::{Advice, Facts, Problem},
-    measure::{Finding, Kind},
     services::mail_from,
     steps::{Step, Steps},
 };

@@ -2,12 +2,14 @@
 //! sources. Each is reported for as long as it fails its test, whether mail needs it or not.
 
 use ppsw_base::{NodeId, UnixMs};
+use ppsw_interface::flow::{
+    counts::{Fate, Weight},
+    measure::LASTING,
+};
 use ppsw_proto::control::FlowStep;
 
 use super::{
-    counts::{Fate, Weight},
     facts::{Advice, Facts, Problem},
-    measure::LASTING,
     steps::{Step, Steps},
 };
 

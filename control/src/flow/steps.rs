@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 
 use ppsw_base::{NodeId, UnixMs};
+use ppsw_interface::flow::counts::{Counts, Fate};
 use ppsw_proto::control::{self as pb, FlowStep};
 
-use super::{
-    counts::{Counts, Fate},
-    facts::Facts,
-};
+use super::facts::Facts;
 
 /// One step on all nodes.
 #[derive(Default)]

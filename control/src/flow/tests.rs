@@ -2,12 +2,10 @@ use std::collections::BTreeMap;
 
 use jiff::tz::TimeZone;
 use ppsw_base::UnixMs;
+use ppsw_interface::flow::counts::{Counts, Fate, Trouble, Weight};
 use ppsw_proto::control::{self as pb, FlowStep, flow_verdict::Level};
 
-use super::{
-    counts::{Counts, Fate, Trouble, Weight},
-    *,
-};
+use super::*;
 
 const MINUTE: u64 = 60_000;
 /// 02:19 UTC.

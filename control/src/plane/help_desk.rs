@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use ppsw_base::levels::{ACCOUNTS_LEVEL, QUARANTINE_LEVEL};
 use ppsw_base::people::{Entry, Moment};
+use ppsw_interface::QueueAction;
 use ppsw_proto::control as pb;
 use tonic::Status;
 
@@ -13,7 +14,6 @@ use crate::{
     error::PlaneError,
     hooks::Compiled,
     serve::{held, operator::Operator, quarantine, search, users},
-    state::operate::QueueAction,
     versions::{VersionError, people},
 };
 

@@ -6,7 +6,7 @@ use ppsw_base::{NodeId, units::format_duration};
 use ppsw_proto::control as pb;
 use serde::Serialize;
 
-use crate::hooks::DestinationAction;
+use ppsw_interface::DestinationAction;
 
 /// The facts about destinations that the nodes have learned, or have just forgotten.
 #[derive(Clone, Debug, Serialize)]

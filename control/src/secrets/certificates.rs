@@ -94,7 +94,7 @@ pub fn read(
     let chain: Vec<Bytes> = ders.iter().map(|der| Bytes::copy_from_slice(der)).collect();
 
     certified(&chain, key)?;
-    if !super::portable::is_portable(fields.public_key()) {
+    if !ppsw_interface::portable::is_portable(fields.public_key()) {
         return Err(UnusableCertificate::UnsupportedKey);
     }
 

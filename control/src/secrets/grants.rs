@@ -9,8 +9,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use futures::FutureExt as _;
 use ppsw_base::levels::GRANT_LEVEL;
+use ppsw_interface::{ClusterError, RefreshToken, SharedGrants};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::Opaque;
 use prost::Message as _;
@@ -19,27 +21,12 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 use super::vault::Purpose;
-use crate::{context::Context, error::PlaneError, pki::issue, state::grants::CLAIM_MS};
+use crate::{context::Context, pki::issue, state::grants::CLAIM_MS};
 
 /// First pause while another node uses the token. Each further one is twice as long.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-
-/// The newest refresh token of a grant.
-#[derive(Clone, Default)]
-pub struct RefreshToken {
-    /// Empty if the provider has not replaced the one that the operator gave.
-    pub text: Zeroizing<String>,
-    /// How often the provider has replaced the token.
-    pub serial: u64,
-}
-
-impl std::fmt::Debug for RefreshToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RefreshToken").field("serial", &self.serial).finish_non_exhaustive()
-    }
-}
 
 /// The refresh tokens of the cluster.
 #[derive(Clone)]
@@ -51,13 +38,14 @@ impl std::fmt::Debug for Grants {
     }
 }
 
-impl Grants {
+#[async_trait]
+impl SharedGrants for Grants {
     /// Waits until no other node uses the token of a grant, and reserves it. A cluster with older
     /// nodes stores no tokens, so the result is empty there.
     ///
     /// # Errors
     /// If there is no majority, no node with the CA's key answers, or the token stays in use.
-    pub async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError> {
+    async fn claim(&self, id: &str) -> Result<RefreshToken, ClusterError> {
         let context: &Context = &self.0;
         if context.state().require_level(GRANT_LEVEL).is_err() {
             return Ok(RefreshToken::default());
@@ -85,26 +73,17 @@ impl Grants {
             waited += pause;
             pause = PAUSE_MAX.min(2 * pause);
         }
-        Err(PlaneError::Peer("other nodes keep the refresh token in use".to_owned()))
+        Err(ClusterError("other nodes keep the refresh token in use".to_owned()))
     }
 
     /// Ends a claim. A nonempty `next_token` replaces the token whose serial is `replaces`.
     ///
     /// # Errors
     /// If the token may not have been stored. The call can be repeated.
-    pub async fn release(
-        &self,
-        id: &str,
-        next_token: &str,
-        replaces: u64,
-    ) -> Result<(), PlaneError> {
+    async fn release(&self, id: &str, next_token: &str, replaces: u64) -> Result<(), ClusterError> {
         let context: &Context = &self.0;
         if let Err(why) = context.state().require_level(GRANT_LEVEL) {
-            return if next_token.is_empty() {
-                Ok(())
-            } else {
-                Err(PlaneError::Refused(why.into()))
-            };
+            return if next_token.is_empty() { Ok(()) } else { Err(ClusterError(why.into())) };
         }
 
         let request = pb::CloseGrantRequest {
@@ -126,8 +105,8 @@ impl Grants {
     }
 }
 
-fn peer_error(status: Status) -> PlaneError {
-    PlaneError::Peer(status.message().to_owned())
+fn peer_error(status: Status) -> ClusterError {
+    ClusterError(status.message().to_owned())
 }
 
 /// Claims a grant for a node, and decrypts its token.

@@ -6,20 +6,18 @@
 //! A *path secret* signs return paths for SRS and BATV, so that forged ones can be recognised.
 
 pub mod certificates;
-pub mod dkim;
 pub mod grants;
-mod portable;
 pub(crate) mod vault;
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use futures::FutureExt as _;
 use ppsw_base::levels::SECRETS_LEVEL;
+use ppsw_interface::dkim::SigningKey;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 use zeroize::Zeroizing;
 
 use crate::{context::Context, error::PlaneError, pki::issue, state::dkim::signs};
-use dkim::SigningKey;
 use vault::{Purpose, VaultError};
 
 /// Length of a secret that signs return paths: that of its signature's hash function.

@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
 use ppsw_base::{NodeId, levels::TOKEN_ADDRESS_LEVEL};
+use ppsw_interface::{DestinationAction, QueueAction, filter::level_for};
 use ppsw_proto::control::{self as pb, admin_server::Admin, command::Change};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -19,11 +20,9 @@ use super::{
 use crate::{
     access,
     context::Context,
-    hooks::DestinationAction,
     import, limits,
     pki::{self, Peer},
     secrets,
-    state::{check_filter_supported, operate::QueueAction},
     token::{self, Token},
     versions::refresh,
 };
@@ -759,9 +758,8 @@ impl Service {
 
     /// Returns the nodes that a queue request is for, if they all understand it.
     fn nodes_for_filter(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
-        let settings = self.0.state().settings;
         if let Some(filter) = filter {
-            check_filter_supported(filter, &settings).map_err(Status::failed_precondition)?;
+            self.0.state().require_level(level_for(filter)).map_err(Status::failed_precondition)?;
         }
         self.select_nodes(filter.map_or(0, |filter| filter.node))
     }

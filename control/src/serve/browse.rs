@@ -16,6 +16,10 @@ use std::{collections::BTreeSet, pin::pin};
 
 use futures::StreamExt as _;
 use ppsw_base::{MessageId, MutexExt as _, PartitionId, UnixMs, levels::CONSOLE_LEVEL};
+use ppsw_interface::{
+    Tally,
+    filter::{self, Cause, Filter, Selection},
+};
 use ppsw_mail::{AddrSpec, canonical};
 use ppsw_proto::control::{self as pb, browse_request::Grouping, queue_group::Condition};
 use ppsw_spool::queue::{Class, ClassTotal, Member, Partition, QueuedMessage};
@@ -28,8 +32,6 @@ use crate::{
     limits,
     listing::members_of,
     scan::scan,
-    state::filter::{self, Cause, Filter, Selection},
-    tally::Tally,
 };
 
 /// The most groups that a node counts at once, which takes a few megabytes. Beyond that, [`Tally`]
@@ -93,8 +95,7 @@ fn check_request(context: &Context, request: &pb::BrowseRequest) -> Result<(), S
     // Checked here, so that a mistake does not look like nodes that are down.
     context.filter(request.filter.clone())?;
     if let Some(conditions) = &request.filter {
-        filter::check_filter_supported(conditions, &state.settings)
-            .map_err(Status::failed_precondition)?;
+        state.require_level(filter::level_for(conditions)).map_err(Status::failed_precondition)?;
     }
     // The cursor is only validated here. Each leader parses it again.
     parse_cursor(request)?;

@@ -12,6 +12,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures::future::join_all;
 use ppsw_base::levels::{ACME_LEVEL, CERTIFICATE_LEVEL};
+use ppsw_interface::https::Url;
 use ppsw_proto::control as pb;
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
@@ -20,7 +21,6 @@ use tonic::Status;
 use crate::{
     context::Context,
     hooks::HookError,
-    https::Url,
     limits,
     secrets::{
         certificates::{UnusableCertificate, keys, read, separate_pem_sections, update},

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ppsw_interface::DestinationAction;
 use ppsw_proto::control as pb;
 use tonic::{Response, Status};
 
 use crate::{
     context::{Context, ask::Question},
     dial::Client,
-    hooks::DestinationAction,
 };
 
 /// The most entries that one node reports.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_base::levels::{SECRETS_LEVEL, SHORT_RSA_LEVEL};
+use ppsw_interface::dkim::{self, KeyError, NewKey};
 use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::task::spawn_blocking;
@@ -10,10 +11,7 @@ use tonic::Status;
 
 use crate::{
     context::Context,
-    secrets::{
-        dkim::{self, KeyError, NewKey},
-        vault::Purpose,
-    },
+    secrets::vault::Purpose,
     state::{State, dkim::is_selector},
 };
 

@@ -1,15 +1,11 @@
 //! Serves `ppswctl domains`: lists the managed domains, and sets where their aliases are fetched.
 
+use ppsw_interface::https::Password;
 use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 
-use crate::{
-    context::Context,
-    https::{self, Password},
-    secrets::vault::Purpose,
-    state::Refusal,
-};
+use crate::{context::Context, https, secrets::vault::Purpose, state::Refusal};
 
 /// Lists all domains, or only one.
 pub(super) fn list(
@@ -36,7 +32,7 @@ pub(super) async fn set(
     let password = Password::new(std::mem::take(&mut request.password));
     request.domain = canonical(&request.domain).into_owned();
     let url = https::check(&request)?;
-    password.check()?;
+    https::check_password(&password)?;
     let state = context.state();
     if !state.versions.any() {
         // Fetched aliases change the active version, so there must be one.

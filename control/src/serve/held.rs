@@ -4,16 +4,11 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use ppsw_base::{NodeId, PartitionId, levels::DERIVE_LEVEL};
+use ppsw_interface::{QueueAction, Verb};
 use ppsw_proto::control as pb;
 
 use super::{admin::queue_of, operate, standing::cat_anywhere};
-use crate::{
-    context::Context,
-    state::{
-        operate::{QueueAction, Verb},
-        overview::group_status,
-    },
-};
+use crate::{context::Context, state::overview::group_status};
 
 /// Why an action was not applied to a message, or why this is not known.
 #[derive(Debug, thiserror::Error)]

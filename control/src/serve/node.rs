@@ -10,6 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::BoxStream};
+use ppsw_interface::{DestinationAction, QueueAction};
 use ppsw_proto::control::{self as pb, command::Change, node_server::Node};
 use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status, Streaming};
@@ -19,14 +20,13 @@ use super::{
 };
 use crate::{
     context::{Context, ask::Question as _},
-    hooks::DestinationAction,
     identity, import, limits, outcome, peers,
     pki::{
         self, Peer,
         issue::{self, Caller},
     },
     secrets,
-    state::{BlobHash, operate::QueueAction},
+    state::BlobHash,
     tunnel,
     versions::{edit, impact, prepare, transfer},
 };

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use ppsw_interface::{ActiveRules, Unanswered};
 use ppsw_proto::control as pb;
 use tokio::time::timeout;
 use tonic::{Response, Status};
@@ -13,8 +14,6 @@ use tonic::{Response, Status};
 use crate::{
     context::{Context, ask::Question},
     dial::Client,
-    hooks::Unanswered,
-    state::ActiveRules,
 };
 
 /// How long the command waits for the leaders. It is longer than an election.

@@ -8,6 +8,10 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
 use ppsw_base::NodeId;
+use ppsw_interface::{
+    QueueAction, Verb,
+    filter::{self, Filter},
+};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     limits::LEADER_SILENT_MAX,
@@ -15,15 +19,7 @@ use ppsw_spool::{
 };
 
 use super::pages;
-use crate::{
-    context::Context,
-    scan::scan,
-    state::{
-        filter::{self, Filter},
-        operate::{QueueAction, Verb},
-        unknown::are_down,
-    },
-};
+use crate::{context::Context, scan::scan, state::unknown::are_down};
 
 /// How many messages are changed at once. Each change is a log entry, and they can share a sync.
 const CONCURRENT_MAX: usize = 64;

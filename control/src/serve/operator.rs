@@ -5,13 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use ppsw_base::levels::CONSOLE_LEVEL;
+use ppsw_interface::DestinationAction;
 use ppsw_proto::control as pb;
 use tonic::{Code, Status};
 
 use super::{admin::Service, browse, destination, standing, users, view};
 use crate::{
     context::Context,
-    hooks::{DestinationAction, HookError},
+    hooks::HookError,
     limits,
     pki::Role,
     report::{Destinations, QueueGroups, Traffic},

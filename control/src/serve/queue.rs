@@ -10,6 +10,7 @@ use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::D
 
 use futures::{Stream, StreamExt, future::join_all, stream};
 use ppsw_base::{NodeId, PartitionId, UnixMs};
+use ppsw_interface::{Locks, filter::Filter};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientState};
@@ -23,11 +24,7 @@ use crate::{
     limits,
     listing::item,
     scan::scan,
-    state::{
-        Locks,
-        filter::Filter,
-        overview::{self, Reports},
-    },
+    state::overview::{self, Reports},
 };
 
 /// The ages by which a summary groups messages: just arrived, in the first retries (every 15
@@ -460,7 +457,7 @@ fn earlier_time(a: u64, b: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::filter::tests::message;
+    use ppsw_spool::queue::example::message;
 
     #[test]
     fn summaries_of_nodes_are_added_up() {

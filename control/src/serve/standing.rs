@@ -15,6 +15,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
 use ppsw_base::{MessageId, NodeId, levels::REHEARSAL_LEVEL};
+use ppsw_interface::{
+    QueueAction,
+    filter::{self, Filter, Pattern, comparable},
+};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::queue::BodyReader;
 use prost::Message;
@@ -22,15 +26,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{obeying, queue};
-use crate::{
-    context::Context,
-    limits,
-    state::{
-        filter::{self, Filter, Pattern, comparable},
-        operate::QueueAction,
-    },
-    versions::grace,
-};
+use crate::{context::Context, limits, versions::grace};
 
 /// Longest duration of a standing rule: nobody remembers it after a month.
 const LIFETIME_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
@@ -160,7 +156,9 @@ fn checked_order(
     context: &Context,
 ) -> Result<pb::OperateRequest, Status> {
     let filter = filter::read(order.filter.clone())?;
-    filter::check_filter_supported(&filter, &context.state().settings)
+    context
+        .state()
+        .require_level(filter::level_for(&filter))
         .map_err(Status::failed_precondition)?;
     // The filter is compiled only to find errors in it before it is stored.
     Filter::from_normalised(filter.clone(), context.now())?;

@@ -3,11 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::levels::LOCKS_LEVEL;
+use ppsw_interface::Pattern;
 use ppsw_mail::canonical_user;
 use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 
-use crate::{context::Context, limits, state::Pattern};
+use crate::{context::Context, limits};
 
 /// Longest time after which a lock ends by itself.
 const LOCK_TIME_MAX: Duration = Duration::from_secs(366 * 24 * 3600);

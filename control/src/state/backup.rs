@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use ppsw_base::levels::BACKUP_LEVEL;
+use ppsw_interface::Locks;
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 
-use super::{Locks, Refusal, State, certificates, dkim, value_reply};
+use super::{Refusal, State, certificates, dkim, value_reply};
 
 impl State {
     /// Returns the parts with secrets, which are still encrypted for this cluster.

@@ -1,15 +1,6 @@
-//! Locked users, and the commands for them.
-//!
-//! A lock ends the user's logins at the web pages, and makes their mail wait. It lasts until the
-//! user is unlocked, or until its `until_ms` unless that is 0.
+//! The commands that lock and unlock users.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-
-use ppsw_base::UnixMs;
-use ppsw_mail::{canonical_user, login_key};
+use ppsw_mail::canonical_user;
 use ppsw_proto::control as pb;
 
 use super::{Refusal, State, check_text};
@@ -17,110 +8,6 @@ use crate::limits;
 
 /// The most users that can be locked at once. After a wave of stolen passwords there are hundreds.
 const LOCKS_MAX: usize = 1_000;
-
-/// Locked users by their canonical names. Clones share them.
-#[derive(Clone, Debug, Default)]
-pub struct Locks(Arc<BTreeMap<String, pb::UserLock>>);
-
-impl PartialEq for Locks {
-    fn eq(&self, other: &Self) -> bool {
-        // Each session and each delivery compares the locks, and they are nearly always one map.
-        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
-    }
-}
-
-impl Locks {
-    #[must_use]
-    pub fn new(locks: Vec<pb::UserLock>) -> Self {
-        Self(Arc::new(locks.into_iter().map(|l| (canonical_user(&l.user), l)).collect()))
-    }
-
-    /// Returns the lock of a user. Mail without a user is never locked.
-    #[must_use]
-    pub fn of(&self, user: &str, now: UnixMs) -> Option<&pb::UserLock> {
-        if self.0.is_empty() || user.is_empty() {
-            return None;
-        }
-        if let Some(lock) = self.get_exact(&canonical_user(user), now) {
-            return Some(lock);
-        }
-
-        // The login key is the same for all Unicode spellings of a name.
-        let key = login_key(user);
-        self.get_exact(&key, now).or_else(|| self.find_other_spelling(&key, now))
-    }
-
-    /// Finds a lock whose name is another Unicode spelling of the login key `key`. This needs a
-    /// search, because the keys of the map must stay those that older nodes use.
-    fn find_other_spelling(&self, key: &str, now: UnixMs) -> Option<&pb::UserLock> {
-        for (name, lock) in self.0.iter() {
-            if !name.is_ascii() && is_in_force(lock, now) && login_key(name) == key {
-                return Some(lock);
-            }
-        }
-        None
-    }
-
-    /// Returns the lock that is stored under exactly this name, unless it has ended.
-    fn get_exact(&self, name: &str, now: UnixMs) -> Option<&pb::UserLock> {
-        self.0.get(name).filter(|lock| is_in_force(lock, now))
-    }
-
-    /// Like [`Self::of`], but also tries the other names of the same person.
-    pub fn of_person(
-        &self,
-        user: &str,
-        synonyms: impl FnOnce() -> Vec<String>,
-        now: UnixMs,
-    ) -> Option<&pb::UserLock> {
-        if self.0.is_empty() || user.is_empty() {
-            return None;
-        }
-        self.of(user, now).or_else(|| synonyms().iter().find_map(|name| self.of(name, now)))
-    }
-
-    /// Returns each lock that applies to one of these names, in the order in which [`Self::of`]
-    /// finds them. A name can have several, because each Unicode spelling is stored separately.
-    pub(crate) fn matching(&self, names: &[String], now: UnixMs) -> Vec<pb::UserLock> {
-        // Each lock that is found is removed from a copy, so that the next search finds another.
-        let mut remaining = self.clone();
-        let mut matching = Vec::new();
-        for name in names {
-            while let Some(lock) = remaining.of(name, now).cloned() {
-                Arc::make_mut(&mut remaining.0).remove(&canonical_user(&lock.user));
-                matching.push(lock);
-            }
-        }
-        matching
-    }
-
-    /// Returns the locks that have not ended.
-    pub fn all(&self, now: UnixMs) -> impl Iterator<Item = &pb::UserLock> {
-        self.0.values().filter(move |lock| is_in_force(lock, now))
-    }
-
-    /// Returns all locks, for a checkpoint.
-    pub(crate) fn to_proto(&self) -> Vec<pb::UserLock> {
-        self.0.values().cloned().collect()
-    }
-
-    /// Returns the canonical names of the locked users.
-    #[must_use]
-    pub fn users(&self, now: UnixMs) -> BTreeSet<String> {
-        let in_force = self.0.iter().filter(|(_, lock)| is_in_force(lock, now));
-        in_force.map(|(user, _)| user.clone()).collect()
-    }
-}
-
-/// Explains to operators why mail waits.
-#[must_use]
-pub fn lock_text(lock: &pb::UserLock) -> String {
-    format!("user {} is locked by {}: {}", lock.user, lock.by, lock.reason)
-}
-
-fn is_in_force(lock: &pb::UserLock, now: UnixMs) -> bool {
-    lock.until_ms == 0 || now.0 < lock.until_ms
-}
 
 impl State {
     /// Adds or replaces the lock of a user, and ends their logins. Expired locks are dropped.
@@ -132,28 +19,25 @@ impl State {
             return Err(Refusal::Malformed("the lock is not valid: update ppswctl"));
         }
 
-        let locks = Arc::make_mut(&mut self.locks.0);
-        locks.retain(|_, existing| is_in_force(existing, UnixMs(lock.since_ms)));
         let user = canonical_user(&lock.user);
-        if locks.len() >= LOCKS_MAX && !locks.contains_key(&user) {
+        let now_ms = lock.since_ms;
+        if !self.locks.insert(lock, LOCKS_MAX) {
             return Err(Refusal::TooManyLocks { max: LOCKS_MAX });
         }
-
-        let now_ms = lock.since_ms;
-        locks.insert(user.clone(), lock);
         self.end_all_logins(user, now_ms);
         Ok(())
     }
 
     /// Ends a lock. It is no error if there is none, because commands may be repeated.
     pub(super) fn unlock_user(&mut self, command: &pb::UnlockUser) -> Result<(), Refusal> {
-        Arc::make_mut(&mut self.locks.0).remove(&canonical_user(&command.user));
+        self.locks.remove(&command.user);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use ppsw_base::UnixMs;
     use ppsw_spool::group::Reply;
 
     use super::*;
@@ -171,39 +55,18 @@ mod tests {
         let mut state = State::default();
         assert_eq!(lock(&mut state, "Anna@Bücher.example", 1, 0), Reply::Done);
         assert_eq!(lock(&mut state, "anna@xn--bcher-kva.example", 2, 9), Reply::Done);
-        assert_eq!(state.locks.0.values().map(|lock| lock.since_ms).collect::<Vec<_>>(), [2]);
+        assert_eq!(
+            state.locks.to_proto().iter().map(|lock| lock.since_ms).collect::<Vec<_>>(),
+            [2]
+        );
         assert_eq!(State::from_proto(state.to_proto()).unwrap(), state);
         assert_eq!(lock(&mut state, "bo", 9, 0), Reply::Done);
-        assert_eq!(state.locks.0.keys().collect::<Vec<_>>(), ["bo"], "the first has expired");
+        assert_eq!(Vec::from_iter(state.locks.users(UnixMs(2))), ["bo"], "the first has expired");
         let unlock = |user: &str| Change::UnlockUser(pb::UnlockUser { user: user.to_owned() });
         for _ in 0..2 {
             assert_eq!(state.apply(&encode_command(unlock("BO"))), Reply::Done);
-            assert!(state.locks.0.is_empty());
+            assert!(state.locks.to_proto().is_empty());
         }
-    }
-
-    #[test]
-    fn lock_ends_by_itself() {
-        let lock = |user: &str, until_ms| pb::UserLock {
-            user: user.to_owned(),
-            until_ms,
-            ..pb::UserLock::default()
-        };
-        let locks = Locks::new(vec![lock("Anna", 10), lock("bo", 0)]);
-        let locked = |user: &str, now| locks.of(user, UnixMs(now)).is_some();
-        assert!(locked("anna", 9) && !locked("anna", 10));
-        assert!(locked("BO", u64::MAX) && !locked("", 9) && !locked("b", 9));
-        assert_eq!(locks.users(UnixMs(10)), ["bo".to_owned()].into());
-        assert_eq!(locks.all(UnixMs(9)).count(), 2);
-    }
-
-    #[test]
-    fn lock_covers_all_spellings() {
-        let lock = |user: &str| pb::UserLock { user: user.to_owned(), ..pb::UserLock::default() };
-        let locks = Locks::new(vec![lock("carl"), lock("jo\u{308}rg")]);
-        let locked = |user: &str| locks.of(user, UnixMs(1)).is_some();
-        assert!(locked("C\u{ff41}rl") && locked("Jörg"));
-        assert!(!locked("cárl") && !locked("jorg"));
     }
 
     #[test]

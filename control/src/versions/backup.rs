@@ -19,6 +19,7 @@ use ppsw_base::{
     Review,
     levels::{ACME_LEVEL, BACKUP_LEVEL, SHORT_RSA_LEVEL},
 };
+use ppsw_interface::dkim::short_rsa_bits;
 use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, command::Change};
 use ppsw_spool::limits::ENTRY_BYTES_MAX;
 use prost::Message;
@@ -36,7 +37,6 @@ use crate::{
     limits,
     secrets::{
         certificates,
-        dkim::short_rsa_bits,
         vault::{Purpose, VaultError},
     },
     state::{BlobHash, FileSet, State, is_table_path},

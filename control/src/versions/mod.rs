@@ -47,7 +47,6 @@ use crate::state::State;
 
 pub use active::active_files;
 pub use checks::removes_much;
-pub use grace::{Deferrals, Party, person_of};
 pub use lines::apply_edits;
 pub use manifest::ORIGINAL_PREFIX;
 pub use pb::{LineEdit, TableEdit};

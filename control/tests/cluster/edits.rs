@@ -5,6 +5,7 @@ use ppsw_control::{
     Plane, client,
     versions::{LineEdit, NewLines, Stamp, TableEdit, VersionError},
 };
+use ppsw_interface::Cluster as _;
 use ppsw_proto::control as pb;
 
 use super::{

@@ -6,6 +6,7 @@ use ppsw_control::{
     client::{Credentials, Operator},
     finish_rejoin, join, rejoin,
 };
+use ppsw_interface::Forward as _;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::AttemptOutcome;
 
@@ -63,7 +64,7 @@ async fn queue_outlives_a_removed_node() {
         partial: false,
         obsolete: Vec::new(),
     };
-    cluster.nodes[0].plane.forward_outcome(3, outcome, patience()).await.unwrap();
+    cluster.nodes[0].plane.forward(3, outcome, patience()).await.unwrap();
     until("the partition is retired", async || {
         let known = cluster.status().await.partitions.iter().any(|p| p.id == 3);
         let carried = cluster.nodes[..2].iter().any(|n| n.plane.spool().get(3).is_some());

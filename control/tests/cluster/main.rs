@@ -22,6 +22,7 @@ use ppsw_control::{
     client::{Credentials, Operator},
     join,
 };
+use ppsw_interface::Forward as _;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::AttemptOutcome;
 use tonic::Code;
@@ -102,7 +103,7 @@ async fn drain_survives_a_restart() {
         partial: false,
         obsolete: Vec::new(),
     };
-    cluster.nodes[2].plane.forward_outcome(3, outcome, patience()).await.unwrap();
+    cluster.nodes[2].plane.forward(3, outcome, patience()).await.unwrap();
     assert!(cluster.listed(pb::QueueFilter::default()).await.is_empty());
 
     cluster.nodes[2].plane.shutdown().await;

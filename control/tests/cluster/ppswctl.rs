@@ -3,7 +3,7 @@
 use std::process::Output;
 
 use ppsw_base::{Envelope, Recipient, UnixMs};
-use ppsw_kit::program;
+use ppsw_smtp_kit::program;
 use serde_json::Value;
 use tokio::process::Command;
 

@@ -16,11 +16,12 @@ use futures::stream::BoxStream;
 use ppsw_base::{Envelope, MessageId, PartitionId, Recipient, SystemClock, UnixMs};
 use ppsw_control::{
     CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
-    Plane, PlaneError, PlaneOptions, QueueAction, QueueHooks, SharedStateHooks, StatusHooks,
+    Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks,
     client::{Credentials, Operator},
     init, join,
     versions::Files,
 };
+use ppsw_interface::QueueAction;
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     env::SystemDisk,
@@ -30,7 +31,7 @@ use ppsw_spool::{
 
 /// Returns the time limit for each step of a test.
 pub(crate) fn patience() -> Duration {
-    ppsw_kit::patient(Duration::from_secs(60))
+    ppsw_smtp_kit::patient(Duration::from_secs(60))
 }
 
 #[derive(Default)]

@@ -10,11 +10,11 @@ use ppsw_base::{Clock as _, SystemClock};
 use ppsw_config::NodeConfig;
 use ppsw_control::{Plane, expiry, versions::active_files};
 use ppsw_policy::Configuration;
-use ppsw_shared::{
+use ppsw_smtp::{Certificates, Rules};
+use ppsw_soft_state::{
     grace::{CurrentGrace, Grace},
     refresh::Refresher,
 };
-use ppsw_smtp::{Certificates, Rules};
 use tokio::sync::watch;
 
 use super::{
@@ -89,7 +89,7 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
 async fn load_own_directory(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     let directory = config.config.clone();
     let load = move || {
-        let configuration = Configuration::load(&directory)?;
+        let configuration = ppsw_policy_dir::load(&directory)?;
         // A directory has no `--allow-open-relay`, and open rules may be intended where strangers
         // cannot connect. The node's status warns of them.
         configuration.allow_open_relay(configuration.has_open_rules());
@@ -109,7 +109,7 @@ async fn load_own_directory(config: &NodeConfig) -> Result<Arc<Configuration>, F
 fn last_configuration(config: &NodeConfig) -> std::io::Result<Option<Arc<Configuration>>> {
     Ok(match active_files(&config.data)? {
         Some(files) => Configuration::from_files(&files).ok(),
-        None => Configuration::load(&config.config).ok(),
+        None => ppsw_policy_dir::load(&config.config).ok(),
     })
 }
 

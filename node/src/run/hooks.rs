@@ -28,16 +28,17 @@ use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock, UnixMs};
 use ppsw_client::callout::CalloutClient;
 use ppsw_config::Sources;
 use ppsw_control::{
-    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DestinationAction,
-    DiagnosticHooks, DrainHooks, DryRun, GracePeriod,
+    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks,
+    DrainHooks, DryRun, GracePeriod,
     HookError::{self, Invalid, Refused, Starting},
-    QueueAction, QueueHooks, SharedStateHooks, StatusHooks, Unanswered, Unconfigured,
-    flow::Waiting,
+    QueueHooks, SharedStateHooks, StatusHooks, Unconfigured,
     versions::Files,
 };
-use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
+use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions, suspects::Suspects};
 use ppsw_dial::Dialer;
 use ppsw_dns::Resolver;
+use ppsw_dns_check::DnsChecker;
+use ppsw_interface::{DestinationAction, QueueAction, Unanswered, flow::Waiting};
 use ppsw_list_server::{
     Lists,
     expiry::{hold_grace_until, hold_limit},
@@ -45,8 +46,8 @@ use ppsw_list_server::{
 use ppsw_observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
-use ppsw_provision::{dns::DnsChecker, domains::Domains};
-use ppsw_shared::{
+use ppsw_smtp::FrontEnd;
+use ppsw_soft_state::{
     batv::BatvSenders,
     broadcast::Broadcast,
     grace::{CurrentGrace, GRACE_CLAUSE, Period},
@@ -56,9 +57,9 @@ use ppsw_shared::{
     tickets::Tickets,
     traffic::Traffic,
 };
-use ppsw_smtp::FrontEnd;
 use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage, Selected};
-use ppsw_sys::{blocking, contain::Suspects};
+use ppsw_sys::blocking;
+use ppsw_table_sources::domains::Domains;
 
 use super::{
     entrance::Entrance,
@@ -82,7 +83,7 @@ pub(super) struct Services {
     pub(super) callouts: Arc<CalloutClient>,
     pub(super) dns_checker: DnsChecker,
     pub(super) broadcast: Arc<Broadcast>,
-    pub(super) site: ppsw_manage::Site,
+    pub(super) site: ppsw_web::Site,
     pub(super) programs: Programs,
     pub(super) traffic: Arc<Traffic>,
 }
@@ -425,12 +426,12 @@ impl ConfigurationHooks for Hooks {
     /// have.
     async fn unclear_records(&self) -> Vec<String> {
         let Some(running) = self.live.running() else { return Vec::new() };
-        ppsw_manage::abridged(blocking::drive(async move { running.unclear_records() }).await)
+        ppsw_web::abridged(blocking::drive(async move { running.unclear_records() }).await)
     }
 
     async fn show_user(&self, user: String) -> Result<String, HookError> {
         let site = self.started()?.site.clone();
-        blocking::drive(async move { ppsw_manage::show_user(&site, &user).await }).await
+        blocking::drive(async move { ppsw_web::show_user(&site, &user).await }).await
     }
 
     async fn change_user(
@@ -439,7 +440,7 @@ impl ConfigurationHooks for Hooks {
         request: pb::ChangeUserRequest,
     ) -> Result<pb::ChangeUserReply, HookError> {
         let site = self.started()?.site.clone();
-        blocking::drive(async move { ppsw_manage::change_user(&site, &by, request).await }).await
+        blocking::drive(async move { ppsw_web::change_user(&site, &by, request).await }).await
     }
 
     fn personalities(&self) -> Vec<String> {
@@ -490,7 +491,7 @@ impl ConfigurationHooks for Hooks {
     }
 
     fn trim_history(&self, history: Bytes, now: UnixMs) -> Bytes {
-        ppsw_manage::trim_history(&String::from_utf8_lossy(&history), now.0).into()
+        ppsw_web::trim_history(&String::from_utf8_lossy(&history), now.0).into()
     }
 
     fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError> {

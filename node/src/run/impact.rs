@@ -12,8 +12,10 @@ use std::{
 
 use ppsw_base::{Clock as _, SystemClock, UnixMs};
 use ppsw_client::reply::printable;
-use ppsw_control::{limits::IMPACT_ADDRESSES_MAX, versions::person_of};
+use ppsw_control::limits::IMPACT_ADDRESSES_MAX;
 use ppsw_deliver::traits::{context_of, recipients_of};
+use ppsw_interface::deferrals::person_of;
+use ppsw_log_search::{Place, Since, newest_lines};
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::{
     Configuration,
@@ -21,7 +23,6 @@ use ppsw_policy::{
     route::{MessageContext, QueuedRecipient},
 };
 use ppsw_proto::control as pb;
-use ppsw_search::{Place, Since, newest_lines};
 use ppsw_spool::queue::Partition;
 use serde::Deserialize;
 

@@ -25,9 +25,8 @@ use tracing_subscriber::{
 /// Default of `PPSWD_LOG`.
 const DEFAULT_LEVELS: &str = "info,openraft=warn,h2=warn,hickory_server=warn";
 
-/// Pairs of a module path up to version 0.5.0 and the crate that has replaced the module.
-/// `PPSWD_LOG` may still use the old paths.
-const FORMER_MODULES: [(&str, &str); 12] = [
+/// Pairs of a module path up to version 0.5.0 and its path in 0.6.0.
+const MOVED_IN_0_6: [(&str, &str); 12] = [
     ("ppsw_node::auth", "ppsw_signing"),
     ("ppsw_node::client", "ppsw_client"),
     ("ppsw_node::config", "ppsw_config"),
@@ -42,8 +41,40 @@ const FORMER_MODULES: [(&str, &str); 12] = [
     ("ppsw_node::tools", "ppsw_tools"),
 ];
 
-/// Reads the value of `PPSWD_LOG`. A level for a former module also applies to its crate.
+/// Pairs of a module path in version 0.6.0 and its path today.
+const MOVED_IN_0_7: [(&str, &str); 22] = [
+    ("ppsw_manage", "ppsw_web"),
+    ("ppsw_observe::agent_check", "ppsw_status::agent_check"),
+    ("ppsw_observe::http", "ppsw_status"),
+    ("ppsw_provision::certificates", "ppsw_acme"),
+    ("ppsw_provision::command", "ppsw_sys::command"),
+    ("ppsw_provision::dns", "ppsw_dns_check"),
+    ("ppsw_provision::domains", "ppsw_table_sources::domains"),
+    ("ppsw_provision::table_sources", "ppsw_table_sources::commands"),
+    ("ppsw_provision::web", "ppsw_node::run::pages"),
+    ("ppsw_search", "ppsw_log_search"),
+    ("ppsw_shared", "ppsw_soft_state"),
+    ("ppsw_signing", "ppsw_sign_and_verify"),
+    ("ppsw_signing::secrets", "ppsw_node::run::secrets"),
+    ("ppsw_signing::sign::records", "ppsw_dns_check::new_keys"),
+    ("ppsw_sys::contain::suspects", "ppsw_deliver::suspects"),
+    ("ppsw_tools::container", "ppsw_setup::container"),
+    ("ppsw_tools::dev", "ppsw_demo"),
+    ("ppsw_tools::explode", "ppsw_sendmail::explode"),
+    ("ppsw_tools::runner", "ppsw_node::runner"),
+    ("ppsw_tools::salvage", "ppsw_node::salvage"),
+    ("ppsw_tools::sendmail", "ppsw_sendmail"),
+    ("ppsw_tools::setup", "ppsw_setup"),
+];
+
+/// Reads the value of `PPSWD_LOG`, which may still use the module paths of earlier versions.
 fn parse_filter(levels: &str) -> Option<EnvFilter> {
+    let levels = with_new_paths(levels, &MOVED_IN_0_6);
+    EnvFilter::try_new(with_new_paths(&levels, &MOVED_IN_0_7)).ok()
+}
+
+/// Adds directives by which the level for a former module also applies to its successor.
+fn with_new_paths(levels: &str, moved: &[(&str, &str)]) -> String {
     // These are the directives that a crate inherits from a prefix of its former module path, each
     // with the length of that prefix.
     let mut inherited = Vec::new();
@@ -51,7 +82,7 @@ fn parse_filter(levels: &str) -> Option<EnvFilter> {
     for directive in levels.split(',') {
         let end = directive.find(['=', '[']).unwrap_or(directive.len());
         let (target, level) = directive.split_at(end);
-        for (module, crate_name) in FORMER_MODULES {
+        for (module, crate_name) in moved {
             if let Some(suffix) = directive.strip_prefix(module) {
                 directives.push(format!("{crate_name}{suffix}"));
             } else if !crate_name.starts_with(target) && module.starts_with(target) {
@@ -65,8 +96,7 @@ fn parse_filter(levels: &str) -> Option<EnvFilter> {
     // The last directive for a crate counts, so those for the shortest prefixes come first.
     inherited.sort_by_key(|(length, _)| *length);
     let inherited = inherited.into_iter().map(|(_, directive)| directive);
-    let all = Vec::from_iter(inherited.chain(directives));
-    EnvFilter::try_new(all.join(",")).ok()
+    Vec::from_iter(inherited.chain(directives)).join(",")
 }
 
 /// Starts logging.
@@ -207,6 +237,19 @@ mod tests {
         assert_eq!(shows_debug("info,ppsw_node::smtp::proxy=debug"), [false, false]);
         assert_eq!(shows_debug("ppsw_node::smtp=info,ppsw_node=debug"), [true, false]);
         assert_eq!(shows_debug("ppsw_smtp=info,ppsw_node=debug"), [true, false]);
+    }
+
+    #[test]
+    fn level_follows_a_module_through_two_moves() {
+        let shows_acme = |levels| {
+            let subscriber = registry().with(parse_filter(levels).unwrap());
+            let is_enabled = || tracing::enabled!(target: "ppsw_acme::renewal", Level::DEBUG);
+            tracing::subscriber::with_default(subscriber, is_enabled)
+        };
+        assert!(shows_acme("info,ppsw_provision::certificates::renewal=debug"));
+        assert!(shows_acme("info,ppsw_provision=debug"));
+        assert!(shows_acme("info,ppsw_node::manage=debug"));
+        assert!(!shows_acme("info,ppsw_provision::dns=debug"));
     }
 
     #[test]

@@ -8,12 +8,10 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_base::SystemClock;
 use ppsw_config::{LogFormat, NodeConfig};
-use ppsw_control::{Plane, Unanswered};
+use ppsw_control::Plane;
 use ppsw_deliver::Deliverer;
-use ppsw_observe::{
-    http,
-    maillog::{Format, MailLog},
-};
+use ppsw_interface::{Cluster as _, Unanswered};
+use ppsw_observe::maillog::{Format, MailLog};
 use ppsw_policy::route::own;
 use ppsw_smtp::{Deleted, FrontEnd};
 use ppsw_spool::log::SpaceLimits;
@@ -44,8 +42,8 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
     machine::wait_for_addresses(&config).await?;
     let dialer = start::dialer(&config);
-    let metrics = http::install_metrics()?;
-    ppsw_observe::metrics::describe();
+    let metrics = ppsw_status::install_metrics()?;
+    ppsw_status::describe_metrics();
     // Routing needs to know which addresses lead back to this process.
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
     let dns = start::resolver(&config)?;
@@ -58,7 +56,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let mut tasks = Tasks::default();
     // The other nodes must hear of the suspects at once. With this node's vote, one of them may be
     // elected and try the very message that has crashed this node.
-    tasks.spawn(hooks.suspects.clone().share(plane.clone(), Arc::new(SystemClock)));
+    tasks.spawn(hooks.suspects.clone().share(Arc::new(plane.clone()), Arc::new(SystemClock)));
     set_spool_limits(&config, &plane);
 
     let configuration = configured(&config, &plane, &hooks.live).await;

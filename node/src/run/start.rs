@@ -21,7 +21,6 @@ use ppsw_client::{
     via::ClusterConnector,
 };
 use ppsw_config::NodeConfig;
-use ppsw_control::flow::FlowRecords;
 use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
 use ppsw_deliver::{
     Deliverer, DeliveryDeps, Programs,
@@ -32,26 +31,22 @@ use ppsw_deliver::{
     traits::ConfiguredRouter,
 };
 use ppsw_dns::Resolver;
+use ppsw_dns_check::{Addresses, DnsChecker, check_daily};
 use ppsw_filter::Filters;
+use ppsw_interface::{Cluster as _, flow::FlowRecords};
 use ppsw_list_server::{ListDeps, expiry::Expiry};
+use ppsw_log_search::History;
 use ppsw_observe::{
     history::HistoryWriter,
-    http,
     maillog::MailLog,
     otlp::{self, Spans},
     search::Searcher,
 };
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients, tokens::TokenKeys};
 use ppsw_proto::control as pb;
-use ppsw_provision::{
-    certificates,
-    dns::{Addresses, DnsChecker, check_daily},
-    domains::{self, Domains},
-    table_sources::Sources,
-    web,
-};
-use ppsw_search::History;
-use ppsw_shared::{
+use ppsw_sign_and_verify::sign;
+use ppsw_smtp::{Activity, Certificates, FrontEnd};
+use ppsw_soft_state::{
     broadcast::{Broadcast, Topic},
     cache::{Persistent, StateCache},
     rate_file::RateFile,
@@ -59,10 +54,12 @@ use ppsw_shared::{
     refresh::Refresher,
     traffic::Traffic,
 };
-use ppsw_signing::{secrets, sign};
-use ppsw_smtp::{Activity, Certificates, FrontEnd};
 use ppsw_spool::queue::Spool;
 use ppsw_sys::{contain, load::Load};
+use ppsw_table_sources::{
+    commands::Sources,
+    domains::{self, Domains},
+};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
@@ -73,6 +70,7 @@ use super::{
     hooks::{Hooks, Services},
     https,
     load_metrics::NodeLoad,
+    pages, secrets,
 };
 
 /// Directory below `data` for the state cache, which keeps counters and cached answers across
@@ -176,7 +174,7 @@ pub(super) fn telemetry(
     let Some(collector) = &config.otlp else { return Ok(Spans::default()) };
     let node = otlp::Node { number: plane.node(), name: &config.name };
     let metrics = metrics.clone();
-    let read_metrics = Box::new(move || http::metrics_text(&metrics));
+    let read_metrics = Box::new(move || ppsw_status::metrics_text(&metrics));
     Ok(otlp::start(collector, Arc::clone(dialer) as _, node, Arc::new(SystemClock), read_metrics)?)
 }
 
@@ -267,7 +265,11 @@ impl Node<'_> {
             // Other nodes must not offer a way out of the sandbox.
             self.dialer.clone()
         } else {
-            Arc::new(ClusterConnector::new(self.plane.clone(), find_key, has_certificates))
+            Arc::new(ClusterConnector::new(
+                Arc::new(self.plane.clone()),
+                find_key,
+                has_certificates,
+            ))
         };
 
         let token_fetcher = Arc::new(web.clone().for_policies().for_services());
@@ -293,7 +295,7 @@ impl Node<'_> {
         let page_keys = TokenKeys::default();
         let return_paths = self.hooks.live.return_paths();
         tasks.spawn(secrets::follow(self.plane.clone(), sender, return_paths, page_keys.clone()));
-        tasks.spawn(sign::watch_records(self.plane.clone(), self.dns.clone()));
+        tasks.spawn(ppsw_dns_check::watch_records(self.plane.clone(), self.dns.clone()));
         (keys, page_keys)
     }
 
@@ -311,7 +313,7 @@ impl Node<'_> {
             .with_retry(config.retry.as_ref())
             .with_grace(hooks.grace.clone())
             .with_sending_host(host)
-            .with_refresher(Refresher::new(plane.clone(), self.configuration.clone()))
+            .with_refresher(Refresher::new(Arc::new(plane.clone()), self.configuration.clone()))
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_batv_senders(hooks.tagged.clone());
         let deps = DeliveryDeps {
@@ -377,7 +379,7 @@ impl Node<'_> {
             stamp_key: ppsw_policy::transaction::StampKey::new(&self.plane.cluster_id()),
             host_name: self.host_name(),
             rules: Arc::new(CurrentRules {
-                refresher: Refresher::new(plane.clone(), self.configuration.clone()),
+                refresher: Refresher::new(Arc::new(plane.clone()), self.configuration.clone()),
                 configuration: self.configuration.clone(),
                 grace: self.hooks.grace.clone(),
             }),
@@ -412,7 +414,7 @@ impl Node<'_> {
             },
             clock: Arc::new(SystemClock),
             tagged: self.hooks.tagged.clone(),
-            dmarc_results: ppsw_shared::daily::DailyCounts::of_dmarc(),
+            dmarc_results: ppsw_soft_state::daily::DailyCounts::of_dmarc(),
             activity: Activity::new(self.hooks.tickets.clone()),
             tracer: self.hooks.tracer.clone(),
         })
@@ -478,16 +480,16 @@ impl Node<'_> {
         let plane = self.plane;
         let configuration = Arc::clone(&self.configuration.borrow());
         let task_certificates = presented.clone();
-        tasks.spawn(certificates::follow(plane.clone(), presented.clone(), move || {
+        tasks.spawn(ppsw_acme::follow(plane.clone(), presented.clone(), move || {
             warn_of_certificates(&configuration, &task_certificates);
             loaded_sender.send_replace(true);
         }));
 
-        let web = Arc::new(web.with_limits(certificates::FETCH).for_services());
+        let web = Arc::new(web.with_limits(ppsw_acme::FETCH).for_services());
         // The "suggestions" are the renewal windows that CAs publish for their certificates.
-        tasks.spawn(certificates::follow_suggestions(plane.clone(), web.clone()));
-        tasks.spawn(certificates::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
-        tasks.spawn(certificates::activate(plane.clone(), self.dns.clone(), presented.clone()));
+        tasks.spawn(ppsw_acme::follow_suggestions(plane.clone(), web.clone()));
+        tasks.spawn(ppsw_acme::renew(plane.clone(), web, self.config.acme_dns_command.clone()));
+        tasks.spawn(ppsw_acme::activate(plane.clone(), self.dns.clone(), presented.clone()));
     }
 
     /// Loads the state cache, and then exchanges with the other nodes the state that Raft does not
@@ -550,7 +552,7 @@ impl Node<'_> {
             task_cache.load().await;
             tokio::join!(task_cache.upkeep(), task_broadcast.run(&plane));
         });
-        tasks.spawn(rates::share(front.eval_context.rates.clone(), self.plane.clone()));
+        tasks.spawn(rates::share(front.eval_context.rates.clone(), Arc::new(self.plane.clone())));
         (cache, broadcast)
     }
 
@@ -577,7 +579,7 @@ impl Node<'_> {
     fn start_reports(&self, front: &FrontEnd, outgoing: &Outgoing, tasks: &mut Tasks) {
         let reporter = Reporter {
             sessions: self.hooks.tls_sessions.clone(),
-            plane: self.plane.clone(),
+            cluster: Arc::new(self.plane.clone()),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
             sts: outgoing.sts.clone(),
@@ -589,7 +591,7 @@ impl Node<'_> {
 
         let reporter = ppsw_deliver::reports::dmarc::DmarcReporter {
             results: front.dmarc_results.clone(),
-            plane: self.plane.clone(),
+            cluster: Arc::new(self.plane.clone()),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
             mail: self.own_mail(),
@@ -631,8 +633,8 @@ impl Node<'_> {
         page_keys: TokenKeys,
         web: HttpsFetcher,
         tasks: &mut Tasks,
-    ) -> Result<web::Pages, Failure> {
-        let deps = web::WebDeps {
+    ) -> Result<pages::Pages, Failure> {
+        let deps = pages::WebDeps {
             plane: self.plane.clone(),
             front: front.clone(),
             configuration: self.configuration.clone(),
@@ -644,7 +646,7 @@ impl Node<'_> {
         };
         let configuration = self.configuration.clone();
         self.hooks.searcher.keep_index(move || configuration.borrow().has_mail_search())?;
-        let pages = web::pages(self.config, deps)?;
+        let pages = pages::pages(self.config, deps)?;
         tasks.spawn(pages.upkeep(self.plane.clone()));
         self.hooks.lists.start(ListDeps {
             plane: self.plane.clone(),

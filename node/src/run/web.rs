@@ -3,13 +3,8 @@
 use std::sync::Arc;
 
 use axum::{Router, http::StatusCode, routing::get};
-use ppsw_observe::{
-    agent_check,
-    http::{self, ProxyHeader},
-    readiness::Readiness,
-};
-use ppsw_provision::certificates;
 use ppsw_smtp::{Certificates, FrontEnd};
+use ppsw_status::{ProxyHeader, agent_check, readiness::Readiness};
 use tokio::sync::watch;
 
 use super::{
@@ -28,7 +23,7 @@ impl Node<'_> {
     ) -> Result<Servers, Failure> {
         let presented = front.certificates.clone();
         let mta_sts = WebServer {
-            router: certificates::mta_sts(self.configuration.clone()),
+            router: ppsw_acme::mta_sts(self.configuration.clone()),
             tls: Some(Arc::new(move || presented.web_by_name())),
         };
         let pages = match self.config.manage.address {
@@ -37,7 +32,7 @@ impl Node<'_> {
             }
             _ => None,
         };
-        let acme = WebServer { router: certificates::challenges(self.plane), tls: None };
+        let acme = WebServer { router: ppsw_acme::challenges(self.plane), tls: None };
         Ok(Servers { front: Arc::clone(front), has_certificates, acme, pages, mta_sts })
     }
 
@@ -56,7 +51,7 @@ impl Node<'_> {
             );
         }
         let router = if self.config.mta_sts_https == self.config.manage.address {
-            pages.merge(certificates::mta_sts(self.configuration.clone()))
+            pages.merge(ppsw_acme::mta_sts(self.configuration.clone()))
         } else {
             pages
         };
@@ -79,7 +74,13 @@ impl Node<'_> {
             ("manage.address", config.manage.address, servers.pages),
         ] {
             if let Some((address, WebServer { router, tls })) = address.zip(server) {
-                tasks.serve(http::serve_setting(setting, address, ProxyHeader::Never, tls, router));
+                tasks.serve(ppsw_status::serve_setting(
+                    setting,
+                    address,
+                    ProxyHeader::Never,
+                    tls,
+                    router,
+                ));
             }
         }
 
@@ -92,14 +93,20 @@ impl Node<'_> {
         if config.manage.address == Some(config.http) {
             router = router.merge(pages);
         }
-        tasks.serve(http::serve_setting("http", config.http, ProxyHeader::Skipped, None, router));
-        tasks.spawn(http::upkeep(self.metrics.clone()));
+        tasks.serve(ppsw_status::serve_setting(
+            "http",
+            config.http,
+            ProxyHeader::Skipped,
+            None,
+            router,
+        ));
+        tasks.spawn(ppsw_status::upkeep(self.metrics.clone()));
     }
 
     /// Returns the routes for balancers and monitoring.
     fn status_router(&self, ready: Readiness, entrance: Arc<Entrance>) -> Router {
         let plane = self.plane.clone();
-        let views: http::Views = Arc::new(move || {
+        let views: ppsw_status::Views = Arc::new(move || {
             let plane = plane.clone();
             Box::pin(async move { plane.view().await })
         });
@@ -107,8 +114,8 @@ impl Node<'_> {
             let unknown = "the control group has not answered yet\n";
             entrance.service_addresses().ok_or((StatusCode::SERVICE_UNAVAILABLE, unknown))
         });
-        http::router(self.metrics.clone(), ready, views)
+        ppsw_status::router(self.metrics.clone(), ready, views)
             .route("/service-addresses", service_addresses)
-            .merge(certificates::challenges(self.plane))
+            .merge(ppsw_acme::challenges(self.plane))
     }
 }

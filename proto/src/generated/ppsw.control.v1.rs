@@ -2984,7 +2984,7 @@ pub struct TrafficSample {
     #[prost(uint64, tag = "7")]
     pub queued: u64,
 }
-/// A node's demand for a destination with limits (node/deliver/src/scheduling/destinations/sharing.rs).
+/// A node's demand for a destination with limits (node/mail-path/deliver/src/scheduling/destinations/sharing.rs).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PaceNews {
     #[prost(string, tag = "1")]

@@ -6,6 +6,8 @@ mod carry;
 mod checkpoint;
 mod derive;
 mod entry;
+#[cfg(any(test, feature = "simulation"))]
+pub mod example;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
 mod history;
@@ -32,6 +34,7 @@ mod replica;
 mod retention;
 mod salvage;
 mod so_far;
+mod source;
 mod spool;
 mod unconfirmed;
 mod upkeep;
@@ -61,6 +64,7 @@ pub use replica::Replica;
 pub use retention::{LogReport, PinReason, PinnedRange};
 pub use salvage::{Damage, Salvage, Salvaged};
 pub use so_far::PartialBody;
+pub use source::BodySource;
 pub use spool::{Spool, SpoolOptions};
 pub use unconfirmed::Unconfirmed;
 pub use waits::{FinalAddress, Schedule, Wait};

@@ -14,7 +14,7 @@ const KNOT: &str = "/usr/sbin/knotd";
 pub(super) const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(131, 111, 8, 42));
 
 /// DNS data of the golden cases.
-const WORLD: &str = include_str!("../../../node/policy/src/golden/world.zone");
+const WORLD: &str = include_str!("../../../node/rules/policy/src/golden/world.zone");
 /// Beginning of a line that marks a zone whose servers are broken.
 const BROKEN: &str = "; SERVFAIL ";
 

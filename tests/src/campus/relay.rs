@@ -27,7 +27,7 @@ pub const PASSWORD: &str = "Ask-The-Postmaster-2005";
 const HASH: &str = "$6$ppswcampus$UDYbGNAAbmb4BVBg509i7lYmPPdLnRwJjanoH7T/8lEW9FUPU3XBZtmRsIhw6f77ywo9/oT.m7AdWOo./fTKu0";
 
 /// Aliases that cannot be pushed any more, but that the golden routes contain.
-const STORED: &str = include_str!("../../../node/policy/src/route/golden/hills-aliases");
+const STORED: &str = include_str!("../../../node/rules/policy/src/route/golden/hills-aliases");
 
 pub(super) struct Relay {
     dir: PathBuf,

@@ -1,5 +1,5 @@
 //! A message that triggers a bug costs that message some delay, and not the cluster. The bugs are
-//! those of node/sys/src/contain/faults.rs, and a program that kills its node.
+//! those of node/mail-path/sys/src/contain/faults.rs, and a program that kills its node.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Tests the golden routes of `deploy/cambridge` (`node/policy/src/route/golden`) on a real node:
+//! Tests the golden routes of `deploy/cambridge` (`node/rules/policy/src/route/golden`) on a real node:
 //! `ppswctl route` must report them, and mail must arrive there with the expected envelope. Needs
 //! root.
 
@@ -21,8 +21,8 @@ use ppsw_tests::{
 };
 use serde_json::Value;
 
-const CASES: &str = include_str!("../../../node/policy/src/route/golden/cambridge.txt");
-const WORLD: &str = include_str!("../../../node/policy/src/route/golden/world.txt");
+const CASES: &str = include_str!("../../../node/rules/policy/src/route/golden/cambridge.txt");
+const WORLD: &str = include_str!("../../../node/rules/policy/src/route/golden/world.txt");
 
 /// Sender for cases without one. The null sender is not used, because some routes treat bounces
 /// differently.

@@ -191,7 +191,8 @@ fn scripts_end_before_their_caller_times_out() {
     assert!(probe.contains("periodSeconds: 5\n            failureThreshold: 120\n"), "{probe}");
     // The last attempt may take 30 s longer.
     assert!(
-        number("node/tools/src/container/membership.rs", "JOIN_LIMIT_SECONDS: u32 = ") + 30
+        number("node/programs/setup/src/container/membership.rs", "JOIN_LIMIT_SECONDS: u32 = ")
+            + 30
             < 5 * 120
     );
 }

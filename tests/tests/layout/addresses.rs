@@ -5,15 +5,15 @@ use super::{CRATES, Crate, fs, without_tests};
 /// Files besides that of `AddrSpec` that may search for `@`, with the number of searches.
 const ALLOWED: [(&str, usize); 3] = [
     // It looks for anything like a domain in a `From` field that cannot be parsed.
-    ("node/mail/src/message/authors.rs", 1),
+    ("node/rules/mail/src/message/authors.rs", 1),
     // It reads a search pattern.
-    ("node/search/src/needle.rs", 1),
+    ("node/mail-path/log-search/src/needle.rs", 1),
     // It finds the addresses in raw lines of the log, because parsing each line would be too slow.
-    ("node/search/src/token.rs", 2),
+    ("node/mail-path/log-search/src/token.rs", 2),
 ];
 
 /// Crates that check ppswitch, and therefore share no code with it.
-const INDEPENDENT: [&str; 3] = ["tests/kit", "tests", "chaos"];
+const INDEPENDENT: [&str; 3] = ["node/programs/smtp-kit", "tests", "chaos"];
 
 /// Counts the calls that split a text at `@` or search for its position, except in tests.
 fn searches(source: &str) -> usize {

@@ -10,7 +10,7 @@ use aws_lc_rs::{
     signature::{RSA_PKCS1_SHA256, RsaKeyPair},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ppsw_auth::{
+use ppsw_sender_auth::{
     BodyHashes, Family, Hashes, Lookup, LookupError,
     arc::{self, ChainResult},
     dkim::{self, DkimResult, Key},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use ppsw_base::MutexExt as _;
-use ppsw_kit::{Client, patient};
+use ppsw_smtp_kit::{Client, patient};
 
 use super::{
     HarnessError, Run,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ppsw_base::MutexExt as _;
-use ppsw_kit::server::Connection;
+use ppsw_smtp_kit::server::Connection;
 use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 use tokio::{
     net::{TcpListener, TcpStream},

@@ -1,7 +1,7 @@
 //! The command line of `ppswctl log`.
 
 use clap::Args as ClapArgs;
-use ppsw_control::Pattern;
+use ppsw_interface::Pattern;
 
 use crate::age::{self, Time};
 

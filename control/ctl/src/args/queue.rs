@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
-use ppsw_control::{Cause, Pattern};
+use ppsw_interface::{Cause, Pattern};
 
 use crate::age;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, builder::NonEmptyStringValueParser as NonEmpty};
-use ppsw_control::Pattern;
+use ppsw_interface::Pattern;
 
 use crate::age;
 

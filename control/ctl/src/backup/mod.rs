@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, fmt, path::Path};
 
 use bytes::Bytes;
 use ppsw_control::{client, limits, report::Time, write_secret_file};
-use ppsw_policy::files;
 use ppsw_proto::control::{self as pb, activate_reply::Result as RestoreOutcome};
+use ppsw_sys::files;
 use prost::Message as _;
 use serde::Serialize;
 use zeroize::Zeroizing;

@@ -10,8 +10,8 @@ use std::{collections::BTreeSet, fmt, time::Duration};
 
 use ppsw_base::levels::REHEARSAL_LEVEL;
 use ppsw_control::{state::require_level, unknown_partitions};
+use ppsw_log_search::{Collected, End as Outcome, Event, MessageHistory};
 use ppsw_proto::control::MailLogQuery;
-use ppsw_search::{Collected, End as Outcome, Event, MessageHistory};
 use serde::Serialize;
 use tokio::time::sleep;
 use tonic::Code;

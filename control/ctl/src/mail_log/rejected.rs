@@ -1,11 +1,11 @@
 //! Shows refusals in SMTP sessions, with the rules that have caused them.
 
-use ppsw_mail::message::clean;
-use ppsw_policy::POLICY;
-use ppsw_search::{
+use ppsw_log_search::{
     Event, Kind,
     story::{addresses, origin},
 };
+use ppsw_mail::message::clean;
+use ppsw_policy::POLICY;
 use serde::Serialize;
 
 use super::{DeliveryState, Entry, Message, Recipient, text::short_time};

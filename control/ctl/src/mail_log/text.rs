@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use ppsw_mail::message::clean;
-use ppsw_policy::lists::TRANSPORT as LIST_TRANSPORT;
-use ppsw_search::{
+use ppsw_log_search::{
     MessageHistory, State,
     story::{answer, timeline},
 };
+use ppsw_mail::message::clean;
+use ppsw_policy::lists::TRANSPORT as LIST_TRANSPORT;
 
 /// The most events that are shown for one message. A message to a mailing list can have thousands.
 const LINES_MAX: usize = 30;

@@ -10,10 +10,10 @@
 use std::sync::{Arc, Mutex};
 
 use ppsw_base::{MutexExt as _, UnixMs};
+use ppsw_interface::deferrals::Deferrals;
 use ppsw_proto::control as pb;
 use tokio::sync::Notify;
 
-use super::Deferrals;
 use crate::{
     hooks::{Compiled, GracePeriod, NodeHooks},
     state::{State, replaced::span_of},

@@ -8,7 +8,6 @@
 //! them, and [`deferrals`] notes whether the deferred mail looks like a mistake.
 
 pub(crate) mod baselines;
-mod deferrals;
 pub(crate) mod loader;
 pub(super) mod sampled;
 
@@ -19,7 +18,6 @@ use ppsw_base::{NodeId, UnixMs, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::time::sleep;
 
-pub use self::deferrals::{Deferrals, Party, person_of};
 use super::{
     VersionError,
     files::{self, ActiveFiles},

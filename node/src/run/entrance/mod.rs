@@ -16,9 +16,10 @@ use std::{
 use ppsw_base::MutexExt as _;
 use ppsw_config::NodeConfig;
 use ppsw_control::{Announcement, Plane, state::Balancer};
-use ppsw_observe::{proxies::contains, readiness::Question};
+use ppsw_observe::proxies::contains;
 use ppsw_policy::{Configuration, Service};
 use ppsw_proto::control::{self as pb, BalancerKind, refused_proxy::Refusal};
+use ppsw_status::readiness::Question;
 use ppsw_sys::net::{self, BindError};
 use tokio::{
     sync::watch,

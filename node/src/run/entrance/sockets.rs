@@ -5,8 +5,8 @@ use std::{net::SocketAddr, sync::Arc};
 use axum::Router;
 use futures::{FutureExt as _, future::BoxFuture};
 use ppsw_config::ListenerConfig;
-use ppsw_observe::http::{self, ProxyHeader, Tls};
 use ppsw_smtp::{FrontEnd, Listener};
+use ppsw_status::{ProxyHeader, Tls};
 use ppsw_sys::{
     gate::Gate,
     net::{self, BindError},
@@ -77,7 +77,8 @@ impl Servers {
         } else {
             ProxyHeader::Never
         };
-        let serve = http::serve_socket(listening, header, web.tls.clone(), web.router.clone());
+        let serve =
+            ppsw_status::serve_socket(listening, header, web.tls.clone(), web.router.clone());
         Ok(Opened { serve: serve.boxed(), gate: None })
     }
 

@@ -19,9 +19,8 @@ use async_trait::async_trait;
 use bytes::BytesMut;
 use metrics::NoopRecorder;
 use ppsw_base::{Envelope, MessageId, MutexExt as _};
-use ppsw_client::dot::DotStuffer;
 use ppsw_control::DryRun;
-use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
+use ppsw_mail::smtp::{command::chunk_size, dot::DotStuffer, reply::Reply};
 use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
     Answer, CalloutRequest, Callouts, Configuration, Connection, Decision, EvaluationContext,
@@ -118,7 +117,7 @@ fn simulated_front_end(
         supports: Arc::clone(&front.supports),
         clock: Arc::clone(&front.clock),
         tagged: front.tagged.clone(),
-        dmarc_results: ppsw_shared::daily::DailyCounts::of_dmarc(),
+        dmarc_results: ppsw_soft_state::daily::DailyCounts::of_dmarc(),
         activity: Activity::default(),
         // A separate tracer, so that `ppswctl trace` does not show dry runs.
         tracer: Tracer::default(),

@@ -1,6 +1,6 @@
 //! The promises of three replicas in normal operation, and when nodes stop.
 
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Tests with cut connections, nodes that stop at a bad moment, disks that fail, and invalid
 //! requests.
 
-use ppsw_kit::patient;
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
+use ppsw_smtp_kit::patient;
 
 use super::{
     disk::{Faults, FaultyDisk},

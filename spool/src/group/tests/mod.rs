@@ -28,7 +28,7 @@ use std::{
 };
 
 use ppsw_base::SystemClock;
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{

@@ -1,7 +1,7 @@
 //! If the chosen successor cannot take over, the group must soon have a leader again. Also measures
 //! what a transfer costs.
 
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use tokio::time::Instant;
 
 use super::{

@@ -10,7 +10,7 @@ use std::{
 };
 
 use ppsw_base::{Clock as _, SystemClock};
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 
 use super::{super::*, entry, model::Model, settle, wait};
 use crate::{

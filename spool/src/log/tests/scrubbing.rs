@@ -10,7 +10,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, SystemClock, UnixMs};
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use proptest::prelude::*;
 
 use super::{

@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::{Clock as _, NodeId, SystemClock};
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Channel, Endpoint};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, NodeId, PartitionId, SystemClock};
-use ppsw_kit::patient;
+use ppsw_smtp_kit::patient;
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::{

@@ -69,7 +69,7 @@ fn imported_policies_decide_as_postfix_does() {
 #[test]
 #[ignore = "needs Postfix"]
 fn importer_knows_every_parameter_of_postfix() {
-    let defaults = include_str!("../../../../node/postfix/src/read/defaults.txt");
+    let defaults = include_str!("../../../../node/programs/postfix-import/src/read/defaults.txt");
     let names = |text: &str| -> BTreeSet<String> {
         text.lines().map(|line| line.split_once('=').unwrap().0.trim().to_owned()).collect()
     };

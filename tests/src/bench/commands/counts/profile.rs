@@ -22,7 +22,7 @@ const STAGES: [(&str, &[&str]); 12] = [
     ("Log on disk", &["ppsw_spool::log::"]),
     ("Scheduling and attempts", &["ppsw_deliver::"]),
     ("SMTP client", &["ppsw_client::"]),
-    ("Mail log and history", &["ppsw_observe::", "ppsw_search::"]),
+    ("Mail log and history", &["ppsw_observe::", "ppsw_log_search::"]),
     ("Metrics", &["metrics"]),
     ("Runtime and background work", &[]),
 ];

@@ -1,0 +1,7 @@
+//! Signs mail (DKIM, RFC 6376) with the keys of the cluster.
+
+mod keys;
+mod message;
+
+pub use keys::{KeyRing, Keys};
+pub use message::{Form, SharedHash, Signer, read_header, sign};

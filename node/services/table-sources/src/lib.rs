@@ -1,0 +1,4 @@
+//! Updates tables from web servers ([`domains`]) and from commands such as `ldapsearch` ([`commands`]).
+
+pub mod commands;
+pub mod domains;
