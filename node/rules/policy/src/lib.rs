@@ -3,6 +3,8 @@
 //! no sockets. It asks other hosts through traits: [`dns::Dns`] for the DNS, [`Callouts`] for
 //! callouts, and [`LoadMetrics`] for the load of the node.
 //!
+//! As a crate of the rules, it must not know sockets, disks or the cluster.
+//!
 //! From the bottom up: `files`, [`tables`], [`accounts`] and [`dns`]; the `language` of rules and
 //! routers; `rewrite`, [`retry`], [`rate`] and [`clients`]; `acl` and [`route`], which do not know
 //! each other; and the [`Configuration`]. On top are the SMTP [`transaction`] and its [`offline`]
@@ -62,14 +64,18 @@ pub use acl::{
 };
 pub use configuration::{
     Configuration, EvaluationContext,
+    accounts::{
+        decoy::Decoy,
+        delivery::{AddressRoute, Delivery, Destinations},
+        spam_limits::{Scoring, SiteLimit, SpamLimits},
+    },
     callouts::{Answer, CalloutRequest, Callouts},
-    decoy::Decoy,
-    delivery::{AddressRoute, Delivery, Destinations},
-    open_relay::OpenRelay,
+    check::{
+        open_relay::OpenRelay,
+        review::{faults_of, review},
+    },
     outgoing::ChangedHeader,
-    review::{faults_of, review},
     signing::Signing,
-    spam_limits::{Scoring, SiteLimit, SpamLimits},
 };
 pub use files::POLICY;
 pub use language::{

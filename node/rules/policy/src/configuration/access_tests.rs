@@ -8,10 +8,11 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::SenderKind;
 
-use super::{Configuration, EvaluationContext, review::faults_of};
+use super::{Configuration, EvaluationContext};
 use crate::{
     Answer, CalloutRequest, Callouts, Connection, Edit, PolicyService, Service, ServiceAnswer,
-    Stage, Transaction, Verdict, dns::FixedDns, example, files::POLICY,
+    Stage, Transaction, Verdict, configuration::check::review::faults_of, dns::FixedDns, example,
+    files::POLICY,
 };
 
 const LISTS: &str = r#"

@@ -10,11 +10,7 @@ use std::sync::Arc;
 use ppsw_base::{JudgedRecipient, SenderKind};
 use ppsw_mail::{AddrSpec, local_part::unquoted};
 
-use super::{
-    Configuration, EvaluationContext,
-    relay_lists::{as_test, tables_in},
-    trust::simulated_transaction,
-};
+use super::{Configuration, EvaluationContext, trust::simulated_transaction};
 use crate::{
     acl::{
         access::pending::MadeRecipient,
@@ -24,6 +20,7 @@ use crate::{
         evaluate,
         rule::Acl,
     },
+    configuration::check::relay_lists::{as_test, tables_in},
     language::{
         guard::{Chosen, Evidence, Judge, Lineage, Statement, Violation},
         listing::{Listing, has_route},

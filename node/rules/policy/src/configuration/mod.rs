@@ -3,59 +3,33 @@
 //!
 //! [`Configuration::from_files`] parses the tables and compiles the policy against them. A session then
 //! calls [`Configuration::check`] at each SMTP stage, and delivery uses [`Configuration::routes`].
-//! Most submodules add the methods for one topic to [`Configuration`].
+//! The submodules add the methods for one topic each: `compile` makes a configuration, `check` finds
+//! its mistakes for `policy check`, and `accounts` is about users.
 //!
 //! A *personality* is the role in which the server meets a connection, with a host name and an ACL.
 //!
 //! This file has loading first, then the reports for `policy check`, then the methods that run
 //! rules and rewrite addresses. The rest answers single questions about options and tables.
 
-mod accounts;
-mod actions;
+pub(crate) mod accounts;
 mod baseline;
-mod bypasses;
 pub(crate) mod callouts;
+pub(crate) mod check;
 pub(crate) mod compile;
-pub(crate) mod decoy;
-pub(crate) mod delivery;
 mod demo;
-mod destinations;
-mod edited;
-mod examples;
-mod forgetting;
-mod grants;
 mod guard;
-mod identity;
-#[cfg(test)]
-mod label_tests;
-mod labels;
-pub(crate) mod open_relay;
 pub(crate) mod outgoing;
-mod ownership;
-mod people;
-mod personalities;
 mod published;
-mod quarantine;
 mod recipient;
-mod reissued;
-mod relay_lists;
-mod removed_passwords;
-pub(crate) mod review;
-mod revived;
 mod senders;
 mod service;
 pub(crate) mod signing;
 pub(crate) mod simulated;
-pub(crate) mod spam_limits;
-mod touched;
 mod trust;
-mod turnover;
 mod unknown;
 #[cfg(test)]
 mod unknown_tests;
 mod verifier;
-#[cfg(test)]
-mod warning_tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -254,7 +228,7 @@ impl Configuration {
             options: options.into(),
             option_lists: option_lists.into(),
             lists: lists.into(),
-            relay_lists: relay_lists::relay_lists(&acls),
+            relay_lists: check::relay_lists::relay_lists(&acls),
             guard: GuardState::default(),
             return_paths,
             awaits_users: OnceLock::new(),

@@ -18,7 +18,8 @@ use super::{
     template::Facts,
 };
 use crate::{
-    accounts::UserPage, configuration::decoy::Models, return_path::ReturnPaths, tables::Tables,
+    accounts::UserPage, configuration::accounts::decoy::Models, return_path::ReturnPaths,
+    tables::Tables,
 };
 
 /// Tables, personalities, options and named lists of one version.
