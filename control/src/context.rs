@@ -47,6 +47,7 @@ use crate::{
     hooks::{NodeHooks, Unconfigured},
     identity::Identity,
     levels, limits,
+    parts::AttachedParts,
     pki::{self, PkiError},
     secrets::vault::{Vault, VaultError},
     source_runs::Schedule,
@@ -118,6 +119,7 @@ pub(crate) struct Context {
     /// the reference count serves as the counter.
     pub(crate) tunnel_counter: Arc<()>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
+    pub(crate) parts: AttachedParts,
     pub(crate) dialer: Arc<PeerDialer>,
     pub(crate) groups: Groups,
     pub(crate) spool: Spool,
@@ -351,26 +353,26 @@ impl Context {
             drain: Some(self.drain_report()),
             groups,
             started_ms: self.started.0,
-            shedding: self.hooks.shedding(),
-            slowed: self.hooks.slowed(),
+            shedding: self.parts.sessions.shedding(),
+            slowed: self.parts.deliveries.slowed(),
             totals: Some(pb::Totals {
                 accepted: ppsw_spool::queue::accepted_total(),
-                ..self.hooks.delivered()
+                ..self.parts.deliveries.totals()
             }),
             feature_level: FEATURE_LEVEL,
             certificates: self.certificates(),
-            busy: Some(self.hooks.busy_senders()),
+            busy: Some(self.parts.sessions.busy_senders()),
             tables: Some(self.tables_report()),
             disk: disk_space(&self.groups.log().space()),
             faults: self.faults(),
             stands_aside: self.stands_aside(self.node),
             returns_at_ms: self.returns_at().map(|at| at.0),
-            detours: self.hooks.detours(),
+            detours: self.parts.deliveries.detours(),
             kept: self.kept.locked().clone(),
             damaged: damage::report(self.groups.damage()),
             confirmed_revision: self.confirmed_revision(),
             ca_key_erasure: self.ca_key_erasure().into(),
-            entrance: self.hooks.entrance(),
+            entrance: self.parts.entrance.report(),
         }
     }
 
@@ -398,7 +400,7 @@ impl Context {
         if progress.phase() == pb::drain_progress::Phase::None {
             return progress;
         }
-        let mut deliveries = self.hooks.unanswered(None);
+        let mut deliveries = self.parts.deliveries.unanswered(None);
         deliveries.sort_unstable_by_key(|delivery| delivery.message);
         progress.unanswered_count = deliveries.len() as u64;
         for delivery in deliveries.into_iter().take(limits::UNANSWERED_NAMED_MAX) {
@@ -509,7 +511,8 @@ impl Context {
     pub(crate) fn certificates(&self) -> Vec<pb::CertificateInfo> {
         let own =
             certificate_info("node", &format!("node-{}", self.node), &self.identity().certificate);
-        let for_smtp = if self.is_witness() { Vec::new() } else { self.hooks.certificates() };
+        let for_smtp =
+            if self.is_witness() { Vec::new() } else { self.parts.sessions.certificates() };
         std::iter::once(own).chain(for_smtp).collect()
     }
 

@@ -1,13 +1,8 @@
-//! The interfaces between the control plane and the node that it runs in.
+//! What the control plane needs of its node from the start, or of several parts together.
 //!
-//! This crate knows nothing about SMTP, the policy or deliveries. The node implements the traits
-//! here, one for each area, and passes them in as [`NodeHooks`]. Most default methods behave like a
-//! node that lacks the feature. A method whose summary ends in "Blocks" may compute for long, and
-//! must not run on a thread of the asynchronous runtime.
-//!
-//! The seven traits that make up [`NodeHooks`] come first, and their errors follow. The last two
-//! traits are for objects that the node hands out: [`Compiled`] is a policy with its tables, and
-//! [`DryRun`] is a simulated SMTP session.
+//! This crate knows nothing about the policy's language, so the node compiles and explains it. The
+//! default methods behave like a node that lacks the feature. A method whose summary ends in "Blocks"
+//! may compute for long, and must not run on a thread of the asynchronous runtime.
 
 use std::{any::Any, collections::BTreeSet, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,14 +11,13 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use jiff::tz::TimeZone;
 use ppsw_base::{
-    MessageId, PartitionId, Review, UnixMs,
+    Review, UnixMs,
     people::{Cause, Entry, Moment},
 };
-use ppsw_interface::{DestinationAction, QueueAction, Unanswered, deferrals::Deferrals};
+use ppsw_interface::{deferrals::Deferrals, parts::HookError};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage, Selected};
+use ppsw_spool::queue::{Observer, Partition};
 use tokio::net::TcpStream;
-use tonic::Status;
 
 use crate::versions::Files;
 
@@ -37,68 +31,9 @@ pub struct GracePeriod {
 }
 
 /// The functions of the node that the control plane calls.
-pub trait NodeHooks:
-    DrainHooks
-    + HealingHooks
-    + StatusHooks
-    + SharedStateHooks
-    + QueueHooks
-    + ConfigurationHooks
-    + DiagnosticHooks
-{
-}
+pub trait NodeHooks: ConfigurationHooks + DiagnosticHooks + HealingHooks {}
 
-impl<T> NodeHooks for T where
-    T: DrainHooks
-        + HealingHooks
-        + StatusHooks
-        + SharedStateHooks
-        + QueueHooks
-        + ConfigurationHooks
-        + DiagnosticHooks
-{
-}
-
-/// The functions by which the control plane drains a node.
-pub trait DrainHooks: Send + Sync + 'static {
-    /// Starts or ends a drain. A draining node is not ready, refuses new sessions, and finishes
-    /// running transactions.
-    fn set_draining(&self, draining: bool);
-    /// Returns the number of SMTP sessions with an open transaction.
-    fn open_transactions(&self) -> usize;
-    /// Whether routers send clients to this node because it announces an anycast address.
-    fn is_announced(&self) -> bool {
-        false
-    }
-    /// Says how the node should treat its anycast addresses.
-    fn set_announcement(&self, _announcement: Announcement) {}
-    /// Returns the number of delivery attempts that are running for a partition.
-    fn attempts_in_flight(&self, partition: PartitionId) -> usize;
-    /// Returns the number of those attempts that another leader of the partition might repeat.
-    ///
-    /// A handover waits only for these. An attempt that merely awaits the reply to its final dot
-    /// can record a short deferral for its addresses. The next leader then leaves them alone, so
-    /// that attempt no longer counts.
-    fn attempts_before_handover(&self, partition: PartitionId) -> usize {
-        self.attempts_in_flight(partition)
-    }
-    /// Returns the deliveries that can no longer be stopped. `only` limits them to one message.
-    fn unanswered(&self, _only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
-        Vec::new()
-    }
-}
-
-/// The steps by which a draining node gives up its anycast addresses.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Announcement {
-    /// The addresses are announced, and new clients are let in.
-    #[default]
-    Open,
-    /// The addresses are announced for the sake of open sessions, and new clients have to wait.
-    Held,
-    /// The addresses are no longer announced.
-    Withdrawn,
-}
+impl<T: ConfigurationHooks + DiagnosticHooks + HealingHooks> NodeHooks for T {}
 
 /// The functions by which a node finds its own faults, and does work that another node cannot.
 #[async_trait]
@@ -113,10 +48,8 @@ pub trait HealingHooks: Send + Sync + 'static {
     fn faults(&self) -> Vec<pb::NodeFault> {
         Vec::new()
     }
-    /// Returns the mail servers that take this node's mail only from the addresses of peers.
-    fn detours(&self) -> Vec<pb::Detour> {
-        Vec::new()
-    }
+    /// Takes note of the crashes at another node. Delivery must know the suspects before it starts.
+    fn learn_crashes(&self, _crashes: &pb::CrashNews) {}
     /// Returns the response of this node's name servers, unless they fail.
     async fn resolve(&self, _request: pb::ResolveRequest) -> Option<Bytes> {
         None
@@ -134,44 +67,25 @@ pub trait HealingHooks: Send + Sync + 'static {
     }
 }
 
-/// The facts that a node reports about itself.
-pub trait StatusHooks: Send + Sync + 'static {
-    /// Returns the mail of all nodes in the last day, as far as this one knows it.
-    fn traffic(&self) -> Vec<pb::TrafficSample> {
-        Vec::new()
-    }
-    /// Sums up the mail of all nodes in a period, as far as this one knows it.
-    fn traffic_in(&self, _period: pb::traffic_request::Period) -> pb::TrafficReply {
-        pb::TrafficReply::default()
-    }
-    /// Returns how the steps that mail depends on have fared, with the mail that waits for them.
-    fn flow_steps(&self, _waiting: &ppsw_interface::flow::Waiting) -> Vec<pb::StepReport> {
-        Vec::new()
-    }
+/// The policy, the tables and the managed domains of a node.
+#[async_trait]
+pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the time zone of the organisation.
     fn time_zone(&self) -> TimeZone {
         TimeZone::UTC
     }
-    /// Returns what the node refuses because of its load, if anything.
-    fn shedding(&self) -> Option<pb::Shedding>;
     /// Returns what the running configuration lacks for the listeners of the node.
     fn unconfigured(&self) -> Unconfigured {
         Unconfigured::default()
-    }
-    /// Describes how clients reach the node. Returns `None` while the node starts.
-    fn entrance(&self) -> Option<pb::EntranceReport> {
-        None
     }
     /// Returns the ways in which the running policy is an open relay.
     fn open_relays(&self) -> Vec<String> {
         Vec::new()
     }
-
     /// Describes each statement for which the relay guard has deferred mail.
     fn deferred_relays(&self) -> Vec<String> {
         Vec::new()
     }
-
     /// Says whether the running version may be an open relay, which turns the relay guard off.
     fn allow_open_relay(&self, _is_allowed: bool) {}
     /// Whether the running policy defers recipients because it has no user yet.
@@ -182,116 +96,6 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn has_soft_bounce_option(&self) -> bool {
         false
     }
-    /// Returns the results of this process's deliveries. The spool counts accepted messages.
-    fn delivered(&self) -> pb::Totals;
-    /// Returns the certificates that mail clients see, and the CAs for theirs.
-    fn certificates(&self) -> Vec<pb::CertificateInfo> {
-        Vec::new()
-    }
-    /// Returns the destinations that throttle the cluster, or whose limits make mail wait.
-    fn slowed(&self) -> Vec<pb::SlowedDestination> {
-        Vec::new()
-    }
-    /// Returns who has sent to most recipients through this node.
-    fn busy_senders(&self) -> pb::BusySenders {
-        pb::BusySenders::default()
-    }
-}
-
-/// The soft state that nodes share outside the replicated logs.
-#[async_trait]
-pub trait SharedStateHooks: Send + Sync + 'static {
-    /// Lends a part of this node's allowance under cluster-wide rate limits to another node.
-    fn lend(&self, shares: &[pb::RateShare]) -> pb::BorrowReply {
-        pb::BorrowReply { lent: vec![0; shares.len()], recent: Vec::new() }
-    }
-    /// Merges another node's news about what clients have done there into this node's state.
-    fn apply_update(&self, update: pb::ClientNews) {
-        let _ = update;
-    }
-    /// Returns everything that the node knows about a topic of shared state, in pages. Returns
-    /// `None` if the topic is unknown, or the node is still starting.
-    async fn snapshot(&self, _topic: &str) -> Option<Vec<pb::ClientNews>> {
-        None
-    }
-    /// Returns what is known about clients.
-    ///
-    /// # Errors
-    /// See [`HookError`].
-    fn list_clients(
-        &self,
-        _request: &pb::ListClientsRequest,
-    ) -> Result<pb::ListClientsReply, HookError> {
-        Ok(pb::ListClientsReply::default())
-    }
-    /// Forgets the reputation of clients, here and soon on the other nodes.
-    ///
-    /// # Errors
-    /// See [`HookError`].
-    fn forget_clients(&self, _network: &str) -> Result<pb::ForgetClientsReply, HookError> {
-        Ok(pb::ForgetClientsReply::default())
-    }
-}
-
-/// The operations on queued messages that need the deliverer or the mail log.
-#[async_trait]
-pub trait QueueHooks: Send + Sync + 'static {
-    /// Returns when a message will be given up, if that is known.
-    fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
-        let _ = message;
-        None
-    }
-    /// Returns until when something keeps a message from failing, and the reason.
-    fn not_before(&self, _message: &QueuedMessage) -> Option<(UnixMs, &'static str)> {
-        None
-    }
-    /// Returns what the scheduler is doing with a message.
-    fn scheduler_state(&self, _partition: PartitionId, _message: MessageId) -> pb::SchedulerState {
-        pb::SchedulerState::Unspecified
-    }
-    /// Returns a function that says why a message is untried, if its destination is the reason.
-    fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
-        Box::new(|_| None)
-    }
-    /// Applies an operator's action, such as a hold or a bounce, to these members of a message.
-    /// This node leads the partition.
-    ///
-    /// # Errors
-    /// Why nothing was changed, for the operator.
-    async fn operate(
-        &self,
-        partition: Partition,
-        message: MessageId,
-        selected: &[Selected],
-        wanted: &QueueAction,
-    ) -> Result<(), String>;
-    /// Logs that a message of another cluster has entered the queue under the id `message`.
-    fn imported(&self, message: MessageId, import: &Import);
-    /// Forgets which hosts were unreachable, because an operator wants to retry.
-    fn forget_hosts(&self);
-    /// Returns what this node has learned about a destination, or about all if `name` is empty.
-    fn destination(&self, _name: &str, _action: DestinationAction) -> Vec<pb::Remembered> {
-        Vec::new()
-    }
-    /// Runs a program on this machine for another node.
-    ///
-    /// # Errors
-    /// Why it did not run.
-    async fn run_program(
-        &self,
-        _pieces: BoxStream<'static, pb::ProgramPiece>,
-    ) -> Result<pb::ProgramEnd, String> {
-        Err("this node runs no programs".to_owned())
-    }
-    /// Returns the observer that records what happens to the messages of all partitions.
-    fn observer(&self) -> Option<Arc<dyn Observer>> {
-        None
-    }
-}
-
-/// The policy, the tables and the managed domains of a node.
-#[async_trait]
-pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the names of all personalities in the policy.
     fn personalities(&self) -> Vec<String>;
     /// Describes the users' settings that older releases have stored, and that cannot be assigned
@@ -351,69 +155,18 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     fn trim_history(&self, history: Bytes, _now: UnixMs) -> Bytes {
         history
     }
-    /// Returns the managed domain with the name `only`, or all of them if that is empty.
-    ///
-    /// # Errors
-    /// See [`HookError`].
-    fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError>;
-    /// Fetches the file of a domain now. `force` accepts it even if it has shrunk.
-    ///
-    /// # Errors
-    /// See [`HookError`]. A file with errors is a result, not an error.
-    async fn fetch_domain(
-        &self,
-        domain: &str,
-        force: bool,
-    ) -> Result<pb::FetchDomainReply, HookError>;
-    /// Checks a domain in detail. `mail` sends the result to its managers as well.
-    ///
-    /// # Errors
-    /// See [`HookError`].
-    async fn check_domain(
-        &self,
-        domain: &str,
-        mail: bool,
-    ) -> Result<pb::CheckDomainReply, HookError>;
 }
 
 /// The explanations, traces and searches that operators ask for.
 #[async_trait]
 pub trait DiagnosticHooks: Send + Sync + 'static {
-    /// Returns what other mail servers see of this node.
-    ///
-    /// # Errors
-    /// The node is starting.
-    fn appearance(&self) -> Result<pb::NodeAppearance, HookError> {
-        Err(HookError::Starting)
-    }
-    /// Checks the DNS of a domain, or of all domains if `domain` is empty.
-    ///
-    /// # Errors
-    /// See [`HookError`].
-    async fn check_dns(
-        &self,
-        _nodes: Appearances,
-        _domain: &str,
-    ) -> Result<Vec<pb::DnsFinding>, HookError> {
-        Err(HookError::Starting)
-    }
-    /// Whether one of our host names has TLSA records by which senders verify its certificate.
-    ///
-    /// # Errors
-    /// The node is starting, or the DNS gives no answer.
-    async fn has_tlsa(&self, _host: &str) -> Result<bool, HookError> {
-        Err(HookError::Starting)
+    /// Returns the observer that records what happens to the messages of all partitions.
+    fn observer(&self) -> Option<Arc<dyn Observer>> {
+        None
     }
     /// Sums up the reports that have arrived for a domain.
     fn reports(&self, _domain: &str) -> Vec<pb::ReportedSource> {
         Vec::new()
-    }
-    /// Returns the records that a domain should publish, as a zone file.
-    ///
-    /// # Errors
-    /// See [`HookError`].
-    async fn dns_records(&self, _nodes: Appearances, _domain: &str) -> Result<String, HookError> {
-        Err(HookError::Starting)
     }
     /// Explains where mail for an address would go. `files` replace the running configuration.
     ///
@@ -460,35 +213,6 @@ pub struct Unconfigured {
     pub lacks_policy: bool,
     /// Texts for operators that name each gap and its remedy.
     pub reasons: Vec<String>,
-}
-
-/// Why a node has not answered an operator's request.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HookError {
-    #[error("this node is starting: try again in a second")]
-    Starting,
-    /// The cluster cannot do this now, for example because it has no majority.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The request is wrong. The text says what was expected.
-    #[error("{0}")]
-    Invalid(String),
-    /// The request is not possible in the current state.
-    #[error("{0}")]
-    Refused(String),
-}
-
-/// The appearance of each node by its number, or `None` if it has not answered.
-pub type Appearances = std::collections::BTreeMap<u64, Option<pb::NodeAppearance>>;
-
-impl From<HookError> for Status {
-    fn from(error: HookError) -> Self {
-        match error {
-            HookError::Starting | HookError::Unavailable(_) => Self::unavailable(error.to_string()),
-            HookError::Invalid(text) => Self::invalid_argument(text),
-            HookError::Refused(text) => Self::failed_precondition(text),
-        }
-    }
 }
 
 /// Why files could not be compiled.

@@ -291,7 +291,7 @@ pub(crate) async fn here(
 
     match writer.import(&import, COMMIT_TIMEOUT).await.map_err(not_accepted)? {
         Reply::Done | Reply::Value(_) => {
-            context.hooks.imported(new_id, &import);
+            context.parts.deliveries.log_import(new_id, &import);
             Ok(pb::ImportReply { id: new_id.to_string() })
         }
         // Another request has imported the same message since the check above.

@@ -1,6 +1,8 @@
 //! The control plane: membership of the cluster, placement of partitions, drains, versions of
 //! policy and tables, and the gRPC services between nodes and for operators.
 //!
+//! It must not know the policy, the mail path or any service.
+//!
 //! Layers, from the bottom:
 //!
 //! * [`pki`], [`token`]: certificates and join tokens;
@@ -38,6 +40,7 @@ pub mod limits;
 pub mod listing;
 mod metrics;
 mod outcome;
+pub mod parts;
 mod peers;
 pub mod pki;
 mod plane;
@@ -65,9 +68,8 @@ pub use error::PlaneError;
 pub use files::{write_public_file, write_secret_file};
 pub use flow::census::Census;
 pub use hooks::{
-    Announcement, Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks,
-    DrainHooks, DryRun, GracePeriod, HealingHooks, HookError, NodeHooks, QueueHooks,
-    SharedStateHooks, StatusHooks, Unconfigured,
+    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DryRun, GracePeriod, HealingHooks,
+    NodeHooks, Unconfigured,
 };
 pub use plane::Plane;
 pub use recover::{Recovered, recover};

@@ -4,7 +4,7 @@
 //! order, and then spawns the server and the background tasks. Most other methods only delegate.
 //!
 //! The rest of the node calls the control plane through [`Plane`]. Calls in the other direction,
-//! for example to stop taking SMTP sessions, go through [`NodeHooks`].
+//! for example to stop taking SMTP sessions, go to its [`Parts`] and its [`NodeHooks`].
 
 mod cluster;
 mod help_desk;
@@ -20,7 +20,7 @@ use ppsw_base::{
     Clock, MutexExt as _, NodeId, PartitionId,
     levels::{DERIVE_LEVEL, JOURNAL_LEVEL, MEMBERS_LEVEL, WAITS_LEVEL},
 };
-use ppsw_interface::{ActiveRules, Cluster as _, QueueAction, https::Password};
+use ppsw_interface::{ActiveRules, Cluster as _, QueueAction, https::Password, parts::HookError};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{
     Opaque,
@@ -48,9 +48,10 @@ use crate::{
     dial::{self, PeerDialer},
     error::{PlaneError, copy_of_running},
     events::{EventKind, EventLog, observe},
-    hooks::{HookError, NodeHooks},
+    hooks::NodeHooks,
     identity::{AddressBook, Identity},
     limits, metrics,
+    parts::{AttachedParts, Parts},
     peers::{self, Search},
     pki::Peer,
     reach,
@@ -171,9 +172,6 @@ impl Plane {
         );
         // Partitions start at once, so that they have a majority before the control group answers.
         start::open_partitions(&spool, partitions, node, &book).await?;
-        if book.drained {
-            hooks.set_draining(true);
-        }
 
         let started = clock.now();
         let founder = identity.founder;
@@ -190,6 +188,7 @@ impl Plane {
             remembered: Mutex::default(),
             tunnel_counter: Arc::default(),
             hooks,
+            parts: AttachedParts::new(book.drained),
             dialer,
             groups,
             spool,
@@ -224,6 +223,11 @@ impl Plane {
         tasks.push(server);
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
+    }
+
+    /// Lets the control plane call the parts of the node. Only the first call counts.
+    pub fn attach(&self, parts: Parts) {
+        self.context.parts.attach(parts);
     }
 
     /// Returns the standing rules and locked users, compiled.

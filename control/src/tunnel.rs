@@ -233,10 +233,10 @@ pub(crate) async fn serve_program(
     context: &Arc<Context>,
     pieces: Streaming<pb::ProgramPiece>,
 ) -> Result<pb::ProgramEnd, Status> {
-    let hooks = Arc::clone(&context.hooks);
+    let deliveries = Arc::clone(&context.parts.deliveries);
     let pieces = pieces.take_while(|piece| ready(piece.is_ok()));
     let pieces = pieces.filter_map(|piece| ready(piece.ok())).boxed();
-    let running = tokio::spawn(async move { hooks.run_program(pieces).await });
+    let running = tokio::spawn(async move { deliveries.run_program(pieces).await });
     let ended = running.await.map_err(|error| Status::internal(error.to_string()))?;
     ended.map_err(Status::unavailable)
 }

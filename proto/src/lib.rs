@@ -1,4 +1,6 @@
 //! The wire and disk formats: code generated from `proto/*.proto` by `cargo run -p ppsw-generate`.
+//!
+//! It must not know any other crate of ours.
 
 #[allow(clippy::all, unreachable_pub, unused_qualifications, reason = "generated")]
 /// Entries of a spool partition.

@@ -1,6 +1,8 @@
 //! The replicated spool: a message is in the logs of a majority of its partition's voters, synced
 //! to disk, before the client gets its `250`.
 //!
+//! It must not know SMTP, the policy or the control plane.
+//!
 //! Layers, each using only those before it:
 //!
 //! * [`env`]: all access to the disk, so that a simulation can replace it;

@@ -1,5 +1,7 @@
 //! `ppswctl`: the command line tool for operators and scripts.
 //!
+//! As part of a program, it must not know anything below `tests`.
+//!
 //! [`run`] passes each command to the module that implements it. Most commands call a node over
 //! gRPC, and turn the reply into a [`Report`], which is printed as text or, with `--json`, as JSON.
 //!

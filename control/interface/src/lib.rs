@@ -1,5 +1,7 @@
 //! What the control plane and the mail path know of each other.
 //!
+//! It must not know how either side works inside.
+//!
 //! [`Cluster`] and its neighbours are the requests of the mail path, and [`parts`] has those of the
 //! control plane. The other modules are the types that both sides use.
 

@@ -72,7 +72,12 @@ impl Context {
 
         let census = Arc::clone(&self.census.locked());
         pb::FlowReport {
-            steps: self.hooks.flow_steps(&census.waiting),
+            steps: self
+                .parts
+                .flow
+                .iter()
+                .flat_map(|it| it.report(&census.waiting, self.now()))
+                .collect(),
             is_counting: self.led().iter().any(|partition| census.lacks(partition, self.now())),
             readiness_age_ms: readiness_age.as_millis() as u64,
             overdue_ms: overdue.as_millis() as u64,

@@ -73,7 +73,7 @@ fn update_push_grace(context: &Context) {
 }
 
 fn update_refused_balancers(context: &Context) {
-    let entrance = context.hooks.entrance().unwrap_or_default();
+    let entrance = context.parts.entrance.report().unwrap_or_default();
     gauge!("ppsw_refused_balancers").set(refused_balancers(&entrance).count() as f64);
 }
 

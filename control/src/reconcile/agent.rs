@@ -318,7 +318,7 @@ impl Agent {
             if self.was_told_to_drain { Duration::ZERO } else { self.context.options.drain_notice };
         if !drained && self.was_told_to_drain {
             self.context.spool.reset_outage();
-            self.context.hooks.set_draining(false);
+            self.context.parts.set_draining(false);
         }
 
         let must_not_lead = drained
@@ -528,7 +528,7 @@ impl Agent {
             let wanted_voters = state.partitions.get(&id).cloned().unwrap_or_default();
             let is_unwanted_here = !wanted_voters.is_empty() && !wanted_voters.contains(&node);
             // A drain sees only the attempts of replicas that are still there.
-            let has_attempts = self.context.hooks.attempts_in_flight(id) > 0;
+            let has_attempts = self.context.parts.deliveries.attempts_in_flight(id) > 0;
             let task = if state.is_retired(id) {
                 tokio::spawn(async move {
                     remove_replica(&context, id, "the partition is retired").await

@@ -27,7 +27,7 @@ use ppsw_spool::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{context::Context, hooks::Announcement, limits, state::CONTROL_GROUP};
+use crate::{context::Context, limits, parts::Announcement, state::CONTROL_GROUP};
 
 /// Time for one transfer of leadership, including a second try at another voter.
 pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,22 +75,22 @@ pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
     publish_transactions_for(&context, notice).await;
     tracing::info!("drain: waiting for SMTP transactions");
     let _reopen = ReopenOnDrop(&context);
-    let have_ended = if context.hooks.is_announced() {
+    let have_ended = if context.parts.entrance.is_announced() {
         wait_for_quiet_moment(&context).await
     } else {
-        context.hooks.set_draining(true);
+        context.parts.set_draining(true);
         wait_for_transactions(&context, TRANSACTIONS_TIMEOUT).await
     };
     if !have_ended {
         tracing::warn!(
-            open = context.hooks.open_transactions(),
+            open = context.parts.sessions.open_transactions(),
             "drain: some SMTP transactions did not end in time, continuing"
         );
     }
 
     // If the process stopped while it is still announced, the waiting clients would be refused.
-    context.hooks.set_announcement(Announcement::Withdrawn);
-    poll_until(WITHDRAWAL_TIMEOUT, || !context.hooks.is_announced()).await;
+    context.parts.entrance.set_announcement(Announcement::Withdrawn);
+    poll_until(WITHDRAWAL_TIMEOUT, || !context.parts.entrance.is_announced()).await;
     lead_nothing(Arc::clone(&context)).await;
 }
 
@@ -102,18 +102,18 @@ pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
 async fn wait_for_quiet_moment(context: &Context) -> bool {
     let begun = context.clock.instant();
     loop {
-        context.hooks.set_announcement(Announcement::Held);
+        context.parts.entrance.set_announcement(Announcement::Held);
         // Clients that have just connected get time to begin their transactions.
         publish_transactions_for(context, HOLD_TIME / 2).await;
-        context.hooks.set_draining(true);
+        context.parts.set_draining(true);
         if wait_for_transactions(context, HOLD_TIME / 2).await {
             return true;
         }
         if context.elapsed(begun) >= TRANSACTIONS_TIMEOUT {
             return false;
         }
-        context.hooks.set_draining(false);
-        context.hooks.set_announcement(Announcement::Open);
+        context.parts.set_draining(false);
+        context.parts.entrance.set_announcement(Announcement::Open);
         publish_transactions_for(context, HOLD_TIME).await;
     }
 }
@@ -123,7 +123,7 @@ struct ReopenOnDrop<'a>(&'a Context);
 
 impl Drop for ReopenOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.hooks.set_announcement(Announcement::Open);
+        self.0.parts.entrance.set_announcement(Announcement::Open);
     }
 }
 
@@ -163,7 +163,11 @@ fn report_failed_handovers(context: &Context, errors: &[HandoverError]) {
 
 /// Whether an attempt is still waiting for an answer, or forwarding one to the new leader.
 fn has_running_attempts(context: &Context) -> bool {
-    context.spool.partitions().iter().any(|it| context.hooks.attempts_in_flight(it.id()) > 0)
+    context
+        .spool
+        .partitions()
+        .iter()
+        .any(|it| context.parts.deliveries.attempts_in_flight(it.id()) > 0)
 }
 
 /// Transfers leadership before the node stops. The other nodes then need no election, and do not
@@ -222,8 +226,10 @@ pub(crate) async fn hand_over(
     // at once after a handover, and could repeat them.
     partition.quiesce();
     let id = partition.id();
-    if !poll_until(ATTEMPTS_TIMEOUT, || context.hooks.attempts_before_handover(id) == 0).await {
-        let attempts = context.hooks.attempts_before_handover(id);
+    if !poll_until(ATTEMPTS_TIMEOUT, || context.parts.deliveries.attempts_before_handover(id) == 0)
+        .await
+    {
+        let attempts = context.parts.deliveries.attempts_before_handover(id);
         metrics::counter!("ppsw_handover_attempts_in_flight_total").increment(attempts as u64);
         tracing::warn!(
             partition = id,
@@ -268,7 +274,7 @@ fn publish_transactions(context: &Context) -> u64 {
     // dot would cause a duplicate. Each tunnel holds a clone of the counter, besides the one in the
     // context.
     let tunnels = Arc::strong_count(&context.tunnel_counter) - 1;
-    let open_transactions = (context.hooks.open_transactions() + tunnels) as u64;
+    let open_transactions = (context.parts.sessions.open_transactions() + tunnels) as u64;
     context.drain_progress.send_if_modified(|published| {
         let next = pb::DrainProgress { open_transactions, ..progress(Phase::Sessions) };
         let changed = *published != next;
@@ -387,7 +393,7 @@ fn pending_handovers(context: &Context) -> pb::DrainProgress {
     for partition in context.led() {
         partitions.push(pb::Handover {
             partition: partition.id(),
-            attempts: context.hooks.attempts_in_flight(partition.id()) as u64,
+            attempts: context.parts.deliveries.attempts_in_flight(partition.id()) as u64,
             messages: partition.len() as u64,
         });
     }

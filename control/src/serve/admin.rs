@@ -103,7 +103,7 @@ impl Admin for Service {
         &self,
         request: Request<pb::TrafficRequest>,
     ) -> Result<Response<pb::TrafficReply>, Status> {
-        Ok(Response::new(self.0.hooks.traffic_in(request.get_ref().period())))
+        Ok(Response::new(self.0.parts.traffic.summary(request.get_ref().period())))
     }
 
     type OperateStream = BoxStream<'static, Result<pb::OperatePage, Status>>;
@@ -235,14 +235,14 @@ impl Admin for Service {
         &self,
         request: Request<pb::ListClientsRequest>,
     ) -> Result<Response<pb::ListClientsReply>, Status> {
-        Ok(Response::new(self.0.hooks.list_clients(request.get_ref())?))
+        Ok(Response::new(self.0.parts.sessions.list_clients(request.get_ref())?))
     }
 
     async fn forget_clients(
         &self,
         request: Request<pb::ForgetClientsRequest>,
     ) -> Result<Response<pb::ForgetClientsReply>, Status> {
-        let forgotten = self.0.hooks.forget_clients(&request.get_ref().network)?;
+        let forgotten = self.0.parts.sessions.forget_clients(&request.get_ref().network)?;
         tracing::info!(network = forgotten.network, by = caller_name(&request), "reputation reset");
         Ok(Response::new(forgotten))
     }
@@ -476,7 +476,7 @@ impl Admin for Service {
         let by = caller_name(&request);
         let pb::FetchDomainRequest { domain, force } = request.into_inner();
         tracing::info!(domain, by, force, "fetch of a domain requested");
-        Ok(Response::new(self.0.hooks.fetch_domain(&domain, force).await?))
+        Ok(Response::new(self.0.parts.domains.fetch(&domain, force).await?))
     }
 
     async fn check_domain(
@@ -488,7 +488,7 @@ impl Admin for Service {
         if mail && role != Some(pki::Role::Admin) {
             return Err(Status::permission_denied("--mail needs admin credentials"));
         }
-        Ok(Response::new(self.0.hooks.check_domain(&domain, mail).await?))
+        Ok(Response::new(self.0.parts.domains.check(&domain, mail).await?))
     }
 
     async fn offer(

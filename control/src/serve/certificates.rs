@@ -12,7 +12,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures::future::join_all;
 use ppsw_base::levels::{ACME_LEVEL, CERTIFICATE_LEVEL};
-use ppsw_interface::https::Url;
+use ppsw_interface::{https::Url, parts::HookError};
 use ppsw_proto::control as pb;
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
@@ -20,7 +20,6 @@ use tonic::Status;
 
 use crate::{
     context::Context,
-    hooks::HookError,
     limits,
     secrets::{
         certificates::{UnusableCertificate, keys, read, separate_pem_sections, update},
@@ -250,7 +249,8 @@ async fn check_dropped_names(
     let active = context.newest_state().certificates.get(name).and_then(|it| it.active.clone());
     let mut dropped = active.map(|active| active.names).unwrap_or_default();
     dropped.retain(|host| !kept.contains(host));
-    let questions = Vec::from_iter(dropped.iter().map(|host| context.hooks.has_tlsa(host)));
+    let questions =
+        Vec::from_iter(dropped.iter().map(|host| context.parts.dns_checks.has_tlsa(host)));
     let answers = join_all(questions).await;
     for (host, answer) in dropped.iter().zip(answers) {
         let tlsa_finding = match answer {

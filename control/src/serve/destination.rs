@@ -20,7 +20,13 @@ pub(super) fn here(
     name: &str,
     action: DestinationAction,
 ) -> pb::DestinationReply {
-    let mut remembered = context.hooks.destination(name, action);
+    let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
+    let parts = &context.parts;
+    let mut remembered = parts.deliveries.list_or_clear_hints(name, action);
+    remembered.extend(parts.callouts.list_or_clear_hints(name, action));
+    if let Some(flow) = &parts.flow {
+        remembered.extend(flow.bouncing(name, action == DestinationAction::Forget, context.now()));
+    }
     let omitted = remembered.len().saturating_sub(ENTRIES_MAX) as u64;
     remembered.truncate(ENTRIES_MAX);
     for entry in &mut remembered {

@@ -1,13 +1,14 @@
 //! Lets the node check the DNS against the addresses and certificates of all nodes.
 
+use ppsw_interface::parts::HookError;
 use ppsw_proto::control as pb;
 use tonic::{Response, Status};
 
 use crate::{
     context::{Context, ask::Question},
     dial::Client,
-    hooks::{Appearances, HookError},
     limits,
+    parts::Appearances,
 };
 
 /// Checks the DNS of a domain, or of all domains if `domain` is empty.
@@ -15,12 +16,12 @@ pub(crate) async fn check(
     context: &Context,
     domain: &str,
 ) -> Result<Vec<pb::DnsFinding>, HookError> {
-    context.hooks.check_dns(appearances(context).await, domain).await
+    context.parts.dns_checks.check(appearances(context).await, domain).await
 }
 
 /// Returns the records that should be published, as the text of a zone file.
 pub(super) async fn records(context: &Context, domain: &str) -> Result<String, HookError> {
-    context.hooks.dns_records(appearances(context).await, domain).await
+    context.parts.dns_checks.records(appearances(context).await, domain).await
 }
 
 /// Asks a node how it appears to other mail servers: its names, addresses and certificates.
@@ -31,7 +32,7 @@ impl Question for AppearanceQuestion {
     type Answer = pb::NodeAppearance;
 
     async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
-        Ok(context.hooks.appearance()?)
+        Ok(context.parts.dns_checks.appearance()?)
     }
 
     async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {

@@ -13,7 +13,7 @@ pub(super) fn list(
     request: &pb::ListDomainsRequest,
 ) -> Result<pb::ListDomainsReply, Status> {
     let domain = canonical(&request.domain);
-    let domains = context.hooks.domains(&domain)?;
+    let domains = context.parts.domains.list(&domain)?;
     if domains.is_empty() && !request.domain.is_empty() {
         return Err(Status::not_found(format!(
             "there is no managed domain {}: `ppswctl domains list` shows all",

@@ -4,8 +4,7 @@
 //! this node's share of an answer, and the node that an operator has asked combines the shares.
 //!
 //! By convention, a function with `here` in its name computes that share, and its counterpart with
-//! `everywhere` asks all nodes. `hooks` leads out of the control plane to the parts of this process
-//! that handle mail. The calls are defined in `proto/proto/control.proto`.
+//! `everywhere` asks all nodes. The calls are defined in `proto/proto/control.proto`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -152,7 +151,7 @@ impl Node for Service {
         &self,
         _: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::NodeAppearance>, Status> {
-        Ok(Response::new(self.0.hooks.appearance()?))
+        Ok(Response::new(self.0.parts.dns_checks.appearance()?))
     }
 
     type QueueStream = BoxStream<'static, Result<pb::QueuePage, Status>>;
@@ -405,7 +404,7 @@ impl Node for Service {
         &self,
         request: Request<pb::BorrowRequest>,
     ) -> Result<Response<pb::BorrowReply>, Status> {
-        Ok(Response::new(self.0.hooks.lend(&request.into_inner().shares)))
+        Ok(Response::new(self.0.parts.sessions.lend(&request.into_inner().shares)))
     }
 
     /// Takes note of what mail clients have done at the calling node.
@@ -413,7 +412,11 @@ impl Node for Service {
         &self,
         request: Request<pb::ClientNews>,
     ) -> Result<Response<pb::ClientNewsReply>, Status> {
-        self.0.hooks.apply_update(request.into_inner());
+        let mut update = request.into_inner();
+        if let Some(crashes) = update.crashes.take() {
+            self.0.hooks.learn_crashes(&crashes);
+        }
+        self.0.parts.soft_state.receive(update);
         Ok(Response::new(pb::ClientNewsReply {}))
     }
 
@@ -424,7 +427,7 @@ impl Node for Service {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let pages = self.0.hooks.snapshot(&request.get_ref().topic).await;
+        let pages = self.0.parts.soft_state.snapshot(&request.get_ref().topic).await;
         let pages = pages.ok_or_else(|| Status::unavailable("the topic is not shared yet"))?;
         Ok(Response::new(futures::stream::iter(pages).map(Ok).boxed()))
     }

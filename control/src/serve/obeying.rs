@@ -52,7 +52,7 @@ impl Question for pb::AwaitRuleRequest {
         let rule =
             rule.map_err(|_| Status::deadline_exceeded("this node does not know the rule"))?;
         let rules = ActiveRules::new(std::iter::once(rule));
-        let mut unanswered = context.hooks.unanswered(None);
+        let mut unanswered = context.parts.deliveries.unanswered(None);
         unanswered.retain(|delivery| would_have_stopped(context, &rules, delivery));
         Ok(pb::AwaitRuleReply {
             partitions: context.led().iter().map(|partition| partition.id()).collect(),

@@ -9,7 +9,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
 use ppsw_base::NodeId;
 use ppsw_interface::{
-    QueueAction, Verb,
+    DestinationAction, QueueAction, Verb,
     filter::{self, Filter},
 };
 use ppsw_proto::control as pb;
@@ -81,7 +81,7 @@ pub(super) fn here(
     tracing::info!(?verb, by, reason, "operator changes messages");
     if verb.makes_due() {
         // Hosts that were unreachable are to be tried again.
-        context.hooks.forget_hosts();
+        context.parts.deliveries.list_or_clear_hints("", DestinationAction::Forget);
     }
 
     let led = context.led();
@@ -159,7 +159,7 @@ async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) 
     let outcome = match explain_missing_majority(&partition) {
         // The change would wait in vain.
         Some(why) => Err(why),
-        None => context.hooks.operate(partition, message.id, &selected, &action).await,
+        None => context.parts.deliveries.apply(&partition, message.id, &selected, &action).await,
     };
 
     // A verb that is meant to stop delivery cannot stop transactions that await the server's reply.
@@ -169,7 +169,7 @@ async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) 
         // An address is parked while a former leader awaits such a reply. Several addresses may
         // share a transaction, so together they count as one.
         let parked = message.selected(&selected).any(|it| it.schedule.is_parked(context.now()));
-        under_way = context.hooks.unanswered(Some(key)).len().max(parked.into());
+        under_way = context.parts.deliveries.unanswered(Some(key)).len().max(parked.into());
     }
     pb::Operated {
         under_way: u32::try_from(under_way).unwrap_or(u32::MAX),

@@ -5,19 +5,19 @@ use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use ppsw_base::levels::CONSOLE_LEVEL;
-use ppsw_interface::DestinationAction;
+use ppsw_interface::{DestinationAction, parts::HookError};
 use ppsw_proto::control as pb;
 use tonic::{Code, Status};
 
 use super::{admin::Service, browse, destination, standing, users, view};
 use crate::{
+    ClusterView,
     context::Context,
-    hooks::HookError,
     limits,
     pki::Role,
     report::{Destinations, QueueGroups, Traffic},
     slowed::Slowed,
-    state::overview,
+    state::{Versions, overview},
 };
 
 /// A handle that runs commands on behalf of one user of the console.
@@ -43,8 +43,11 @@ pub struct Operated {
 
 #[allow(clippy::missing_errors_doc, reason = "each error is that of the same command of ppswctl")]
 impl Operator {
-    pub async fn status(&self) -> pb::StatusReply {
-        view::status(&self.context).await
+    /// Returns a new view of the nodes. It lacks the queue, whose summary may take long.
+    pub async fn view_of_nodes(&self) -> ClusterView {
+        let status = view::status(&self.context).await;
+        let Versions { active: version, generation, .. } = *self.context.last_state().versions;
+        ClusterView { taken: self.context.now(), status, version, generation, ..<_>::default() }
     }
 
     /// Returns the nodes that the cluster has.
@@ -62,7 +65,7 @@ impl Operator {
     /// Returns the users with the most recipients in this hour and the last one, on any node.
     #[must_use]
     pub fn busiest_users(&self) -> Vec<pb::NamedCount> {
-        self.context.hooks.traffic_in(pb::traffic_request::Period::Day).recent_users
+        self.context.parts.traffic.summary(pb::traffic_request::Period::Day).recent_users
     }
 
     /// Returns the groups of the matching messages, and the messages that the request lists.
@@ -184,7 +187,7 @@ impl Operator {
 
     #[must_use]
     pub fn traffic(&self, period: pb::traffic_request::Period) -> Traffic {
-        self.context.hooks.traffic_in(period).into()
+        self.context.parts.traffic.summary(period).into()
     }
 }
 

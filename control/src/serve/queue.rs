@@ -128,16 +128,15 @@ pub(super) fn describer(
     let node = context.node;
     let now = context.now();
     let locks = context.state().locks.clone();
-    let hooks = Arc::clone(&context.hooks);
-    let why_waiting = hooks.why_waiting();
+    let deliveries = Arc::clone(&context.parts.deliveries);
     move |partition, message, filter| {
         let lock = locks.of(&message.envelope.origin.authenticated, now);
-        let given_up_ms = hooks.expiry(message).map_or(0, |expiry| expiry.0);
+        let given_up_ms = deliveries.expiry(message).map_or(0, |expiry| expiry.0);
         let mut item = item(message, partition, node, lock);
         // The scheduler knows if a message has not been tried because of its destination. This
         // explanation is shown for recipients that have no error yet, or only an outdated one about
         // a pause. The error of a real attempt is never replaced.
-        let why = why_waiting(message.id);
+        let why = deliveries.why_waiting(message.id);
         let describe = |shown: &mut pb::QueueRecipient, member: &Member<'_>| {
             if let Some(why) = why.as_ref().filter(|_| only_waits_for_its_turn(member, now)) {
                 shown.last_error.clone_from(why);
@@ -153,8 +152,8 @@ pub(super) fn describer(
                 shown.members.get_mut(index).into_iter().for_each(|it| describe(it, &member));
             }
         }
-        item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
-        let (not_before, reason) = hooks.not_before(message).unwrap_or_default();
+        item.set_scheduler_state(deliveries.scheduler_state(partition, message.id));
+        let (not_before, reason) = deliveries.not_before(message).unwrap_or_default();
         pb::QueueItem {
             given_up_ms,
             not_before_ms: not_before.0,

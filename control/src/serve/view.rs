@@ -164,7 +164,7 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
         status,
         queue: queue::merge(summaries),
         rates: None,
-        traffic: context.hooks.traffic(),
+        traffic: context.parts.traffic.samples(),
         standing: context.standing_rules(),
         version: state.versions.active,
         generation: state.versions.generation,

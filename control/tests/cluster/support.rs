@@ -13,21 +13,18 @@ use std::{
 
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use ppsw_base::{Envelope, MessageId, PartitionId, Recipient, SystemClock, UnixMs};
+use ppsw_base::{Envelope, PartitionId, Recipient, SystemClock, UnixMs};
 use ppsw_control::{
-    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun, HookError,
-    Plane, PlaneError, PlaneOptions, QueueHooks, SharedStateHooks, StatusHooks,
+    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DryRun, Plane, PlaneError,
+    PlaneOptions,
     client::{Credentials, Operator},
     init, join,
+    parts::Parts,
     versions::Files,
 };
-use ppsw_interface::QueueAction;
+use ppsw_interface::parts::{Deliveries, Hints, HookError, Sessions};
 use ppsw_proto::control as pb;
-use ppsw_spool::{
-    env::SystemDisk,
-    group::Timing,
-    queue::{Import, Partition, Selected},
-};
+use ppsw_spool::{env::SystemDisk, group::Timing};
 
 /// Returns the time limit for each step of a test.
 pub(crate) fn patience() -> Duration {
@@ -102,47 +99,22 @@ impl Compiled for Tables {
 
 impl ppsw_control::HealingHooks for Hooks {}
 
-impl DrainHooks for Hooks {
-    fn set_draining(&self, draining: bool) {
-        self.draining.store(draining, Ordering::SeqCst);
+impl Sessions for Hooks {
+    fn drain(&self, is_draining: bool) {
+        self.draining.store(is_draining, Ordering::SeqCst);
     }
 
     fn open_transactions(&self) -> usize {
         self.transactions.load(Ordering::SeqCst)
     }
+}
 
+impl Hints for Hooks {}
+
+impl Deliveries for Hooks {
     fn attempts_in_flight(&self, _: PartitionId) -> usize {
         self.attempts.load(Ordering::SeqCst)
     }
-}
-
-impl StatusHooks for Hooks {
-    fn shedding(&self) -> Option<pb::Shedding> {
-        None
-    }
-
-    fn delivered(&self) -> pb::Totals {
-        pb::Totals::default()
-    }
-}
-
-impl SharedStateHooks for Hooks {}
-
-#[async_trait]
-impl QueueHooks for Hooks {
-    async fn operate(
-        &self,
-        _: Partition,
-        _: MessageId,
-        _: &[Selected],
-        _: &QueueAction,
-    ) -> Result<(), String> {
-        Err("this node delivers nothing".to_owned())
-    }
-
-    fn imported(&self, _: MessageId, _: &Import) {}
-
-    fn forget_hosts(&self) {}
 }
 
 #[async_trait]
@@ -185,18 +157,6 @@ impl ConfigurationHooks for Hooks {
             removed: lines(before).saturating_sub(lines(after)),
             ..Default::default()
         }
-    }
-
-    fn domains(&self, _: &str) -> Result<Vec<pb::DomainInfo>, HookError> {
-        Ok(Vec::new())
-    }
-
-    async fn fetch_domain(&self, _: &str, _: bool) -> Result<pb::FetchDomainReply, HookError> {
-        Err(HookError::Refused("this node has no policy".to_owned()))
-    }
-
-    async fn check_domain(&self, _: &str, _: bool) -> Result<pb::CheckDomainReply, HookError> {
-        Err(HookError::Refused("this node has no policy".to_owned()))
     }
 }
 
@@ -268,6 +228,7 @@ pub(crate) async fn try_start(data: &Path, listen: SocketAddr) -> Result<Node, P
     };
     let (disk, clock) = (Arc::new(SystemDisk), Arc::new(SystemClock));
     let plane = Plane::start(options, disk, clock, Arc::clone(&hooks) as _).await?;
+    plane.attach(Parts { sessions: hooks.clone(), deliveries: hooks.clone(), ..Parts::default() });
     Ok(Node { plane, hooks })
 }
 

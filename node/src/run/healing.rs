@@ -11,6 +11,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use ppsw_base::{Clock as _, SystemClock};
 use ppsw_client::connect::{TcpConnector, is_shared};
 use ppsw_control::{
     HealingHooks,
@@ -64,9 +65,8 @@ impl HealingHooks for Hooks {
         faults
     }
 
-    /// Returns the mail servers that take this node's mail only from the addresses of peers.
-    fn detours(&self) -> Vec<pb::Detour> {
-        self.services.get().map(|services| services.deliverer.detours()).unwrap_or_default()
+    fn learn_crashes(&self, crashes: &pb::CrashNews) {
+        self.suspects.learn(crashes, SystemClock.instant());
     }
 
     async fn resolve(&self, request: pb::ResolveRequest) -> Option<Bytes> {

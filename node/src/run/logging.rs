@@ -42,7 +42,8 @@ const MOVED_IN_0_6: [(&str, &str); 12] = [
 ];
 
 /// Pairs of a module path in version 0.6.0 and its path today.
-const MOVED_IN_0_7: [(&str, &str); 22] = [
+const MOVED_IN_0_7: [(&str, &str); 23] = [
+    ("ppsw_list_server::expiry", "ppsw_deliver::operations::hold_expiry"),
     ("ppsw_manage", "ppsw_web"),
     ("ppsw_observe::agent_check", "ppsw_status::agent_check"),
     ("ppsw_observe::http", "ppsw_status"),

@@ -10,7 +10,7 @@ use ppsw_base::SystemClock;
 use ppsw_config::{LogFormat, NodeConfig};
 use ppsw_control::Plane;
 use ppsw_deliver::Deliverer;
-use ppsw_interface::{Cluster as _, Unanswered};
+use ppsw_interface::{Cluster as _, Unanswered, parts::Deliveries as _};
 use ppsw_observe::maillog::{Format, MailLog};
 use ppsw_policy::route::own;
 use ppsw_smtp::{Deleted, FrontEnd};

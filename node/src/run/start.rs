@@ -4,7 +4,7 @@
 //! stages:
 //!
 //! 1. It builds the outgoing clients, the SMTP front end, the deliverer and the web pages.
-//! 2. It attaches them to the [`Hooks`], through which the control plane calls them.
+//! 2. It attaches them to the control plane, which can call them from then on.
 //! 3. It opens the listeners, and starts the periodic work on certificates and the queue.
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -21,11 +21,11 @@ use ppsw_client::{
     via::ClusterConnector,
 };
 use ppsw_config::NodeConfig;
-use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
+use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, parts::Parts, state::State};
 use ppsw_deliver::{
     Deliverer, DeliveryDeps, Programs,
     attempt::loops::LoopGuard,
-    operations::recheck::Rechecker,
+    operations::{hold_expiry::Expiry, recheck::Rechecker},
     reports::{own_mail::OwnMail, tls::Reporter},
     spf_of_sender::SendingHost,
     traits::ConfiguredRouter,
@@ -34,7 +34,7 @@ use ppsw_dns::Resolver;
 use ppsw_dns_check::{Addresses, DnsChecker, check_daily};
 use ppsw_filter::Filters;
 use ppsw_interface::{Cluster as _, flow::FlowRecords};
-use ppsw_list_server::{ListDeps, expiry::Expiry};
+use ppsw_list_server::ListDeps;
 use ppsw_log_search::History;
 use ppsw_observe::{
     history::HistoryWriter,
@@ -204,22 +204,27 @@ impl Node<'_> {
         let entrance =
             Entrance::new(self.config, self.plane, self.configuration.clone(), servers.clone());
 
-        self.hooks.attach(Services {
+        let domains = self.start_table_updates(&front, &outgoing.web, tasks);
+        let dns_checker = self.dns_checker(&front, &outgoing)?;
+        self.hooks.services.get_or_init(|| Services {
             front: front.clone(),
-            entrance: Arc::clone(&entrance),
             deliverer: deliverer.clone(),
             dns: self.dns.clone(),
             dialer: self.dialer.clone(),
             sources: self.config.sources(),
-            log: self.log.clone(),
             explainer: explainer.with_local_smtp(self.config.local_smtp),
-            domains: self.start_table_updates(&front, &outgoing.web, tasks),
-            callouts: outgoing.callouts.clone(),
-            dns_checker: self.dns_checker(&front, &outgoing)?,
-            broadcast,
             site: pages.site,
-            programs: self.programs(),
-            traffic: Arc::clone(&traffic),
+        });
+        self.plane.attach(Parts {
+            sessions: front.clone(),
+            entrance: entrance.clone(),
+            deliveries: Arc::new(deliverer.clone()),
+            callouts: outgoing.callouts.clone(),
+            flow: Some(front.activity.flow.clone()),
+            soft_state: broadcast,
+            traffic: traffic.clone(),
+            domains: Arc::new(domains),
+            dns_checks: Arc::new(dns_checker),
         });
 
         // The node goes into service now, so its start does not count as an outage of the spool.
@@ -326,7 +331,12 @@ impl Node<'_> {
             forward: Arc::new(plane.clone()),
             clock: Arc::new(SystemClock),
             log: self.log.clone(),
-            programs: self.programs(),
+            programs: Programs {
+                host: self.host_name(),
+                input_dir: self.config.data.join(PROGRAMS_DIR),
+                local_smtp: self.config.local_smtp,
+                is_confined: self.dialer.is_confined(),
+            },
             source_addresses: config.sources(),
             load: Arc::clone(load),
             active_rules: {
@@ -355,15 +365,6 @@ impl Node<'_> {
             list_processor: Arc::new(hooks.lists.clone()),
         };
         Deliverer::start(deps, hooks.suspects.clone())
-    }
-
-    fn programs(&self) -> Programs {
-        Programs {
-            host: self.host_name(),
-            input_dir: self.config.data.join(PROGRAMS_DIR),
-            local_smtp: self.config.local_smtp,
-            is_confined: self.dialer.is_confined(),
-        }
     }
 
     fn front_end(
@@ -604,7 +605,7 @@ impl Node<'_> {
     fn start_queue_upkeep(&self, front: &FrontEnd, deliverer: &Deliverer, tasks: &mut Tasks) {
         let expiry = Expiry {
             grace: self.hooks.grace.clone(),
-            plane: self.plane.clone(),
+            spool: self.plane.spool(),
             deliverer: deliverer.clone(),
             configuration: self.configuration.clone(),
             clock: Arc::new(SystemClock),

@@ -1,5 +1,7 @@
 //! The plain types and helpers that the other crates share.
 //!
+//! It must not know any other crate of ours.
+//!
 //! A change here rebuilds everything, so this crate holds only what several others need.
 
 pub mod ascii;

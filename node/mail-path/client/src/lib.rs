@@ -1,5 +1,8 @@
 //! The SMTP client: connections to other servers, sessions that can be reused, and transactions.
 //!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
+//!
 //! A `session` speaks SMTP or LMTP over a connection that a [`Connector`](connect::Connector) has
 //! opened. A `transaction` sends one message to some recipients over it. The callers decide which
 //! destination gets which message, and when to try again.

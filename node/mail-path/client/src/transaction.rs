@@ -94,7 +94,18 @@ pub async fn send(
 ) -> TransactionOutcome {
     let recipient_limit = surplus::announced_recipient_limit(session.extensions.limits, recipients);
     let (within_limit, beyond_limit) = recipients.split_at(recipient_limit);
-    let mut outcome = check_and_send(session, client, mail, within_limit, body, fence).await;
+    let mut body = PeekableBody::new(body);
+    let mut outcome = match fit(session, client, mail, within_limit, &mut body, fence).await {
+        Ok(FittedEnvelope { mail, recipients, sendable_recipients }) => {
+            let sent = converse(session, client, &mail, &recipients, &mut body, fence).await;
+            // `None` is the usual case, in which no recipient was left out for lack of `SMTPUTF8`.
+            match sendable_recipients {
+                None => sent,
+                Some(sendable) => with_original_indexes(sent, &sendable, recipient_limit),
+            }
+        }
+        Err(answer) => TransactionOutcome::unsent(vec![answer; recipient_limit]),
+    };
     if beyond_limit.is_empty() {
         return outcome;
     }
@@ -110,77 +121,43 @@ pub async fn send(
     outcome
 }
 
-/// Checks the message against the server's `REQUIRETLS`, `SIZE` and `SMTPUTF8`, and sends it to the
-/// recipients that pass.
-async fn check_and_send(
-    session: &mut Session,
+/// Fits the envelope to the server's `REQUIRETLS`, `SIZE` and `SMTPUTF8`. If nothing can be sent, the
+/// error is the answer for all recipients.
+async fn fit<'a>(
+    session: &Session,
     client: &ClientOptions,
-    mail: &Mail,
-    recipients: &[Rcpt],
-    body: &mut dyn BodySource,
-    fence: &dyn Fence,
-) -> TransactionOutcome {
-    if let Some(answer) = unmet_requirement(session, mail) {
-        return TransactionOutcome::unsent(vec![answer; recipients.len()]);
-    }
-
-    let mut body = PeekableBody::new(body);
-    let has_utf8_header = match peek_for_utf8_header(mail, &mut body, fence).await {
-        Ok(found) => found,
-        Err(error) => {
-            let answers = vec![result_of_error(&error, fence); recipients.len()];
-            return TransactionOutcome::unsent(answers);
-        }
-    };
-    let support = Utf8Support::new(session.extensions.smtputf8, session.protocol, client);
-    let FittedEnvelope { mail, recipients: fitted_recipients, sendable_recipients } =
-        FittedEnvelope::new(mail, recipients, has_utf8_header, support);
-    // `None` is the usual case, in which no recipient had to be left out for lack of `SMTPUTF8`.
-    let Some(sendable) = sendable_recipients else {
-        return send_supported_recipients(
-            session,
-            client,
-            &mail,
-            &fitted_recipients,
-            &mut body,
-            fence,
-        )
-        .await;
-    };
-
-    // Only the recipients at the indexes `sendable` are sent, so their results must be mapped back.
-    let answers = vec![utf8::smtputf8_refusal(); recipients.len()];
-    if sendable.is_empty() {
-        return TransactionOutcome::unsent(answers);
-    }
-    let sent =
-        send_supported_recipients(session, client, &mail, &fitted_recipients, &mut body, fence)
-            .await;
-    with_original_indexes(sent, &sendable, answers)
-}
-
-/// Whether a message with `SMTPUTF8` has a header that is not ASCII. Other messages are not read.
-async fn peek_for_utf8_header(
-    mail: &Mail,
+    mail: &'a Mail,
+    recipients: &'a [Rcpt],
     body: &mut PeekableBody<'_>,
     fence: &dyn Fence,
-) -> Result<bool, SessionError> {
-    if !mail.smtputf8 {
-        return Ok(false);
+) -> Result<FittedEnvelope<'a>, RecipientResult> {
+    if let Some(answer) = unmet_requirement(session, mail) {
+        return Err(answer);
     }
-    tokio::select! {
-        found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
-        () = fence.broken() => Err(SessionError::Fenced),
+    let mut has_utf8_header = false;
+    if mail.smtputf8 {
+        let found = tokio::select! {
+            found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
+            () = fence.broken() => Err(SessionError::Fenced),
+        };
+        has_utf8_header = found.map_err(|error| result_of_error(&error, fence))?;
     }
+    let support = Utf8Support::new(session.extensions.smtputf8, session.protocol, client);
+    let fitted = FittedEnvelope::new(mail, recipients, has_utf8_header, support);
+    if fitted.sendable_recipients.as_ref().is_some_and(Vec::is_empty) {
+        return Err(utf8::smtputf8_refusal());
+    }
+    Ok(fitted)
 }
 
 /// Turns the outcome for the recipients at the indexes `sendable` into one for all recipients. The
-/// others keep their entries in `answers`.
+/// others have failed for lack of `SMTPUTF8`.
 fn with_original_indexes(
     sent: TransactionOutcome,
     sendable: &[usize],
-    mut answers: Vec<RecipientResult>,
+    recipient_count: usize,
 ) -> TransactionOutcome {
+    let mut answers = vec![utf8::smtputf8_refusal(); recipient_count];
     for (index, answer) in sendable.iter().zip(sent.answers) {
         answers[*index] = answer;
     }
@@ -217,7 +194,7 @@ fn unmet_requirement(session: &Session, mail: &Mail) -> Option<RecipientResult> 
 }
 
 /// Runs the transaction for everything that the server can accept.
-async fn send_supported_recipients(
+async fn converse(
     session: &mut Session,
     client: &ClientOptions,
     mail: &Mail,

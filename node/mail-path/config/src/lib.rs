@@ -1,4 +1,7 @@
 //! `ppswd.toml`: the settings of one node. Policy and tables are shared by the cluster.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 #[macro_use]
 mod documented;

@@ -13,22 +13,15 @@ use std::{
 };
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
-use ppsw_base::{MessageId, PartitionId};
-use ppsw_interface::Unanswered;
-use ppsw_mail::AddrSpec;
-use ppsw_proto::control::SchedulerState;
+use ppsw_base::MessageId;
 use ppsw_spool::queue::Replica;
 use tokio::sync::watch;
 
 use super::{
-    attempt::{outages::Outages, plan::Delivery},
+    attempt::outages::Outages,
     context::{DeliveryContext, DeliveryDeps, LoggedDeliveries},
     scheduling::{
-        destinations::DestinationQueues,
-        dispatch::Dispatcher,
-        reasons, rerouted,
-        scheduler::{Event, State},
-        wakeups,
+        destinations::DestinationQueues, dispatch::Dispatcher, reasons, rerouted, wakeups,
     },
     transports::smtp::Transmitter,
 };
@@ -134,83 +127,14 @@ impl Deliverer {
         self.dispatcher.context.transmitter.unreachable_host_faults()
     }
 
-    /// Describes the servers that have accepted this node's mail only from the address of a peer.
-    pub fn detours(&self) -> Vec<ppsw_proto::control::Detour> {
-        self.dispatcher.context.transmitter.detours()
-    }
-
     pub fn destinations(&self) -> &Arc<DestinationQueues> {
         &self.dispatcher.context.destinations
-    }
-
-    pub fn scheduler_state(&self, partition: PartitionId, id: MessageId) -> SchedulerState {
-        match self.dispatcher.claims.scheduler().state((partition, id)) {
-            None => SchedulerState::Unspecified,
-            Some(State::Ready) => SchedulerState::Ready,
-            Some(State::Running) => SchedulerState::Running,
-            Some(State::Waiting(Event::Slot { .. })) => SchedulerState::WaitingForSlot,
-            Some(State::Waiting(Event::Backoff { .. })) => SchedulerState::WaitingAfterError,
-            Some(State::Waiting(Event::Operator)) => SchedulerState::WaitingForOperator,
-            Some(State::Waiting(Event::Trial)) => SchedulerState::WaitingForTrial,
-        }
-    }
-
-    /// Number of a partition's attempts that have begun and are not recorded yet. A drain waits
-    /// until there are none.
-    #[must_use]
-    pub fn attempts_in_flight(&self, partition: PartitionId) -> usize {
-        self.dispatcher.claims.scheduler().running_in(partition)
-    }
-
-    /// Returns how many of a partition's running attempts another leader might repeat. A handover
-    /// has to wait for them.
-    #[must_use]
-    pub fn attempts_before_handover(&self, partition: PartitionId) -> usize {
-        self.dispatcher.claims.unparked_in(partition)
-    }
-
-    /// Returns the deliveries that have sent their final dot and await the answer, so that they can
-    /// no longer be stopped. `only` restricts the result to one message.
-    #[must_use]
-    pub fn unanswered(&self, only: Option<(PartitionId, MessageId)>) -> Vec<Unanswered> {
-        let claims = &self.dispatcher.claims;
-        let attempts = match only {
-            Some(key) => Vec::from_iter(claims.running(key).map(|running| (key, running))),
-            None => claims.all_running(),
-        };
-        let mut found = Vec::new();
-        for (key, running) in attempts {
-            for round in running.rounds() {
-                let deliveries = round.plan.deliveries.iter();
-                let unanswered = deliveries.filter(|delivery| delivery.final_dot.is_unanswered());
-                found.extend(unanswered.map(|delivery| describe_unanswered(key, delivery)));
-            }
-        }
-        found
     }
 }
 
 impl std::fmt::Debug for Deliverer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Deliverer").finish_non_exhaustive()
-    }
-}
-
-fn describe_unanswered(
-    (partition, message): (PartitionId, MessageId),
-    delivery: &Delivery,
-) -> Unanswered {
-    let destination = &delivery.destination;
-    let domains = delivery.addresses.iter().map(|it| AddrSpec::new(&it.rcpt.address).domain());
-    Unanswered {
-        partition,
-        message,
-        destination: destination
-            .best_host()
-            .map_or(&destination.transport, |host| &host.name)
-            .clone(),
-        hosts: destination.hosts.iter().map(|host| host.name.clone()).collect(),
-        domains: domains.map(str::to_owned).collect(),
     }
 }
 

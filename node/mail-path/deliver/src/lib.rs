@@ -1,6 +1,9 @@
 //! Delivery: takes due messages from the partitions that this node leads, routes and transmits
 //! them, and records what happened.
 //!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
+//!
 //! The folders follow a message. `scheduling` decides when it is tried. The `attempt` routes it,
 //! sends its `content` through one of the `transports`, and writes the `reports` that the results
 //! require. `operations` applies the commands of operators. The traits in [`traits`] describe

@@ -1,5 +1,8 @@
 //! Opens the connections of a node to servers outside its cluster.
 //!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
+//!
 //! A [`Dialer`] connects to one address, and [`TcpConnector`] is the one that really does so.
 //! [`race`] decides when the next address of a server gets its turn. [`dial`] joins the two for
 //! protocols that need nothing but a stream.

@@ -1,4 +1,7 @@
 //! The DNS: a resolver that asks recursive servers.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 mod answers;
 mod hosts_file;

@@ -1,6 +1,9 @@
 //! Asks content filters about messages: clamd, rspamd, spamd and milters. [`PolicyServices`] asks
 //! policy services about commands.
 //!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
+//!
 //! [`Filters`] knows the servers. [`Filters::scan`] starts a [`Scan`] of a complete message, which
 //! ends with a [`FilterResult`](ppsw_policy::FilterResult). [`Milters`] follows a whole SMTP
 //! session. A slow filter slows down only the client whose message it checks, and a slow client

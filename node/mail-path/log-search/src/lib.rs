@@ -1,6 +1,9 @@
 //! Finds messages in the files of one node: the mail log (`events.jsonl`), also after its rotation,
 //! and the message history, which this crate writes as well. Then puts the events together that
-//! several nodes have found. Knows nothing of the cluster.
+//! several nodes have found.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 mod event;
 mod files;

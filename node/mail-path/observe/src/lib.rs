@@ -1,5 +1,8 @@
 //! The records of what a node does with mail: the mail log and its search, the message history, live
 //! traces, and their export to OpenTelemetry.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 pub mod history;
 pub mod maillog;

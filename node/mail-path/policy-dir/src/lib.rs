@@ -1,4 +1,7 @@
 //! Reads a directory with a policy and its tables from the disk.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 mod repository;
 

@@ -1,5 +1,8 @@
 //! Sender authentication in both directions: `verify` checks incoming mail, and `sign` signs and seals
-//! outgoing mail with the keys that `secrets` decrypts.
+//! outgoing mail with the keys of the cluster.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 pub mod alignment;
 pub mod provenance;

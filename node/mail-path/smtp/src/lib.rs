@@ -1,6 +1,9 @@
 //! The SMTP front end: accepts connections, speaks SMTP, asks the rules, and streams messages into
 //! the spool.
 //!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
+//!
 //! [`Listener`] accepts and limits connections. Each becomes a session: a state machine (`session`)
 //! over a `wire`, which buffers lines and replies. Sessions use the rest of the node through
 //! traits, so that tests can replace it: [`Rules`] (decisions), [`Intake`] (the spool),

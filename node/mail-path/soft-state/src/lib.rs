@@ -1,5 +1,8 @@
 //! Soft state: what a node learns, keeps over a restart, and shares with the other nodes outside the
 //! replicated logs. Also the loop for work that only one node of the cluster does.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 pub mod batv;
 pub mod broadcast;

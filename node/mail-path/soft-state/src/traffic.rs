@@ -11,7 +11,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
-use ppsw_interface::traffic::TrafficCounters;
+use ppsw_interface::{parts::TrafficHistory, traffic::TrafficCounters};
 use ppsw_proto::control as pb;
 use prost::Message as _;
 
@@ -58,10 +58,6 @@ impl Traffic {
         Self { node, clock, measure: Box::new(measure), previous_totals, samples, hours }
     }
 
-    pub fn samples(&self) -> Vec<pb::TrafficSample> {
-        self.samples.locked().values().copied().collect()
-    }
-
     /// Counts the mail since the last update. Call this before the samples are saved at shutdown.
     pub fn count_last_mail(&self) {
         // Taking an update also stores the new counts. The update itself is not sent.
@@ -82,6 +78,16 @@ impl Traffic {
             stored.rejected = stored.rejected.max(new.rejected);
             stored.queued = stored.queued.max(new.queued);
         }
+    }
+}
+
+impl TrafficHistory for Traffic {
+    fn samples(&self) -> Vec<pb::TrafficSample> {
+        self.samples.locked().values().copied().collect()
+    }
+
+    fn summary(&self, period: pb::traffic_request::Period) -> pb::TrafficReply {
+        self.hours.summary(period, self.clock.now())
     }
 }
 

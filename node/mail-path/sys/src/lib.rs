@@ -1,5 +1,8 @@
 //! The node's access to its machine: files, sockets, threads, programs, the load average and
 //! systemd. It also has the limits that several crates share, and the containment of panics.
+//!
+//! As a crate of the mail path, it must not know web pages, importers, or how the control plane
+//! works inside.
 
 pub mod blocking;
 pub mod command;

@@ -1,6 +1,8 @@
 //! `ppswd dev`: a cluster of real node processes on loopback addresses, with a mail sink and a DNS
 //! server, so that nothing leaves the machine.
 //!
+//! As part of a program, it must not know anything below `tests`.
+//!
 //! The DNS server runs in this process. The nodes and the sink are processes of their own, which
 //! end with this one. A node that ends stays down unless `--restart` is given, because `dev` is
 //! there to try out such failures.

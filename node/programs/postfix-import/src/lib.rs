@@ -1,6 +1,8 @@
 //! Translates the configuration of Postfix into a policy directory, for `ppswctl import postfix`.
 //! Files come through the trait [`Directory`], and the result is a set of texts.
 //!
+//! As part of a program, it must not know anything below `tests`.
+//!
 //! `read` understands the files of Postfix, and `translate` writes the policy. `review` compiles
 //! the result as a node would, so the importer needs no second opinion on what a valid table is.
 

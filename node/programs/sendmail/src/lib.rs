@@ -1,6 +1,8 @@
 //! The sendmail program: `ppswd sendmail`, or a link to `ppswd` with that name. Cron, PHP and most
 //! other programs send their mail with it.
 //!
+//! As part of a program, it must not know anything below `tests`.
+//!
 //! It writes each message to the disk, and hands it to a node. If none accepts it now, the message
 //! stays there, and a *queue runner* in the background tries again. A service does that for all
 //! users. Without the service, each user has a runner of their own.

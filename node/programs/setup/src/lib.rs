@@ -1,6 +1,8 @@
 //! `ppswd init` and `ppswd join`. With `--config`, they only give the node its identity. Without
 //! it, they set up a machine that has the package, and start the service.
 //!
+//! As part of a program, it must not know anything below `tests`.
+//!
 //! Each step first checks whether it has been done, so that a command can be repeated.
 
 mod args;

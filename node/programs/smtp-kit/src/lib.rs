@@ -1,5 +1,7 @@
 //! An SMTP client and the connections of SMTP servers, for tests, chaos and `ppswd dev`.
 //!
+//! As part of a program, it must not know anything below `tests`.
+//!
 //! They have nothing in common with the SMTP code of `ppswd`. Otherwise, a test could not find a
 //! mistake that both sides make.
 //!

@@ -1,4 +1,6 @@
 //! Reads ZIP archives and XML within limits, and the DMARC reports ([`feedback`]) that come in them.
+//!
+//! As a crate of the rules, it must not know sockets, disks or the cluster.
 
 pub mod feedback;
 pub mod xml;

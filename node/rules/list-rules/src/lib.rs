@@ -1,6 +1,8 @@
 //! Mailing lists: what the addresses of a list are for, who may post, what members receive, and the
 //! list's own notices. Decides and writes texts, but sends nothing.
 //!
+//! As a crate of the rules, it must not know sockets, disks or the cluster.
+//!
 //! A message to `LIST@DOMAIN` becomes a new one for `LIST-outgoing@DOMAIN`, whose router leads to
 //! the members. If a moderator has to decide, the queue holds this new message until then.
 
@@ -34,3 +36,10 @@ pub use verdict::{PostVerdict, judge, judge_envelope};
 
 /// Protocol of the messages that lists make, in logs and envelopes.
 pub const PROTOCOL: &str = "list";
+
+/// Splits the reason with which a list holds a message into the list and its own reason.
+pub fn holder_in(reason: &str) -> Option<(List<'_>, &str)> {
+    let (address, why) = reason.split_once(": ")?;
+    let (name, domain) = ppsw_mail::AddrSpec::new(address).parts()?;
+    Some((List { name, domain }, why))
+}

@@ -1,5 +1,7 @@
 //! Formats of mail: headers, addresses, delivery status notifications, and the commands and replies
 //! of SMTP. This crate does no I/O and reads no clock.
+//!
+//! As a crate of the rules, it must not know sockets, disks or the cluster.
 
 mod address;
 mod ascii;

@@ -1,5 +1,7 @@
 //! SPF, DKIM, DMARC and ARC.
 //!
+//! As a crate of the rules, it must not know sockets, disks or the cluster.
+//!
 //! The crate opens no sockets and reads no clock: the caller provides a [`Lookup`] and the time. No
 //! message is kept in memory, because [`BodyHashes`] reads the body while it arrives.
 //!

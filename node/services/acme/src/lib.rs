@@ -1,5 +1,7 @@
 //! The TLS certificates that the cluster owns.
 //!
+//! As a service, it must not know set-up or the demo.
+//!
 //! Every node loads them, and answers the challenges of CAs (`web`). The leader orders them when
 //! they are due (`renewal`, with `acme`), and puts new ones into use when the TLSA records accept
 //! them (`rollover`). It also asks the CAs whether they want an early renewal (`suggestions`).

@@ -1,5 +1,7 @@
 //! Answers "will my mail be accepted?": compares the DNS with what the cluster knows about itself.
 //!
+//! As a service, it must not know set-up or the demo.
+//!
 //! `appearance` describes this node, and `site` combines all nodes. `sending`, `sources`,
 //! `receiving` and `tls` are the checks, `zone` writes the records that they want to find, and
 //! `daily` repeats them for the alert.
@@ -22,13 +24,18 @@ mod zone;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 pub use appearance::Addresses;
+use async_trait::async_trait;
 pub use daily::check_daily;
 use finding::Finding;
 use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
 pub use new_keys::watch_records;
 use ppsw_client::{dane, https::HttpsFetcher, reply::printable, sts::StsPolicies};
-use ppsw_control::{Appearances, HookError, Plane};
+use ppsw_control::{
+    Plane,
+    parts::{Appearances, DnsChecks},
+};
 use ppsw_dns::Resolver;
+use ppsw_interface::parts::HookError;
 use ppsw_mail::{canonical, smtp::address::is_domain};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
@@ -61,14 +68,13 @@ pub struct DnsChecker {
     pub addresses: Addresses,
 }
 
-impl DnsChecker {
-    /// Describes this node's addresses and certificates, as other mail servers see them.
-    pub fn appearance(&self) -> pb::NodeAppearance {
-        self.addresses.appearance(&self.certificates)
+#[async_trait]
+impl DnsChecks for DnsChecker {
+    fn appearance(&self) -> Result<pb::NodeAppearance, HookError> {
+        Ok(self.addresses.appearance(&self.certificates))
     }
 
-    /// Returns the records that a domain should publish, in the format of a zone file.
-    pub async fn records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
+    async fn records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
         let site = self.site(nodes);
         let domain = checked_name(domain)?;
         let hosts = Vec::from_iter(site.exchangers.keys().cloned());
@@ -82,15 +88,13 @@ impl DnsChecker {
         }
     }
 
-    /// Whether a host publishes a TLSA record that can be used for mail.
-    pub async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
+    async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
         let answer = self.dns.own_tlsa(host).await;
         let (records, _) = answer.map_err(|error| HookError::Refused(error.to_string()))?;
         Ok(records.iter().any(dane::is_usable))
     }
 
-    /// Checks one domain, or all if `domain` is empty.
-    pub async fn check(
+    async fn check(
         &self,
         nodes: Appearances,
         domain: &str,
@@ -130,7 +134,9 @@ impl DnsChecker {
         }
         Ok(findings)
     }
+}
 
+impl DnsChecker {
     async fn check_domain(&self, site: &Site, domain: &str) -> Vec<pb::DnsFinding> {
         let dns = &*self.dns;
         let ca_file = self.sts_ca_file.as_deref();

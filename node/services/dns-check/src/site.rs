@@ -8,7 +8,7 @@ use std::{
     net::IpAddr,
 };
 
-use ppsw_control::{Appearances, state::Balancer};
+use ppsw_control::{parts::Appearances, state::Balancer};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use rustls::pki_types::CertificateDer;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ppsw_base::{MessageId, Quarantine, SenderKind};
 use ppsw_interface::{QueueAction, Verb};
-use ppsw_list_rules::{List, Notice};
+use ppsw_list_rules::{List, Notice, holder_in};
 use ppsw_mail::AddrSpec;
 use ppsw_sign_and_verify::provenance::{is_verified_post, kind_of};
 use ppsw_spool::queue::{Created, QueuedMessage, Replica};
@@ -25,28 +25,16 @@ pub(super) fn quarantine(list: &List<'_>, why: &str) -> Quarantine {
 }
 
 /// Returns the list that has made and holds a message, and its reason.
-fn holding_list(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
+pub(super) fn holding_list(message: &QueuedMessage) -> Option<(List<'_>, &str)> {
     if kind_of(&message.envelope) != SenderKind::ListPost {
         return None;
     }
     holder_in(&message.envelope.quarantine.as_ref()?.reason)
 }
 
-/// Splits the reason of [`quarantine`] into the list and its own reason.
-pub fn holder_in(reason: &str) -> Option<(List<'_>, &str)> {
-    let (address, why) = reason.split_once(": ")?;
-    let (name, domain) = AddrSpec::new(address).parts()?;
-    Some((List { name, domain }, why))
-}
-
 /// Returns the patterns for the recipients of held posts and of held requests to subscribe.
 pub fn held_recipients(list: &List<'_>) -> [String; 2] {
     [list.other("outgoing"), list.other("confirm+*")]
-}
-
-/// Whether a message waits for a moderator or a confirmation, and not for an operator.
-pub fn is_held_by_list(message: &QueuedMessage) -> bool {
-    holding_list(message).is_some()
 }
 
 pub(super) const fn past_tense(decision: Decision) -> &'static str {

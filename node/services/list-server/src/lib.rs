@@ -1,6 +1,8 @@
 //! Runs the mailing lists of a node. The deliverer passes it the messages for all addresses of
 //! lists, and it carries out what [`ppsw_list_rules`] decides about them.
 //!
+//! As a service, it must not know set-up or the demo.
+//!
 //! The address says which list a message is for, and what its [`Purpose`] is. The message then
 //! becomes a `Job`, whose methods for each purpose are in the submodules. A job delivers nothing
 //! itself, but creates new messages, such as a notice or the copy for `LIST-outgoing`.
@@ -17,7 +19,6 @@ mod answer;
 mod bounces;
 mod content;
 mod error;
-pub mod expiry;
 mod held;
 mod limits;
 mod moderators;
@@ -34,7 +35,7 @@ use bounces::Bounces;
 use bytes::Bytes;
 use content::Head;
 use error::ListError;
-pub use held::{held_recipients, holder_in, is_held_by_list};
+pub use held::held_recipients;
 use ppsw_base::{
     Clock, Envelope, FilterVerdict, MessageId, Origin, Provenance, Recipient, SenderKind,
     SystemClock, UnixMs, levels::SUMMARY_LEVEL,
@@ -226,7 +227,9 @@ impl ListProgram for Lists {
         message: &QueuedMessage,
         verb: &Verb,
     ) -> Result<Option<Vec<Created>>, String> {
-        if !matches!(verb, Verb::Reject { .. } | Verb::Expire) || !is_held_by_list(message) {
+        if !matches!(verb, Verb::Reject { .. } | Verb::Expire)
+            || held::holding_list(message).is_none()
+        {
             return Ok(None);
         }
         let program = self.0.get().ok_or("this node is starting")?;

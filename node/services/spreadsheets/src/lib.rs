@@ -2,6 +2,8 @@
 //! (docs/reference/imports.md). Every row is either used or named in a [`Report`]. Lines that
 //! already have the form of the table stay as they are. This crate does no I/O.
 //!
+//! As a service, it must not know set-up or the demo.
+//!
 //! The modules, from the bottom up:
 //!
 //! * `source` turns bytes into a text or, with `workbook`, into rows.

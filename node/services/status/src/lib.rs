@@ -1,5 +1,7 @@
 //! HTTP server of a node: `/livez`, `/readyz`, `/metrics` and the status page.
 //!
+//! As a service, it must not know set-up or the demo.
+//!
 //! * `/livez` answers 200 as long as the process can answer at all.
 //! * `/readyz` answers 200 when the node accepts new connections, else 503 with one reason per
 //!   line. Load balancers and the agent check follow it: it changes when the node is drained, or
@@ -9,7 +11,6 @@
 pub mod agent_check;
 mod descriptions;
 mod listen;
-mod page;
 mod process;
 pub mod readiness;
 pub mod runbook;
@@ -28,7 +29,7 @@ use axum::{
 use futures::future::BoxFuture;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use ppsw_control::ClusterView;
-use ppsw_web::Client;
+use ppsw_web::{Client, status_page as page};
 
 pub use self::{
     descriptions::describe as describe_metrics,

@@ -5,7 +5,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use maud::html;
-use ppsw_control::HookError;
+use ppsw_interface::parts::HookError;
 
 use crate::{cluster::WriteError, pages, services::Unavailable};
 

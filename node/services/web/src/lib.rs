@@ -2,6 +2,8 @@
 //! to the same tables for their programs. `me` has the pages of every user, `help_desk` those of
 //! the help desk, and `console` those of operators.
 //!
+//! As a service, it must not know set-up or the demo.
+//!
 //! The layers, from the bottom up:
 //!
 //! - `document`, `entry`, `person`, `sheet`, `upload` and `history` read and write file formats.
@@ -80,7 +82,7 @@ pub use history::trim as trim_history;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
 pub use oidc_claims::UserClaim;
-pub use pages::verdict::verdict;
+pub use pages::status as status_page;
 pub use services::{Actor, Notice, Searched, Services, Unavailable};
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 pub use users::{abridged, change_user, show_user};

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_control::Announcement;
+use ppsw_control::parts::Announcement;
 use ppsw_sys::{gate::Gate, net};
 
 use super::plan::covers;

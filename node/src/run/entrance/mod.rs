@@ -15,7 +15,7 @@ use std::{
 
 use ppsw_base::MutexExt as _;
 use ppsw_config::NodeConfig;
-use ppsw_control::{Announcement, Plane, state::Balancer};
+use ppsw_control::{Plane, parts::Announcement, state::Balancer};
 use ppsw_observe::proxies::contains;
 use ppsw_policy::{Configuration, Service};
 use ppsw_proto::control::{self as pb, BalancerKind, refused_proxy::Refusal};
@@ -266,26 +266,6 @@ impl Entrance {
         Some(lines)
     }
 
-    pub(super) fn is_announced(&self) -> bool {
-        self.anycast.locked().is_announced(self.servers.front.clock.instant())
-    }
-
-    pub(super) fn set_announcement(&self, announcement: Announcement) {
-        self.anycast.locked().set(announcement);
-    }
-
-    pub(super) fn report(&self) -> pb::EntranceReport {
-        let front = &self.servers.front;
-        let followed = self.followed.locked();
-        pb::EntranceReport {
-            backends: followed.plan.backends.iter().map(|backend| backend.to_proto()).collect(),
-            agent: self.config.agent.map(|address| address.to_string()).unwrap_or_default(),
-            obstacles: self.obstacles(&followed),
-            has_no_listener: self.has_no_listener(),
-            refused: front.activity.proxies.report(front.clock.instant()),
-        }
-    }
-
     /// Finds out why clients of the service address do not reach this node.
     fn obstacles(&self, followed: &Followed) -> Vec<pb::EntranceObstacle> {
         let Some(balancer) = &followed.balancer else { return Vec::new() };
@@ -333,5 +313,27 @@ impl Entrance {
             return None;
         }
         Some(format!("has no personality for the service address {ip}; add one to the policy"))
+    }
+}
+
+impl ppsw_control::parts::Entrance for Entrance {
+    fn is_announced(&self) -> bool {
+        self.anycast.locked().is_announced(self.servers.front.clock.instant())
+    }
+
+    fn set_announcement(&self, announcement: Announcement) {
+        self.anycast.locked().set(announcement);
+    }
+
+    fn report(&self) -> Option<pb::EntranceReport> {
+        let front = &self.servers.front;
+        let followed = self.followed.locked();
+        Some(pb::EntranceReport {
+            backends: followed.plan.backends.iter().map(|backend| backend.to_proto()).collect(),
+            agent: self.config.agent.map(|address| address.to_string()).unwrap_or_default(),
+            obstacles: self.obstacles(&followed),
+            has_no_listener: self.has_no_listener(),
+            refused: front.activity.proxies.report(front.clock.instant()),
+        })
     }
 }

@@ -9,8 +9,8 @@ use ppsw_control::{
     versions::{NewLines, Stamp, VersionError},
 };
 use ppsw_deliver::reports::own_mail::OwnMail;
-use ppsw_list_rules::List;
-use ppsw_list_server::{Asked, Lists, held_recipients, holder_in};
+use ppsw_list_rules::{List, holder_in};
+use ppsw_list_server::{Asked, Lists, held_recipients};
 use ppsw_mail::canonical_user;
 use ppsw_policy::{
     Configuration,

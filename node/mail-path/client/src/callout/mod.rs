@@ -26,7 +26,7 @@ use metrics::counter;
 use permits::{Permit, Permits};
 use ppsw_base::Clock;
 use ppsw_filter::PolicyServices;
-use ppsw_interface::DestinationAction;
+use ppsw_interface::{DestinationAction, parts::Hints};
 use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
     Answer, CalloutRequest, Callouts, PolicyService, ServiceAnswer, dns::Dns,
@@ -169,6 +169,12 @@ impl Callouts for CalloutClient {
     }
 }
 
+impl Hints for CalloutClient {
+    fn list_or_clear_hints(&self, name: &str, action: DestinationAction) -> Vec<pb::Remembered> {
+        self.cache.list_or_clear_hints(name, action, self.clock.now())
+    }
+}
+
 impl CalloutClient {
     pub fn new(connector: Arc<dyn Connector>, clock: Arc<dyn Clock>, name: String) -> Self {
         Self {
@@ -214,16 +220,6 @@ impl CalloutClient {
     /// Authenticates with access tokens where a transport says so.
     pub fn with_tokens(self, tokens: Tokens) -> Self {
         Self { tokens: Some(tokens), ..self }
-    }
-
-    /// Returns the cached answers about a domain or an address, and forgets them if `action` says
-    /// so.
-    pub fn list_or_clear_hints(
-        &self,
-        name: &str,
-        action: DestinationAction,
-    ) -> Vec<pb::Remembered> {
-        self.cache.list_or_clear_hints(name, action, self.clock.now())
     }
 
     /// Ends idle sessions. Never returns.

@@ -15,7 +15,7 @@ use tracing::warn;
 
 use super::{
     Attempt,
-    ledger::Ledger,
+    outcome::Ledger,
     plan::{Address, Routed},
 };
 use crate::operations::actions::into_result;

@@ -17,10 +17,10 @@ use ppsw_spool::queue::{AttemptOutcome, QueuedMessage, Replica};
 use tracing::warn;
 
 use super::{
+    commit::record,
     lease::Lease,
-    ledger::outcome_of,
+    outcome::outcome_of,
     plan::Delivery,
-    record::record,
     result::{AddressResult, AttemptContext, success_report_kind},
 };
 use crate::{context::DeliveryContext, traits::Routing};

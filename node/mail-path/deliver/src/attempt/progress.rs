@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use metrics::{counter, histogram};
 use ppsw_base::{Blame, Reason, UnixMs};
 use ppsw_client::{
@@ -29,11 +29,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Attempt,
-    lease::Lease,
     plan::{Delivery, Plan, UnsentAddress, UnsentReason},
     result::{AddressResult, AttemptContext, metric_label, success_report_kind},
     round::Round,
-    transaction::{self, TransactionResult},
+    transaction::{TransactionResult, Transactions},
     transaction_order::TransactionOrder,
     waiting::WaitBudget,
 };
@@ -235,6 +234,7 @@ pub(super) async fn transmit(
         // skipped. Its `FuturesUnordered` would also wake the task twice for each reply.
         let position = Position { following: 0, follows_waiting: false };
         let result = Box::pin(transactions.run(0, position)).await;
+        transactions.find_protected(0, &result).await;
         let results = transactions.conclude(0, result, &mut progress);
         progress.keep(results);
         return progress;
@@ -291,26 +291,15 @@ pub(super) async fn transmit(
 /// The transactions and the partial outcome that are under way.
 type PendingEvents<'a> = FuturesUnordered<BoxFuture<'a, ProgressEvent>>;
 
-/// The state that the transactions of a round share.
-struct Transactions<'a> {
-    attempt: &'a Attempt<'a>,
-    message: &'a QueuedMessage,
-    routing: &'a dyn Routing,
-    round: &'a Round,
-    cancellation: &'a CancellationToken,
-    signatures: Signatures,
-    wait_budget: WaitBudget<'a>,
-    /// Whether the attempt mark is in the log, where it tells a later leader that the message may
-    /// have been delivered. A round writes it only once.
-    is_marked: OnceCell<bool>,
-}
-
 impl Transactions<'_> {
     /// Starts all transactions whose turn has come.
     fn start_next<'s>(&'s self, order: &mut TransactionOrder, events: &PendingEvents<'s>) {
         while let Some((index, position)) = order.next_with_position() {
-            let run = self.run(index, position);
-            events.push(run.map(move |result| ProgressEvent::Ended(index, result)).boxed());
+            events.push(Box::pin(async move {
+                let result = self.run(index, position).await;
+                self.find_protected(index, &result).await;
+                ProgressEvent::Ended(index, result)
+            }));
         }
     }
 
@@ -331,29 +320,18 @@ impl Transactions<'_> {
         }));
     }
 
-    async fn run(&self, index: usize, position: Position) -> TransactionResult {
-        let Self { attempt, message, routing, round, cancellation, .. } = *self;
-        let delivery = &round.plan.deliveries[index];
-        let fence = Lease { attempt, is_marked: &self.is_marked, cancellation, delivery };
-        let result = transaction::run(
-            message,
-            routing,
-            position,
-            fence,
-            &self.signatures,
-            &self.wait_budget,
-        )
-        .await;
-        if let TransactionResult::Sent { answers, .. } = &result
+    /// Finds the addresses that a grace period protects, if the answers would fail any address.
+    async fn find_protected(&self, index: usize, result: &TransactionResult) {
+        let Self { attempt, message, routing, round, .. } = *self;
+        if let TransactionResult::Sent { answers, .. } = result
             && routing.grace().is_some()
         {
             let attempted = attempt.context.attempt_context(message, routing);
-            let mut answers = delivery.addresses.iter().zip(answers);
+            let mut answers = round.plan.deliveries[index].addresses.iter().zip(answers);
             if answers.any(|(to, sent)| attempted.is_final(to, &sent.answer, sent.is_mx)) {
                 Box::pin(round.plan.find_protected(message, routing)).await;
             }
         }
-        result
     }
 
     /// Returns the results of a transaction that has ended. One that waits for its turn has none.

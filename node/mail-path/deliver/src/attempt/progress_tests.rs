@@ -17,7 +17,7 @@ use ppsw_spool::queue::{Body, MessageState, RecipientEntry, RecipientState};
 
 use super::*;
 use crate::{
-    attempt::{ledger::outcome_of, plan::plan_due},
+    attempt::{outcome::outcome_of, plan::plan_due},
     reports::dsn::ReturnedMessage,
 };
 

@@ -15,10 +15,10 @@ use tracing::{error, warn};
 
 use super::{
     Attempt, OpenRound,
-    ledger::{Ledger, completes, outcome_of},
+    commit::{OutcomeNotRecorded, record},
+    outcome::{Ledger, completes, outcome_of},
     plan::{Address, Delivery},
     progress::Progress,
-    record::{OutcomeNotRecorded, record},
     result::AddressResult,
     round::Round,
     waiting::add_warnings_and_expiries,

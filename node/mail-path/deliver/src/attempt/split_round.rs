@@ -1,4 +1,4 @@
-//! Lets the two rounds into which a slow lookup has split a message share their reports.
+//! Splits a round in two if some of its lookups are slow, and lets the two share their reports.
 //!
 //! A *round* delivers some of the addresses of a message, and a *report* tells the sender about
 //! their results. The round that finishes first offers its results that need a report to the other
@@ -15,27 +15,94 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Attempt,
-    progress::{Progress, REPORT_GATHER},
+    Attempt, OpenRound,
+    progress::{Progress, REPORT_GATHER, transmit},
     result::AddressResult,
     round::Round,
+    route::{Admitted, SlowRouting},
 };
-use crate::traits::Routing;
+use crate::{context::AttemptEnd, traits::Routing};
 
 /// The place where one round hands results over to the other.
 #[derive(Default)]
-pub(super) struct Meeting {
+struct Meeting {
     has_round_arrived: AtomicBool,
     /// The results of the faster round that need a report.
     offered_results: Mutex<Vec<AddressResult>>,
     /// Cancelled as soon as either round has ended.
-    pub(super) ended: CancellationToken,
+    ended: CancellationToken,
 }
 
 impl Attempt<'_> {
+    /// Runs the round that is `admitted`, and a second one for the addresses whose lookups are slow,
+    /// so that the others need not wait.
+    pub(super) async fn run_split_round(
+        &self,
+        open_round: OpenRound<'_>,
+        admitted: Admitted,
+        slow_routing: SlowRouting<'_>,
+        routing: &dyn Routing,
+        cancellation: &CancellationToken,
+    ) -> AttemptEnd {
+        // Each round signals its end by a drop guard, so the other stops waiting for it even after an
+        // early return.
+        let meeting = &Meeting::default();
+        let slow_open_round = self.open_round();
+        let fast_round = async {
+            let _signals_end_on_drop = meeting.ended.drop_guard_ref();
+            self.transmit_and_meet(open_round, admitted, routing, cancellation, meeting).await
+        };
+        let slow_round =
+            self.run_slow_round(slow_open_round, slow_routing, routing, cancellation, meeting);
+        let (fast_end, slow_end) = tokio::join!(fast_round, slow_round);
+        fast_end.max(slow_end)
+    }
+
+    /// Runs the round for the addresses whose lookups have taken too long for the first one.
+    async fn run_slow_round(
+        &self,
+        open_round: OpenRound<'_>,
+        slow_routing: SlowRouting<'_>,
+        routing: &dyn Routing,
+        cancellation: &CancellationToken,
+        meeting: &Meeting,
+    ) -> AttemptEnd {
+        let _signals_end_on_drop = meeting.ended.drop_guard_ref();
+        let admitted = tokio::select! {
+            biased;
+            () = cancellation.cancelled() => Err(AttemptEnd::Done),
+            admitted = async { self.admit(routing, slow_routing.await).await } => admitted,
+        };
+        match admitted {
+            Ok(Some(admitted)) => {
+                self.transmit_and_meet(open_round, admitted, routing, cancellation, meeting).await
+            }
+            Ok(None) => {
+                // Members of a list or alias were added as recipients instead, so the message must
+                // be routed again.
+                self.running.review_by(self.now());
+                AttemptEnd::Done
+            }
+            Err(ended) => ended,
+        }
+    }
+
+    async fn transmit_and_meet(
+        &self,
+        open_round: OpenRound<'_>,
+        Admitted { message, round }: Admitted,
+        routing: &dyn Routing,
+        cancellation: &CancellationToken,
+        meeting: &Meeting,
+    ) -> AttemptEnd {
+        let mut progress = transmit(self, &message, routing, &round, cancellation).await;
+        self.meet(meeting, &round, routing, &mut progress, cancellation).await;
+        self.end_round(open_round, &round, routing, progress).await
+    }
+
     /// Offers results to the other round, or collects its offer. Each round calls this after its
     /// transactions, and must then record whatever is left in `progress`.
-    pub(super) async fn meet(
+    async fn meet(
         &self,
         meeting: &Meeting,
         round: &Round,

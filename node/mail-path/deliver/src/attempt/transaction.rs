@@ -1,6 +1,6 @@
 //! One transaction of an attempt, from the wait for its destination to the answers.
 //!
-//! [`run`] waits for a permit from the queue of the destination, makes the copy of the message for
+//! [`Transactions::run`] waits for a permit from the queue of the destination, makes the copy of the message for
 //! this delivery, and hands it to a program, a mailing list or the SMTP client. It then reports the
 //! answers to that queue, which may slow down.
 //!
@@ -21,6 +21,8 @@ use ppsw_policy::{retry::Cause, route::Protocol};
 use ppsw_sign_and_verify::provenance::kind_of;
 use ppsw_soft_state::tickets::Original;
 use ppsw_spool::queue::QueuedMessage;
+use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Attempt,
@@ -28,6 +30,7 @@ use super::{
     lease::Lease,
     partial::PartialOutcomes,
     plan::{Address, Delivery},
+    round::Round,
     waiting::WaitBudget,
 };
 use crate::{
@@ -54,81 +57,97 @@ pub(crate) enum TransactionResult {
     },
 }
 
-/// Runs one transaction, if its turn comes while the attempt may still wait.
-pub(crate) async fn run(
-    message: &QueuedMessage,
-    routing: &dyn Routing,
-    position: Position,
-    fence: Lease<'_>,
-    signatures: &Signatures,
-    wait_budget: &WaitBudget<'_>,
-) -> TransactionResult {
-    let Attempt { context, replica, .. } = *fence.attempt;
-    let delivery = fence.delivery;
-    let clock = &context.deps.clock;
-    if delivery.destination.protocol == Protocol::Discard {
-        return unsent_result(
+/// The state that the transactions of a round share.
+pub(super) struct Transactions<'a> {
+    pub(super) attempt: &'a Attempt<'a>,
+    pub(super) message: &'a QueuedMessage,
+    pub(super) routing: &'a dyn Routing,
+    pub(super) round: &'a Round,
+    pub(super) cancellation: &'a CancellationToken,
+    pub(super) signatures: Signatures,
+    pub(super) wait_budget: WaitBudget<'a>,
+    /// Whether the attempt mark is in the log, where it tells a later leader that the message may
+    /// have been delivered. A round writes it only once.
+    pub(super) is_marked: OnceCell<bool>,
+}
+
+impl Transactions<'_> {
+    /// Runs the transaction of one delivery, if its turn comes while the attempt may still wait.
+    pub(super) async fn run(&self, index: usize, position: Position) -> TransactionResult {
+        let Self { attempt, message, routing, round, cancellation, .. } = *self;
+        let Self { signatures, wait_budget, is_marked, .. } = self;
+        let Attempt { context, replica, .. } = *attempt;
+        let delivery = &round.plan.deliveries[index];
+        let fence = Lease { attempt, is_marked, cancellation, delivery };
+        let clock = &context.deps.clock;
+        if delivery.destination.protocol == Protocol::Discard {
+            return unsent_result(
+                delivery,
+                &RecipientResult::Delivered("discarded".into()),
+                clock.now(),
+            );
+        }
+        // Check this before asking for a permit. A message to a long list has many transactions, and
+        // each would otherwise take a turn at its destination only to find that it must not send.
+        if fence.cancellation.is_cancelled() || is_suspended(context, delivery) {
+            return unsent_result(delivery, &RecipientResult::Fenced, clock.now());
+        }
+
+        let destination = &delivery.destination;
+        // Mail counts as our own if it goes to an LMTP server, a program or a list, or if all its
+        // recipients are in this site's domains. It has separate slots and slowdowns, so that trouble
+        // with outgoing mail does not delay it.
+        let is_own =
+            destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
+        let limits = &routing.options().destinations;
+        let sender = &*delivery.sender_without_verp();
+        let request = PermitRequest {
+            partition: replica.id(),
+            message,
             delivery,
-            &RecipientResult::Delivered("discarded".into()),
-            clock.now(),
-        );
-    }
-    // Check this before asking for a permit. A message to a long list has many transactions, and
-    // each would otherwise take a turn at its destination only to find that it must not send.
-    if fence.cancellation.is_cancelled() || is_suspended(context, delivery) {
-        return unsent_result(delivery, &RecipientResult::Fenced, clock.now());
-    }
+            sender,
+            limits,
+            is_own,
+            position,
+        };
+        let permit = tokio::select! {
+            biased;
+            permit = context.destinations.acquire_permit(request, |is_short| wait_budget.may_keep_waiting(is_short)) => permit,
+            () = fence.broken() => return unsent_result(delivery, &RecipientResult::Fenced, clock.now()),
+        };
+        let Some(permit) = permit else { return TransactionResult::Waiting };
 
-    let destination = &delivery.destination;
-    // Mail counts as our own if it goes to an LMTP server, a program or a list, or if all its
-    // recipients are in this site's domains. It has separate slots and slowdowns, so that trouble
-    // with outgoing mail does not delay it.
-    let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
-    let limits = &routing.options().destinations;
-    let sender = &*delivery.sender_without_verp();
-    let request = PermitRequest {
-        partition: replica.id(),
-        message,
-        delivery,
-        sender,
-        limits,
-        is_own,
-        position,
-    };
-    let permit = tokio::select! {
-        biased;
-        permit = context.destinations.acquire_permit(request, |is_short| wait_budget.may_keep_waiting(is_short)) => permit,
-        () = fence.broken() => return unsent_result(delivery, &RecipientResult::Fenced, clock.now()),
-    };
-    let Some(permit) = permit else { return TransactionResult::Waiting };
+        // While this guard lives, the other transactions of the attempt keep waiting for their permits.
+        let _running_guard = wait_budget.count_running();
+        let began = clock.now();
+        let running = context.note_beginning(message, delivery, is_own);
+        let outgoing =
+            Outgoing { context, replica, message, routing, delivery, was_too_large: false };
+        let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
+        // A message must not bounce because a banner or a disclaimer has made it too large, so a second
+        // copy is made without it. It goes to all addresses, so this is done only if all of them
+        // have refused the first.
+        if result
+            .as_ref()
+            .is_ok_and(|sent| sent.has_addition && sent.answers.iter().all(is_too_large))
+        {
+            delivery.final_dot.note_answer();
+            let outgoing = Outgoing { was_too_large: true, ..outgoing };
+            result = Box::pin(send_copy(outgoing, fence, signatures, &permit, is_own)).await;
+        }
 
-    // While this guard lives, the other transactions of the attempt keep waiting for their permits.
-    let _running_guard = wait_budget.count_running();
-    let began = clock.now();
-    let running = context.note_beginning(message, delivery, is_own);
-    let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
-    let mut result = send_copy(outgoing, fence, signatures, &permit, is_own).await;
-    // A message must not bounce because a banner or a disclaimer has made it too large, so a second
-    // copy is made without it. It goes to all addresses, so this is done only if all of them
-    // have refused the first.
-    if result.as_ref().is_ok_and(|sent| sent.has_addition && sent.answers.iter().all(is_too_large))
-    {
+        let mut answers = match result {
+            Ok(sent) => sent.answers,
+            Err(answer) => return unsent_result(delivery, &answer, began),
+        };
         delivery.final_dot.note_answer();
-        let outgoing = Outgoing { was_too_large: true, ..outgoing };
-        result = Box::pin(send_copy(outgoing, fence, signatures, &permit, is_own)).await;
+        permit.report_answers(&mut answers);
+        drop((running, permit));
+        context.note_answers(message, delivery, is_own, &answers);
+        let inquiry =
+            if is_own { context.inquire(message, routing, delivery, &answers).await } else { None };
+        TransactionResult::Sent { answers, began, inquiry }
     }
-
-    let mut answers = match result {
-        Ok(sent) => sent.answers,
-        Err(answer) => return unsent_result(delivery, &answer, began),
-    };
-    delivery.final_dot.note_answer();
-    permit.report_answers(&mut answers);
-    drop((running, permit));
-    context.note_answers(message, delivery, is_own, &answers);
-    let inquiry =
-        if is_own { context.inquire(message, routing, delivery, &answers).await } else { None };
-    TransactionResult::Sent { answers, began, inquiry }
 }
 
 /// The answers to one copy of a message.

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{Attempt, ledger::outcome_of, plan::Address, record::record, result::AddressResult};
+use super::{Attempt, commit::record, outcome::outcome_of, plan::Address, result::AddressResult};
 
 /// The shortest time between the starts of two rounds.
 const ROUND_PAUSE: Duration = Duration::from_millis(800);

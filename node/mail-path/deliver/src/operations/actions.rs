@@ -22,7 +22,7 @@ use super::error::OperationError;
 use crate::{
     attempt::{
         dsn_options::sender_for,
-        ledger::{completes, outcome_of},
+        outcome::{completes, outcome_of},
         plan::Address,
         result::AddressResult,
     },

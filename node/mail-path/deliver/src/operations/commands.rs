@@ -8,8 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{MessageId, UnixMs};
-use ppsw_interface::{DestinationAction, QueueAction, Verb};
-use ppsw_proto::control as pb;
+use ppsw_interface::{QueueAction, Verb};
 use ppsw_spool::queue::{
     FinalAddress, MemberChange, MessageState, QueuedMessage, Replica, Selected,
 };
@@ -119,36 +118,6 @@ impl Deliverer {
                 Ok(())
             }
         }
-    }
-
-    /// Returns when the message will be given up, if that is known.
-    pub fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
-        let context = &self.dispatcher.context;
-        let routing = context.deps.router.current();
-        context.attempt_context(message, &*routing).expiry()
-    }
-
-    /// Returns until when something keeps the message from failing, and the reason.
-    pub fn not_before(&self, message: &QueuedMessage) -> Option<(UnixMs, &'static str)> {
-        let context = &self.dispatcher.context;
-        let routing = context.deps.router.current();
-        let not_before = context.attempt_context(message, &*routing).latest_not_before()?;
-        Some((not_before.time, not_before.why.clause()))
-    }
-
-    /// Lists or clears the *hints* about a name, or all hints if it is empty. Hints are the facts
-    /// that this node remembers about destinations: hosts that are down, detours through other
-    /// nodes, and slowdowns.
-    pub fn list_or_clear_hints(
-        &self,
-        name: &str,
-        action: DestinationAction,
-    ) -> Vec<pb::Remembered> {
-        let mut hints =
-            self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, action);
-        hints.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, action));
-        hints.extend(self.destinations().list_or_clear_hints(name, action));
-        hints
     }
 
     /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not

@@ -5,20 +5,22 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use metrics::{describe_gauge, gauge};
-use ppsw_base::{Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, UnixMs};
-use ppsw_control::Plane;
-use ppsw_deliver::Deliverer;
+use ppsw_base::{
+    Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, SenderKind, UnixMs,
+};
 use ppsw_interface::{QueueAction, Verb};
+use ppsw_list_rules::holder_in;
 use ppsw_policy::{Configuration, Options};
+use ppsw_sign_and_verify::provenance::kind_of;
 use ppsw_soft_state::grace::{CurrentGrace, Grace};
 use ppsw_spool::{
-    queue::{Partition, QueuedMessage},
+    queue::{Partition, QueuedMessage, Spool},
     ticks,
 };
 use ppsw_sys::blocking;
 use tokio::sync::watch;
 
-use crate::is_held_by_list;
+use crate::Deliverer;
 
 /// Shortest and longest time between two searches. In between, it is a tenth of the shorter expiry.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -29,7 +31,7 @@ const RETURNED_AT_ONCE: usize = 16;
 
 /// The background task that ends expired holds, and keeps the gauge of held messages up to date.
 pub struct Expiry {
-    pub plane: Plane,
+    pub spool: Spool,
     pub deliverer: Deliverer,
     pub configuration: watch::Receiver<Arc<Configuration>>,
     pub grace: CurrentGrace,
@@ -44,6 +46,7 @@ impl Expiry {
             "Held messages that are not in a quarantine, in the partitions that this node leads."
         );
         let review_gauge = gauge!("ppsw_queue_awaiting_review");
+        let deps = &self.deliverer.dispatcher.context.deps;
         let mut last_search = self.clock.instant();
         loop {
             // The wait is split into short steps, because a new policy may shorten the period.
@@ -60,12 +63,12 @@ impl Expiry {
             }
             // No hold expires during a period of soft bounce. The policy's option does not count,
             // because it never ends.
-            if self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some() {
+            if (deps.active_rules)().soft_bounce_until(self.clock.now()).is_some() {
                 continue;
             }
 
-            for partition in self.plane.spool().partitions() {
-                if partition.may_deliver() && self.plane.confirmed_clock().is_some() {
+            for partition in self.spool.partitions() {
+                if partition.may_deliver() && (deps.confirmed_clock)().is_some() {
                     self.expire_in_partition(&partition, Arc::clone(&configuration)).await;
                 }
             }
@@ -77,12 +80,8 @@ impl Expiry {
     fn awaiting_review(&self, configuration: &Configuration) -> usize {
         let has_quarantine =
             configuration.offers_quarantine() || configuration.options().hold_expiry.is_some();
-        let led_partitions = self
-            .plane
-            .spool()
-            .partitions()
-            .into_iter()
-            .filter(|partition| partition.group().leads());
+        let led_partitions =
+            self.spool.partitions().into_iter().filter(|partition| partition.group().leads());
         let summaries = led_partitions.map(|partition| partition.summary());
         summaries
             .map(|summary| if has_quarantine { summary.for_review } else { summary.held })
@@ -123,12 +122,12 @@ impl Expiry {
 
 /// Returns how long a held message is kept, and the name of the option that says so. Returns `None`
 /// if it is kept until somebody acts.
-pub fn hold_limit(
+pub(crate) fn hold_limit(
     message: &QueuedMessage,
     configuration: &Configuration,
 ) -> Option<(Duration, &'static str)> {
     let reason = message.envelope.quarantine.as_ref().map_or("", |hold| &hold.reason);
-    if is_held_by_list(message) {
+    if kind_of(&message.envelope) == SenderKind::ListPost && holder_in(reason).is_some() {
         Some((configuration.options().lists_hold_expiry?, "lists_hold_expiry"))
     } else {
         Some((configuration.hold_expiry(reason)?, "hold_expiry"))
@@ -144,7 +143,7 @@ fn protects(grace: &Grace, message: &QueuedMessage, now: UnixMs) -> bool {
 }
 
 /// Returns the end of the last grace period whose change has shortened the hold of a message.
-pub fn hold_grace_until(
+pub(crate) fn hold_grace_until(
     message: &QueuedMessage,
     running: &Configuration,
     grace: &Grace,

@@ -4,6 +4,8 @@
 pub(crate) mod actions;
 pub(crate) mod commands;
 mod error;
+pub mod hold_expiry;
 pub mod recheck;
 pub(crate) mod release;
+mod requests;
 pub(crate) mod standing_rules;

@@ -20,7 +20,7 @@ use super::{
     actions::{log_operator, open_recipients, record},
     error::OperationError,
 };
-use crate::{attempt::ledger::completes, content::derived::Parent, context::DeliveryContext};
+use crate::{attempt::outcome::completes, content::derived::Parent, context::DeliveryContext};
 
 /// Reads a message without the `X-Spam` field that we have added, which would send it to the spam
 /// folder.

@@ -16,8 +16,8 @@ use tracing::warn;
 use super::actions::{REDIRECTED_RECIPIENTS_MAX, give_up, hold, redirect};
 use crate::{
     attempt::{
+        commit::record,
         plan::{Address, Delivery, Plan, UnsentAddress, UnsentReason},
-        record::record,
         result::SUSPENDED_RETRY,
     },
     context::{AttemptEnd, DeliveryContext},
@@ -87,7 +87,7 @@ pub(crate) async fn apply_standing_rule(
 
 /// Defers a message of a locked user, to which the caller has the exclusive right. Nobody is told,
 /// because the sender of spam is often forged. Returns `None` if the user is not locked.
-pub(crate) async fn wait_for_unlock(
+pub(crate) async fn defer_if_locked(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,

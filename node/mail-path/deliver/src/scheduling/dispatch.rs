@@ -227,38 +227,32 @@ impl Dispatcher {
         Some(PendingAttempt { claim, journal_entry })
     }
 
+    /// Writes the crash journal, and then spawns the attempts whose messages are still due.
     async fn journal_and_spawn(self: &Arc<Self>, pending: Vec<PendingAttempt>) {
         if pending.is_empty() {
             return;
         }
         self.containment.suspects.write_journal().await;
-        for attempt in pending {
-            self.spawn_attempt(attempt);
+        for PendingAttempt { mut claim, journal_entry } in pending {
+            // Only now can no other attempt or command change the message.
+            let Some(message) = claim.replica.get(claim.id) else { continue };
+            let now = self.context.deps.clock.now();
+            // The outcome of a former leader may have deferred it since it was borrowed.
+            let is_due = message.recipients.iter().any(|it| it.is_due(now));
+            if message.state != MessageState::Queued || message.not_before > now || !is_due {
+                continue;
+            }
+            let dispatcher = Arc::clone(self);
+            // The future has several KiB, and spawning it without a box would copy it many times.
+            self.attempts.spawn(Box::pin(async move {
+                let Self { containment, context, .. } = &*dispatcher;
+                let Claim { replica, running, ended, .. } = &mut claim;
+                *ended =
+                    containment.attempt(context, replica, &message, journal_entry, running).await;
+                // The claim ends when the outcome is recorded, not before.
+                drop(claim);
+            }));
         }
-    }
-
-    /// Spawns an attempt, unless the message is no longer due.
-    fn spawn_attempt(
-        self: &Arc<Self>,
-        PendingAttempt { mut claim, journal_entry }: PendingAttempt,
-    ) {
-        // Only now can no other attempt or command change the message.
-        let Some(message) = claim.replica.get(claim.id) else { return };
-        let now = self.context.deps.clock.now();
-        // The outcome of a former leader may have deferred it since it was borrowed.
-        let is_due = message.recipients.iter().any(|it| it.is_due(now));
-        if message.state != MessageState::Queued || message.not_before > now || !is_due {
-            return;
-        }
-        let dispatcher = Arc::clone(self);
-        // The future has several KiB, and spawning it without a box would copy it many times.
-        self.attempts.spawn(Box::pin(async move {
-            let Self { containment, context, .. } = &*dispatcher;
-            let Claim { replica, running, ended, .. } = &mut claim;
-            *ended = containment.attempt(context, replica, &message, journal_entry, running).await;
-            // The claim ends when the outcome is recorded, not before.
-            drop(claim);
-        }));
     }
 
     fn close_idle_connections(&self) {

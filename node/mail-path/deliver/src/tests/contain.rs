@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::MessageId;
-use ppsw_interface::{QueueAction, Verb};
+use ppsw_interface::{QueueAction, Verb, parts::Deliveries as _};
 use ppsw_policy::route::Protocol;
 use ppsw_smtp_kit::scripted::{Script, Server};
 use ppsw_spool::{limits::TAKEOVER_GRACE, queue::MessageState};

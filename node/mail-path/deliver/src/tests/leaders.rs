@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use ppsw_interface::Verb;
+use ppsw_interface::{Verb, parts::Deliveries as _};
 use ppsw_proto::control::SchedulerState;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 

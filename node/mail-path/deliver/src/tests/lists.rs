@@ -6,6 +6,7 @@ use std::{
 };
 
 use ppsw_base::Expansion;
+use ppsw_interface::parts::Deliveries as _;
 use ppsw_policy::route::{ClientOptions, Destination, Program, Protocol, RouteResult, Target, Tls};
 use ppsw_smtp_kit::scripted::{Script, Server};
 use ppsw_spool::{group::ProposeError, queue::RecipientState};

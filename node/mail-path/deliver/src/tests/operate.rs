@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mail_parser::MessageParser;
-use ppsw_interface::{QueueAction, Verb};
+use ppsw_interface::{QueueAction, Verb, parts::Deliveries as _};
 use ppsw_policy::route::{Protocol, RouteResult};
 use ppsw_smtp_kit::scripted::{Script, Server};
 use ppsw_spool::queue::{AddressStatus, MessageState, RecipientState};

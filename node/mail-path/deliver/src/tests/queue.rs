@@ -7,6 +7,7 @@ use std::{
 
 use mail_parser::MessageParser;
 use ppsw_base::{Envelope, Recipient, UnixMs};
+use ppsw_interface::parts::Deliveries as _;
 use ppsw_policy::route::{Protocol, RouteResult, Target};
 use ppsw_smtp_kit::scripted::{CloseAt, Script, Server};
 use ppsw_spool::{

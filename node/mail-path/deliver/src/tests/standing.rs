@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{Envelope, Origin, Recipient};
-use ppsw_interface::{ActiveRules, Locks, QueueAction, Verb};
+use ppsw_interface::{ActiveRules, Locks, QueueAction, Verb, parts::Deliveries as _};
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::{OperateRequest, QueueFilter, QueueVerb, StandingRule, UserLock};
 use ppsw_smtp_kit::scripted::{Script, Server};

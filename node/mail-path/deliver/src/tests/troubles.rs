@@ -3,7 +3,10 @@
 use std::{collections::VecDeque, net::IpAddr, sync::atomic::Ordering, time::Duration};
 
 use ppsw_base::Clock as _;
-use ppsw_interface::{DestinationAction, Verb};
+use ppsw_interface::{
+    DestinationAction, Verb,
+    parts::{Deliveries as _, Hints as _},
+};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::route::{Destination, Target};
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ppsw_base::{Envelope, Origin, Reason, Recipient, Status};
-use ppsw_interface::{ActiveRules, Locks, Verb};
+use ppsw_interface::{ActiveRules, Locks, Verb, parts::Deliveries as _};
 use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::route::RouteResult;
 use ppsw_proto::control::{QueueVerb, UserLock};

@@ -19,10 +19,10 @@ use tracing::error;
 
 use crate::{
     attempt::{
+        commit::record_here,
         lease::Lease,
-        ledger::outcome_of,
+        outcome::outcome_of,
         plan::Delivery,
-        record::record_here,
         result::{AddressResult, AttemptContext, success_report_kind},
     },
     context::DeliveryContext,

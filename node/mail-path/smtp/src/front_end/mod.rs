@@ -6,6 +6,7 @@
 //! A *personality* is the role and the rules with which an address serves its clients.
 
 pub(super) mod logins;
+mod requests;
 
 use std::{
     sync::{
@@ -20,7 +21,6 @@ use ppsw_filter::Filters;
 use ppsw_interface::flow::FlowRecords;
 use ppsw_observe::{proxies::Proxies, trace::Tracer};
 use ppsw_policy::{EvaluationContext, Options, Personality};
-use ppsw_proto::control as pb;
 use ppsw_sign_and_verify::sign::Keys;
 use ppsw_soft_state::{
     batv::BatvSenders, cache::Persistent, password_uses::PasswordUses, tickets::Tickets,
@@ -110,11 +110,6 @@ impl FrontEnd {
         let now = self.clock.instant();
         let sessions = self.activity.sessions();
         self.activity.pressure.level(now, options, &*self.eval_context.facts, sessions)
-    }
-
-    /// Reports how much this node refuses because it is overloaded, or `None` if it is not.
-    pub fn shedding(&self) -> Option<pb::Shedding> {
-        self.pressure(self.rules.current().options()).report()
     }
 }
 

@@ -18,9 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use async_trait::async_trait;
 use futures::{TryStreamExt as _, future::join_all};
 use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
-use ppsw_interface::{Cluster, ClusterError};
+use ppsw_interface::{Cluster, ClusterError, parts::SoftState};
 use ppsw_proto::control as pb;
 use ppsw_spool::ticks;
 use rand::seq::SliceRandom as _;
@@ -111,43 +112,6 @@ impl Broadcast {
         tokio::join!(self.send_updates(channel, cluster), self.catch_up(channel, cluster));
     }
 
-    /// Applies an update from another node.
-    pub fn receive(&self, mut update: pb::ClientNews) {
-        // A heartbeat is empty except for its stamp.
-        let stamp = update.stamp.take();
-        let has_update = update != pb::ClientNews::default();
-        update.stamp.clone_from(&stamp);
-
-        let now = self.clock.now();
-        for channel in &self.channels {
-            channel.topic.learn(&mut update, now);
-        }
-        if let Some(stamp) = stamp
-            && let Some(channel) = self.channel(&stamp.topic)
-        {
-            channel.update_peers(now, |peers| peers.record_stamp(&stamp, has_update, now));
-        }
-    }
-
-    /// Returns a snapshot for another node. `None` if the topic is unknown, or the node has to ask
-    /// again later.
-    pub async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
-        let channel = self.channel(topic)?;
-        if !self.is_running.load(Ordering::Acquire) {
-            return None;
-        }
-        let is_claimed = channel.claim_snapshot(&*self.clock);
-        if !is_claimed {
-            return None;
-        }
-
-        // The stamp is taken first, so that the pages contain all updates up to its number.
-        let stamp_page = self.with_stamp(channel, pb::ClientNews::default());
-        let topic = Arc::clone(&channel.topic);
-        let pages = self.worker.run(move || topic.snapshot()).await?;
-        Some([stamp_page].into_iter().chain(pages).collect())
-    }
-
     /// Keeps broadcasting a topic's updates and heartbeats, and notes which nodes answer.
     async fn send_updates(&self, channel: &Channel, cluster: &dyn Cluster) {
         let mut next_heartbeat = self.clock.instant();
@@ -235,6 +199,43 @@ impl Broadcast {
 
     fn channel(&self, topic: &str) -> Option<&Channel> {
         self.channels.iter().find(|channel| channel.topic.name() == topic)
+    }
+}
+
+#[async_trait]
+impl SoftState for Broadcast {
+    fn receive(&self, mut update: pb::ClientNews) {
+        // A heartbeat is empty except for its stamp.
+        let stamp = update.stamp.take();
+        let has_update = update != pb::ClientNews::default();
+        update.stamp.clone_from(&stamp);
+
+        let now = self.clock.now();
+        for channel in &self.channels {
+            channel.topic.learn(&mut update, now);
+        }
+        if let Some(stamp) = stamp
+            && let Some(channel) = self.channel(&stamp.topic)
+        {
+            channel.update_peers(now, |peers| peers.record_stamp(&stamp, has_update, now));
+        }
+    }
+
+    async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
+        let channel = self.channel(topic)?;
+        if !self.is_running.load(Ordering::Acquire) {
+            return None;
+        }
+        let is_claimed = channel.claim_snapshot(&*self.clock);
+        if !is_claimed {
+            return None;
+        }
+
+        // The stamp is taken first, so that the pages contain all updates up to its number.
+        let stamp_page = self.with_stamp(channel, pb::ClientNews::default());
+        let topic = Arc::clone(&channel.topic);
+        let pages = self.worker.run(move || topic.snapshot()).await?;
+        Some([stamp_page].into_iter().chain(pages).collect())
     }
 }
 

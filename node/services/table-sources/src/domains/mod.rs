@@ -22,9 +22,13 @@ mod traits;
 
 use std::{sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use ppsw_base::{Clock, UnixMs};
-use ppsw_control::versions::BlobHash;
-use ppsw_interface::https::Url;
+use ppsw_control::{parts::ManagedDomains, versions::BlobHash};
+use ppsw_interface::{
+    https::Url,
+    parts::HookError::{self, Refused},
+};
 use ppsw_mail::canonical;
 use ppsw_policy::{aliases::Size, dns::Dns, tables::Tables};
 use ppsw_proto::control::{self as pb, fetch_domain_reply, record_fetch};
@@ -63,90 +67,6 @@ impl Domains {
     /// returns.
     pub async fn run(self) {
         round::Rounds::default().run(self).await;
-    }
-
-    /// Lists the managed domain named `only`, or all of them if `only` is empty.
-    #[must_use]
-    pub fn list(&self, only: &str) -> Vec<pb::DomainInfo> {
-        let configuration = self.live.current();
-        let tables = configuration.tables();
-        let https_domains = self.registry.domains();
-        let mut names: Vec<&str> = tables.names().filter_map(domain_of_table).collect();
-        names.extend(https_domains.iter().map(|domain| domain.domain.as_str()));
-        names.sort_unstable();
-        names.dedup();
-        let only = canonical(only);
-        names.retain(|name| only.is_empty() || *name == only);
-        names.into_iter().map(|name| domain_info(name, tables, &https_domains)).collect()
-    }
-
-    /// Fetches a domain now. With `force`, accepts a file that has shrunk.
-    ///
-    /// A file that is more than a quarter smaller than the live copy is normally refused, because
-    /// it may be incomplete, and mail for the missing aliases would bounce.
-    ///
-    /// # Errors
-    /// The domain is not fetched from a web server, or the result could not be recorded.
-    pub async fn fetch(&self, name: &str, force: bool) -> Result<pb::FetchDomainReply, String> {
-        use fetch_domain_reply::Result as Reply;
-        let name = &*canonical(name);
-        let domain = self.https_domain(name).ok_or_else(|| {
-            format!("{name} is not fetched from a web server; see `ppswctl domains list`")
-        })?;
-        let fetched = self.fetch_and_record(&domain, force).await;
-        let result = match fetched.map_err(|error| error.to_string())? {
-            FetchResult::Live(live) => Reply::Live(live),
-            FetchResult::NotModified(yes) => Reply::NotModified(yes),
-            FetchResult::Problem(problem) => Reply::Problem(problem),
-        };
-        Ok(pb::FetchDomainReply { result: Some(result) })
-    }
-
-    /// Checks a domain in detail. With `notify_managers`, also sends the result to its managers.
-    ///
-    /// # Errors
-    /// There is no such domain, or the notification was not accepted.
-    pub async fn check(
-        &self,
-        name: &str,
-        notify_managers: bool,
-    ) -> Result<pb::CheckDomainReply, String> {
-        let name = &*canonical(name);
-        let https = self.https_domain(name);
-        let audit = match self.audit(name).await {
-            Some(audit) => audit,
-            // The domain is registered, but has no aliases yet. The reply is still useful, because
-            // it has the problem that has made the fetch fail, if there is one.
-            None if https.is_some() => Audit::default(),
-            None => {
-                return Err(format!("no managed domain {name}; see `ppswctl domains list`"));
-            }
-        };
-
-        // The managers get no mail if there is nothing to report. The reply's `letter`, which is
-        // the queue id of that mail, then stays empty.
-        let notification =
-            Notification::of_report(name, &audit, https.as_deref()).filter(|_| notify_managers);
-        let message_id = match notification {
-            Some(notification) => {
-                let id =
-                    self.notifier.send(&notification).await.map_err(|error| error.to_string())?;
-                id.to_string()
-            }
-            None => String::new(),
-        };
-
-        let mut warnings = audit.warnings;
-        let live = https.as_ref().and_then(|domain| domain.live.as_ref());
-        warnings.extend(live.map(|live| live.remarks.clone()).unwrap_or_default());
-        Ok(pb::CheckDomainReply {
-            domain: name.to_owned(),
-            aliases: audit.aliases as u64,
-            warnings,
-            incomplete: audit.incomplete,
-            problem: https.and_then(|domain| domain.problem.clone()),
-            letter: message_id,
-        })
     }
 
     fn now(&self) -> UnixMs {
@@ -252,6 +172,85 @@ impl Domains {
             remarks: reviewed.remarks,
             changed,
         }))
+    }
+}
+
+#[async_trait]
+impl ManagedDomains for Domains {
+    fn list(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError> {
+        let configuration = self.live.current();
+        let tables = configuration.tables();
+        let https_domains = self.registry.domains();
+        let mut names: Vec<&str> = tables.names().filter_map(domain_of_table).collect();
+        names.extend(https_domains.iter().map(|domain| domain.domain.as_str()));
+        names.sort_unstable();
+        names.dedup();
+        let only = canonical(only);
+        names.retain(|name| only.is_empty() || *name == only);
+        Ok(names.into_iter().map(|name| domain_info(name, tables, &https_domains)).collect())
+    }
+
+    async fn fetch(&self, name: &str, force: bool) -> Result<pb::FetchDomainReply, HookError> {
+        use fetch_domain_reply::Result as Reply;
+        let name = &*canonical(name);
+        let domain = self.https_domain(name).ok_or_else(|| {
+            Refused(format!("{name} is not fetched from a web server; see `ppswctl domains list`"))
+        })?;
+        let fetched = self.fetch_and_record(&domain, force).await;
+        let result = match fetched.map_err(|error| Refused(error.to_string()))? {
+            FetchResult::Live(live) => Reply::Live(live),
+            FetchResult::NotModified(yes) => Reply::NotModified(yes),
+            FetchResult::Problem(problem) => Reply::Problem(problem),
+        };
+        Ok(pb::FetchDomainReply { result: Some(result) })
+    }
+
+    async fn check(
+        &self,
+        name: &str,
+        notify_managers: bool,
+    ) -> Result<pb::CheckDomainReply, HookError> {
+        let name = &*canonical(name);
+        let https = self.https_domain(name);
+        let audit = match self.audit(name).await {
+            Some(audit) => audit,
+            // The domain is registered, but has no aliases yet. The reply is still useful, because
+            // it has the problem that has made the fetch fail, if there is one.
+            None if https.is_some() => Audit::default(),
+            None => {
+                return Err(Refused(format!(
+                    "no managed domain {name}; see `ppswctl domains list`"
+                )));
+            }
+        };
+
+        // The managers get no mail if there is nothing to report. The reply's `letter`, which is
+        // the queue id of that mail, then stays empty.
+        let notification =
+            Notification::of_report(name, &audit, https.as_deref()).filter(|_| notify_managers);
+        let message_id = match notification {
+            Some(notification) => {
+                let id = self
+                    .notifier
+                    .send(&notification)
+                    .await
+                    .map_err(|error| Refused(error.to_string()))?;
+                id.to_string()
+            }
+            None => String::new(),
+        };
+
+        let mut warnings = audit.warnings;
+        let live = https.as_ref().and_then(|domain| domain.live.as_ref());
+        warnings.extend(live.map(|live| live.remarks.clone()).unwrap_or_default());
+        Ok(pb::CheckDomainReply {
+            domain: name.to_owned(),
+            aliases: audit.aliases as u64,
+            warnings,
+            incomplete: audit.incomplete,
+            problem: https.and_then(|domain| domain.problem.clone()),
+            letter: message_id,
+        })
     }
 }
 

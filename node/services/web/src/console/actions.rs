@@ -12,8 +12,8 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_base::units::counted;
-use ppsw_control::{HookError, Operated, limits::REASON_BYTES_MAX, report::QueueGroups};
-use ppsw_interface::Verb;
+use ppsw_control::{Operated, limits::REASON_BYTES_MAX, report::QueueGroups};
+use ppsw_interface::{Verb, parts::HookError};
 use ppsw_proto::control::{BrowseRequest, OperateRequest, QueueFilter, browse_request::Grouping};
 use tokio::time::timeout;
 

@@ -21,10 +21,10 @@ pub(crate) async fn page(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let console = Console::admit(site, user)?;
-    let status = console.operator.status().await;
+    let view = console.operator.view_of_nodes().await;
     let locks = console.site.cluster.locks();
     let users = console.operator.busiest_users();
-    Ok(pages::overview::page(&console.frame(), &status, &users, &locks, query.has("unlocked")))
+    Ok(pages::overview::page(&console.frame(), &view, &users, &locks, query.has("unlocked")))
 }
 
 /// Unlocks a user, unless the lock has been replaced since the operator saw it.

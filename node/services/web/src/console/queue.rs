@@ -5,7 +5,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use ppsw_control::HookError;
+use ppsw_interface::parts::HookError;
 use ppsw_proto::control::BrowseRequest;
 
 use super::visit::Console;

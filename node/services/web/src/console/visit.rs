@@ -3,7 +3,8 @@
 use std::fmt::Display;
 
 use ppsw_base::levels::NO_USER_LEVEL;
-use ppsw_control::{HookError, Operator};
+use ppsw_control::Operator;
+use ppsw_interface::parts::HookError;
 
 use crate::{
     error::PageError,

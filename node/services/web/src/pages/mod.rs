@@ -24,10 +24,10 @@ pub(crate) mod quarantine;
 pub(crate) mod scripts;
 pub(crate) mod settings;
 pub(crate) mod sign_in;
+pub mod status;
 pub(crate) mod subscribe;
 pub(crate) mod users;
 mod validity;
-pub(crate) mod verdict;
 
 use std::sync::LazyLock;
 

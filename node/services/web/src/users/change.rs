@@ -15,7 +15,8 @@ use ppsw_base::{
     levels::PEOPLE_LEVEL,
     people::{Cause, Moment},
 };
-use ppsw_control::{HookError, limits::REASON_BYTES_MAX};
+use ppsw_control::limits::REASON_BYTES_MAX;
+use ppsw_interface::parts::HookError;
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::{
     Configuration,

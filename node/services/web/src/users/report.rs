@@ -4,7 +4,7 @@
 //! for an earlier owner of that name.
 
 use ppsw_base::UnixMs;
-use ppsw_control::HookError;
+use ppsw_interface::parts::HookError;
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::accounts::{Account, ApplicationPassword, CredentialValidity, Forwarding, Record};
 use serde_json::{Value, json};

@@ -537,11 +537,16 @@ impl Transmitter {
             Err(error) => return HostReplies::without_session(&error, recipients.len()),
         };
 
+        let Transmission { destination, mail, body, fence, .. } = *transmission;
+        let client = &destination.client;
+
         // Set to a reused session's transaction count if the host defers its next `MAIL`.
         let mut suspected_limit = None;
         if let Some(mut session) = self.pool.take(&connection).await {
             let transaction_count = session.transaction_count;
-            let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
+            let outcome =
+                transaction::send(&mut session, client, mail, &recipients, &mut *body(), fence)
+                    .await;
             if outcome.answers.iter().any(RecipientResult::is_rate_limited) {
                 // A new connection would not help against a limit on our rate.
                 return self.pool_or_quit_session(transmission, session, outcome).await;
@@ -580,7 +585,9 @@ impl Transmitter {
             }
             Ok(mut session) => {
                 session.connection_counter = connection_counter;
-                let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
+                let outcome =
+                    transaction::send(&mut session, client, mail, &recipients, &mut *body(), fence)
+                        .await;
                 if let Some(suspected_limit) = suspected_limit
                     && matches!(outcome.session_state, SessionState::Reusable | SessionState::Over)
                 {
@@ -638,25 +645,6 @@ impl Transmitter {
             is_us: false,
             failure: None,
         }
-    }
-
-    async fn run_transaction(
-        &self,
-        transmission: &Transmission<'_>,
-        session: &mut Session,
-        recipients: &[Rcpt],
-    ) -> transaction::TransactionOutcome {
-        let mut body = (transmission.body)();
-        let client = &transmission.destination.client;
-        transaction::send(
-            session,
-            client,
-            transmission.mail,
-            recipients,
-            body.as_mut(),
-            transmission.fence,
-        )
-        .await
     }
 
     /// Counts a session for a domain's TLS report, if the host is its MX or the domain itself.

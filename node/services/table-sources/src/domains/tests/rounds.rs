@@ -15,6 +15,7 @@ use ppsw_base::{Clock, MessageId, SystemClock, UnixMs};
 use ppsw_client::https::{Fetch, FetchError, Fetched, Source, Validators};
 use ppsw_control::{
     PlaneError,
+    parts::ManagedDomains as _,
     state::{self, State},
     versions::BlobHash,
 };
@@ -401,7 +402,13 @@ async fn shrunk_file_is_accepted_only_by_force() {
     world.domains.fetch(D, false).await.unwrap();
     assert_eq!(world.live().unwrap().lines().count(), 55, "a quarter may go");
     assert!(
-        world.domains.fetch("other.cam.ac.uk", false).await.unwrap_err().contains("not fetched")
+        world
+            .domains
+            .fetch("other.cam.ac.uk", false)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("not fetched")
     );
 }
 
@@ -503,7 +510,15 @@ async fn report_is_sent_monthly_unless_it_is_empty() {
     assert_eq!((check.aliases, check.warnings.len()), (7, 4), "{check:?}");
     assert!(!check.letter.is_empty());
     assert_eq!(world.subjects().len(), 1);
-    assert!(world.domains.check("no.cam.ac.uk", false).await.unwrap_err().contains("no managed"));
+    assert!(
+        world
+            .domains
+            .check("no.cam.ac.uk", false)
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("no managed")
+    );
     let normal = world.domains.check("cam.ac.uk", false).await.unwrap();
     assert!(normal.letter.is_empty() && normal.problem.is_none());
 }
@@ -555,11 +570,11 @@ async fn lists_contain_no_secrets() {
     world.set(D);
     world.set("aa.cam.ac.uk");
     world.poll(&mut rounds).await;
-    let list = world.domains.list("");
+    let list = world.domains.list("").unwrap();
     let names: Vec<&str> = list.iter().map(|info| info.domain.as_str()).collect();
     assert_eq!(names[..3], ["aa.cam.ac.uk", D, "cam.ac.uk"]);
-    let info = &world.domains.list(D)[0];
+    let info = &world.domains.list(D).unwrap()[0];
     assert_eq!((info.live, info.aliases, info.addresses, info.managers), (true, 4, 4, 3));
     assert!(info.https.as_ref().unwrap().sealed_password.is_empty());
-    assert!(world.domains.list("nowhere.cam.ac.uk").is_empty());
+    assert!(world.domains.list("nowhere.cam.ac.uk").unwrap().is_empty());
 }

@@ -3,20 +3,25 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use ppsw_base::units::counted;
-use ppsw_control::state::Survival;
-use ppsw_proto::control::{NamedCount, StatusReply, UserLock};
+use ppsw_control::ClusterView;
+use ppsw_proto::control::{NamedCount, UserLock};
 
 use super::frame::{Frame, PATH, QUEUE, command_hint, table_head};
-use crate::pages::{address, query, success_if, time, verdict::verdict};
+use crate::pages::{
+    address, query,
+    status::{nodes, verdict::verdict},
+    success_if, time,
+};
 
 /// Renders the overview. `has_unlocked` means that the operator has just unlocked a user.
 pub(crate) fn page(
     frame: &Frame,
-    status: &StatusReply,
+    view: &ClusterView,
     busiest_users: &[NamedCount],
     locks: &[UserLock],
     has_unlocked: bool,
 ) -> Response {
+    let status = &view.status;
     let messages: u64 = status.partitions.iter().map(|partition| partition.messages).sum();
     let body = html! {
         @if let Some(flow) = status.flow.clone() { (verdict(&flow.into(), "/manage/runbook")) }
@@ -28,7 +33,7 @@ pub(crate) fn page(
                 a.button href="/manage/helpdesk" { "Find mail" }
             }
         }
-        section { h2 { "Nodes" } (nodes_table(frame, status)) (command_hint(&["status"])) }
+        section { h2 { "Nodes" } (nodes::table(view)) (command_hint(&["status"])) }
         @if !busiest_users.is_empty() {
             section {
                 h2 { "Busiest users in this hour and the last" }
@@ -60,29 +65,6 @@ pub(crate) fn page(
 /// Renders a user's name as a link to their queued mail.
 fn user_queue_link(user: &str) -> Markup {
     html! { a href={ (QUEUE) "?" (query(&[("user", user)])) } { (address(user)) } }
-}
-
-fn nodes_table(frame: &Frame, status: &StatusReply) -> Markup {
-    html! {
-        table {
-            (table_head(&["Node", "State"]))
-            tbody {
-                @for node in &status.nodes {
-                    tr {
-                        @let id = node.member.as_ref().map_or(0, |member| member.id);
-                        th scope="row" { (frame.node(id)) }
-                        td {
-                            (node.state)
-                            @for why in node.report.iter().flat_map(|it| &it.not_ready) {
-                                span.soft { (why) }
-                            }
-                        }
-                    }
-                }
-            }
-        }
-        p.soft { "The cluster " (Survival::of(status).to_string()) "." }
-    }
 }
 
 fn locks_table(frame: &Frame, locks: &[UserLock]) -> Markup {

@@ -1,11 +1,14 @@
 //! The status page: the whole cluster as this node sees it. It uses no scripts and no external
 //! resources, and its `Content-Security-Policy` forbids them. It shows no mail addresses.
+//!
+//! The console shows the same verdict and the same table of nodes.
 
 mod certificates;
 mod charts;
-mod nodes;
+pub(crate) mod nodes;
 mod queue;
 mod senders;
+pub(crate) mod verdict;
 mod words;
 
 use std::{sync::LazyLock, time::Duration};
@@ -16,15 +19,15 @@ use ppsw_control::{ClusterView, report::Flow};
 use sha2::{Digest, Sha256};
 
 /// How often browsers reload the status page. All of them get the same cached view.
-pub(super) const PAGE_REFRESH: Duration = Duration::from_secs(10);
+pub const PAGE_REFRESH: Duration = Duration::from_secs(10);
 
 /// The query with which the page does not reload. Readers must be able to stop that (WCAG 2.2.1).
-pub(super) const NO_REFRESH_QUERY: &str = "refresh=off";
+pub const NO_REFRESH_QUERY: &str = "refresh=off";
 
 const STYLE: &str = include_str!("page.css");
 
 /// `Content-Security-Policy` of the page. Allows only its own style sheet, by hash.
-pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
+pub static POLICY: LazyLock<String> = LazyLock::new(|| {
     let hash = BASE64_STANDARD.encode(Sha256::digest(STYLE));
     format!(
         "default-src 'none'; style-src 'sha256-{hash}'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -33,7 +36,7 @@ pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
 
 /// Renders the page. `not_ready_reasons` is the current answer of `/readyz`, whereas `view` may be
 /// a few seconds old. `refreshes` says whether the browser is told to reload the page.
-pub(super) fn render(not_ready_reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
+pub fn render(not_ready_reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
     let flow = view.status.flow.clone().map(Flow::from);
     let cluster = words::sanitized(&view.status.cluster);
     let page = html! {
@@ -59,7 +62,7 @@ pub(super) fn render(not_ready_reasons: &[String], view: &ClusterView, refreshes
                     }
                 }
                 main {
-                    @if let Some(flow) = &flow { (ppsw_web::verdict(flow, "runbook")) }
+                    @if let Some(flow) = &flow { (verdict::verdict(flow, "runbook")) }
                     h2 { "Queue" } (queue::tiles(view))
                     section #traffic { h2 { "Traffic" } (charts::markup(&view.traffic, view.taken.0)) }
                     section #destinations { h2 { "Queue by destination" } (queue::destinations(view)) }
@@ -114,5 +117,4 @@ fn footer(not_ready_reasons: &[String], view: &ClusterView) -> Markup {
 }
 
 #[cfg(test)]
-#[path = "tests.rs"]
 mod tests;

@@ -23,7 +23,7 @@ const CONTROL_GROUP: u32 = 0;
 const NO_LEADER: u64 = 0;
 
 /// Renders the table of nodes, and says which failures the cluster would survive.
-pub(super) fn table(view: &ClusterView) -> Markup {
+pub(crate) fn table(view: &ClusterView) -> Markup {
     let nodes = &view.status.nodes;
     let survival = Survival::of(&view.status);
     html! {

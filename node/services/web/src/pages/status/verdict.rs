@@ -7,8 +7,7 @@ use ppsw_control::report::Flow;
 const OTHERS_MAX: usize = 10;
 
 /// Renders the banner. `runbook` is the path below which the entries of the runbook are served.
-#[must_use]
-pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
+pub(crate) fn verdict(flow: &Flow, runbook: &str) -> Markup {
     html! {
         div #health class={ "health " (flow.level) } {
             strong { (flow.sentence) }
