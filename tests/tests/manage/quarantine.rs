@@ -13,7 +13,7 @@ use ppsw_tests::{client::Client, cluster::Cluster, wait_for};
 
 use crate::{
     user_scale::{add_users, curl},
-    visitor::{PATIENCE, arrived},
+    visitor::{PATIENCE, arrived, for_this_build},
 };
 
 pub(crate) const PAGE: &str = "/manage/me/quarantine";
@@ -247,8 +247,7 @@ fn measure(user: &User<'_>) {
         });
         times.sort();
         println!("  {what}: median {:.0?}, slowest {:.0?}", times[2], times[4]);
-        // The limit is that of a release build.
-        assert!(cfg!(debug_assertions) || times[2] < Duration::from_secs(1), "{what}");
+        assert!(times[2] < for_this_build(Duration::from_secs(1)), "{what}");
     };
     for (path, expected) in [
         ("/manage", "Sign out"),

@@ -155,10 +155,10 @@ impl Visitor {
         assert_eq!(unnamed, json!([]), "fields without a label in {name}");
     }
 
-    /// Runs axe-core, if `PPSW_AXE` names its file `axe.min.js`.
+    /// Runs axe-core, and fails if it finds a serious fault.
     fn check_accessibility(&self, name: &str) {
-        let Ok(path) = std::env::var("PPSW_AXE") else { return };
-        let axe = std::fs::read_to_string(path).unwrap();
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/axe/axe.min.js");
+        let axe = std::fs::read_to_string(path).expect("`tests/install all` gets axe-core");
         let run =
             "return axe.run().then(r => r.violations.map(v => [v.impact, v.id, v.nodes[0].html]))";
         let found = self.browser.eval(&format!("{axe};\n{run}"));
@@ -182,4 +182,9 @@ pub(crate) fn led_to(cluster: &Cluster, node: u64, address: &str, subject: &str)
     send_message(cluster.node(node).smart, "a@example.org", &[address], content.as_bytes())
         .unwrap();
     arrived(cluster, subject).recipients.join(" ")
+}
+
+/// Scales the time that a page may take in a release build. Other builds get five times as long.
+pub(crate) fn for_this_build(limit: Duration) -> Duration {
+    if cfg!(debug_assertions) { 5 * limit } else { limit }
 }

@@ -15,7 +15,7 @@ use ppsw_tests::{
 };
 
 use super::office::{CONSOLE, Office};
-use crate::visitor::{DESK, PHONE, Visitor, arrived};
+use crate::visitor::{DESK, PHONE, Visitor, arrived, for_this_build};
 
 const SCREENS: [(u32, u32); 2] = [DESK, PHONE];
 const THROTTLING: &str = "421 4.7.28 Unusual rate of mail from your address, try again later";
@@ -204,8 +204,7 @@ fn pages_of_a_long_queue_answer_quickly_by_hand() {
         is_over.store(true, Ordering::Relaxed);
     });
     arrived(&office.cluster, "Hello");
-    // The limit is that of a release build.
-    assert!(cfg!(debug_assertions) || slowest < Duration::from_millis(300));
+    assert!(slowest < for_this_build(Duration::from_millis(300)), "{slowest:?}");
 }
 
 fn timed(work: impl FnOnce()) -> Duration {
