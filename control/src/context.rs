@@ -8,8 +8,7 @@
 //!   must go on without a majority.
 //! * [`Context::newest_state`] lets the leader see a command as soon as it is applied.
 //!
-//! The *control group* is the Raft group that holds this state. Each *partition* of the queue is a
-//! Raft group too. A *witness* is a node that votes in groups but takes no mail.
+//! The control group holds this state. Like each partition of the queue, it is a Raft group.
 //!
 //! After the accessors, this file answers two questions: why the node is not ready for mail
 //! ([`Context::not_ready`]), and what it tells others about itself ([`Context::report`]). The
@@ -251,7 +250,7 @@ impl Context {
             reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
         reasons.extend(levels::own_shortfall(self.dialer.levels.needed()).map(NotReady::Other));
-        // A node *stands aside* when it has found a fault in itself, and leaves its work to others.
+        // A node stands aside when it has found a fault in itself, and leaves its work to others.
         reasons.extend(self.why_aside().map(NotReady::Other));
         reasons.extend(self.wrong_clock().map(NotReady::Other));
         if !self.state().known() {
@@ -286,7 +285,7 @@ impl Context {
             };
             return Some(NotReady::Other(text));
         }
-        // A leader that is cut off still believes that it leads. Its *lease* shows that a majority
+        // A leader that is cut off still believes that it leads. Its lease shows that a majority
         // has answered it recently. `expects_lease` also tolerates a renewal that is a little late.
         if !group.expects_lease() {
             return Some(NotReady::Other(format!("partition {home} has no majority")));

@@ -1,8 +1,8 @@
 //! The copies that a node keeps of diverged replicas. They are the directories
 //! `log.kept-GROUP-TIME` in its data directory (docs/internals/consensus.md, "Diverged replicas").
 //!
-//! A replica has *diverged* if it has committed entries that the rest of its Raft group lacks. It
-//! is then replaced, and the copy allows the mail in those entries to be queued again.
+//! A replica that has diverged is replaced, and the copy allows the mail in the entries that the
+//! rest of its group lacks to be queued again.
 
 use std::{io, path::Path};
 

@@ -2,12 +2,10 @@
 //!
 //! `Accept` and `Carry` are kinds of log entries: the first adds a message to the queue, and the
 //! second rewrites a queued message so that old segments can be freed. A large message is written
-//! in *chunks* before its `Accept`, and is called an *upload* until then. docs/internals/spool.md
-//! describes these mechanisms.
+//! in *chunks*, which are separate entries, before its `Accept`. docs/internals/spool.md describes
+//! these mechanisms.
 //!
-//! An *attempt mark* records in the log that a delivery attempt has begun, and an *outcome* records
-//! its result. A *local checkpoint* is a copy of the queue index on the node's own disk, which
-//! shortens the next start. The *scrub* reads the whole log in the background to find damage.
+//! The *scrub* reads the whole log in the background to find damage.
 
 use std::time::Duration;
 

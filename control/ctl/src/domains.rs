@@ -2,9 +2,9 @@
 //! their own managers. The aliases are either uploaded, or fetched from a web server.
 //!
 //! An uploaded file goes through [`tables::set`] like any other table. For a web server, `ppswctl`
-//! only stores the URL and the login, and the cluster fetches the file every hour. The *live* file
-//! is the one by which mail is routed. If a fetch fails, or returns a file that cannot be used, the
-//! cluster records a *problem*, and the live file stays in use.
+//! only stores the URL and the login, and the cluster fetches the file every hour. If a fetch
+//! fails, or returns a file that cannot be used, the cluster records a *problem*, and the live file
+//! stays in use.
 //!
 //! The commands come first. The structs after them define the JSON output, and their `Display`
 //! defines the text.

@@ -4,8 +4,6 @@
 //! nodes. It is then *idle*. Stopping it is *safe* if the cluster can also do without it, which
 //! [`Survival`] decides. The cluster does the work: these commands only request it, and poll the
 //! status to show the progress.
-//!
-//! A *witness* is a node that stores replicas and votes, but takes no mail and leads nothing.
 
 use std::{fmt, time::Duration};
 

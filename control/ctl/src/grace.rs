@@ -1,5 +1,4 @@
-//! Shows and ends *grace periods*. In the grace period after a change, the failures that it causes
-//! are only deferred, which gives the operator time to undo a mistake.
+//! Shows and ends grace periods. A grace period gives the operator time to undo a mistake.
 
 use std::fmt;
 

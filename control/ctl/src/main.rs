@@ -101,8 +101,6 @@ use crate::{
 };
 
 /// Why a command failed. The kind determines the exit code.
-///
-/// A partition of the queue is *unknown* if no node that answers leads it with a majority.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     /// The cluster refused the command, or failed to carry it out.

@@ -4,7 +4,7 @@
 //! note the leaders before a request and compare them afterwards, to find the [`Gaps`] in the
 //! answer. They print what they have got, and then fail if there are gaps.
 //!
-//! A message is *unconfirmed* if its partition has no majority. It may have been delivered already.
+//! An unconfirmed message may have been delivered already.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! `route`: shows how mail for an address would be routed, and what each router decides.
 //!
 //! Routers may replace an address by others, so the addresses form a tree, whose nodes are called
-//! *stops*. The output shows this tree, and then the *targets*, which are the final addresses.
+//! *stops*. The output shows this tree, and then the final addresses.
 //!
 //! For an alias with one target, the text has this layout. The numbers are lines of `policy.kdl`.
 //!

@@ -1,7 +1,7 @@
 //! `status`, `traffic` and `node list`: prints the state of the cluster's nodes and Raft groups.
 //!
-//! The *control group* (number 0) replicates the cluster's settings and membership. Each other
-//! group is a *partition* of the queue. In a reply, the leader 0 means that a group has none.
+//! The control group has the number 0. Each other group is a partition of the queue. In a reply,
+//! the leader 0 means that a group has none.
 //!
 //! The structs in this file define the JSON output, and their `Display` defines the text.
 //!

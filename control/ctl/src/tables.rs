@@ -1,8 +1,8 @@
 //! `tables push|versions|diff|rollback|export|status`, and the changes of single tables that
 //! `domains` and `lists` also use.
 //!
-//! A push creates a *version* of the policy and all tables. Single tables can also be set on top of
-//! it. Each push, rollback or such change starts a new *generation*.
+//! A push creates a version of the policy and all tables. Single tables can also be set on top of
+//! it. Each push, rollback or such change starts a new generation.
 //!
 //! A table's *place* is its directory, such as `tables` or `lists/NAME`. The structs in this file
 //! define the JSON output, and their `Display` defines the text.

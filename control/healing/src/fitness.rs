@@ -1,5 +1,4 @@
-//! Decides whether a node *stands aside*, which means that it hands its partitions over to its
-//! peers.
+//! Decides whether a node stands aside and hands its partitions over to its peers.
 //!
 //! It does so only while its own mail is stuck, and a check of its disk or its links explains why.
 //! It gives way only to a peer that is ready and passes these checks. So no node stands aside if

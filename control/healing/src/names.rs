@@ -1,7 +1,7 @@
 //! Decides whose answer counts when a node's resolver has no records for a name.
 //!
-//! The node then asks up to two peers. A *denial* says that the name or its records do not exist.
-//! It is *fatal* if mail would be refused or returned because of it.
+//! The node then asks up to two peers. A denial is *fatal* if mail would be refused or returned
+//! because of it.
 //!
 //! The [`Health`] of the node's resolver decides where the burden of proof lies. An answer that is
 //! *believed* is replaced only if both peers agree against it. One that is *doubted* gives way to a

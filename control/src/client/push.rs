@@ -1,7 +1,5 @@
 //! The operator's side of a push. The client sends the hashes of all files, then the blobs that the
 //! node lacks, and then the push itself.
-//!
-//! A *blob* is the content of a file, identified by its SHA-256 hash.
 
 use std::collections::BTreeMap;
 

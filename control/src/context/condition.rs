@@ -1,8 +1,7 @@
 //! Tracks a node's own faults and those of its peers.
 //!
-//! A node's *peers* are the other voters of its home partition. They help it by answering DNS
-//! queries, and by *lending* their IP addresses for deliveries. A node that cannot work at all
-//! *stands aside*, which means that it leaves its partitions to them.
+//! A node's peers help it by answering DNS queries, and by *lending* their IP addresses for
+//! deliveries. A node that cannot work at all stands aside, and leaves its partitions to them.
 //!
 //! In each round of *checkups*, a node tests its own disk, resolver and scanners, and asks its
 //! peers for their results. It *falls short* if it fails a check that a peer passes, which shows

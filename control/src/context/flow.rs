@@ -1,4 +1,4 @@
-//! Collects the facts from which [`crate::flow`] makes its *verdict* on whether mail is flowing.
+//! Collects the facts from which [`crate::flow`] makes its verdict on whether mail is flowing.
 
 use std::{sync::Arc, time::Instant};
 

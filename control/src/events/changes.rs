@@ -1,9 +1,8 @@
 //! Events that follow from two states of the control group. Every node finds the same ones.
 //!
-//! A *standing rule* applies to mail until it expires. It may *shed* (turn away) some sessions,
-//! apply an *order* such as hold or bounce, make failures temporary (soft bounce, or the *grace*
-//! period after a push), or suspend deliveries. A node is *away* if it has been silent for so long
-//! that others take its votes.
+//! A standing rule applies to mail until it expires. It may shed some sessions, apply an order such
+//! as hold or bounce, make failures temporary (soft bounce, or the grace period after a push), or
+//! suspend deliveries.
 
 use ppsw_proto::control::{self as pb, activation::Kind as ActivationKind};
 

@@ -1,7 +1,4 @@
 //! The problems that come from operators' rules, from the policy, and from certificates.
-//!
-//! A *standing rule* stays in force and also applies to new mail. During the *grace period* after
-//! a change of the policy or its tables, the failures that it causes are only deferrals.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -117,7 +117,7 @@ async fn renew_if_due(
 }
 
 /// Returns the content of `ca.pem`. During a replacement, that is the new CA, the old CA, and the
-/// *link*: a certificate for the key of the new CA that the old CA has signed.
+/// link between them.
 fn trusted_cas_pem(state: &State) -> String {
     match state.authorities.as_slice() {
         [old, new] => [&*new.certificate, &old.certificate, &new.link].concat(),

@@ -1,6 +1,6 @@
 //! Background task in which a node checks itself and compares the results with those of its peers.
 //!
-//! If its mail is stuck, the node *stands aside*: it hands its partitions over until it is healthy.
+//! If its mail is stuck, the node stands aside until it is healthy.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

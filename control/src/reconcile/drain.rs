@@ -12,7 +12,7 @@
 //! The control group stores which nodes are drained. Only the node itself knows its progress, and
 //! works that out again after a restart.
 //!
-//! Handovers also happen without a drain. A node that has a wrong clock, or that *stands aside*
+//! Handovers also happen without a drain. A node that has a wrong clock, or that stands aside
 //! because its disk or network fails, skips the first phase ([`lead_nothing`]). A process that is
 //! stopping makes one brief try ([`give_away`]).
 

@@ -6,9 +6,8 @@
 //! voters in two phases, between which both the old and the new set count. That is the *joint*
 //! configuration. A *learner* gets entries, but has no vote yet.
 //!
-//! The *home node* of a partition has the same number as the partition, and normally leads it. A
-//! *witness* is a node that votes, but handles no mail. The argument `round` varies the choice of a
-//! new voter between calls, so that one that cannot catch up does not block the others.
+//! The argument `round` varies the choice of a new voter between calls, so that one that cannot
+//! catch up does not block the others.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -3,7 +3,7 @@
 //!
 //! Once a second, the leader asks every member for a report. A member that misses a few is reported
 //! as *unreachable*, which is only an event. One that stays silent for much longer is marked as
-//! *away*, so that other nodes take its votes until it has answered several times in a row.
+//! away, so that other nodes take its votes until it has answered several times in a row.
 //!
 //! All decisions are commands to the control group. A new leader finds the same facts again.
 

@@ -1,9 +1,8 @@
 //! Keeps the entries of replicas that have diverged from their leaders, and gets their mail
 //! delivered (docs/internals/consensus.md, "Diverged replicas").
 //!
-//! A replica has *diverged* if it has committed entries that its leader lacks. Before such a
-//! replica is reset or removed, its log is copied. The background task [`run`] reads these copies,
-//! and imports the messages that the cluster does not have.
+//! Before a replica that has diverged is reset or removed, its log is copied. The background task
+//! [`run`] reads these copies, and imports the messages that the cluster does not have.
 
 use std::{fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
 

@@ -1,7 +1,6 @@
 //! The service for operators. `ppswctl` calls any node, which asks the others.
 //! [`access`] has checked the caller's role, except where the role needed depends on the arguments.
 //!
-//! Messages are *unconfirmed* if they were read from a replica of a partition without a leader.
 //! Only nodes may choose the `replicas` to read, so that field is cleared in an operator's request.
 
 use std::{sync::Arc, time::Duration};

@@ -1,7 +1,7 @@
 //! Handles the requests of administrators to create and revoke credentials, and to replace the CA.
 //!
-//! A *credential* is an operator's client certificate, with a name and a role. Replacing the CA
-//! takes two steps: [`rotate_ca`] adds a new one, and [`retire_ca`] ends the trust in the old one.
+//! Replacing the CA takes two steps: [`rotate_ca`] adds a new one, and [`retire_ca`] ends the trust
+//! in the old one.
 
 use std::time::Duration;
 

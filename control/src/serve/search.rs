@@ -1,7 +1,5 @@
 //! Searches the mail logs of all nodes, first for the ids of matching messages and then for their
 //! lines. If a node does not answer, the message histories of the others replace its log.
-//!
-//! A *message history* is the record of accepted mail that the replicas of a partition keep.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

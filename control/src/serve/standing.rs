@@ -4,8 +4,8 @@
 //!
 //! * an *order* applies a queue verb, such as hold, to present and future messages that match a filter;
 //! * a *suspension* pauses deliveries to a destination;
-//! * a *shed* refuses a share of the sessions of a personality (an SMTP service in the policy);
-//! * *soft bounce* turns permanent failures into temporary ones.
+//! * a shed refuses a share of the sessions of a personality;
+//! * soft bounce turns permanent failures into temporary ones.
 //!
 //! `cat` does not know where a message is. It looks on this node, then on each other member, and
 //! on request also in the replicas of partitions without a leader.

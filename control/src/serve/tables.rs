@@ -4,10 +4,6 @@
 //! A push takes three calls. [`offer`] gets the hashes of all files and returns those that this
 //! node lacks, [`upload`] receives their contents, and [`push()`] activates them. Changes and
 //! restores also name their files by hash after an upload. Downloads are streams of chunks.
-//!
-//! A *blob* is the content of a file, stored under its hash, and a *manifest* lists the files of a
-//! pushed version. Tables that were changed since are named in the *listing*. The *journal* holds
-//! edits that have not been written into those files yet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

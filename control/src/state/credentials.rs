@@ -1,7 +1,7 @@
 //! Credentials of operators, and replacements of the CA.
 //!
-//! A *credential* is an operator's client certificate. Several can have the same name, so they are
-//! keyed by name and time of creation. In `expires_ms` and `revoked_ms`, 0 means "not set".
+//! Several credentials can have the same name, so they are keyed by name and time of creation. In
+//! `expires_ms` and `revoked_ms`, 0 means "not set".
 //!
 //! A revocation consists of a name and a time, and refuses all certificates of this name that were
 //! made until then. So it also ends certificates that the control group has never seen.

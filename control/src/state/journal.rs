@@ -1,10 +1,10 @@
 //! The journal of edits, which are changed lines in the tables of domains and lists.
 //!
-//! Edits apply on top of the tables' files. The state has to stay small, so the leader *folds* the
+//! Edits apply on top of the tables' files. The state has to stay small, so the leader folds the
 //! journal into new files before it grows large.
 //!
-//! The *listing* is a blob that names the current file of each changed table. A command that
-//! replaces files carries a `Relist`, which swaps the listing for a new one.
+//! A command that replaces files carries a `Relist`, which swaps the listing of the changed tables
+//! for a new one.
 //!
 //! Concurrency control is optimistic. Edits are numbered consecutively, and each command states in
 //! `seen` the newest edit that its author knew. It fails if a later edit conflicts with it.
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::limits;
 
-/// The edits that are not in the files yet.
+/// The *journal* is the replicated list of edits that are not in the tables' files yet.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Journal {
     /// The number of the newest edit.

@@ -1,12 +1,8 @@
 //! Chooses the voters of groups, so that the loss of one site takes as few of them as possible.
 //!
-//! A *site* is a set of nodes that may fail together, such as a data centre. A *witness* votes, but
-//! cannot lead. The choice has two stages: the present nodes are put in an order of preference, and
-//! then they are picked one by one, each time the first with the lowest [`VoterCost`]. Nodes that
-//! are away only get the votes that remain.
-//!
-//! A node is *present* if it has started and is neither leaving nor *away*, which means silent for
-//! a long time. The *home* node of a partition is the node with the same number.
+//! The choice has two stages: the present nodes are put in an order of preference, and then they
+//! are picked one by one, each time the first with the lowest [`VoterCost`]. Nodes that are away
+//! only get the votes that remain. A witness votes, but cannot lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Records which log entries survived when a partition was recovered or rebuilt from one replica.
 //!
-//! Other disks may hold mail that this replica lacked. The *lineage* of a partition lists the first
-//! entry of each Raft term, which is enough to tell whether an entry on such a disk has survived.
+//! Other disks may hold mail that this replica lacked. The lineage of a partition is enough to tell
+//! whether an entry on such a disk has survived.
 
 use std::{iter, sync::Arc};
 

@@ -2,7 +2,8 @@
 //!
 //! A member goes through these stages:
 //!
-//! * It has *started* once it has announced itself. It is then *present*, and gets replicas.
+//! * It has *started* once it has announced itself. It is then *present*, and gets replicas, unless
+//!   it is away or leaving.
 //! * It is *away* while it has been silent for long. Other nodes take its votes until it returns.
 //! * It is *leaving* from the start of its removal, and also *lost* if the removal was forced.
 //! * It has *left* when no partition is placed on it any more. Its number is never used again.

@@ -9,9 +9,7 @@
 //! *revision*. The *feature level* says what all members understand, so that no new kind of command
 //! is used while an older program is still running.
 //!
-//! A *partition* is a part of the mail queue with its own Raft group. It has the number of its
-//! *home* node. A node is *drained* to hand its work over before it stops. A *standing rule* is an
-//! operator's instruction that also applies to mail that arrives later.
+//! Each partition has its own Raft group, and the same number as its home node.
 
 mod administrators;
 mod admission;
@@ -425,8 +423,7 @@ impl State {
 
     /// Sets the wanted voters of a partition, and creates the partition if it is new.
     ///
-    /// The voters must include the home node while that is *present*, which means that it has
-    /// started and is neither away nor being removed.
+    /// The voters must include the home node while that is present.
     fn place(&mut self, place: pb::Place) -> Result<(), Refusal> {
         if let Some(non_member) = place.voters.iter().find(|node| !self.members.contains_key(node))
         {

@@ -5,8 +5,9 @@
 //! a replica may be behind or cut off. So [`group_status`] picks the most reliable one, and most
 //! other conclusions build on that. In its result, a `leader` of 0 means that there is none.
 //!
-//! A *probe* tests whether a node can write to its disk, reach its peers and keep up with its
-//! groups. An *orphan* is a partition whose home node is leaving or gone.
+//! A *probe* is an active test of whether a node can sync a record to its disk, reach its peers,
+//! and apply the entries of its groups in time. An *orphan* is a partition whose home node is
+//! leaving or gone.
 
 use std::{
     cmp::Reverse,

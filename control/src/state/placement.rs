@@ -2,7 +2,7 @@
 //!
 //! The layout determines the *wanted* voters of each partition, and [`misplaced`] finds where the
 //! recorded placement differs. The leader of each Raft group then adds or removes one voter at a
-//! time, as [`next_step`] says. A partition has the same number as its *home* node.
+//! time, as [`next_step`] says. A partition has the same number as its home node.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

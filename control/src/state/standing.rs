@@ -1,8 +1,7 @@
 //! Commands that add and cancel standing rules, which [`super::rules`] applies.
 //!
-//! A *standing rule* is an operator's instruction that stays in force for some time. *Soft bounce*
-//! is a rule that turns permanent failures into temporary ones. The *grace period* of a policy
-//! without `grace_period` is a rule too, because older nodes know it as one.
+//! Soft bounce is a standing rule. The grace period of a policy without `grace_period` is a rule
+//! too, because older nodes know it as one.
 
 use std::sync::Arc;
 

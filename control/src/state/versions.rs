@@ -1,17 +1,17 @@
 //! Holds the control group's record of policy and tables: the active version, the files that were
 //! changed since, and the history. It stores only the hashes of files.
 //!
-//! A *version* is a set of files that was pushed together. The *generation* counts all pushes,
-//! rollbacks and changes of single tables, so it grows even when an older version returns.
+//! A *version* is a set of files that was pushed together. The generation grows even when an older
+//! version returns.
 //!
 //! Each command names the generation for which it was prepared, and is refused if that has passed.
 //! It also has a random id. If the history has this id, the command is a repetition, and gets its
 //! first result again.
 //!
 //! *User tables* are the files that can be changed without a push, such as `lists/staff/members`.
-//! The *listing* is a stored file that names the changed ones, so that the state needs only its
-//! hash. Listings can be used only once all members support them (`JOURNAL_LEVEL`). Until a cluster
-//! has one, the state names each changed table itself.
+//! The listing of the changed ones is a stored file, so that the state needs only its hash.
+//! Listings can be used only once all members support them (`JOURNAL_LEVEL`). Until a cluster has
+//! one, the state names each changed table itself.
 
 use std::{
     collections::{BTreeMap, VecDeque},

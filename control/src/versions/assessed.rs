@@ -1,8 +1,8 @@
 //! Makes sure that a version's impact on mail is assessed before the version becomes active,
 //! whether it comes from a push, a rollback or a restore.
 //!
-//! The impact is a preview for the operator. It decides on the *grace period* only if the policy
-//! does not have the option `grace_period`.
+//! The impact is a preview for the operator. It decides on the grace period only if the policy does
+//! not have the option `grace_period`.
 
 use std::{
     sync::Arc,

@@ -7,7 +7,7 @@
 //! A restore encrypts the secrets again, and prepares the files like a push. Its command then
 //! replaces the secrets, the locks and all files at once.
 //!
-//! The *locks* are those of users who may not log in or send mail. The operators' *credentials* are
+//! The *locks* are those of users who may not log in or send mail. The operators' credentials are
 //! saved only so that `ppswctl restore` can list the ones to create again. They are not restored,
 //! because they do not work with another cluster's CA.
 

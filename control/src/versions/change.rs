@@ -1,8 +1,8 @@
 //! Replaces or resets whole tables without a new version.
 //!
-//! The *listing* names the tables that override those of the pushed version. Replacing a table adds
-//! it to the listing, and a *reset* (a content of `None`) takes it out. The new contents are stored
-//! as blobs, compiled here and on the members, and then activated by one command.
+//! Replacing a table adds it to the listing, and a *reset* (a content of `None`) takes it out. The
+//! new contents are stored as blobs, compiled here and on the members, and then activated by one
+//! command.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

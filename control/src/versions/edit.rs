@@ -6,10 +6,7 @@
 //! checks the edited tables, appends the edit to the journal, and briefly waits until the members
 //! use it. If another command gets in between, all of this is tried again.
 //!
-//! The *journal* is the replicated list of edits that are not in the tables' files yet. From time
-//! to time, the leader *folds* it: it writes new files that include the edits, and drops those from
-//! the journal. A *history* is a table that logs the changes of a domain or list, and has no effect
-//! on mail.
+//! A *history* is a table that logs the changes of a domain or list, and has no effect on mail.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
 //! Reads the active files. They have three layers: the pushed version, the tables that have been
 //! replaced since, and the edits of the journal on top.
 //!
-//! Files are stored as *blobs*, which are named by their hashes. The *manifest* maps paths to blobs
-//! for the first layer, and the *listing* does so for the second.
+//! Files are stored as blobs. The manifest maps paths to blobs for the first layer, and the listing
+//! does so for the second.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

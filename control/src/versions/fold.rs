@@ -2,8 +2,7 @@
 //! files of their tables. The content of the tables stays the same, so there is no new generation.
 //!
 //! This is called *folding*, and keeps the journal small, which is part of the replicated state.
-//! The new files are stored as blobs. So is the *listing*, which names all tables that differ from
-//! the pushed version.
+//! The new files are stored as blobs. So is the listing.
 
 use std::{sync::Arc, time::Duration};
 

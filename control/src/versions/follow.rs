@@ -4,14 +4,10 @@
 //! At the start, the task activates what ran before the stop, so that the node does not depend on
 //! the control group. From then on, it compares each new state with the [`RunningVersion`]:
 //!
-//! * A new *generation* (a push, rollback or change) needs a newly compiled configuration.
-//! * New *edits* in the journal only replace the tables that they concern.
-//! * A new *listing* in the same generation means that edits were folded into files. Those files
-//!   are fetched, and their tables are replaced as well.
-//!
-//! The *journal* is the replicated list of edited lines that are not in the tables' files yet. To
-//! keep it short, the leader *folds* it, which means writing new files that include the edits. The
-//! *listing* names the current file of each table that was changed without a push.
+//! * A new generation needs a newly compiled configuration.
+//! * New edits in the journal only replace the tables that they concern.
+//! * A new listing in the same generation means that edits were folded into files. Those files are
+//!   fetched, and their tables are replaced as well.
 //!
 //! If a switch fails, the node keeps its configuration and tries again.
 

@@ -12,7 +12,8 @@ use crate::state::BlobHash;
 /// Format of the encoded listing.
 const FORMAT_VERSION: u32 = 1;
 
-/// The changed tables, by path.
+/// The *listing* names, by path, the current file of each table that was changed without a push.
+/// These tables override those of the pushed version. The listing is itself stored as a blob.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Listing(pub(crate) BTreeMap<String, pb::ChangedPath>);
 

@@ -24,7 +24,7 @@ pub const ORIGINAL_PREFIX: &str = ".original/";
 /// The hash of each file and its size in bytes, by path.
 type FileList = BTreeMap<String, (BlobHash, u64)>;
 
-/// The files of a version.
+/// The *manifest* lists the files of a pushed version. It is itself stored as a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
     files: FileList,

@@ -2,14 +2,11 @@
 //!
 //! There are three ways to update them:
 //!
-//! * A *push* stores all files of a new version as blobs, has a majority of the members compile
-//!   them, and activates the version with one command of the control group. Then each node switches
-//!   to it.
+//! * A push stores all files of a new version as blobs, has a majority of the members compile them,
+//!   and activates the version with one command of the control group. Then each node switches to
+//!   it.
 //! * A *change* does the same for single tables, without a new version.
 //! * An *edit* changes some lines of a table. It needs no blobs, only a command.
-//!
-//! A *blob* is a file that is stored under the hash of its content. The *control group* is the
-//! consensus group that replicates the state of the cluster.
 
 mod activate;
 pub(crate) mod active;

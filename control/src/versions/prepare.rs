@@ -1,7 +1,7 @@
 //! Preparing a version on this node: fetch missing blobs, compile the files, and keep the result.
 //!
-//! A *blob* is a file that is stored under its hash. A [`FileSet`] consists of a *manifest*, the
-//! blob that lists the files of a pushed version, and the tables that have been replaced since.
+//! A [`FileSet`] consists of the manifest of a pushed version and the tables that have been
+//! replaced since.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -3,10 +3,6 @@
 //! The store connects the two halves of an activation. Preparing a version leaves its compiled
 //! configuration here as *ready*. When the control group has activated the version, the node picks
 //! that up without compiling again, and records it as *running*.
-//!
-//! A *blob* is a file that is stored under its hash. A *manifest* lists the blobs of a pushed
-//! version, and a *listing* those of the tables that were replaced since. The *generation* grows
-//! with each activation.
 
 use std::{
     collections::VecDeque,

@@ -1,8 +1,8 @@
 //! Chooses the policy and tables that a node runs, and warns of their problems.
 //!
-//! They come from the cluster's active *version*, which an operator has pushed, or else from the
-//! node's own directory. Commands such as `ppswd check` make the same choice without a running
-//! node, from what it has left on disk.
+//! They come from the cluster's active version, or else from the node's own directory. Commands
+//! such as `ppswd check` make the same choice without a running node, from what it has left on
+//! disk.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 

@@ -3,9 +3,7 @@
 //! After a start, it greets the other nodes, to find out whether this node's log is an old copy.
 //! Then it periodically repairs damaged entries, and stores the ends of the other nodes' logs.
 //!
-//! An *old copy* is a log that has gone back in time, as after the rollback of a virtual machine.
-//! It is recognised by its *end*, the position up to which it is synced: a peer has seen a later
-//! one.
+//! An old copy of a log is recognised by its end: a peer has seen a later one.
 
 use futures::future::join_all;
 use ppsw_base::NodeId;

@@ -3,10 +3,10 @@
 //!
 //! Raft rules this out, unless disks have gone back in time or a partition was rebuilt. openraft
 //! would then erase the entries, so each request is compared with the log before openraft sees it.
-//! A replica that finds such a conflict is marked as *diverged*, and refuses all further requests.
+//! A replica that finds such a conflict has committed entries that the rest of its group lacks. It
+//! is marked as *diverged*, and refuses all further requests.
 //!
-//! An *old copy* is a node whose disk has gone back in time. A *rebuild* makes one replica the only
-//! voter after the others were lost.
+//! A *rebuild* makes one replica the only voter after the others were lost.
 
 use ppsw_proto::raft as wire;
 use tonic::Status;

@@ -3,9 +3,9 @@
 //! Disaster recovery uses this to inspect the groups, and to make one replica the only voter after
 //! the others were lost for good.
 //!
-//! Such a rebuild has two steps. [`continued`] adds a new term to the group's *lineage*, the list
-//! of positions at which its terms began. [`go_on_alone`] then writes a vote and a membership for
-//! that term directly to the log, as if the node had won an election.
+//! Such a rebuild has two steps. [`continued`] adds a new term to the group's lineage.
+//! [`go_on_alone`] then writes a vote and a membership for that term directly to the log, as if the
+//! node had won an election.
 
 use std::collections::{BTreeMap, BTreeSet};
 

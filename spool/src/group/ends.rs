@@ -2,9 +2,10 @@
 //! (docs/internals/consensus.md, "Old copies").
 //!
 //! Each reply of a replica announces the *end* of its log: the position up to which it is synced.
-//! So a peer that relies on a vote or an entry knows an end that includes it, and echoes that
-//! end in every message. Each node remembers what it has announced to each peer. If a peer echoes a
-//! later end, the node has lost writes that it had acknowledged.
+//! So a peer that relies on a vote or an entry knows an end that includes it, and echoes that end
+//! in every message. Each node remembers what it has announced to each peer. If a peer echoes a
+//! later end, the node has lost writes that it had acknowledged. Its log is then an *old copy*: it
+//! has gone back in time, as after the rollback of a virtual machine.
 //!
 //! A node announces its end to a peer only after it has heard from that peer. Otherwise a log that
 //! was rolled back could grow past the end that the peer knows, and the rollback would be missed.

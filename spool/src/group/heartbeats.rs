@@ -7,9 +7,6 @@
 //! openraft then believes that the answer is up to a round trip newer than it is. This makes the
 //! leader refuse votes for a little longer. The lease does not rely on that record, but on
 //! [`super::promises`].
-//!
-//! The *lease* is the short time after a request, once a majority has answered it, in which the
-//! leader knows that no other node can be elected.
 
 use std::time::Duration;
 

@@ -2,16 +2,16 @@
 //! replay begins.
 //!
 //! At a start, the machine is restored from the checkpoint in the log, which is Raft's snapshot. If
-//! the node also has a *local* checkpoint that fits the log, that one is loaded to shorten the
+//! the node also has a local checkpoint that fits the log, that one is loaded to shorten the
 //! replay. openraft then passes on the committed entries that follow.
 //!
 //! Unlike a usual snapshot, a checkpoint may end long before the last applied entry, because queued
 //! messages still need their entries. So the adapter remembers the terms and memberships since the
 //! last checkpoint, in order to describe any index in between.
 //!
-//! openraft mostly passes *placeholders*, which carry only an entry's position, so that a long
-//! replay need not fit into memory. The adapter reads the real entries in batches. If one is
-//! damaged, it may *adopt* another node's checkpoint, and skip the entries which that covers.
+//! openraft mostly passes placeholders, so that a long replay need not fit into memory. The adapter
+//! reads the real entries in batches. If one is damaged, it may *adopt* another node's checkpoint,
+//! and skip the entries which that covers.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -74,7 +74,7 @@ pub(crate) struct PeerFactory {
     /// Limits the rate at which lagging followers are sent old entries.
     pub(super) catch_up: Arc<RateLimit>,
     /// How far each node's log is known to be synced. Nodes exchange these positions to detect an
-    /// *old copy*: a log that was rolled back and has lost acknowledged writes.
+    /// old copy.
     pub(super) ends: Arc<LogEnds>,
     /// The newest request that each follower has accepted. By accepting, a follower promises to
     /// elect nobody else for a while.

@@ -3,8 +3,6 @@
 //!
 //! Every reply to a heartbeat or to entries reports the headroom of its node. So a leader that
 //! holds the lease has heard it from a majority less than a second ago.
-//!
-//! A node's *headroom* is the number of bytes that it can write before its disk counts as low.
 
 use std::{
     collections::BTreeMap,

@@ -5,10 +5,7 @@
 //! writes the frame, and syncs. When the segment is full, its successor is made durable first, and
 //! only then is it sealed. So a seal proves that there must be a next segment.
 //!
-//! The first flush of a segment is its *head*, which repeats the state of all groups. A *release*
-//! is a record that declares older segments unneeded. A *confirmation* is an empty flush, which
-//! proves that the flush before it was synced. The *spare* is a file that was allocated in advance
-//! for the next segment.
+//! A release is a record that declares older segments unneeded.
 //!
 //! A finished segment looks like this:
 //!

@@ -1,9 +1,9 @@
 //! Runs the log's writer as an async task instead of a thread, so that a simulation controls its
 //! timing.
 //!
-//! Besides flushing records, the writer *releases* the segments before the oldest needed one, and
-//! *confirms* the last flush of an idle log with an empty one. The driver also does the work of the
-//! thread that prepares a *spare* file for the next segment.
+//! Besides flushing records, the writer releases the segments before the oldest needed one, and
+//! confirms the last flush of an idle log with an empty one. The driver also does the work of the
+//! thread that prepares a spare file for the next segment.
 
 use std::time::Duration;
 

@@ -11,8 +11,7 @@
 //!
 //! Entries leave a group in three ways. *Truncating* drops the newest ones, which a leader has
 //! overruled. *Purging* drops the oldest ones, which a checkpoint covers. *Forgetting* drops the
-//! whole group. A segment's *generation* is its number, and a [`Slot`] says where in which segment
-//! an entry is stored.
+//! whole group. A [`Slot`] says where in which segment an entry is stored.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 

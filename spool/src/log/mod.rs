@@ -5,8 +5,9 @@
 //! existing store that we know does all three.
 //!
 //! Each segment is a file with a number, its *generation*. A *flush* is a batch of records that is
-//! synced at once and ends with a commit marker. A segment begins with a *head*, which repeats the
-//! state of all groups, and ends with a *seal*. It is *released* when no group needs its entries.
+//! synced at once and ends with a commit *marker*. A segment begins with a *head*, a flush that
+//! repeats the state of all groups. A full segment ends with a record called the *seal*. A segment
+//! is *released* when no group needs its entries.
 //!
 //! A write has two steps. The caller updates the index in memory and queues the records, so the
 //! change is visible at once. The writer thread then flushes the queue and calls each [`Done`].

@@ -1,8 +1,5 @@
 //! Records on disk (docs/internals/log-format.md §2). All numbers are little-endian.
 //!
-//! A *flush* is a batch of records that is synced at once and ends with a commit *marker*. The
-//! *generation* of a segment is its number.
-//!
 //! A record is a fixed header, a payload, and zeros up to a multiple of [`ALIGN`]. Its [`Kind`]
 //! decides what the fields `term` and `index` mean. Files are reused without being erased, so a
 //! record is valid only with the [`Stamp`] of its segment.
@@ -98,7 +95,8 @@ impl Kind {
     }
 }
 
-/// Ties a record to one use of one file.
+/// Ties a record to one use of one file. It consists of the segment's generation and its *salt*,
+/// the random seed of its checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stamp {
     /// Generation of the segment, stored in each record.

@@ -4,13 +4,12 @@
 //! 1. Find the *tail*, which is the last segment with a valid head. It names the oldest segment
 //!    that is still needed.
 //! 2. Check that no segment between the two is missing, and replay them all into the index. A
-//!    closed segment is not read if its index file (*sidecar*) is valid.
+//!    closed segment is not read if its sidecar is valid.
 //! 3. Write the last flush again and sync it, and erase what a torn flush has left behind it.
 //! 4. Finish the cleaning up that a crash may have interrupted.
 //!
-//! A segment's number is its *generation*. Its first flush is its *head*. It is *closed* once it
-//! has a successor, and then gets a final record, the *seal*. An [`Image`] is a segment's file as
-//! it was loaded, and a [`Scan`] lists the records that were found in it.
+//! A segment is *closed* once it has a successor, and then gets its seal. An [`Image`] is a
+//! segment's file as it was loaded, and a [`Scan`] lists the records that were found in it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,9 +7,8 @@
 //! every aligned offset until it finds a valid one, and reports the bytes in between as [`Damage`].
 //! Only the places of entries are kept in memory; their payloads are read again on demand.
 //!
-//! A *flush* is a batch of records that were synced together. A segment's *generation* is its
-//! sequence number, and its *salt* is the random seed of its checksums. Together they form its
-//! [`Stamp`], without which no record can be verified (docs/internals/log-format.md §1, §12).
+//! No record can be verified without the [`Stamp`] of its segment (docs/internals/log-format.md §1,
+//! §12).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

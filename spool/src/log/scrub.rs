@@ -9,10 +9,7 @@
 //! the fault is repaired or noted, and the check of the segment starts over. If neither is
 //! possible, the log ends as damaged.
 //!
-//! A *flush* is a batch of records that were synced together, and ends with a commit *marker*. The
-//! *head* is the first record of a segment, and the *seal* is the last one of a full segment. A
-//! *generation* is the sequence number of a segment. A segment is *released* when no group needs
-//! its entries any more, and the writer may then reuse its file at any moment.
+//! Once a segment is released, the writer may reuse its file at any moment.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

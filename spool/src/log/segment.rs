@@ -9,11 +9,8 @@
 //! - Otherwise, unless only one bit is wrong, a crash has torn the flush, and the log ends
 //!   before it.
 //!
-//! A *flush* is a batch of records that were synced together, and ends with a commit *marker*. The
-//! *head* is the first record of a segment, and the *seal* is the last one of a full segment. A
-//! *generation* is the sequence number of a segment, and its *salt* is the random seed of its
-//! checksums. Together they form its [`Stamp`]. Files are reused without being erased, so the stamp
-//! is also how current records are told from those that the file held before.
+//! Files are reused without being erased, so a segment's [`Stamp`] is how current records are told
+//! from those that the file held before.
 
 use std::{
     collections::BTreeMap,

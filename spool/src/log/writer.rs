@@ -4,14 +4,13 @@
 //! Records that arrive during a sync form the next flush (group commit). The writer also
 //!
 //! - *rotates* to a new segment when the next record does not fit;
-//! - *releases* the segments without live entries. It writes that down first, and only then makes
+//! - releases the segments without live entries. It writes that down first, and only then makes
 //!   their files available for reuse;
 //! - *confirms* the last flush with an empty one when it is idle. Recovery can tell damage from a
 //!   torn write only in a flush that another one follows.
 //!
-//! Segments are numbered by *generation*. An entry is *live* until its group truncates or purges
-//! it, or is forgotten. A *sidecar* is the index file of a full segment, which saves reading that
-//! segment at the next start.
+//! A *sidecar* is the index file of a full segment, which saves reading that segment at the next
+//! start.
 //!
 //! Callers and the writer meet in [`Shared`]. The writer's loop picks the next [`Work`] with
 //! [`Writer::take`], and carries it out with [`Writer::perform`].

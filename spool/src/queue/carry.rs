@@ -2,15 +2,14 @@
 //! that old segments can be freed (docs/internals/spool.md, "Retention").
 //!
 //! The entry with which a message is rewritten is a `Carry`, and to *carry* a message means to
-//! rewrite it. A message *pins* the log from the oldest entry that it needs.
+//! rewrite it.
 //!
 //! A rewrite copies the body first, and then proposes the `Carry` with the current state of the
 //! message. Deliveries go on meanwhile. If the message changes before the `Carry` is applied, every
 //! replica refuses it, and a later round tries again.
 //!
-//! The *record* of a message is its envelope and delivery state. An *upload* is a set of chunks
-//! that no `Accept` or `Carry` has claimed yet. This file deletes nothing: once the old entries are
-//! no longer pinned, each replica purges them with a checkpoint of its own.
+//! This file deletes nothing: once the old entries are no longer pinned, each replica purges them
+//! with a checkpoint of its own.
 
 use std::{
     collections::VecDeque,

@@ -4,8 +4,8 @@
 //! outcome that finishes the address for which it was made. A crash before that leaves nothing but
 //! an abandoned upload, so the next attempt can start again without creating a second copy.
 //!
-//! An *outcome* is the log entry with the results of a delivery attempt. Short content is stored
-//! inline in that entry. Longer content is *uploaded* first, in separate entries called *chunks*.
+//! Short content is stored inline in the outcome's log entry. Longer content is uploaded first, in
+//! chunks.
 
 use std::{sync::Arc, time::Duration};
 

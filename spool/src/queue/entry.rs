@@ -7,9 +7,9 @@
 //! Each entry is written with the lowest format version that can express it, so that nodes of older
 //! releases can read as much as possible during a rolling upgrade.
 //!
-//! The *record* of a message is its whole state except for the body. Log compaction writes it again
-//! in a `Carry`. If that would be too long, the recipients and expansions, called the *rest*,
-//! precede it in *record chunks*.
+//! The *record* of a message is its whole state except for the body, that is, its envelope and
+//! delivery state. Log compaction writes it again in a `Carry`. If that would be too long, the
+//! recipients and expansions, called the *rest*, precede it in *record chunks*.
 //!
 //! The file has the format versions and decoded types first, then the decoders, then the encoders,
 //! and finally [`required_version`]. The effect of each entry is defined in `index/apply.rs`.

@@ -3,9 +3,8 @@
 //! It does not depend on the time or on who leads. The only exceptions are the takeover grace, the
 //! loans, the backlog and the totals, which matter only on the leader.
 //!
-//! An *upload* is a message that has chunks in the log, but is not accepted yet. The *pin* of
-//! a message or upload is the oldest entry that it needs. The *grace* is the time for which a new
-//! leader holds back the messages that its predecessor may still be delivering.
+//! The *grace* is the time for which a new leader holds back the messages that its predecessor may
+//! still be delivering.
 //!
 //! A *loan* is a due message that the delivery code has taken, and the *backlog* consists of the
 //! due messages that it has not tried yet. A [`Turn`] tells first attempts from retries.

@@ -4,8 +4,8 @@
 //! Committing an entry means pushing it onto a vector and applying it at once. Before that, a
 //! proposal passes three controls:
 //!
-//! 1. An *attempt mark* (a `Begin` entry, which says that a delivery is under way) uses up a permit
-//!    of `marks`. Any other entry fails with the next of `errors`, if there is one.
+//! 1. An attempt mark (a `Begin` entry) uses up a permit of `marks`. Any other entry fails with the
+//!    next of `errors`, if there is one.
 //! 2. Every proposal uses up a permit of `gate`. A test stalls commits by taking all permits away,
 //!    and lets them through one at a time by adding permits.
 //! 3. The [`Mode`] decides whether the entry is applied, and whether the proposer hears of it.

@@ -2,7 +2,7 @@
 //!
 //! A [`QueuedMessage`] has one [`RecipientEntry`] for each recipient, which others refer to by its
 //! position. A recipient is *open* until it is delivered or has failed for good. Aliases may lead
-//! it to several addresses, and an *expansion* ([`Expand`]) stores such addresses as recipients of
+//! it to several addresses, and an expansion ([`Expand`]) stores such addresses as recipients of
 //! their own.
 //!
 //! A delivery attempt yields an [`AttemptOutcome`]. It has an [`AddressOutcome`] for each address

@@ -8,9 +8,6 @@
 //!
 //! An *abort* withdraws a message whose client got no `250`. It is *pending* until the partition's
 //! periodic upkeep task has committed it.
-//!
-//! The *lease* is the short time after a majority's answer during which no other node can become
-//! leader. A *witness* is a node that stores and votes, but neither accepts nor delivers mail.
 
 use std::{
     collections::{BTreeSet, HashSet},

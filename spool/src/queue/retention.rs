@@ -1,13 +1,12 @@
 //! Limits the length of this node's log, and reports what pins it (docs/internals/spool.md,
 //! "Retention").
 //!
-//! All groups share the log, so one old entry *pins* its segment and all later ones. The log may
-//! grow to twice the size of the queued mail, or to a configured floor if that is more. Beyond that
+//! All groups share the log, so one old entry pins its segment and all later ones. The log may grow
+//! to twice the size of the queued mail, or to a configured floor if that is more. Beyond that
 //! *bound*, each group with entries in the oldest segments takes a checkpoint. If messages still
 //! need those entries, its leader is asked to rewrite them ([`super::carry`]).
 //!
-//! The *generation* of a segment is its sequence number. A [`Hold`] names the first entry of a
-//! group, and the generation of the segment that contains it.
+//! A [`Hold`] names the first entry of a group, and the generation of the segment that contains it.
 
 use std::sync::Weak;
 

@@ -1,12 +1,11 @@
 //! The partitions of a node, and the choice of a partition for each new message.
 //!
-//! A *partition* is a part of the cluster's queue with a Raft group of its own. A node stores new
-//! mail only in a partition that it leads, and only while it has the lease and a majority has disk
-//! space. It prefers its *home* partition, which has the same number as the node.
+//! A node stores new mail only in a partition that it leads, and only while it has the lease and a
+//! majority has disk space. It prefers its home partition.
 //!
-//! A leader has the *lease* while a majority has answered it recently. The *headroom* of a
-//! partition is the number of bytes of new mail for which a majority has space. An *outage* is a
-//! time in which this node has no partition that takes mail and hears from its majority.
+//! The *headroom* of a partition is the number of bytes of new mail for which a majority has space.
+//! An *outage* is a time in which this node has no partition that takes mail and hears from its
+//! majority.
 
 use std::{
     collections::BTreeMap,

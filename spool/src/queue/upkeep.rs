@@ -1,8 +1,8 @@
 //! Regular tasks of a partition: aborts abandoned uploads, revokes a handover that failed, trims
 //! the log, and frees memory.
 //!
-//! An *upload* consists of the chunks of a message that is not accepted yet. A *pending abort* is
-//! left by a writer that gave up, and also withdraws the message if it was committed after all.
+//! A *pending abort* is left by a writer that gave up, and also withdraws the message if it was
+//! committed after all.
 
 use std::{
     sync::{Arc, Weak},

@@ -1,6 +1,6 @@
 //! The retry state of each final address, and how delivery results and wake-ups change it.
 //!
-//! Through aliases, one recipient can lead to several *final addresses*. Each has a [`Wait`], which
+//! Through aliases, one recipient can lead to several final addresses. Each has a [`Wait`], which
 //! says when it is due and why. A recipient with a single address left keeps that state in its own
 //! fields, which costs no further memory.
 //!

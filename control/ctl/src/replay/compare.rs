@@ -1,7 +1,7 @@
 //! Compares what became of an accepted message with what a policy would do.
 //!
-//! A recipient leads to one or more *final addresses*, for example through aliases. For each of
-//! them, the log gives a [`DeliveryEnd`] and the policy gives a [`Target`].
+//! For each final address of a recipient, the log gives a [`DeliveryEnd`] and the policy gives a
+//! [`Target`].
 //!
 //! Only the first difference of each recipient is reported. The comparison goes in this order:
 //! whether the mail is refused, discarded or held; where each logged delivery would go; whether the

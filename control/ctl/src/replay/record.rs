@@ -1,7 +1,7 @@
 //! The facts that logs give about an envelope, in the same form for all mail servers.
 //!
 //! A *recipient* is an address as the client gave it. Aliases and forwarding turn it into one or
-//! more *final addresses*, to which the mail is delivered.
+//! more final addresses, to which the mail is delivered.
 
 use std::{collections::BTreeMap, net::IpAddr};
 

@@ -1,7 +1,4 @@
 //! Decides from the cluster's status whether it is healthy enough to restart the next node.
-//!
-//! A *group* is a Raft group: the control group (number 0), or a partition of the queue. A
-//! *personality* is one of the mail services that the policy defines, such as `mx`.
 
 use std::collections::BTreeSet;
 

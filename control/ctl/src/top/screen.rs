@@ -1,7 +1,6 @@
 //! Draws the screen of `top`, and keeps its sort order and scroll position.
 //!
-//! A *group* is a Raft group: either the control group, which has the number 0, or a partition of
-//! the queue.
+//! The control group has the number 0, and all other Raft groups are partitions of the queue.
 
 use ppsw_base::units::counted;
 use ppsw_proto::control::{DomainSummary, GroupStatus, NodeStatus};

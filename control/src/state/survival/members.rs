@@ -1,7 +1,6 @@
 //! Assesses each member's abilities as a voter, according to its report and its probe.
 //!
-//! A *report* is a node's description of itself. A *probe* is an active test of whether the node
-//! can sync a record to its disk, reach its peers, and apply the entries of its groups in time.
+//! A *report* is a node's description of itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,10 +8,8 @@
 //! each node can do, `quorums` which voters each Raft group can do without, and `ways` which
 //! destinations accept mail from only one node. This module turns them into verdicts and texts.
 //!
-//! A *site* is a set of nodes that may fail together. A *witness* votes, but cannot lead. A node
-//! *answers* if the status contains its report about itself, and counts as down otherwise. A
-//! *drained* node was taken out of service by an operator. It still votes, but may be stopped at
-//! any moment.
+//! A node *answers* if the status contains its report about itself, and counts as down otherwise. A
+//! drained node still votes, but may be stopped at any moment.
 
 mod members;
 mod quorums;

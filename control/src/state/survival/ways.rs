@@ -1,6 +1,6 @@
 //! Finds the nodes that are the only way to some destination.
 //!
-//! A node that cannot deliver to a host sends that mail on a *detour* through another node. If no
+//! A node that cannot deliver to a host sends that mail on a detour through another node. If no
 //! third node is left to try, the mail depends on that other node.
 
 use std::collections::{BTreeMap, BTreeSet};

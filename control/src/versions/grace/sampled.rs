@@ -2,7 +2,7 @@
 //!
 //! Scripts rely on immediate refusals after most pushes of such a policy. So a push gets a period
 //! only if it affects many recipients in one of two samples: the queued mail, and the mail that was
-//! recently accepted. The activation stores this period as a *standing rule*.
+//! recently accepted. The activation stores this period as a standing rule.
 
 use std::time::Duration;
 

@@ -10,9 +10,8 @@ use super::envelope::DeliveryAnswer;
 
 /// Stops a transaction when this node loses its right to deliver the message.
 ///
-/// That right is the *lease* of the leader of the message's partition. The *final dot* ends the
-/// data in SMTP, and cannot be taken back. Before it, an *attempt mark* in the replicated log tells
-/// a later leader that the message may have been delivered.
+/// That right is the lease of the leader of the message's partition. The *final dot* ends the data
+/// in SMTP, and cannot be taken back. The attempt mark is written before it.
 #[async_trait]
 pub trait Fence: Send + Sync {
     /// Whether this node may still deliver. Checked directly before the final dot.

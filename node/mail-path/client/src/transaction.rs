@@ -6,7 +6,7 @@
 //! another host be tried. The final dot, or the last `BDAT` chunk, is sent only if the [`Fence`]
 //! confirms that this node may still deliver the message.
 //!
-//! The *fence* guards against duplicates. During a slow transaction, another node may take over the
+//! The fence guards against duplicates. During a slow transaction, another node may take over the
 //! message's partition and deliver it too, or an operator may stop the message. The fence then
 //! *breaks*, and the transaction is abandoned. Its open recipients are *fenced*: no result is
 //! recorded for them, so they stay in the queue.

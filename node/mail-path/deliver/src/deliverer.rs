@@ -1,7 +1,6 @@
 //! The handle through which the rest of the node starts and stops delivery, and queries its state.
 //!
-//! The *suspects* that it is given are the messages that may have caused an earlier crash. The
-//! *final dot* ends the data in SMTP, after which a transaction cannot be stopped.
+//! The suspects that it is given come from earlier crashes.
 
 use std::{
     pin::Pin,

@@ -1,7 +1,6 @@
 //! Searches the mail log and the message history of this node (`ppswctl log`, and the web pages).
 //!
-//! The *message history* consists of lines that each replica keeps about the messages of its
-//! partitions. It stands in for the mail log of a node that does not answer.
+//! The message history stands in for the mail log of a node that does not answer.
 //!
 //! A search has two passes, each with its own request, because the events of one message can be
 //! spread over several nodes. The first pass finds the ids of matching messages. The caller merges

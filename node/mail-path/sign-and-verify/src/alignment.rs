@@ -1,8 +1,8 @@
 //! Decides whether a post or a forwarded message can keep its author in `From` (DMARC).
 //!
-//! A receiver's DMARC check passes only if DKIM or SPF confirms a domain that is *aligned* with the
-//! author's. These functions help to predict that check for the *copy* that we are about to send.
-//! A *seal* is an ARC set (RFC 8617), which records the results from before forwarding.
+//! A receiver's DMARC check passes only if DKIM or SPF confirms a domain that is aligned with the
+//! author's. These functions help to predict that check for the *copy* that we are about to send. A
+//! *seal* is an ARC set (RFC 8617), which records the results from before forwarding.
 
 use std::sync::Arc;
 

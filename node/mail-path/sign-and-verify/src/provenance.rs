@@ -1,11 +1,9 @@
-//! Answers questions about the *provenance* of a queued message: what kind of sender it came from,
-//! and what was verified when it arrived.
+//! Answers questions about the provenance of a queued message.
 //!
 //! Older versions did not record it. For their messages, it is inferred from the envelope's origin,
 //! here and nowhere else.
 //!
-//! A *stranger* is a client that is neither a logged-in user nor a trusted relay host. A *notice*
-//! is a message that we have generated ourselves, such as a bounce.
+//! A *notice* is a message that we have generated ourselves, such as a bounce.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 

@@ -268,7 +268,7 @@ impl PendingConnection {
     ///
     /// Two defences against overload come before the limits on the number of sessions. The node is
     /// *busy* while the load average exceeds `smtp_load_reserve`, and then refuses new clients. It
-    /// *sheds* load by refusing a random percentage of them, either on its own or because of
+    /// sheds load by refusing a random percentage of them, either on its own or because of
     /// `ppswctl shed`. The site's own hosts, listed in `smtp_reserve_hosts`, are exempt from both.
     fn admit_or_refuse(self, front: &Arc<FrontEnd>) {
         if front.activity.is_draining() {

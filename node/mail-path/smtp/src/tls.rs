@@ -6,8 +6,6 @@
 //! [`Certificates`] can be reloaded while sessions run. Each handshake takes an [`Acceptor`] from
 //! it. Most acceptors share the rustls configuration of their name. A client that is asked for a
 //! certificate gets one of its own, whose verifier records what the client shows.
-//!
-//! A *personality* is the host name and the rules with which the server meets a client.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

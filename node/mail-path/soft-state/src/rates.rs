@@ -2,7 +2,7 @@
 //! share of every limit, and borrows from the others when its clients need more.
 //!
 //! A limit allows a number of events, such as messages, in a period. The nodes lend each other
-//! *tokens*, each of which allows one event.
+//! tokens, each of which allows one event.
 
 use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
 

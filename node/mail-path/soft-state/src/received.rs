@@ -1,8 +1,8 @@
 //! Summaries of the DMARC and TLS reports that have arrived for our domains. Every node has them
 //! all.
 //!
-//! A report has a *row* of passes and failures for each *source*, such as a sending host. Reports
-//! are broadcast to the other nodes, saved over a restart, and added up when somebody asks.
+//! A report has a *row* of passes and failures for each source. Reports are broadcast to the other
+//! nodes, saved over a restart, and added up when somebody asks.
 //!
 //! The *kind* of a row is `dmarc` or `tls`. The *sender* or *reporter* is the domain that has
 //! mailed the report to us, and the report is *verified* if that mail has passed DMARC.

@@ -3,9 +3,8 @@
 //! Node N has the addresses `127.10.N.x`, and services that belong to no node have `127.10.0.x`.
 //! Ports are written for base port 2500, and move with it: `2525` means base port + 25.
 //!
-//! A *personality* is a role in which a node receives mail: `mx` for the Internet, `smart` as the
-//! smarthost of local servers, and `submission` for users. The *sink* stands in for all remote mail
-//! servers.
+//! The personalities are `mx` for the Internet, `smart` as the smarthost of local servers, and
+//! `submission` for users.
 //!
 //! Without `--policy`, the cluster runs a built-in policy that is written for these addresses. With
 //! it, the cluster runs the user's policy, which is described by a [`Site`] and expects real

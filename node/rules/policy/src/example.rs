@@ -3,9 +3,8 @@
 //! All rules and routers are those of the example. Only values that depend on the site differ: the port
 //! of remote hosts, DNS lists, limits, and the servers of content filters.
 //!
-//! A *personality* is the host name and ACL with which a node answers at one of its addresses. The
-//! example has three: `mx` for mail from the Internet, `smart` for the site's own hosts, and
-//! `submit` for users who log in.
+//! The example has three personalities: `mx` for mail from the Internet, `smart` for the site's own
+//! hosts, and `submit` for users who log in.
 
 mod world;
 

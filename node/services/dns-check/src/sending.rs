@@ -1,8 +1,7 @@
 //! Checks the records by which other servers authenticate our mail: SPF, DKIM and DMARC.
 //!
 //! Each check returns *findings* for `ppswctl dns check`. A finding may carry a *fix*, which is the
-//! record that the operator should publish. A *source* is an address from which a node sends mail,
-//! and the *terms* of an SPF record are its words after `v=spf1`, such as `mx` and `-all`.
+//! record that the operator should publish.
 
 use std::net::{IpAddr, Ipv4Addr};
 

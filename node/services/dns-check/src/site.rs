@@ -1,7 +1,6 @@
 //! Collects what the cluster knows about itself, which is what the DNS has to agree with.
 //!
-//! A *source* is an address from which a node sends mail. An *exchanger* is one of our host names
-//! that MX records should point to.
+//! An *exchanger* is one of our host names that MX records should point to.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

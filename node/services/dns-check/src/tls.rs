@@ -6,9 +6,9 @@
 //! Both checks judge the certificates that the nodes have reported as a sender would. A bad one is
 //! an error if the policy is enforced or the records are validated, and otherwise a warning.
 //!
-//! An *exchanger* is the cluster's own name for an MX host. An MX record may use another name that
-//! leads to one of its addresses. An MX host that matches no exchanger is *foreign*, such as a
-//! provider's backup MX. These checks do not connect to MX hosts, so its certificate is unknown.
+//! An MX record may refer to an exchanger by another name that leads to one of its addresses. An MX
+//! host that matches no exchanger is *foreign*, such as a provider's backup MX. These checks do not
+//! connect to MX hosts, so its certificate is unknown.
 
 use std::{path::Path, time::Duration};
 

@@ -4,8 +4,7 @@
 //! records to suggest repairs. A function returns the empty string if it has nothing to suggest,
 //! and sections without records are left out.
 //!
-//! A *source* is an address from which a node sends mail, and an *exchanger* is one of our host
-//! names that MX records should point to. The *present* records are those in the DNS now.
+//! The *present* records are those in the DNS now.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -2,8 +2,7 @@
 //!
 //! A listener without one defers the mail of other hosts, so the node must not report itself ready.
 //!
-//! A *personality* is the host name and the rules with which the server meets a client. A listener
-//! that has one is *served*.
+//! A listener that has a personality is *served*.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 

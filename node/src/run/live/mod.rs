@@ -1,9 +1,9 @@
 //! The configuration that this node runs: its own directory, or a version of the cluster
 //! (docs/internals/consensus.md).
 //!
-//! A *version* is a policy with its tables, as pushed to the cluster. The control plane has its
-//! files compiled into a [`Prepared`], inspects that, and may then activate it. From then on, the
-//! node ignores its own directory. Sessions and deliveries follow through [`Live::watch`].
+//! The control plane has the files of a version compiled into a [`Prepared`], inspects that, and
+//! may then activate it. From then on, the node ignores its own directory. Sessions and deliveries
+//! follow through [`Live::watch`].
 //!
 //! Tables can be large, so a file that has not changed is parsed once and shared between versions.
 

@@ -2,8 +2,9 @@
 //! whatever is read was written in this order, by one process, into one file
 //! (docs/internals/spool.md, "Local checkpoints").
 //!
-//! A file is a header followed by *rounds*. Each round has any number of *pieces*, which contain
-//! messages, and ends with a *mark*, which contains the rest of the index.
+//! A file is a header followed by *rounds*. Each round is one update of the checkpoint. It has any
+//! number of *pieces*, which contain messages, and ends with a *mark*, a commit record that
+//! contains the rest of the index.
 //!
 //! Pieces and marks are the two kinds of *frame*. The first round holds all messages, and later
 //! rounds hold the changes. After a crash, a file may look like this:

@@ -1,9 +1,8 @@
 //! Writes the checkpoint of one partition, in rounds.
 //!
-//! A round appends the changed messages to the file in *pieces*: batches small enough to be copied
-//! while the index is locked. It ends with a *mark*, a commit record that holds the rest of the
-//! index. Pieces after the last mark are ignored when the file is read. When the file has grown too
-//! much, a round begins a new one with all messages.
+//! A round appends the changed messages to the file in pieces that are small enough to be copied
+//! while the index is locked. It ends with a mark. Pieces after the last mark are ignored when the
+//! file is read. When the file has grown too much, a round begins a new one with all messages.
 
 use std::{
     io,

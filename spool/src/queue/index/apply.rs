@@ -1,7 +1,7 @@
 //! The effect of each kind of entry on the index.
 //!
 //! [`Index::apply`] passes an entry to the method for its kind, which changes the queue or returns
-//! a refusal. Either way, the entry *touches* its message: the history notes it, which invalidates
+//! a refusal. Either way, the entry touches its message: the history notes it, which invalidates
 //! any rewrite of the message that was prepared earlier.
 //!
 //! Every replica must reach the same decisions, including one that replays only the end of the log.
@@ -9,13 +9,10 @@
 //! then fall between the two.
 //!
 //! A *rewrite* (a `Carry` entry) copies a message to the end of the log, so that its old entries
-//! can be purged. Its *record* holds the envelope and the delivery state. An *upload* holds the
-//! chunks that precede such an entry or an `Accept`. A *pin* is the oldest entry that a message
-//! needs.
+//! can be purged. The chunks that precede such an entry or an `Accept` are an upload.
 //!
-//! A recipient is *open* until it is delivered or has failed for good. An *attempt mark* (the flag
-//! `begun`) says that a message may be on its way to the next hop. After an unplanned change of
-//! leader, marked messages wait for a *grace* period, so that they are not sent twice.
+//! The flag `begun` is the attempt mark. After an unplanned change of leader, marked messages wait
+//! until the takeover grace has ended, so that they are not sent twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 

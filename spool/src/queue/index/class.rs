@@ -3,8 +3,7 @@
 //! A class consists of the properties by which a summary can group messages. Messages that share
 //! all of them are counted together.
 //!
-//! A recipient is *open* until its delivery has ended. A *coarse* class merges many exact ones,
-//! which bounds the memory that the summaries need.
+//! A *coarse* class merges many exact ones, which bounds the memory that the summaries need.
 
 use std::collections::{BTreeMap, BTreeSet};
 

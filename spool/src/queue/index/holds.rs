@@ -15,8 +15,7 @@ use super::{
 };
 use crate::queue::message::QueuedMessage;
 
-/// Secondary indexes of the held messages. A *stranger* is a client that has not logged in and may
-/// not relay, and a recipient is *open* until its delivery has ended.
+/// Secondary indexes of the held messages.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Holds {
     /// Held spam, by the [`quarantine_key`] of each open recipient.

@@ -12,8 +12,7 @@
 //! `pin` and `record` are log indexes. For a message with chunks at 100 and 103 and its `Accept` at
 //! 107, `pin` is 100, `record` is stored as 7, and the chunks are stored as 0 and 3.
 //!
-//! A recipient is *open* until it is delivered or has failed for good. This is unrelated to
-//! [`Slot::open`], which decodes a slot.
+//! [`Slot::open`] decodes a slot, and has nothing to do with open recipients.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,13 @@
-//! Encodes and decodes a *local checkpoint*: a saved copy of the queue index. The index keeps
-//! changing meanwhile, so it is written in pieces. Each update of the copy is a *round*.
+//! Encodes and decodes a local checkpoint of the queue index. The index keeps changing meanwhile,
+//! so it is written in pieces. Each round updates the checkpoint.
 //!
 //! A round begins with all messages, or with those that have changed since the last round. If a
 //! message changes after it was written, it is written again. The last piece is taken together with
 //! the rest of the index, so all pieces together contain the index at that moment.
 //!
-//! A *piece* is a sequence of messages. Each consists of its key, its length as a little-endian
-//! `u32`, and the bytes of its [`Slot`]. On reading, a later copy replaces an earlier one.
+//! The messages in a piece follow one another. Each consists of its key, its length as a
+//! little-endian `u32`, and the bytes of its [`Slot`]. On reading, a later copy replaces an earlier
+//! one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! A bounded cache of the answers to *callouts*, which ask a server whether it accepts an address.
+//! A bounded cache of the answers to callouts.
 //!
 //! An answer is stored for as much as it covers: one address, a domain that accepts any local part,
 //! or a domain that refuses a reverse-path. A lookup tries the answers about the domain first.

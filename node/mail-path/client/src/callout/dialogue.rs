@@ -1,6 +1,6 @@
 //! The SMTP dialogue of a callout: MAIL, RCPT, RSET, and never DATA.
 //!
-//! A *callout* verifies an address by beginning a delivery to it, and reading the reply to RCPT.
+//! A callout verifies an address by beginning a delivery to it, and reading the reply to RCPT.
 
 use std::{borrow::Cow, time::Duration};
 

@@ -3,8 +3,8 @@
 //!
 //! A *panic* is caught here. The message is deferred with exponential backoff, and held after
 //! [`PANICS_MAX`] panics in a row. A *crash* ends the process. The messages that were in flight
-//! become *suspects*, and an attempt to deliver one is a *trial*. A completed trial clears the
-//! suspicion. [`Suspects`] keeps that evidence, and decides which message must be held.
+//! become suspects. A completed trial clears the suspicion. [`Suspects`] keeps that evidence, and
+//! decides which message must be held.
 
 use std::{
     pin::{Pin, pin},

@@ -1,7 +1,7 @@
 //! Finds the addresses whose failure may be due to a recent change of the configuration.
 //!
-//! During the *grace period* of a change, an address is *protected* if the configuration that the
-//! change has replaced, its *baseline*, would have sent it another way.
+//! During the grace period of a change, an address is *protected* if the change's baseline would
+//! have sent it another way.
 
 use std::{collections::HashMap, sync::Arc};
 

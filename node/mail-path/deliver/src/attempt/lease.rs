@@ -1,8 +1,7 @@
 //! Decides whether this node may still send a message to one destination.
 //!
-//! Only the node with the *lease* on a partition delivers its messages. Before the final dot of
-//! SMTP, it writes an *attempt mark* to the replicated log, which tells a later leader that the
-//! message may have been delivered.
+//! Only the node with the lease on a partition delivers its messages. Before the final dot of SMTP,
+//! it writes an attempt mark to the replicated log.
 
 use std::sync::atomic::Ordering;
 

@@ -5,8 +5,8 @@
 //! their answers, and `recording` writes the results to the log as the transactions end. If further
 //! addresses become due meanwhile, `watch` begins another round beside the first.
 //!
-//! The *final dot* is the end of the data in SMTP. A transaction can be cancelled safely until
-//! then. Afterwards the destination may have the message, so its answer must be awaited.
+//! A transaction can be cancelled safely until its final dot. Afterwards the destination may have
+//! the message, so its answer must be awaited.
 
 pub(crate) mod commit;
 pub(crate) mod containment;
@@ -81,9 +81,8 @@ pub(crate) struct Attempt<'a> {
     ledger: tokio::sync::Mutex<Ledger>,
     /// Whether a transaction has reached its final dot.
     ///
-    /// Until then, the attempt survives a short gap in the *lease*, which is this node's
-    /// time-limited right to deliver from the partition. If the nodes are far apart, such gaps
-    /// would otherwise keep slow deliveries from ever finishing.
+    /// Until then, the attempt survives a short gap in the lease. If the nodes are far apart, such
+    /// gaps would otherwise keep slow deliveries from ever finishing.
     has_sent_final_dot: AtomicBool,
     activity: Activity,
     open_rounds: AtomicUsize,

@@ -1,8 +1,8 @@
 //! Turns the results of addresses into an outcome, which is the entry that the queue records, and
 //! finds the recipients that it finishes. This module does no I/O.
 //!
-//! Routing leads each recipient to one or more addresses, which are identified by *keys*. A
-//! recipient is finished when all its addresses have been delivered or have failed.
+//! Routing leads each recipient to one or more addresses, which are identified by keys. A recipient
+//! is finished when all its addresses have been delivered or have failed.
 //!
 //! While several addresses are left, the queue keeps a *wait* for each, which says when to retry
 //! it. One further wait, [`FinalAddress::others`], covers the addresses without their own, and

@@ -1,16 +1,16 @@
 //! Turns the routes of the recipients that are due into the plan for one round of an attempt.
 //!
-//! A *recipient* is an entry of the queued message. Routing leads it to one or more *targets*, as
+//! A *recipient* is an entry of the queued message. Routing leads it to one or more targets, as
 //! with an alias. Each target has a *key*, under which the queue remembers that it is finished.
 //! [`plan`] skips the targets that are finished or not due, and sorts the others into three kinds:
 //!
 //! * Addresses with a destination are grouped into [`Delivery`]s, one for each transaction.
 //! * Addresses that routing has failed or deferred become [`UnsentAddress`]es.
-//! * *Expansions* add their members to the message as new recipients. They are recorded in the
-//!   queue before anything is sent.
+//! * Expansions add their members to the message as new recipients. They are recorded in the queue
+//!   before anything is sent.
 //!
-//! A key is normally the address itself. For a *copy*, which a router with `unseen` makes besides
-//! the normal delivery, it is `bob@example.org via ROUTER`, so that the two are tracked separately.
+//! A key is normally the address itself. For the copy that a router with `unseen` makes besides the
+//! normal delivery, it is `bob@example.org via ROUTER`, so that the two are tracked separately.
 //!
 //! The types of a plan come first, then [`plan`], and then its two helpers: `DeliveryGrouper` forms
 //! the transactions, and `Expansions` decides which members become recipients.

@@ -3,7 +3,7 @@
 //! retried in its own time.
 //!
 //! [`transmit`] is an event loop. Each transaction that ends adds its results to a [`Progress`].
-//! After a pause for gathering more, they are written to the queue as a *partial outcome*, one at a
+//! After a pause for gathering more, they are written to the queue as a partial outcome, one at a
 //! time. Results that need a report to the sender are gathered for longer than *plain* ones, so
 //! that one bounce names them all. The caller records whatever remains at the end.
 

@@ -1,9 +1,8 @@
 //! Records the results of a round, while it runs and at its end.
 //!
-//! Results go into the partition's log as an *outcome*, together with the reports that they cause.
-//! All outcomes but the last of an attempt are *partial*. The last removes the *attempt mark*,
-//! which tells a new leader that a delivery may be in progress. Rounds can overlap, so each holds
-//! the lock of the [`Ledger`] while it records.
+//! Results go into the partition's log as an outcome, together with the reports that they cause.
+//! All outcomes but the last of an attempt are partial. The last removes the attempt mark. Rounds
+//! can overlap, so each holds the lock of the [`Ledger`] while it records.
 
 use std::sync::{Arc, atomic::Ordering};
 

@@ -15,6 +15,7 @@ use ppsw_base::MutexExt as _;
 
 use super::plan::{Address, Plan};
 
+/// A *round* is a set of addresses that are routed and sent together.
 pub(crate) struct Round {
     pub(crate) plan: Plan,
     /// The keys of the addresses that another round may take: their result is recorded, or they

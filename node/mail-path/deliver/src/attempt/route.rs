@@ -2,12 +2,11 @@
 //!
 //! 1. Route the recipients that are due. This is the *whole* routing. If a slow lookup holds it up,
 //!    a *partial* routing runs beside it with a time limit, so that other addresses need not wait.
-//! 2. Record any *expansions*, which add the members of a list to the message, and go back to 1.
+//! 2. Record any expansions, and go back to 1.
 //! 3. *Admit* the plan: remove the addresses that other rounds are working on, and register the
 //!    rest with the running attempt as a new round.
 //!
-//! A *round* is a set of addresses that are routed and sent together. An attempt to deliver a
-//! message can run several rounds at once.
+//! An attempt to deliver a message can run several rounds at once.
 
 use std::{
     collections::HashSet,

@@ -2,9 +2,6 @@
 //!
 //! They can cancel the attempt's current rounds, or ask for a *review*. In a review, the attempt
 //! reads its message again and begins a further round for the addresses that have become due.
-//!
-//! A *round* is a set of addresses that are routed and sent together. A *wake-up* makes deferred
-//! addresses due early, and a *drain* moves the work of this node to others.
 
 use std::sync::{Arc, Mutex};
 
@@ -106,8 +103,8 @@ impl Running {
         self.0.locked().rounds.retain(|other| !Arc::ptr_eq(other, round));
     }
 
-    /// Notes that the attempt is *parked*: the addresses whose answers are still to come are
-    /// deferred in the log, so a new leader will not send to them again.
+    /// Notes that the attempt is parked: the addresses whose answers are still to come are deferred
+    /// in the log, so a new leader will not send to them again.
     pub(crate) fn note_parked(&self) {
         self.0.locked().is_parked = true;
     }

@@ -1,9 +1,8 @@
 //! Splits a round in two if some of its lookups are slow, and lets the two share their reports.
 //!
-//! A *round* delivers some of the addresses of a message, and a *report* tells the sender about
-//! their results. The round that finishes first offers its results that need a report to the other
-//! one, so that one report can cover both. It takes them back if the other round does not collect
-//! them within [`REPORT_GATHER`].
+//! A *report* tells the sender about the results of a round. The round that finishes first offers
+//! its results that need a report to the other one, so that one report can cover both. It takes
+//! them back if the other round does not collect them within [`REPORT_GATHER`].
 
 use std::sync::{
     Mutex,

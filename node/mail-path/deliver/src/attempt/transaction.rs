@@ -4,9 +4,9 @@
 //! this delivery, and hands it to a program, a mailing list or the SMTP client. It then reports the
 //! answers to that queue, which may slow down.
 //!
-//! The *fence* is the check that this node may still deliver the message. It *breaks* when, for
-//! example, the node loses the partition or an operator stops the attempt. The addresses then get
-//! the answer `Fenced`, for which nothing is recorded, so they stay in the queue as they were.
+//! The fence breaks when, for example, the node loses the partition or an operator stops the
+//! attempt. The addresses then get the answer `Fenced`, for which nothing is recorded, so they stay
+//! in the queue as they were.
 
 use std::{pin::pin, sync::Mutex};
 
@@ -178,9 +178,9 @@ async fn send_copy(
     }
 
     let mut copy = copy.map_err(|error| RecipientResult::Unread(error.to_string()))?;
-    // A content filter sends the message back to us. It is recognised then by its *ticket*, a
-    // random value in the header, which is valid only until `ticket` is dropped. The variable is
-    // declared out here so that it lives until the transport has finished.
+    // A content filter sends the message back to us. It is recognised then by its ticket, which is
+    // valid only until `ticket` is dropped. The variable is declared out here so that it lives
+    // until the transport has finished.
     let ticket;
     if destination.client.is_content_filter {
         let recipients =

@@ -1,7 +1,5 @@
 //! Actions of an operator or a standing rule on the selected members of a message. The caller has the
 //! exclusive right to the message.
-//!
-//! A recipient is *open* until it has been delivered or has failed for good.
 
 use std::{collections::HashMap, sync::Arc};
 

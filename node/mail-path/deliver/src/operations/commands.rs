@@ -257,7 +257,7 @@ fn refuse_in_wrong_state(
     }
 }
 
-/// Returns an error if the verb conflicts with a *parked* member. A former leader has sent the
+/// Returns an error if the verb conflicts with a parked member. A former leader has sent the
 /// message to such a member and still awaits the answer, so it may yet be delivered.
 fn refuse_while_parked(
     message: &QueuedMessage,

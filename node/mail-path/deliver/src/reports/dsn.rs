@@ -6,9 +6,9 @@
 //! [`AttemptContext::attach_reports`] then writes those that may be sent into the outcome, so that
 //! they are queued together with the results.
 //!
-//! A *recipient* is an entry in the queued message, such as the alias `staff@a.example`, while a
-//! result is about one final *address*, such as a member of that alias. The *addressee* is whoever
-//! gets the report: the sender, or the owner that the alias names with `errors-to`.
+//! A result is about one final address, such as a member of the alias `staff@a.example`, while the
+//! recipient in the queued message is the alias itself. The *addressee* is whoever gets the report:
+//! the sender, or the owner that the alias names with `errors-to`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -133,7 +133,7 @@ impl Claims {
         self.running.locked().iter().map(|(key, running)| (*key, Arc::clone(running))).collect()
     }
 
-    /// Returns the number of attempts that another leader of a partition might repeat. *Parked*
+    /// Returns the number of attempts that another leader of a partition might repeat. Parked
     /// attempts do not count, because they have deferred the addresses that may have the message
     /// already.
     pub(crate) fn unparked_in(&self, partition: PartitionId) -> usize {

@@ -5,12 +5,11 @@
 //! them all to the crash journal, and then spawns their attempts. A [`Turn`] says whether a message
 //! is tried for the first time or again, and the scheduler says how much *room* each kind has.
 //!
-//! The spool does not offer a *borrowed* message again until it is given back or the leader
-//! changes. The message stays in the replicated queue all the while.
+//! The spool does not offer a borrowed message again until it is given back or the leader changes.
+//! The message stays in the replicated queue all the while.
 //!
-//! The *crash journal* is a local file that lists the messages being worked on. A message that was
-//! in it during a crash is a *suspect*, and waits for a *trial*, an attempt that shows whether it
-//! was the cause. If so, it is a *poison message*, and is held.
+//! A suspect waits for a trial, which shows whether it caused a crash. If so, it is a *poison
+//! message*, and is held.
 
 use std::{
     collections::BTreeMap,

@@ -1,9 +1,6 @@
 //! Watches the hosts that an earlier leader could not reach, so that their mail follows when they
 //! answer. The queue knows only that an address was unreachable, so it is routed again to find its
 //! hosts.
-//!
-//! The *crash journal* lists the messages that are being worked on. A message that was listed
-//! during a crash is a *suspect*.
 
 use std::{pin::pin, sync::Arc};
 

@@ -4,11 +4,11 @@
 //! diagram. Its [`Turn`] says whether this is its first attempt or a retry, and each turn has its
 //! own queue of ready messages.
 //!
-//! A *slot* is the permission to start a transaction with a destination. A message that waits for
-//! one gets a *review* from time to time: it becomes ready, so that it is routed again, because the
-//! DNS or the policy may have changed. Only short waits have timers. The ends of the others are
-//! found by a *sweep*, which cycles through all messages, one batch at a time. Once a second, a
-//! *search* ([`Scheduler::run_timers`]) checks the timers and sweeps the next batch.
+//! A message that waits for a slot gets a *review* from time to time: it becomes ready, so that it
+//! is routed again, because the DNS or the policy may have changed. Only short waits have timers.
+//! The ends of the others are found by a *sweep*, which cycles through all messages, one batch at a
+//! time. Once a second, a *search* ([`Scheduler::run_timers`]) checks the timers and sweeps the
+//! next batch.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},

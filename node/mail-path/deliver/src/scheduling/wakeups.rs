@@ -1,7 +1,6 @@
 //! Takes up messages outside the order of their due times: those whose turn has come, and those
-//! whose destination takes mail again. Also probes the hosts that are down, or that need a
-//! *detour*, which sends their mail through another node. To *wake* an address is to make it due
-//! now.
+//! whose destination takes mail again. Also probes the hosts that are down, or that need a detour.
+//! To *wake* an address is to make it due now.
 
 use std::{
     sync::{Arc, Mutex},

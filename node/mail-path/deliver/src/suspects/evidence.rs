@@ -1,7 +1,7 @@
 //! Records which messages were in flight during which crash, to find one that crashes nodes.
 //! Nodes merge these records in any order, and any number of times. This module does no I/O.
 //!
-//! A message with such a record is a *suspect*, until the record expires or is *settled* (cleared).
+//! A message with such a record is a suspect, until the record expires or is *settled* (cleared).
 //!
 //! A message had one of these roles in a crash, in the order of their gravity:
 //! * `InFlight`: it was in flight, or may have been.

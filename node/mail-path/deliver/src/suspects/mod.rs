@@ -1,12 +1,14 @@
 //! Suspects: messages that may have caused a crash.
 //!
-//! An attempt to deliver a suspect is a *trial*. After one crash, trials are only recorded in more
-//! detail. After two, they take *turns*: they start one at a time, so that another crash points to
-//! a single message. Other mail is not held up. `evidence` decides who is to blame.
+//! A *suspect* is a message that was in flight during a crash, and an attempt to deliver it is a
+//! *trial*. After one crash, trials are only recorded in more detail. After two, they take *turns*:
+//! they start one at a time, so that another crash points to a single message. Other mail is not
+//! held up. `evidence` decides who is to blame.
 //!
-//! Delivery holds a [`Work`] for each message, which is listed in a journal on disk. After a crash,
-//! [`Suspects::open`] turns the listed messages into suspects, and [`Suspects::share`] tells the
-//! other nodes. A suspect that was executing during a crash is *accused*, and gets a longer turn.
+//! Delivery holds a [`Work`] for each message, which is listed in the *crash journal* on disk.
+//! After a crash, [`Suspects::open`] turns the listed messages into suspects, and
+//! [`Suspects::share`] tells the other nodes. A suspect that was executing during a crash is
+//! accused, and gets a longer turn.
 
 mod evidence;
 

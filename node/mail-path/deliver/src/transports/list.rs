@@ -1,8 +1,5 @@
 //! Delivery to the addresses of mailing lists, which this node handles itself, one address at a
 //! time.
-//!
-//! The *attempt mark* is a log entry that tells a later leader that the message may have been
-//! delivered. The *fence* stops a delivery when this node may no longer make it.
 
 use std::sync::Arc;
 

@@ -5,9 +5,7 @@
 //! holds. Like the final dot that ends the data in SMTP, the start cannot be taken back. From then
 //! on only the program knows what it has done, so we wait for its end.
 //!
-//! The *attempt mark* is a log entry that tells a later leader that the message may have been
-//! delivered. The *lease* is this node's right to deliver the mail of a partition. The *fence*
-//! stops a delivery when the lease is lost, or an operator stops or suspends the mail.
+//! The fence stops a delivery when the lease is lost, or an operator stops or suspends the mail.
 
 use std::{
     collections::HashMap,

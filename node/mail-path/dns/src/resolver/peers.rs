@@ -1,12 +1,12 @@
 //! Asks other nodes before a name counts as missing, because this node's DNS servers may be the
 //! only ones that lack it. [`ppsw_healing::names`] decides whose answer counts.
 //!
-//! A *denial* is an answer that a name or record does not exist. An answer is *borrowed* if that of
-//! a peer is used instead of ours. Servers *invent* addresses if they give some for any name.
+//! An answer is *borrowed* if that of a peer is used instead of ours. Servers *invent* addresses if
+//! they give some for any name.
 //!
-//! Our own answer is *believed* unless the self-checks of our servers cast doubt on it. These
-//! checks (see `checks`) ask for names whose answers are known, such as the root zone. At most two
-//! peers are asked. A believed answer is replaced only if both agree against it, so the question is
+//! Our own answer is believed unless the self-checks of our servers cast doubt on it. These checks
+//! (see `checks`) ask for names whose answers are known, such as the root zone. At most two peers
+//! are asked. A believed answer is replaced only if both agree against it, so the question is
 //! *settled* as soon as one of them confirms it.
 //!
 //! [`Resolver::ask`] takes one of two paths. Normally it waits for our own servers, and uses their

@@ -4,8 +4,8 @@
 //! `RCPT`; the other checks run when a rule first wants a result.
 //!
 //! [`SenderCheck`] then verifies DKIM and ARC side by side, evaluates DMARC for each author domain,
-//! and keeps all results in one [`Report`]. A domain's policy is waived if there is a *witness*: a
-//! trusted forwarder whose ARC seal says that DMARC passed there.
+//! and keeps all results in one [`Report`]. A domain's policy is waived if a trusted forwarder is a
+//! witness, in the sense of ARC, that DMARC has passed.
 
 mod body;
 mod finding;

@@ -2,8 +2,6 @@
 //!
 //! [`FrontEnd`] holds the services that the node gives to its sessions, such as the rules and the
 //! spool. [`Activity`] holds what the sessions themselves count and limit.
-//!
-//! A *personality* is the role and the rules with which an address serves its clients.
 
 pub(super) mod logins;
 mod requests;

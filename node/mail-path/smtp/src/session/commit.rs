@@ -2,8 +2,8 @@
 //! it in the spool, and logs the arrival.
 //!
 //! The content is already in the spool, so our `Received` field and a header that rules have edited
-//! are stored with the envelope. So is the *provenance*: who has sent the message and what was
-//! verified, by which delivery later decides about signing and bounces.
+//! are stored with the envelope. So is the provenance, by which delivery later decides about
+//! signing and bounces.
 //!
 //! A *reinjected* message is one that a content filter hands back. It takes over the origin of its
 //! original, and does not count against its sender again.
@@ -176,10 +176,9 @@ impl Session {
 
     /// Returns the kind of sender that counts for signing, given the `kind` of the transaction.
     ///
-    /// A *stranger* is a client that has not logged in and may not relay, and its mail is not
-    /// signed. Two kinds of client count as strangers even if we trust them, because they pass on
-    /// the mail of others: a content filter, and a host that a rule marks with
-    /// `control="external"`.
+    /// A stranger's mail is not signed. Two kinds of client count as strangers even if we trust
+    /// them, because they pass on the mail of others: a content filter, and a host that a rule
+    /// marks with `control="external"`.
     ///
     /// Conversely, a stranger counts as a relay host if a rule with `control="dkim on"` has
     /// identified it by its address or certificate.

@@ -1,9 +1,8 @@
 //! Makes a permanent refusal temporary if a recent change of the configuration has caused it.
 //!
-//! During the *grace period* of a change, its *baseline*, which is the configuration that it has
-//! replaced, is asked about each such refusal. If that would have let the mail pass, the client is
-//! told to try again, so that an operator can still undo a mistake. Nothing is ever accepted on the
-//! word of a baseline.
+//! During the grace period of a change, its baseline is asked about each such refusal. If that
+//! would have let the mail pass, the client is told to try again, so that an operator can still
+//! undo a mistake. Nothing is ever accepted on the word of a baseline.
 
 use std::time::Duration;
 

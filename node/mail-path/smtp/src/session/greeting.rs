@@ -318,8 +318,8 @@ impl Session {
 
     /// Answers the first message of SCRAM.
     ///
-    /// An unknown user gets a made-up challenge, the *decoy*, and fails only at the proof. The
-    /// reply therefore does not reveal which users exist.
+    /// An unknown user gets a decoy challenge, and fails only at the proof. The reply therefore
+    /// does not reveal which users exist.
     async fn send_scram_challenge(&mut self, first: ClientFirst) -> Result<State, Lost> {
         if self.policy().is_login_unknown(&first.user) {
             return self.defer_login().await;

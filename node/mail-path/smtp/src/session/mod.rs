@@ -7,9 +7,8 @@
 //! `greeting` handles the steps outside transactions (banner, HELO, STARTTLS, AUTH), `envelope`
 //! MAIL and RCPT, and `receive` DATA and BDAT. `decide` carries out the decision about a whole
 //! message, for which `inspection` prepares the checks, and `commit` passes the message on to the
-//! spool. `milters` asks milters about the commands.
-//! `refusal` can *soften* a reply, which turns a permanent refusal into a temporary one.
-//! This file has the states, the loop, and the methods that these modules share.
+//! spool. `milters` asks milters about the commands. `refusal` can soften a reply. This file has
+//! the states, the loop, and the methods that these modules share.
 
 mod acts;
 mod checks;

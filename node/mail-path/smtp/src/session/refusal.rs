@@ -1,5 +1,4 @@
-//! Logs refusals, and *softens* them while *soft bounce* is on, which means that a permanent one
-//! becomes temporary.
+//! Logs refusals, and *softens* them while soft bounce is on: a permanent one becomes temporary.
 
 use ppsw_base::Owner;
 use ppsw_mail::smtp::reply::Reply;

@@ -1,7 +1,8 @@
 //! Reinjection: mail that a content filter hands back by SMTP.
 //!
-//! A message goes to the filter with a *ticket* in its header, by which its original is found when
-//! it returns. It then gets the rights of that original. The filter itself has no right to relay.
+//! A message goes to the filter with a *ticket*, a random value, in its header, by which its
+//! original is found when it returns. It then gets the rights of that original. The filter itself
+//! has no right to relay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,8 +19,7 @@ use tokio::time::{Instant, sleep};
 use super::{Session, receive::Receiving};
 use crate::front_end::Supports;
 
-/// How long a new cluster may need to learn that all its nodes support reinjection. Each node
-/// announces its capabilities as a number, the feature *level*.
+/// How long a new cluster may need to learn that all its nodes support reinjection.
 const LEVEL_WAIT: Duration = Duration::from_secs(3);
 const LEVEL_POLL: Duration = Duration::from_millis(50);
 

@@ -2,9 +2,9 @@
 //! logs.
 //!
 //! Each node broadcasts its changes to a [`Topic`] as numbered updates, and a heartbeat while there
-//! are none. Both carry a *stamp*: the node, the topic, the number, and a random *run* id that
-//! changes with each restart. A node that starts, or that finds a gap in the numbers, fetches a
-//! snapshot from the sender and merges it.
+//! are none. Both carry a *stamp*: the node, the topic, the number, and the id of the *run* (a
+//! process of the node), which is random and changes with each restart. A node that starts, or that
+//! finds a gap in the numbers, fetches a snapshot from the sender and merges it.
 //!
 //! Older versions ignore the numbers and have no snapshots, but send and read the same updates.
 

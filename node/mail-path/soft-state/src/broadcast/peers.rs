@@ -1,9 +1,9 @@
 //! Tracks which updates of the other nodes this node has received, for one topic. This module does
 //! no I/O, and the caller passes the time.
 //!
-//! Each process numbers its updates consecutively. Its messages carry a *stamp* with the node, the
-//! id of the process (its *run*) and the latest number. A gap in the numbers shows that an update
-//! was lost. The peer is then *ahead* of this node, until a snapshot that covers the gap is merged.
+//! Each process numbers its updates consecutively. Its messages carry a stamp with the latest
+//! number. A gap in the numbers shows that an update was lost. The peer is then *ahead* of this
+//! node, until a snapshot that covers the gap is merged.
 
 use std::{collections::BTreeMap, time::Duration};
 

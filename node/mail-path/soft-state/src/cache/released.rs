@@ -1,5 +1,4 @@
-//! Reads the state cache of release 0.3.0, which had a file for each *part*, that is, each
-//! component of the node with persistent state.
+//! Reads the state cache of release 0.3.0, which had a file for each part.
 //!
 //! A file consists of [`MAGIC`], the keys and values, each after its length, and the SHA-256 of all
 //! that.

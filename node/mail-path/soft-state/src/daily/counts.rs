@@ -1,11 +1,10 @@
 //! Adds up the TLS sessions or DMARC results of the whole cluster, for the daily reports.
 //!
 //! Updates hold increments, because older versions add whatever they receive. Snapshots hold
-//! totals. So that no event counts twice, the totals are kept for each *run* (a process of a node),
-//! together with the number of the last update that they may include.
+//! totals. So that no event counts twice, the totals are kept for each run of a node, together with
+//! the number of the last update that they may include.
 //!
-//! A *stamp* names a run and the number of an update. A [`Subject`] is the day, domain, host and
-//! result by which events are grouped.
+//! A [`Subject`] is the day, domain, host and result by which events are grouped.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -8,8 +8,7 @@
 //! nodes forget it. TLS sessions and DMARC results have a [`DailyCounts`] each, but both are
 //! encoded as [`pb::TlsSessions`].
 //!
-//! A *stamp* names the process that has sent an update (its *run*) and the number of that update,
-//! so that no update is counted twice.
+//! Each update has a stamp, so that none is counted twice.
 
 mod counts;
 

@@ -4,8 +4,7 @@
 //! a power failure they may be outdated, but then the machine has another boot id, and no message
 //! is blamed.
 //!
-//! A *suspect* is a message that was in flight during an earlier crash, and a *trial* is an attempt
-//! to deliver a suspect. Trials are recorded in more detail than other work.
+//! The trials of suspects are recorded in more detail than other work.
 //!
 //! Each message in flight has a line of fixed length, which is overwritten in place. [`InFlight`]
 //! collects these lines for writing in batches. The [`Activity`] of a trial also writes its own

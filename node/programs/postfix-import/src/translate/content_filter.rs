@@ -1,7 +1,7 @@
 //! Translates `content_filter`, and the service to which the filter returns its mail.
 //!
-//! With a filter such as amavisd-new, mail passes Postfix twice: it is accepted, sent to the filter,
-//! and *reinjected* through a second SMTP server. The first pass becomes a router with
+//! With a filter such as amavisd-new, mail passes Postfix twice: it is accepted, sent to the
+//! filter, and reinjected through a second SMTP server. The first pass becomes a router with
 //! `content-filter`, and the second a personality with `reinjection`. Only the filter's own
 //! configuration names that second server, so it is guessed from its address, port and options.
 //!

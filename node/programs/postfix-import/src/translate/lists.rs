@@ -11,8 +11,7 @@
 //! hosts "mynetworks" "!10.0.0.1" "10.0.0.0/8"
 //! ```
 //!
-//! The *address classes* are the four kinds of domains for which Postfix takes mail from anybody:
-//! local, virtual alias, virtual mailbox and relay domains.
+//! Postfix takes mail from anybody for the domains of its four address classes.
 
 use std::net::IpAddr;
 

@@ -1,10 +1,10 @@
 //! Translates canonical maps, masquerading and generic maps.
 //!
 //! Postfix rewrites arriving mail in its `cleanup` service: it completes addresses, applies the
-//! canonical maps, and then masquerades. By default it changes the header only for *local* clients.
+//! canonical maps, and then masquerades. By default it changes the header only for local clients.
 //! So the same parameters are translated for several [`Scope`]s: the main block of rules serves all
-//! recipients and remote clients, and an ACL rule chooses another block for local clients.
-//! Generic maps apply when mail leaves, and become a block that a transport names.
+//! recipients and remote clients, and an ACL rule chooses another block for local clients. Generic
+//! maps apply when mail leaves, and become a block that a transport names.
 //!
 //! A client is *local* if it matches `local_header_rewrite_clients`, and *remote* otherwise. To
 //! *complete* an address is to add a missing domain, as in `root` to `root@example.org`, and to

@@ -1,8 +1,8 @@
 //! Translates the SMTP servers of `master.cf` into personalities and their ACLs.
 //!
 //! Each `inet` service that runs `smtpd` or `postscreen` is a [`Server`]. Its checks become an ACL
-//! with one block for each stage of a session. A *personality* applies that ACL to the sessions
-//! that match its *selectors*, which are conditions on the port and the address.
+//! with one block for each stage of a session. A personality applies that ACL to the sessions that
+//! match its *selectors*, which are conditions on the port and the address.
 //!
 //! All servers are translated before their ACLs are written, because any of them may find a
 //! *blocker*: something essential that is missing. Every server then defers all mail.

@@ -7,7 +7,7 @@
 //! `protocol` is the prefix of an agent's parameters: `smtp` or `lmtp`. The `review_` functions
 //! only add findings to the report.
 //!
-//! A *client* here is a delivery agent of Postfix. A finding that is a *blocker* makes the imported
+//! A *client* here is a delivery agent of Postfix. A finding that is a blocker makes the imported
 //! policy defer all mail, whereas [`NO_NAME`] delays only that of one transport or next hop.
 
 use super::{

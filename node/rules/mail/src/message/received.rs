@@ -1,7 +1,5 @@
 //! The `Received` field (RFC 5321 §4.4). It names the node and personality that received the
 //! message, the protocol, the client, and the return path.
-//!
-//! A *personality* is one of the named mail services that a node offers.
 
 use std::borrow::Cow;
 

@@ -4,9 +4,6 @@
 //! later owner of the address has another id, so a departure destroys nothing and can be undone.
 //! Most addresses have no history.
 //!
-//! A *grant* is a table entry that gives a right to a name, such as an API token. A *push*
-//! activates a new version of the tables, and a *rollback* returns to an earlier one.
-//!
 //! A history is one line of the table [`NAMES`], made of words of the form `NAME=VALUE,VALUE…`:
 //!
 //! - `owner=ID,SINCE,UNTIL,DIGEST,FLAG…` is a [`Period`]. The words `void`, `held`, `moved` and

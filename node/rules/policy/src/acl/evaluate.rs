@@ -15,9 +15,9 @@
 //! rules.
 //!
 //! Many branches concern a client whose host name is unknown because of a temporary DNS failure.
-//! Rules that might not have run if the name were known are *speculative*, and must do nothing
-//! irreversible. [`client_name`] explains this, and [`waiver`] has the exception for the site's own
-//! clients. [`sources`] deals with the keys that are missing from a table with a source.
+//! Rules that might not have run if the name were known are speculative. [`client_name`] explains
+//! this, and [`waiver`] has the exception for the site's own clients. [`sources`] deals with the
+//! keys that are missing from a table with a source.
 
 mod access;
 mod accounts;

@@ -6,7 +6,7 @@
 //! news, and keeps the records over restarts. Losing some only makes clients unknown again.
 //!
 //! A reputation belongs to a *network* (a /24 in IPv4, a /48 in IPv6), because large senders use
-//! many addresses. A *reset* records that an operator has erased the reputation of a network.
+//! many addresses.
 //!
 //! State travels in two forms. [`Clients::take_pending`] returns the events since its last call,
 //! which [`Clients::learn`] adds to the counts of another node. [`Clients::snapshot`] and

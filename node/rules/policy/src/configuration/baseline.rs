@@ -1,5 +1,4 @@
-//! Asks a *baseline*, a configuration that a recent change has replaced, about a command that the
-//! running configuration has refused.
+//! Asks a baseline about a command that the running configuration has refused.
 //!
 //! The baseline gets the real facts of the session and the message, and the real DNS. But it counts
 //! nothing, and asks no other server. It is given the answers that the running configuration has

@@ -6,8 +6,6 @@
 //! The submodules add the methods for one topic each: `compile` makes a configuration, `check` finds
 //! its mistakes for `policy check`, and `accounts` is about users.
 //!
-//! A *personality* is the role in which the server meets a connection, with a host name and an ACL.
-//!
 //! This file has loading first, then the reports for `policy check`, then the methods that run
 //! rules and rewrite addresses. The rest answers single questions about options and tables.
 

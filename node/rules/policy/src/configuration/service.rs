@@ -1,8 +1,8 @@
 //! Decides which addresses of a node offer a service. Where the configuration lacks one, the fault
 //! is ours, so clients are told to try again.
 //!
-//! A *personality* is the name and ACL with which the node answers a connection. A connection
-//! without one gets the ACL `local`, which may admit only the node's own machine.
+//! A connection without a personality gets the ACL `local`, which may admit only the node's own
+//! machine.
 
 use std::{
     collections::BTreeSet,

@@ -8,7 +8,7 @@
 //! host, it finds examples by simulating sessions from the addresses that the policy names.
 //!
 //! A *user* is a client that has logged in. A *relay host* is one that the rules trust without a
-//! login, usually by letting it send to any domain. Every other client is a *stranger*.
+//! login, usually by letting it send to any domain. Every other client is a stranger.
 //! [`Configuration::sender_kind`] tells them apart.
 
 use std::{

@@ -4,7 +4,7 @@
 //! the rules are asked, in a simulation that contacts no other host and counts nothing.
 //!
 //! The basic test is a comparison. If the rules accept a recipient from this client, but refuse it
-//! from made-up unknown clients (*strangers*), then they trust the client for who it is.
+//! from made-up strangers, then they trust the client for who it is.
 
 use std::{
     net::{IpAddr, SocketAddr},

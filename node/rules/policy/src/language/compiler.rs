@@ -1,8 +1,7 @@
 //! Compiles the lists, tables and templates that statements refer to. Names are resolved here, so
 //! that nothing is looked up by name at run time.
 //!
-//! Faults are collected in [`Errors`], so a method that returns `None` has already reported why. A
-//! *doubt* lets the policy load but fails `policy check`, and a *warning* is only shown.
+//! Faults are collected in [`Errors`], so a method that returns `None` has already reported why.
 //!
 //! There are three entry points for most callers. [`Compiler::named_lists`] compiles definitions
 //! such as `domains "local" { … }`, [`Compiler::list_of`] compiles a list inside a condition or an

@@ -3,7 +3,7 @@
 //!
 //! For instance, `*.example.org` gives `relay-test.example.org`, in which `relay-test` is *chosen*
 //! and the rest is *fixed*. The registered name `example.org` is fixed, so no stranger can own it.
-//! With `*example.org`, a part of the registered name is chosen, which makes the example *foreign*.
+//! With `*example.org`, a part of the registered name is chosen, which makes the example foreign.
 //!
 //! For a regular expression, the examples are built along its syntax tree: one for each
 //! alternative, and a few typical ones for each class and repetition.

@@ -4,10 +4,11 @@
 //! Only written characters have a meaning in any syntax. The methods that look for separators, quotes
 //! and keywords therefore skip all values, so that a value can neither end its slot nor open another.
 //!
-//! This prevents injection. In `{local_part}@example.org`, the text `@example.org` is *written*,
-//! the substituted local part is a *value*, and the byte range that it occupies is its *slot*. A
-//! comma in that local part cannot begin a second address. [`Filled`] owns such a text, and
-//! [`Span`] borrows a part of it, like `String` and `&str`.
+//! This prevents injection. A *value* is the text of a placeholder or a capture, which a client may
+//! have chosen. Everything else was *written* by the administrator. In `{local_part}@example.org`,
+//! the text `@example.org` is written, the substituted local part is a value, and the byte range
+//! that it occupies is its *slot*. A comma in that local part cannot begin a second address.
+//! [`Filled`] owns such a text, and [`Span`] borrows a part of it, like `String` and `&str`.
 
 use std::{fmt, ops::Range};
 

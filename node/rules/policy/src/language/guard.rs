@@ -1,8 +1,8 @@
 //! The relay guard, which decides whether a stranger's own text has chosen where their mail goes.
 //!
-//! Templates know which parts of a name are *values*, and which the administrator has written. But
-//! a value is not always the stranger's choice: in `old@{domain}`, it is a domain that the rules
-//! have accepted. A [`Judge`] therefore asks of each value whether the policy spells it out. The
+//! Templates know which parts of a name are values, and which the administrator has written. But a
+//! value is not always the stranger's choice: in `old@{domain}`, it is a domain that the rules have
+//! accepted. A [`Judge`] therefore asks of each value whether the policy spells it out. The
 //! remaining ones are *free*, and a name is a [`Violation`] if they decide where it leads.
 //!
 //! A statement sees only the address before it, so each address carries its [`Lineage`].

@@ -4,9 +4,7 @@
 //! Each statement has a [`Selector`] for the connections to which it applies. The first matching
 //! `personality` wins, whereas the hidden extensions of all matching statements add up.
 //!
-//! A *personality* is the way in which the server presents itself to a client: its host name, the
-//! ACL whose rules apply, and settings such as the size limit. In this example, `hosts` is the
-//! selector and `smart` is the ACL:
+//! In this example, `hosts` is the selector and `smart` is the ACL:
 //!
 //! ```text
 //! personality "smart" hosts="192.0.2.0/24" name="relay.example.org"

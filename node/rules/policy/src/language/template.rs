@@ -2,10 +2,9 @@
 //! once and filled in for each use.
 //!
 //! A template is a sequence of [`Piece`]s. Filling it in from [`Facts`] yields a [`Filled`] text,
-//! which keeps *values* (input that a client may control, marked with an [`Origin`]) apart from
-//! text that the administrator has *written* (pushed with the origin `None`). That text is then
-//! parsed as the template's type, such as an address or a route. Only written text counts as
-//! syntax, so a client cannot inject any. See [`super::slots`].
+//! which keeps values (marked with an [`Origin`]) apart from written text (pushed with the origin
+//! `None`). That text is then parsed as the template's type, such as an address or a route. Only
+//! written text counts as syntax, so a client cannot inject any. See [`super::slots`].
 //!
 //! The types and the table of placeholders come first. The methods that fill a template in follow,
 //! then those with which the policy checks inspect it, and finally the [`Parser`].

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A result has two parts. The *verdict* says how the rules treat the message, such as `accept` or
-//! `reject`. The *targets*, `deliver` and `bounce`, are the final addresses that routing gives it.
+//! `reject`. The targets, `deliver` and `bounce`, are the final addresses that routing gives it.
 //! docs/reference/policy-tests.md lists all statements.
 
 use std::net::{IpAddr, Ipv4Addr};

@@ -3,8 +3,8 @@
 //! A redirection replaces an [`Address`] by its children, and becomes their [`Ancestor`]. Each
 //! router sees the address through a [`View`], which also fills the placeholders of its templates.
 //!
-//! A router *takes* an address when it redirects it or chooses its destination. An *affix* is a
-//! prefix or suffix of the local part, such as `+tag`, which a router removes before its lookups.
+//! An *affix* is a prefix or suffix of the local part, such as `+tag`, which a router removes
+//! before its lookups.
 
 use std::{borrow::Cow, sync::Arc};
 

@@ -3,7 +3,7 @@
 //! When a recipient is accepted, its owner and the time are recorded ([`Acceptance`]). At delivery,
 //! these are compared with the history of the recipient, and of each address on the *path* of
 //! redirections that follows it. If one has changed hands, the mail takes a [`Detour`]: it follows
-//! an owner who was renamed, and is withheld if the owner has left (a *leaver*).
+//! an owner who was renamed, and is withheld if the owner has left.
 //!
 //! An alias that the administrator points at somebody else still takes its queued mail along.
 //! Otherwise, neither a successor nor the correction of a wrong alias would get that mail.

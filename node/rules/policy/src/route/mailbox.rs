@@ -7,8 +7,7 @@
 //! domain that is more than an alias, for example because it has a login or a table lists it as a
 //! mailbox. That is the person's *main address*, even if their mail is forwarded from there.
 //!
-//! The *user domains* are those in which our own users have their addresses. A *record* stores a
-//! user's choices, such as forwarding, and a [`History`] says who has held an address when.
+//! The *user domains* are those in which our own users have their addresses.
 //!
 //! For example, on the trail from `a.smith@example.edu` through `anna@example.edu` to
 //! `anna@store.example`, the first address is an alias and the last is outside the user domains.

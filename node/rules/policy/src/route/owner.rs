@@ -1,7 +1,7 @@
 //! Turns logins and addresses into accounts.
 //!
 //! A person is identified by an id that survives renames. The [`History`] of an address records who
-//! has held it in which period. A *leaver* is a person whom the tables no longer know.
+//! has held it in which period.
 //!
 //! A name is resolved in two steps: the routers lead to its [`Mailbox`], and the last period in the
 //! history of that mailbox names its *holder*. Most mailboxes have no history, and then the id is

@@ -5,8 +5,7 @@
 //! or `:blackhole:`. One parser, [`parts`], serves two uses: [`items`] splits plain text, and
 //! [`Redirection`] reads a filled template, in which client input never counts as syntax.
 //!
-//! The *written* parts of a [`Span`] come from the administrator, and its *values* from
-//! placeholders. A [`Misfit`] is the error for a value that is not valid where it stands.
+//! A [`Misfit`] is the error for a value that is not valid where it stands.
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 

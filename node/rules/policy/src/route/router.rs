@@ -5,8 +5,8 @@
 //! is set, or by *passing*, which continues at `pass_router`. Routers and transports are referred
 //! to by their indexes in [`Routing`].
 //!
-//! Routers also run for a *verification*, in which a rule asks whether an address can be routed,
-//! for example before it accepts a recipient. Nothing is delivered then.
+//! Routers also run for a verification, for example before a rule accepts a recipient. Nothing is
+//! delivered then.
 //!
 //! A redirection replaces an address by new ones, its *targets*, which are routed in turn. If `a`
 //! leads to `b` and `b` to `c`, then `b` is the *parent* of `c`, and both are its *ancestors*.

@@ -3,9 +3,9 @@
 //! A *map* has keys with values, where a key may also be a wildcard domain or a network. A
 //! *pattern table* has rules that are tried in order. A *list* has only lines.
 //!
-//! A *version* is one state of the configuration files, and all its tables are in memory. A lookup
-//! compares names with those of loaded tables and never accesses a file, so a domain or local part
-//! with `/` or `..` from outside cannot select another file.
+//! All tables of a version are in memory. A lookup compares names with those of loaded tables and
+//! never accesses a file, so a domain or local part with `/` or `..` from outside cannot select
+//! another file.
 //!
 //! The lookups differ in the entries that they consider:
 //!

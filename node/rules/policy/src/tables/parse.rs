@@ -1,10 +1,10 @@
 //! Parses table files. The path of a file decides whether it is a map, a list or a pattern table.
 //!
-//! A fault is either an *error*, which keeps the table from loading, or a *doubt*, which is stored
-//! with the table and reported when it is checked. Doubts exist because a table that an earlier
-//! version has accepted must still load after an upgrade. So a fault is only a doubt where earlier
-//! versions read the text differently: in a line that is not *plain*, or in an *ambiguous* file,
-//! such as one with another encoding or with Unicode blanks.
+//! A fault is either an error, which keeps the table from loading, or a doubt, which is stored with
+//! the table and reported when it is checked. Doubts exist because a table that an earlier version
+//! has accepted must still load after an upgrade. So a fault is only a doubt where earlier versions
+//! read the text differently: in a line that is not *plain*, or in an *ambiguous* file, such as one
+//! with another encoding or with Unicode blanks.
 //!
 //! In this file, an "earlier version" is always a release of the program, and not a state of the
 //! configuration. A line is plain if all releases read it alike. For example, `anna: a@x` is plain,

@@ -5,9 +5,8 @@
 //! Once the header has arrived, that editor drops unwanted fields, rewrites addresses, and applies
 //! the *fix-ups*, which add the fields that a submitted message lacks, such as `Date`.
 //!
-//! How much may be changed depends on the client. A *stranger* has not logged in and may not relay,
-//! and its signed headers are not rewritten. A *reinjection* is a message that a content filter
-//! hands back to us, so it has been through these steps once already.
+//! How much may be changed depends on the client. A stranger's signed headers are not rewritten. A
+//! reinjected message has been through these steps once already.
 
 use std::ops::Deref;
 

@@ -7,10 +7,10 @@
 //! gets only one, so a refusal for some of its recipients would cause a bounce. If such a refusal is
 //! due only to a user's own choices about spam, their copy is held in quarantine instead.
 //!
-//! *Choices* are the spam settings that users make for themselves, such as a threshold or a list of
-//! blocked senders, as opposed to the settings that the policy assigns. Suppose that a message is
-//! for Anna and Bob, and only Anna has blocked its sender. Without PRDR, the client gets 250, Bob
-//! gets the message, and Anna's copy is held.
+//! A user's choices about spam, such as a threshold or a list of blocked senders, are distinct from
+//! the settings that the policy assigns. Suppose that a message is for Anna and Bob, and only Anna
+//! has blocked its sender. Without PRDR, the client gets 250, Bob gets the message, and Anna's copy
+//! is held.
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@
 //! the end of the message become a group of their own, too.
 //!
 //! [`Settings`] have two parts: the values that the policy assigns (`by_name`), and the user's own
-//! *choices* about spam. A recipient's *number* is its index among those that are not discarded.
+//! choices about spam. A recipient's *number* is its index among those that are not discarded.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
 //! ARC (RFC 8617): a host that forwards a message seals its authentication results into it. Later
 //! hosts need them because forwarders such as mailing lists change messages, which breaks DMARC.
 //!
-//! Each such host, a *sealer*, adds a *set* of three fields: its results, a signature of the
-//! message, and a seal over all sets so far. The *chain* of sets passes if the newest message
-//! signature and all seals are valid. A *witness* is a trusted sealer that has seen DMARC pass.
+//! Each such host, a *sealer*, adds a set of three fields: its results, a signature of the message,
+//! and a seal over all sets so far. The *chain* of sets passes if the newest message signature and
+//! all seals are valid. A *witness* is a trusted sealer that has seen DMARC pass.
 
 mod seal;
 mod sets;

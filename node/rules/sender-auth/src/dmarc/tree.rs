@@ -3,8 +3,6 @@
 //! A walk looks for a `_dmarc` record at a domain and then at each of its parents. A record may
 //! declare a *boundary*: its name is the top of an organization, or a public suffix such as `co.uk`
 //! under which organizations register. Without one, the topmost record marks the organization.
-//!
-//! The *author* is the domain in the message's `From` field.
 
 use std::iter;
 

@@ -2,8 +2,8 @@
 //!
 //! The readers of the file formats pass on as much as they know: a finished line, a field that is
 //! meant for addresses, or a whole row of unknown columns. The latter two go through [`Scan`],
-//! whose *strays* are the pieces without an address. In a field, they are mistakes, while in a row
-//! they may be the person's name or state.
+//! which may leave strays. In a field, these are mistakes, while in a row they may be the person's
+//! name or state.
 
 use std::collections::{HashMap, HashSet, hash_map::Entry};
 

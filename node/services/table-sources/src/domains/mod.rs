@@ -6,9 +6,9 @@
 //! and the result of its last fetch.
 //!
 //! [`ppsw_client::https`] gets a file, [`ppsw_policy::aliases`] parses it, and [`review`] decides
-//! whether it may become the *live copy*, by which mail is routed. [`audit`] looks for possible
-//! improvements, and [`notification`] notifies the managers. [`schedule`] says when all this is
-//! due, and [`round`] does it on the leader of the control group.
+//! whether it may become the live copy. [`audit`] looks for possible improvements, and
+//! [`notification`] notifies the managers. [`schedule`] says when all this is due, and [`round`]
+//! does it on the leader of the control group.
 
 mod audit;
 mod node;

@@ -2,7 +2,7 @@
 //!
 //! A sender or recipient in the search form may be a name that stands for several addresses. Each
 //! pair of a sender and a recipient becomes one query of the mail log, and the results are merged.
-//! Queries within the last week are *quick*, which means that they use the index.
+//! Queries within the last week are quick, so they use the index.
 //!
 //! Every search and every look at a message is recorded in the audit trail.
 

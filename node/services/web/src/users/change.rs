@@ -4,9 +4,8 @@
 //! each table of a domain or list that names them. These are separate writes, so their order is
 //! such that an interrupted command can be repeated.
 //!
-//! A person's *choices* are their own settings, such as forwarding and spam handling. They are
-//! stored in a *record* under the person's id, which survives a rename. A name has *changed hands*
-//! if it now leads to another id.
+//! A person's choices are stored under their id, which survives a rename. A name has *changed
+//! hands* if it now leads to another id.
 //!
 //! The reply lists what has changed, and what the administrator still has to do by hand. A dry run
 //! takes the same steps, but skips the writes.

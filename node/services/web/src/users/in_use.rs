@@ -1,7 +1,4 @@
 //! Looks for signs that a name is a colleague's, before somebody is renamed to it.
-//!
-//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
-//! for an earlier owner of that name.
 
 use ppsw_policy::accounts::{Account, PriorUse};
 use ppsw_proto::control::MailLogQuery;

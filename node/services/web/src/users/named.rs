@@ -3,9 +3,6 @@
 //! A person has many names: logins, addresses, aliases, and those from before a rename. A name can
 //! also pass to somebody else, so people are compared by the ids of their accounts. An account
 //! that is *on file* may be that of somebody who has left.
-//!
-//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
-//! for an earlier owner of that name.
 
 use std::{collections::BTreeSet, sync::Arc};
 

@@ -1,7 +1,4 @@
 //! Finds, moves and removes a person's entries in the tables of domains and lists.
-//!
-//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
-//! for an earlier owner of that name.
 
 use ppsw_list_rules::membership::Suspended;
 use ppsw_policy::{

@@ -1,7 +1,4 @@
 //! Collects everything that the cluster keeps about a person, without secrets or their hashes.
-//!
-//! A *grant* is a right that a table or an API token gives to a name. It is *void* if it was meant
-//! for an earlier owner of that name.
 
 use ppsw_base::UnixMs;
 use ppsw_interface::parts::HookError;

@@ -1,7 +1,7 @@
 //! Decides which transaction starts next, for all destinations of a node. It does no I/O.
 //!
-//! A transaction needs a *slot*, which it gets if the node's pools, the limits of its destination
-//! and all throttles allow it. Otherwise it gets an *entry* in one of the fair queues of its
+//! A transaction needs a slot, which it gets if the node's pools, the limits of its destination and
+//! all throttles allow it. Otherwise it gets an *entry* in one of the fair queues of its
 //! destination. When its turn comes, a slot is *reserved* for it, and it is told: its attempt goes
 //! on if it is still there, or else the message is attempted anew. Either way it asks again, and
 //! takes the slot. A *round* frees the reservations that nobody took, and serves all queues.

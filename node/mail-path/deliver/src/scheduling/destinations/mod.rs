@@ -1,9 +1,10 @@
 //! Decides when each transaction starts, so that a fault delays only the mail that it concerns, and
 //! no destination gets more than it allows.
 //!
-//! A transaction needs a *slot* to run. The `allocator` keeps the waiting transactions in the
-//! `queue` of their destination, and gives them slots from the `pools`. A running transaction holds
-//! a `permit`, through which it reports how the destination has answered.
+//! A *slot* is the permission to start a transaction with a destination. The `allocator` keeps the
+//! waiting transactions in the `queue` of their destination, and gives them slots from the `pools`.
+//! A running transaction holds a `permit`, through which it reports how the destination has
+//! answered.
 //!
 //! A destination's recent `deferrals` lead to `throttles`. Each applies a `slowdown`, which is a
 //! learned limit, to the mail that matches a `pattern` of host, domain, recipient and sender. The

@@ -10,8 +10,8 @@
 //! that out, the first success begins a short *trial*, in which refused mail is retried.
 //!
 //! A throttle *explains* a deferral if it matches the mail, and its slowdown was caused by the same
-//! reply codes. Its *extent* is the set of parts that its pattern names, out of host, domain,
-//! recipient and sender. The fewer parts it names, the *wider* it is.
+//! reply codes. Its extent is the set of parts that its pattern names. The fewer parts it names,
+//! the *wider* it is.
 
 use std::{
     collections::BTreeSet,

@@ -1,7 +1,7 @@
 //! Checks whether the detours of this node are still needed, and whether they are its own fault.
 //!
-//! A *detour* sends mail from the address of a peer, because the server has not accepted it from
-//! this node's own. It is identified by its [`Ends`]: our source address and the server's address.
+//! A detour sends mail from the address of a peer, because the server has not accepted it from this
+//! node's own. It is identified by its [`Ends`]: our source address and the server's address.
 
 use std::{sync::Arc, time::Duration};
 

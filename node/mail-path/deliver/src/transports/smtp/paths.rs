@@ -5,9 +5,6 @@
 //! The peer only carries the bytes. This node still speaks SMTP and TLS, so its safeguards against
 //! duplicate deliveries apply on every path.
 //!
-//! An *obstacle* is a failure that another source address might avoid: the host is unreachable, or
-//! it blocks our address. A *lender* is a peer that lets this node connect from its address.
-//!
 //! The direct path comes first, unless a detour shows that it is unreachable. If a recipient meets
 //! an obstacle there, a [`Search`] names the further paths to try and is told each outcome. In the
 //! end, it chooses for each recipient the path whose answer counts.

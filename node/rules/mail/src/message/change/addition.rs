@@ -1,6 +1,6 @@
 //! A text for the body of a message, and the reasons for leaving it out.
 
-/// A text that is added to the body.
+/// A text that is added to the body: a banner at its top, or a footer or disclaimer at its bottom.
 #[derive(Clone, Copy, Debug)]
 pub struct Addition<'a> {
     pub purpose: Purpose,

@@ -1,8 +1,8 @@
 //! Writes the changed body while the original one is read.
 //!
-//! A first pass, the *survey*, has planned where a banner, footer or disclaimer (the *addition*)
-//! goes. [`BodyEditor`] copies everything outside the planned text parts. Within each, a
-//! [`TextWriter`] decodes the content, inserts the addition, and encodes it again.
+//! A first pass, the survey, has planned where the addition goes. [`BodyEditor`] copies everything
+//! outside the planned text parts. Within each, a [`TextWriter`] decodes the content, inserts the
+//! addition, and encodes it again.
 
 use std::{ops::Range, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! Reads a body once before it is changed, so that no obstacle turns up when half of it is sent.
 //!
-//! The survey plans where a banner, footer or disclaimer (the *addition*) goes. It normally goes
-//! into each alternative text of the body. If there is no text, it becomes a MIME part of its own.
+//! The survey plans where the addition goes. It normally goes into each alternative text of the
+//! body. If there is no text, it becomes a MIME part of its own.
 
 use super::{
     addition::{Addition, AdditionError, Purpose},

@@ -1,9 +1,8 @@
-//! Reads one text part, and decides where and in which form it gets an *addition*: a banner at its
-//! top, or a footer or disclaimer at its bottom.
+//! Reads one text part, and decides where and in which form it gets an addition.
 //!
 //! [`TextPart::add`] decodes the text as it streams past, and keeps only its beginning and some
-//! counts. This pass, which changes nothing yet, is the *survey*. [`TextPart::finish`] turns its
-//! results into a [`TextEdit`] for the next pass, which writes the changed copy.
+//! counts. This pass, which is part of the survey, changes nothing yet. [`TextPart::finish`] turns
+//! its results into a [`TextEdit`] for the next pass, which writes the changed copy.
 //!
 //! The text keeps its character set and transfer encoding if they can carry the addition. Otherwise
 //! it is *recoded*, to UTF-8 or to another transfer encoding, and its header is changed to say so.

@@ -3,13 +3,13 @@
 //! An action is a keyword or a reply code with an optional argument, such as `REJECT text` or
 //! `450 text`. Anything else is read as a list of restrictions.
 //!
-//! In a pattern table, an action may contain *captures*: parts of the key, which the client
-//! chooses. An example is `$1` in `/^(.*)@old\.example$/ REJECT $1 has moved`. If we parsed the
-//! expanded string, a blank or comma from the client could change the structure of the action.
+//! In a pattern table, an action may contain captures, which the client chooses. An example is `$1`
+//! in `/^(.*)@old\.example$/ REJECT $1 has moved`. If we parsed the expanded string, a blank or
+//! comma from the client could change the structure of the action.
 //!
-//! Actions are therefore parsed from a [`Span`], which keeps these *values* apart from the text
-//! that the administrator has *written*, and splits only at written characters. Its method `shown`
-//! returns both as plain text.
+//! Actions are therefore parsed from a [`Span`], which keeps these values apart from the text that
+//! the administrator has written, and splits only at written characters. Its method `shown` returns
+//! both as plain text.
 
 use ppsw_mail::{
     AddrSpec,

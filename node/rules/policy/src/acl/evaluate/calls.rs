@@ -2,8 +2,8 @@
 //!
 //! An auxiliary ACL is called in one of two ways. The condition `acl` converts its verdict into a
 //! truth value, and counts it as a refusal if no rule decides. An action calls it as a Postfix
-//! *restriction class*: its verdict becomes that of the calling rule, and without one the caller
-//! goes on.
+//! restriction class: its verdict becomes that of the calling rule, and without one the caller goes
+//! on.
 //!
 //! A verdict can still become a deferral at the end, because of `DEFER_IF_PERMIT`,
 //! `DEFER_IF_REJECT`, or a failed lookup of the client's name (see [`super::client_name`]).

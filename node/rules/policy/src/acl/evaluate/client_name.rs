@@ -5,8 +5,9 @@
 //! the name could change the verdict.
 //!
 //! An `accept` rule that depends on the name is skipped where possible, because a later rule may
-//! accept the client anyway. The rules after it are *speculative*. They may accept or hold the
-//! message, but must not do what cannot be undone: refuse it for good, discard it or redirect it.
+//! accept the client anyway. The rules after it are *speculative*, because they might not have run
+//! if the name were known. They may accept or hold the message, but must not do what cannot be
+//! undone: refuse it for good, discard it or redirect it.
 //!
 //! A client controls its reverse DNS, and must not escape `warn` rules by breaking it. They therefore
 //! run as if it had no name, and what they do on that assumption is speculative as well.

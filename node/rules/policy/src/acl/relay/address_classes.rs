@@ -5,7 +5,6 @@
 //! segments. The sweep keeps a hash of what the lists and tables answer for the current segment,
 //! and segments with equal hashes form one class.
 //!
-//! A *group* is a run of networks in which the first match wins, such as the entries of a table.
 //! The *effect* of a network is a hash of its group and of the result that a match gives.
 
 use std::{

@@ -1,8 +1,7 @@
 //! Derives the texts that could answer a question from the lists, tables and patterns that it
 //! reads.
 //!
-//! The search for open relays asks yes-or-no *questions* about the inputs of a *stranger*, an
-//! untrusted client. A name is *foreign* if a stranger could own its domain.
+//! The search for open relays asks questions about the inputs of a stranger.
 //!
 //! A *candidate* is a host name or an address that a stranger might give. It is made in three
 //! steps:
@@ -14,10 +13,10 @@
 //!
 //! It produces too many candidates rather than too few, because the caller tests each of them.
 //!
-//! An example remembers which of its characters are *fixed* by the policy and which are *chosen* by
-//! the stranger, such as those that fill a wildcard. It is foreign if the fixed end does not cover
-//! the name that has to be registered. Thus `*example.edu` gives foreign examples, because anybody
-//! can register `badexample.edu`, but `*.example.edu` gives none.
+//! An example remembers which of its characters are fixed by the policy and which are chosen by the
+//! stranger, such as those that fill a wildcard. It is foreign if the fixed end does not cover the
+//! name that has to be registered. Thus `*example.edu` gives foreign examples, because anybody can
+//! register `badexample.edu`, but `*.example.edu` gives none.
 //!
 //! In [`CandidateVisitor`], the methods from `visit_condition` to `visit_regex` are step 1,
 //! `visit_with_fragments` is step 2, and `visit_completions` is step 3. Every candidate leaves

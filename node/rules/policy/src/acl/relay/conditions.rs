@@ -1,5 +1,5 @@
-//! Splits the possible sessions of a *stranger*, an untrusted client, by the result of a condition.
-//! The search for open relays uses this to follow all sessions at once.
+//! Splits the possible sessions of a stranger by the result of a condition. The search for open
+//! relays uses this to follow all sessions at once.
 //!
 //! The split depends on the facts that the condition reads, which its [`Declaration`] lists:
 //!
@@ -9,9 +9,8 @@
 //! - Anything else is a *free choice*: the stranger is assumed to get whichever result they want.
 //!   That may report a relay that does not exist, which is safer than missing one.
 //!
-//! A name is *foreign* if the stranger could register its domain, so a domain that the policy
-//! spells out is never foreign. Two texts are restricted to such names: the recipient that is to be
-//! relayed, and the client's verified host name. Senders and HELO names can be forged at will.
+//! Two texts are restricted to foreign names: the recipient that is to be relayed, and the client's
+//! verified host name. Senders and HELO names can be forged at will.
 
 use ppsw_base::Glob;
 

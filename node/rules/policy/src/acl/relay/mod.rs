@@ -2,10 +2,10 @@
 //!
 //! This is symbolic execution, with these terms:
 //!
-//! - A *stranger* is a client that the site has no reason to trust.
-//! - A *text* is an input that it chooses, such as its HELO name, a sender or a recipient.
-//! - A *question* is a yes-or-no test, mostly of one text.
-//! - A *session* is described by its *answers* to all questions.
+//! - A *text* is an input that the stranger chooses, such as its HELO name, a sender or a
+//!   recipient.
+//! - A *session* is described by its *answers* to all questions (see `question`), most of which
+//!   test one text.
 //!
 //! The search has two steps. Whatever it cannot rule out counts as possible.
 //!

@@ -1,7 +1,7 @@
 //! Questions about one text that a stranger chooses, and their answers for an example.
 //!
-//! The search for open relays models an untrusted client, the *stranger*. A *question* is a
-//! yes-or-no test that a rule makes on one of its inputs, such as whether the sender is in a list.
+//! In the search for open relays, a *question* is a yes-or-no test that a rule makes on one of the
+//! stranger's inputs, such as whether the sender is in a list.
 
 use crate::{
     acl::{

@@ -1,6 +1,6 @@
 //! Finds the *shared domain* on which an open relay depends. This is a suffix from the private
-//! section of the Public Suffix List, such as `eu.org`. An untrusted client (a *stranger*) may be
-//! able to get a name below it, and so match a rule that trusts the whole domain.
+//! section of the Public Suffix List, such as `eu.org`. A stranger may be able to get a name below
+//! it, and so match a rule that trusts the whole domain.
 
 use super::{SharedDomain, candidates, sets::Assignment, walk::RelaySearch};
 use crate::language::{example::Suffixes, fact::Fact};

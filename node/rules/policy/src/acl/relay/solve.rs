@@ -1,10 +1,10 @@
-//! Decides whether one input of a client (a *text*) can pass and fail the tests of the rules in the
+//! Decides whether one text from a client can pass and fail the tests of the rules in the
 //! combination that a suspected open relay needs.
 //!
 //! The rules ask about a sender or a name in many ways, and the search treats these questions as
 //! independent. A path that needs contradictory answers is therefore no way through the rules.
 //!
-//! The solver generates and tests. It derives *candidates* for the text from the patterns and table
+//! The solver generates and tests. It derives candidates for the text from the patterns and table
 //! keys of each question, and looks for one that meets all constraints. If there is none, it tries
 //! to prove that no other text does either. Without such a proof, the problem stays undecided.
 

@@ -1,5 +1,5 @@
-//! The values that variables have in the sessions of a *stranger*, the untrusted client that the
-//! search for open relays models.
+//! The values that variables have in the sessions of a stranger, as the search for open relays
+//! models them.
 //!
 //! The search follows many sessions at once, so a variable has several values, each in its own set
 //! of sessions. The values are symbolic: inputs that the stranger chooses stay placeholders. Before

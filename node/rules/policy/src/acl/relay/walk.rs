@@ -1,9 +1,9 @@
-//! Finds the sessions of an untrusted client (a *stranger*) that the rules accept, so that an open
-//! relay can be reported. The rules run for all sessions at once, and each condition splits them.
+//! Finds the sessions of a stranger that the rules accept, so that an open relay can be reported.
+//! The rules run for all sessions at once, and each condition splits them.
 //!
 //! This is a symbolic version of `acl::evaluate`. A session is described by its answers to numbered
-//! *questions*, such as whether the sender is in a list, and a [`SessionSet`] stands for all
-//! sessions with certain answers.
+//! questions, such as whether the sender is in a list, and a [`SessionSet`] stands for all sessions
+//! with certain answers.
 //!
 //! The functions that run rules and checks share one convention. They take the `sessions` that
 //! reach them, add those that they decide to `verdicts`, and return the rest, which go on.

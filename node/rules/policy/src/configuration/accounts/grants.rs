@@ -1,8 +1,8 @@
 //! The tables that give rights to people by their names.
 //!
-//! A grant is the name of such a table, or `TABLE#ID` for an API token. A table may still name a
-//! *leaver*, a person who has left the site. If that name is later given to somebody else, the
-//! leaver's grants are void for the new owner.
+//! A *grant* is such a right. It is identified by the name of its table, or by `TABLE#ID` for an
+//! API token. A table may still name a leaver. If that name is later given to somebody else, the
+//! leaver's grants are *void* for the new owner.
 
 use std::collections::{BTreeSet, HashMap};
 

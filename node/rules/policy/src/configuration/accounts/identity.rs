@@ -1,7 +1,7 @@
 //! The names and addresses of accounts, for logins, locks and searches.
 //!
 //! A person can have several logins and aliases, and a name can pass to somebody else after its
-//! owner has left. People are therefore compared by the id of their account. The *history* of an
+//! owner has left. People are therefore compared by the id of their account. The history of an
 //! address lists the *periods* in which each id has owned it.
 
 use std::collections::BTreeSet;

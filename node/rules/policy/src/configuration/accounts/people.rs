@@ -1,19 +1,17 @@
 //! Renames, removes and restores people for the administrator. These functions change nothing
 //! themselves: each returns the table entries that the caller must store.
 //!
-//! A person's choices are stored in a *record* under their id, and the [`History`] of an address
-//! says which id has held it in each [`Period`]. Records never move. Instead, the ids in the
-//! histories are replaced:
+//! A person's choices are stored in a record under their id, and the [`History`] of an address says
+//! which id has held it in each [`Period`]. Records never move. Instead, the ids in the histories
+//! are replaced:
 //!
 //! - A rename gives the periods of the new address to the person, and ends theirs at the old one.
 //! - A removal erases the record, and gives the person's periods to [`NOBODY`].
 //! - A restoration gives the period of a supposed newcomer to their predecessor.
 //!
-//! A *grant* is a right that a table gives to a name. It is *void* for a later owner of that name.
-//!
-//! *Choices* are a person's settings, such as those for forwarding and spam. The first owner of
-//! `anna@example.org` has the id `anna`, or the whole address if that would be ambiguous. A later
-//! owner gets an id of the form `ADDRESS/TIME`, and so does not inherit the record.
+//! The first owner of `anna@example.org` has the id `anna`, or the whole address if that would be
+//! ambiguous. A later owner gets an id of the form `ADDRESS/TIME`, and so does not inherit the
+//! record.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -9,8 +9,8 @@
 //! login, a routed address and a mail store. A period is *pending* while a rollback replaces one
 //! holder by another.
 //!
-//! A *grant* is a table entry that gives a right to a name, such as an API token. The grants that a
-//! predecessor has left behind are recorded as *void*, so that a newcomer does not inherit them.
+//! The grants that a predecessor has left behind are recorded as void, so that a newcomer does not
+//! inherit them.
 //!
 //! The result is stored before the change becomes active, and is harmless if that never happens:
 //! a departure counts only while the tables lack the person, and an arrival only once they have them.

@@ -9,8 +9,7 @@
 //! A finding must hold for clients in two unrelated networks, since one of them might belong to the
 //! site. It is *confirmed* if a simulated session gets the recipient accepted.
 //!
-//! A *stranger* is a client on the Internet without a login or a certificate, and a *foreign*
-//! domain is one that the policy does not spell out, so that anybody might own it.
+//! The stranger in these checks is on the Internet, and has neither a login nor a certificate.
 //!
 //! Three functions derive further clients from a stranger's IP address. `neighbour_of` gives a
 //! substitute in case the policy blocks that address. `address_outside_network_of` gives the

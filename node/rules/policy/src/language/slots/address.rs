@@ -1,5 +1,4 @@
-//! Reads the addresses that templates make. A *value* is the text of a placeholder or a capture,
-//! which a client may have chosen. Everything else was *written* by the administrator.
+//! Reads the addresses that templates make.
 
 use ppsw_mail::{
     AddrSpec,

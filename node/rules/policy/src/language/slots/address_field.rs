@@ -1,7 +1,7 @@
 //! The values of header fields that list addresses, such as `From`.
 //!
-//! A *value* is the text of a placeholder or a capture, which a client may have chosen. It must not
-//! end the name or the comment in which it stands, or it could add an address to the field.
+//! A value must not end the name or the comment in which it stands, or it could add an address to
+//! the field.
 
 use ppsw_mail::local_part::quoted;
 

@@ -1,8 +1,5 @@
 //! Reads the words of a command. A value from the client must not be able to leave the directory
 //! that the administrator has written, or to become an option.
-//!
-//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
-//! else was *written* by the administrator.
 
 use super::{Meaning, Misfit, OpenName};
 use crate::language::filled::{Role, Span};

@@ -1,9 +1,5 @@
 //! The things that a template can stand for, and the values that fit their slots.
 //!
-//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
-//! else was *written* by the administrator.
-//! The place of a value in the text is its *slot*.
-//!
 //! Each type reads a [`Span`]. The written text decides how many addresses, hosts or arguments there
 //! are, and what each of them is. A value only ever fills the slot in which it stands.
 

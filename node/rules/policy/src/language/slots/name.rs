@@ -1,8 +1,5 @@
 //! Reads the domains and host names that templates make, and refuses values from the client that
 //! would add anything but labels.
-//!
-//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
-//! else was *written* by the administrator.
 
 use std::net::IpAddr;
 

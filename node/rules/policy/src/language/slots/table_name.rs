@@ -1,7 +1,4 @@
 //! The names of tables that are made from values.
-//!
-//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
-//! else was *written* by the administrator.
 
 use ppsw_mail::canonical_path;
 

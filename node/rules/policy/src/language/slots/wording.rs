@@ -1,7 +1,4 @@
 //! The texts of refusals, which may begin with their codes.
-//!
-//! A *value* is the text of a placeholder or a capture, which a client may have chosen. Everything
-//! else was *written* by the administrator.
 
 use ppsw_mail::{message::Status, smtp::codes::Codes};
 

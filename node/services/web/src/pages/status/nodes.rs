@@ -1,6 +1,4 @@
-//! Nodes and groups on the status page.
-//!
-//! A *group* is a Raft group: either the control group or a partition of the mail queue.
+//! Nodes and Raft groups on the status page.
 
 use maud::{Markup, html};
 use ppsw_base::units::format_size;

@@ -1,8 +1,4 @@
 //! The queue and the operator rules on the status page.
-//!
-//! A message is *unconfirmed* if its partition of the queue has no majority, so that the page
-//! relies on a single replica. A *standing rule* is an instruction that stays in force until it
-//! expires.
 
 use std::time::Duration;
 
@@ -98,8 +94,8 @@ pub(super) fn tiles(view: &ClusterView) -> Markup {
 
 /// Whether there may be messages that no node reports.
 ///
-/// A partition of the queue is *unknown* while it has no majority. A single replica may lag behind
-/// the others, so even an empty list does not prove that the queue is empty.
+/// A single replica may lag behind the others, so even an empty list does not prove that the queue
+/// is empty.
 fn is_incomplete(view: &ClusterView) -> bool {
     !unknown_partitions(&view.status).is_empty()
 }
@@ -289,8 +285,7 @@ pub(super) fn rules(view: &ClusterView) -> Markup {
     }
 }
 
-/// Describes a standing rule. A *shed* turns away a share of new SMTP sessions. A *grace period*
-/// follows a push of a new policy, and makes the failures that it causes temporary.
+/// Describes a standing rule.
 fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
     let time_left = words::duration(rule.until_ms.saturating_sub(view.taken.0));
     html! {

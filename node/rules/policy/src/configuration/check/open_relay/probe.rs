@@ -1,10 +1,10 @@
 //! Searches for envelopes with which a stranger can choose where mail goes.
 //!
 //! This is a form of taint analysis. A *probe* is a made-up envelope in which the characters that a
-//! client is free to choose are marked as *values*. Characters that a pattern of the policy
-//! dictates count as *written* by the administrator. Templates preserve these marks, so running a
-//! statement on a probe shows whether a chosen character reaches the domain of a recipient. Such a
-//! finding is a [`Choice`].
+//! client is free to choose are marked as values. Characters that a pattern of the policy dictates
+//! count as written by the administrator. Templates preserve these marks, so running a statement on
+//! a probe shows whether a chosen character reaches the domain of a recipient. Such a finding is a
+//! [`Choice`].
 //!
 //! The [`Prober`] searches breadth first. It varies an initial probe with *examples*, which are
 //! texts that the statement's patterns match. Whenever a probe makes the statement consult a new

@@ -7,10 +7,9 @@
 //! The search first finds envelopes that the rules accept from a stranger (an [`Entrance`]). It then
 //! tries variations of them (probes) on each statement, and simulates a session for each finding.
 //!
-//! A *stranger* is a client that has not logged in and may not relay. A statement offers a *choice*
-//! if text from the stranger determines where it sends mail. For example,
-//! `address "*=*@example.edu" to="{1}@{2}"` lets anybody reach `bob@example.net` by writing to
-//! `bob=example.net@example.edu`.
+//! A statement offers a *choice* if text from the stranger determines where it sends mail. For
+//! example, `address "*=*@example.edu" to="{1}@{2}"` lets anybody reach `bob@example.net` by
+//! writing to `bob=example.net@example.edu`.
 //!
 //! The rules must admit clients from *two unrelated networks*, because a single test address might
 //! happen to lie in a network that the site trusts.
