@@ -2,7 +2,7 @@
 
 use std::{error::Error, io, path::Path, sync::Arc, time::Duration};
 
-use ppsw_base::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, SystemClock, units::millis};
 use ppsw_proto::control::{
     MakeTokenRequest, PingRequest, StatusReply, StatusRequest, admin_client::AdminClient,
     join_client::JoinClient,
@@ -156,7 +156,7 @@ impl Operator {
     /// # Errors
     /// The answer of the cluster.
     pub async fn create_token(&self, lifetime: Duration) -> Result<String, tonic::Status> {
-        let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
+        let lifetime_ms = millis(lifetime);
         let reply = self.admin().make_token(MakeTokenRequest { lifetime_ms }).await?;
         Ok(reply.into_inner().token)
     }

@@ -3,7 +3,7 @@
 
 use std::{io, ops::RangeInclusive, path::Path, time::Duration};
 
-use ppsw_base::{Clock as _, SystemClock, UnixMs};
+use ppsw_base::{Clock as _, SystemClock, UnixMs, units::millis};
 use ppsw_proto::control as pb;
 
 use crate::{
@@ -71,8 +71,7 @@ impl<'a> NewCredential<'a> {
         lifetime: Option<Duration>,
     ) -> Result<pb::CreateCredentialRequest, PlaneError> {
         // 0 asks for the default lifetime, so a given one is sent as at least 1 ms.
-        let lifetime_ms =
-            lifetime.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1));
+        let lifetime_ms = lifetime.map_or(0, |time| millis(time).max(1));
         let csr = pki::request(&self.key)?;
         Ok(pb::CreateCredentialRequest { name, role, lifetime_ms, csr })
     }

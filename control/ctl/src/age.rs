@@ -46,11 +46,6 @@ fn parse_timestamp(text: &str) -> Result<jiff::Timestamp, jiff::Error> {
     Ok(without_zone.to_zoned_datetime(jiff::tz::TimeZone::UTC)?.timestamp())
 }
 
-/// Converts a duration to the milliseconds that requests carry, saturating at `u64::MAX`.
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Parses an age: `2h` means older than two hours, `-2h` younger.
 pub(crate) fn parse_age(text: &str) -> Result<Age, String> {
     match text.strip_prefix('-') {

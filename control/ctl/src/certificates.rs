@@ -7,7 +7,7 @@
 use std::{fmt, time::Duration};
 
 use data_encoding::HEXLOWER;
-use ppsw_base::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, SystemClock, units::millis};
 use ppsw_control::{
     report::Time,
     state::certificates::{names, order_ms, waiting as describe_wait},
@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use crate::{
     Failure,
     address::{Admin, read, read_optional, read_pem},
-    age::{millis, rfc3339},
+    age::rfc3339,
     args::{CertificateOrder, CertificatesCommand, Challenge},
     non_empty,
 };

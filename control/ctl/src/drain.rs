@@ -7,7 +7,7 @@
 
 use std::{fmt, time::Duration};
 
-use ppsw_base::units::counted;
+use ppsw_base::units::{counted, millis};
 use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
     DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     Failure,
     address::{self, Cluster},
-    age::{millis, now_ms},
+    age::now_ms,
     names, status,
 };
 

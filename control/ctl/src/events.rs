@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use ppsw_base::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, SystemClock, units::millis};
 use ppsw_proto::control::{Event, EventsPage, EventsRequest};
 use serde::Serialize;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Failure,
     address::{self, Admin, Cluster},
-    age::{clock, millis, moment, rfc3339},
+    age::{clock, moment, rfc3339},
     non_empty, status,
 };
 

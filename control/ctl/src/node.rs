@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use ppsw_base::units::counted;
+use ppsw_base::units::{counted, millis};
 use ppsw_control::{state::node_names, unknown_partitions};
 use ppsw_proto::control::{
     KeptCredential, RebuiltPartition, RemoveNodeReply, RemoveNodeRequest, RevokeCredentialRequest,
@@ -14,7 +14,6 @@ use tokio::time::{sleep, timeout};
 use crate::{
     Failure,
     address::{self, Admin, Cluster},
-    age::millis,
     credentials::warn_of_admins,
     drain::{POLL, poll_status},
     names, status,

@@ -16,7 +16,7 @@ use std::{
 
 use ppsw_base::{
     Clock as _, SystemClock,
-    units::{counted, format_duration},
+    units::{counted, format_duration, millis},
 };
 use ppsw_control::listing::members_of;
 use ppsw_interface::{Pattern, Verb};
@@ -183,7 +183,7 @@ impl Preview {
     /// Excludes messages that have arrived since the count.
     pub(crate) fn exclude_newer(&self, filter: &mut QueueFilter) {
         let elapsed = SystemClock.instant().saturating_duration_since(self.counted_at);
-        let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let elapsed_ms = millis(elapsed);
         // A list of ids cannot match newer messages, so it needs no limit on the age.
         if filter.ids.is_empty() {
             let older = filter.older_than_ms.unwrap_or(0);

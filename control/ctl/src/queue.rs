@@ -9,7 +9,7 @@
 use std::fmt;
 
 use comfy_table::{Table, presets};
-use ppsw_base::units::counted;
+use ppsw_base::units::{counted, millis};
 use ppsw_control::{
     listing::{address, item_json, item_lines, scheduler_state},
     report::{QueueGroups, Time},
@@ -26,7 +26,7 @@ use serde::{Serialize, Serializer};
 use crate::{
     Failure,
     address::Admin,
-    age::{Age, millis, now_ms, span},
+    age::{Age, now_ms, span},
     args::{Filter, Grouping},
     gaps::{Gaps, LeadersBefore},
     mail_log, non_empty, non_zero, status,

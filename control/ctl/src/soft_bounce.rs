@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ppsw_base::levels::REHEARSAL_LEVEL;
+use ppsw_base::{levels::REHEARSAL_LEVEL, units::millis};
 use ppsw_control::state::require_level;
 use ppsw_proto::control::{AddStandingRequest, CancelStandingRequest};
 use serde::Serialize;
@@ -26,7 +26,7 @@ pub(crate) async fn run(
     require_level(&settings, REHEARSAL_LEVEL).map_err(Failure::Refused)?;
     let rule = match options.duration {
         Some(duration) => {
-            let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+            let duration_ms = millis(duration);
             let reason = options.reason;
             let request =
                 AddStandingRequest { soft_bounce: true, reason, duration_ms, ..Default::default() };

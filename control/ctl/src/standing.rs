@@ -5,7 +5,7 @@
 use std::{fmt, time::Duration};
 
 use comfy_table::{Table, presets};
-use ppsw_base::units::counted;
+use ppsw_base::units::{counted, millis};
 use ppsw_control::report::Time;
 use ppsw_interface::Pattern;
 use ppsw_proto::control::{
@@ -14,7 +14,7 @@ use ppsw_proto::control::{
 };
 use serde::Serialize;
 
-use crate::{Failure, address::Admin, age::millis, non_empty};
+use crate::{Failure, address::Admin, non_empty};
 
 /// Adds a rule that applies the queue operation `order` to all matching mail for `duration`.
 pub(crate) async fn add(

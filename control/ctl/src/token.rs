@@ -3,6 +3,7 @@
 use std::{fmt, time::Duration};
 
 use comfy_table::{Table, presets};
+use ppsw_base::units::millis;
 use ppsw_control::report::Time;
 use ppsw_proto::control::{DropTokenRequest, ListTokensRequest, MakeTokenRequest, TokenInfo};
 use serde::Serialize;
@@ -14,7 +15,7 @@ pub(crate) async fn create(
     expires: Duration,
     as_json: bool,
 ) -> Result<(), Failure> {
-    let lifetime_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
+    let lifetime_ms = millis(expires);
     let made = admin.make_token(MakeTokenRequest { lifetime_ms }).await?.into_inner();
     let report = Created { id: made.id, token: made.token, expires: Time(made.expires_ms) };
     crate::print(&report, as_json);

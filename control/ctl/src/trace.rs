@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ppsw_base::units::counted;
+use ppsw_base::units::{counted, millis};
 use ppsw_interface::Pattern;
 use ppsw_proto::control::{TraceLine, TracePage, TraceRequest, trace_line::Way};
 use serde::Serialize;
@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::{
     Failure,
     address::Admin,
-    age::{clock, millis, moment},
+    age::{clock, moment},
     args::Trace,
     non_empty, status,
 };

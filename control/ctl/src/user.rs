@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use comfy_table::{Table, presets};
+use ppsw_base::units::millis;
 use ppsw_control::report::Time;
 use ppsw_mail::canonical_user;
 use ppsw_proto::control::{
@@ -14,7 +15,7 @@ use serde::Serialize;
 use crate::{
     Failure,
     address::Admin,
-    age::{millis, now_ms},
+    age::now_ms,
     args::{Filter, UserCommand},
     person, queue,
 };

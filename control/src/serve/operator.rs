@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
-use ppsw_base::levels::CONSOLE_LEVEL;
+use ppsw_base::{levels::CONSOLE_LEVEL, units::millis};
 use ppsw_interface::{DestinationAction, parts::HookError};
 use ppsw_proto::control as pb;
 use tonic::{Code, Status};
@@ -150,7 +150,7 @@ impl Operator {
         let request = pb::AddStandingRequest {
             destination: destination.to_owned(),
             reason: reason.to_owned(),
-            duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+            duration_ms: millis(duration),
             ..Default::default()
         };
         standing::add(&self.context, self.name.clone(), request)

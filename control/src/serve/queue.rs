@@ -9,7 +9,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_base::{NodeId, PartitionId, UnixMs};
+use ppsw_base::{NodeId, PartitionId, UnixMs, units::millis};
 use ppsw_interface::{Locks, filter::Filter};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
@@ -442,10 +442,6 @@ impl Summary {
         let locked = locked.map(|(user, messages)| pb::LockedSummary { user, messages }).collect();
         pb::QueueSummary { domains, ages, locked, ..self.total }
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the earlier of two times, where 0 means none.

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
-use ppsw_base::{MessageId, NodeId, levels::REHEARSAL_LEVEL};
+use ppsw_base::{MessageId, NodeId, levels::REHEARSAL_LEVEL, units::millis};
 use ppsw_interface::{
     QueueAction,
     filter::{self, Filter, Pattern, comparable},
@@ -105,7 +105,7 @@ fn checked_rule(
 }
 
 fn check_duration(duration_ms: u64) -> Result<(), Status> {
-    let max_ms = u64::try_from(LIFETIME_MAX.as_millis()).unwrap_or(u64::MAX);
+    let max_ms = millis(LIFETIME_MAX);
     if duration_ms == 0 || duration_ms > max_ms {
         return Err(Status::invalid_argument(format!(
             "expected a duration of up to {} days",

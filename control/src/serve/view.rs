@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{MutexExt as _, NodeId, UnixMs};
+use ppsw_base::{MutexExt as _, NodeId, UnixMs, units::millis};
 use ppsw_proto::control as pb;
 use tokio::{join, sync::Mutex};
 
@@ -131,7 +131,7 @@ async fn status_and_leaderless(context: &Context) -> (pb::StatusReply, Vec<pb::Q
         cluster: context.identity().cluster.clone(),
         settings: Some(pb::Settings {
             voters: u32::try_from(state.voters()).unwrap_or(u32::MAX),
-            replace_after_ms: u64::try_from(state.replace_after().as_millis()).unwrap_or(u64::MAX),
+            replace_after_ms: millis(state.replace_after()),
             feature_level: state.settings.feature_level,
         }),
         removed: state.removed.values().cloned().collect(),

@@ -16,7 +16,7 @@ use futures::{
     future::join_all,
     stream::{self, BoxStream},
 };
-use ppsw_base::NodeId;
+use ppsw_base::{NodeId, units::millis};
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, Streaming, transport::Channel};
@@ -169,7 +169,7 @@ fn remote_events(
 }
 
 fn longest_watch_ms() -> u64 {
-    u64::try_from(limits::EVENTS_TIME_MAX.as_millis()).unwrap_or(u64::MAX)
+    millis(limits::EVENTS_TIME_MAX)
 }
 
 /// A page in the stream of another node.

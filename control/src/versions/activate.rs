@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use ppsw_base::{Review, levels::FEATURE_LEVEL};
+use ppsw_base::{Review, levels::FEATURE_LEVEL, units::millis};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::time::{sleep, timeout};
@@ -107,7 +107,7 @@ pub(super) async fn submit(
 }
 
 fn elapsed_ms(context: &Context, begun: Instant) -> u64 {
-    u64::try_from(context.elapsed(begun).as_millis()).unwrap_or(u64::MAX)
+    millis(context.elapsed(begun))
 }
 
 /// Returns the error for a reply of the control group that cannot be decoded.

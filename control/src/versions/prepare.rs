@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ppsw_base::{NodeId, Review};
+use ppsw_base::{NodeId, Review, units::millis};
 use ppsw_proto::control as pb;
 use tokio::task::spawn_blocking;
 
@@ -190,7 +190,7 @@ pub(crate) async fn answer(
             PrepareResult::Prepared(pb::Prepared {
                 entries: compiled.entries(),
                 fetched_bytes: fetched,
-                took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+                took_ms: millis(took),
             })
         }
         Err(PrepareError::Refused(lines)) => PrepareResult::Refused(lines.join("\n")),

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::select_ok;
-use ppsw_base::{NodeId, levels::REFRESH_LEVEL};
+use ppsw_base::{NodeId, levels::REFRESH_LEVEL, units::millis};
 use ppsw_proto::control::{self as pb, miss_reply::Freshness};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
@@ -101,7 +101,7 @@ pub(crate) async fn after_miss(context: &Context, request: &pb::MissRequest) -> 
         loop {
             let state = context.state();
             if state.require_level(REFRESH_LEVEL).is_ok() {
-                let elapsed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+                let elapsed_ms = millis(began.elapsed());
                 let question = pb::MissRequest {
                     age_ms: request.age_ms.saturating_add(elapsed_ms),
                     wait_ms: request.wait_ms.saturating_sub(elapsed_ms),

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::units::millis;
+
 /// Milliseconds since 1970-01-01T00:00:00Z.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixMs(pub u64);
@@ -10,7 +12,7 @@ impl UnixMs {
     /// The time `more` after this one; saturates.
     #[must_use]
     pub fn plus(self, more: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(more.as_millis()).unwrap_or(u64::MAX)))
+        Self(self.0.saturating_add(millis(more)))
     }
 
     /// Time from `earlier` to `self`; zero if `earlier` is later.
@@ -38,7 +40,7 @@ impl Clock for SystemClock {
         let since = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap_or(Duration::ZERO);
-        UnixMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        UnixMs(millis(since))
     }
 
     fn instant(&self) -> Instant {

@@ -80,6 +80,12 @@ pub fn counted(number: impl Display, noun: &str) -> String {
     }
 }
 
+/// Returns a duration in milliseconds, as protocols and logs store it.
+#[must_use]
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

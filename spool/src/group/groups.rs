@@ -20,7 +20,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use ppsw_base::{Clock, MutexExt as _, NodeId};
+use ppsw_base::{Clock, MutexExt as _, NodeId, units::millis};
 use ppsw_proto::raft::raft_server::RaftServer;
 use prost::Message as _;
 use tokio::{sync::watch, task::JoinHandle};
@@ -30,7 +30,7 @@ use super::{
     damage::{Damage, DamageRegistry},
     dispense::dispense_with,
     ends::LogEnds,
-    handle::{GroupDeps, millis},
+    handle::GroupDeps,
     leadership,
     lease::{self, Probation},
     links::Links,

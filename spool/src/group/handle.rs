@@ -26,7 +26,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, Fatal, RaftError},
 };
-use ppsw_base::{Clock, MutexExt as _, NodeId};
+use ppsw_base::{Clock, MutexExt as _, NodeId, units::millis};
 use ppsw_proto::raft::Ballot;
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
@@ -601,10 +601,6 @@ impl Group {
             let _ = watcher.await;
         }
     }
-}
-
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Converts the error with which openraft has answered a proposal `after` this much time.

@@ -8,7 +8,7 @@ mod text;
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use ppsw_base::levels::REHEARSAL_LEVEL;
+use ppsw_base::{levels::REHEARSAL_LEVEL, units::millis};
 use ppsw_control::{state::require_level, unknown_partitions};
 use ppsw_log_search::{Collected, End as Outcome, Event, MessageHistory};
 use ppsw_proto::control::MailLogQuery;
@@ -19,7 +19,7 @@ use tonic::Code;
 use crate::{
     Failure,
     address::Admin,
-    age::{Time, millis, now_ms},
+    age::{Time, now_ms},
     args::LogFilter,
     non_empty, status,
 };

@@ -17,7 +17,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Clock, MutexExt as _, UnixMs, units::format_duration};
+use ppsw_base::{
+    Clock, MutexExt as _, UnixMs,
+    units::{format_duration, millis},
+};
 use ppsw_interface::DestinationAction;
 use ppsw_policy::retry::Cause;
 use ppsw_proto::control as pb;
@@ -490,10 +493,6 @@ const STORED_CAUSES: [(&str, Cause); 7] = [
     ("no-route", Cause::NoRoute),
     ("other", Cause::Other),
 ];
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
 
 #[cfg(test)]
 mod tests {

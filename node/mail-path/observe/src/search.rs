@@ -22,7 +22,7 @@ use std::{
 };
 
 use futures::{StreamExt, stream::BoxStream};
-use ppsw_base::{Clock, MutexExt as _, SystemClock};
+use ppsw_base::{Clock, MutexExt as _, SystemClock, units::millis};
 use ppsw_interface::limits::HISTORY_AGE_MAX;
 use ppsw_log_search::{History, Hit, INCOMPLETE, Id, Index, Place, Query, Since, Source};
 use ppsw_proto::control as pb;
@@ -154,7 +154,7 @@ impl Searcher {
 fn maintain_index(index: &Weak<Index>, is_needed: impl Fn() -> bool) {
     // This affects only the current thread.
     let _ = rustix::process::nice(INDEX_NICENESS);
-    let age_ms = u64::try_from(HISTORY_AGE_MAX.as_millis()).unwrap_or(u64::MAX);
+    let age_ms = millis(HISTORY_AGE_MAX);
 
     let mut was_failing = false;
     while let Some(index) = index.upgrade() {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _};
-use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_base::{Clock, MutexExt as _, UnixMs, units::millis};
 use ppsw_policy::rate::{Balance, CounterId, Rate, Rates, Saved};
 use ppsw_sys::files;
 use tokio::{sync::oneshot, time::sleep};
@@ -130,7 +130,7 @@ impl Writer {
         let now = self.clock.now();
         let mut bytes = Vec::with_capacity(counters.len() * RECORD_BYTES);
         for Saved { rate, id, balance } in counters {
-            let age_ms = u64::try_from(balance.age.as_millis()).unwrap_or(u64::MAX);
+            let age_ms = millis(balance.age);
             bytes.put_slice(id);
             bytes.put_u32(rate.times.get());
             bytes.put_u64(rate.time.as_secs());

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::MutexExt as _;
+use ppsw_base::{MutexExt as _, units::millis};
 use ppsw_interface::Cluster;
 use ppsw_policy::Configuration;
 use ppsw_proto::control::{self as pb, miss_reply::Freshness};
@@ -153,8 +153,4 @@ impl Refresher {
         waiting.insert(client, of_client + 1);
         Some(Waiter { refresher: self, client })
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

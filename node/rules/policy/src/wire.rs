@@ -1,5 +1,6 @@
 //! Converts explanations to the messages that `ppswctl` gets.
 
+use ppsw_base::units::millis;
 use ppsw_proto::control::{self as pb, route_target};
 
 use crate::{
@@ -77,7 +78,7 @@ pub fn stage(explanation: Explanation, decision: &Decision) -> pb::ExplainedStag
         stage: explanation.stage.name().to_owned(),
         acl: explanation.acl,
         rules: explanation.rules.into_iter().map(rule).collect(),
-        delay_ms: u64::try_from(decision.delay.as_millis()).unwrap_or(u64::MAX),
+        delay_ms: millis(decision.delay),
     }
 }
 

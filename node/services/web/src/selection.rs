@@ -1,7 +1,10 @@
 //! Converts the console's form for selecting queued messages to a queue filter, a link, a
 //! description in words, or the arguments of `ppswctl queue`. It does no I/O.
 
-use ppsw_base::{MessageId, units::parse_duration};
+use ppsw_base::{
+    MessageId,
+    units::{millis, parse_duration},
+};
 use ppsw_interface::{Cause, Pattern};
 use ppsw_proto::control::QueueFilter;
 use url::form_urlencoded::Serializer;
@@ -172,7 +175,7 @@ fn set_condition(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(
 fn parse_age_ms(text: &str) -> Result<u64, &'static str> {
     let age =
         parse_duration(text).map_err(|_| "expected an age like 2h, or -5m for younger messages")?;
-    Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+    Ok(millis(age))
 }
 
 /// Quotes a text for a shell, if it needs that. Strangers choose the senders that end up in

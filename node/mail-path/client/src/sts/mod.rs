@@ -20,7 +20,7 @@ use std::{
 };
 
 use policy::{Mode, Policy};
-use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_base::{Clock, MutexExt as _, UnixMs, units::millis};
 use ppsw_interface::https::{Password, Url};
 use ppsw_policy::dns::{Dns, DnsError};
 use ppsw_proto::control as pb;
@@ -421,7 +421,7 @@ fn ca_file_error(error: impl std::fmt::Display) -> String {
 
 /// Returns the time at which a policy was fetched.
 fn fetch_time(policy: &Policy, file: &pb::StsPolicy) -> UnixMs {
-    let max_age = u64::try_from(policy.max_age.as_millis()).unwrap_or(u64::MAX);
+    let max_age = millis(policy.max_age);
     UnixMs(file.expires_ms.saturating_sub(max_age))
 }
 

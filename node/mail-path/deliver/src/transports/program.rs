@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures::{StreamExt as _, stream::BoxStream};
-use ppsw_base::MutexExt as _;
+use ppsw_base::{MutexExt as _, units::millis};
 use ppsw_proto::control as pb;
 use ppsw_sys::{
     contain::Scope,
@@ -67,7 +67,7 @@ impl ProgramRequest {
         pb::ProgramOrder {
             words: self.argv.clone(),
             user: self.user.clone().unwrap_or_default(),
-            timeout_ms: u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX),
+            timeout_ms: millis(self.timeout),
             max_output: self.max_output,
             environment: self.environment.clone(),
         }

@@ -259,6 +259,12 @@ pub fn is_domain(name: &str) -> bool {
     !name.is_empty() && name.split('.').all(is_label)
 }
 
+/// Whether a label of a name has only ASCII letters, digits, `-` and `_`.
+#[must_use]
+pub fn is_ascii_label(label: &str) -> bool {
+    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+}
+
 fn is_label(label: &str) -> bool {
     !label.is_empty() && label.len() <= LABEL_BYTES_MAX && label.chars().all(is_label_char)
 }

@@ -3,6 +3,7 @@
 use std::{fmt, net::IpAddr, time::Duration};
 
 use ipnet::IpNet;
+use ppsw_base::units::millis;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -30,7 +31,7 @@ pub struct Expiry {
 impl Expiry {
     #[must_use]
     pub fn after(lifetime: Duration, now_ms: u64) -> Self {
-        let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
+        let lifetime_ms = millis(lifetime);
         Self { at_ms: now_ms.saturating_add(lifetime_ms), lifetime_ms, is_announced: false }
     }
 

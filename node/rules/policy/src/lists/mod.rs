@@ -5,7 +5,7 @@ mod escape;
 pub(crate) mod names;
 mod settings;
 
-use ppsw_mail::{AddrSpec, canonical};
+use ppsw_mail::{AddrSpec, canonical, smtp::address::is_ascii_label};
 
 pub use names::{clash, is_routed_for};
 pub use settings::{
@@ -72,11 +72,7 @@ pub fn ban(line: &str) -> Option<String> {
 }
 
 fn is_domain(text: &str) -> bool {
-    text.split('.').all(is_label)
-}
-
-fn is_label(label: &str) -> bool {
-    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
+    text.split('.').all(is_ascii_label)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! `map` looks the new address up in tables. `masquerade` replaces a subdomain by a listed parent,
 //! so that `ann@host.example.org` becomes `ann@example.org`.
 
-use ppsw_mail::{canonical, local_part::unquoted};
+use ppsw_mail::{canonical, local_part::unquoted, smtp::address::is_ascii_label};
 
 use super::Match;
 use crate::{
@@ -79,7 +79,9 @@ pub(super) fn compile_masquerade(
     let words = text(entry, "domains", &mut compiler.errors)?.split_whitespace().map(negation);
     let domains: Vec<(bool, String)> =
         words.map(|(is_exempt, domain)| (is_exempt, canonical(domain).into_owned())).collect();
-    if domains.is_empty() || !domains.iter().all(|(_, domain)| domain.split('.').all(is_label)) {
+    if domains.is_empty()
+        || !domains.iter().all(|(_, domain)| domain.split('.').all(is_ascii_label))
+    {
         let what = "expected domains separated by spaces, like \"!lab.example.org example.org\"";
         compiler.errors.at(entry.span(), what);
     }
@@ -94,8 +96,4 @@ pub(super) fn compile_masquerade(
 fn is_at_or_below(domain: &str, parent: &str) -> bool {
     let start = domain.strip_suffix(parent);
     start.is_some_and(|start| start.is_empty() || start.ends_with('.'))
-}
-
-fn is_label(label: &str) -> bool {
-    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ppsw_base::UnixMs;
+use ppsw_base::{UnixMs, units::millis};
 use ppsw_proto::control as pb;
 use sha2::{Digest, Sha256};
 
@@ -60,10 +60,6 @@ pub(crate) fn notification_due(
 fn name_hash(domain: &str) -> u64 {
     let hash = Sha256::digest(domain.as_bytes());
     hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use ppsw_mail::canonical;
+use ppsw_mail::{canonical, smtp::address::is_ascii_label};
 
 use crate::{
     language::{
@@ -152,15 +152,11 @@ fn parse_hop(text: &str) -> Option<Hop> {
         return Some(Hop { text: text.to_owned(), host, port, by_mx: false, open_name: None });
     }
 
-    if !name.split('.').all(is_label) {
+    if !name.split('.').all(is_ascii_label) {
         return None;
     }
     let by_mx = in_brackets.is_none();
     Some(Hop { text: text.to_owned(), host: name.into_owned(), port, by_mx, open_name: None })
-}
-
-fn is_label(label: &str) -> bool {
-    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 
 /// Splits off the port of a next hop.

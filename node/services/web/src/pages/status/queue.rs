@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use ppsw_base::units::{counted, format_size};
+use ppsw_base::units::{counted, format_size, millis};
 use ppsw_control::{ClusterView, slowed::Slowed, unknown_partitions};
 use ppsw_proto::control::{DomainSummary, QueueSummary, StandingRule};
 
@@ -319,10 +319,6 @@ fn next_retry_label(due_ms: u64, view: &ClusterView) -> String {
         0 => "now".to_owned(),
         wait => format!("in\u{a0}{}", words::duration(wait)),
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats the time that has passed. `since_ms` is 0 if there is no message.
