@@ -1,8 +1,8 @@
 //! What the control plane needs of its node from the start, or of several parts together.
 //!
-//! This crate knows nothing about the policy's language, so the node compiles and explains it. The
-//! default methods behave like a node that lacks the feature. A method whose summary ends in "Blocks"
-//! may compute for long, and must not run on a thread of the asynchronous runtime.
+//! This crate knows nothing about the policy's language, so the node compiles and explains it.
+//! A method whose summary ends in "Blocks" may compute for long, and must not run on a thread of the
+//! asynchronous runtime.
 
 use std::{any::Any, collections::BTreeSet, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -40,87 +40,58 @@ impl<T: ConfigurationHooks + DiagnosticHooks + HealingHooks> NodeHooks for T {}
 pub trait HealingHooks: Send + Sync + 'static {
     /// Tests the resolver, the scanners that have failed here, and those with these names. Returns
     /// the results that are compared with those of the peers, if the node has any.
-    async fn check_services(&self, _scanners: &[String], _has_peers: bool) -> Vec<pb::SelfCheck> {
-        Vec::new()
-    }
+    async fn check_services(&self, scanners: &[String], has_peers: bool) -> Vec<pb::SelfCheck>;
     /// Returns the faults that mail has revealed. Strangers can cause these, so they do not make
     /// the node defer new mail and hand over its partitions.
-    fn faults(&self) -> Vec<pb::NodeFault> {
-        Vec::new()
-    }
+    fn faults(&self) -> Vec<pb::NodeFault>;
     /// Takes note of the crashes at another node. Delivery must know the suspects before it starts.
-    fn learn_crashes(&self, _crashes: &pb::CrashNews) {}
+    fn learn_crashes(&self, crashes: &pb::CrashNews);
     /// Returns the response of this node's name servers, unless they fail.
-    async fn resolve(&self, _request: pb::ResolveRequest) -> Option<Bytes> {
-        None
-    }
+    async fn resolve(&self, request: pb::ResolveRequest) -> Option<Bytes>;
     /// Connects to a mail server as for this node's own mail. Also returns the name to greet with.
     ///
     /// # Errors
     /// `NetworkUnreachable` without a route or this source address, or else the network's error.
-    async fn connect(
-        &self,
-        _egress: &pb::Egress,
-        _to: SocketAddr,
-    ) -> io::Result<(TcpStream, String)> {
-        Err(io::ErrorKind::NetworkUnreachable.into())
-    }
+    async fn connect(&self, egress: &pb::Egress, to: SocketAddr)
+    -> io::Result<(TcpStream, String)>;
 }
 
 /// The policy, the tables and the managed domains of a node.
 #[async_trait]
 pub trait ConfigurationHooks: Send + Sync + 'static {
     /// Returns the time zone of the organisation.
-    fn time_zone(&self) -> TimeZone {
-        TimeZone::UTC
-    }
+    fn time_zone(&self) -> TimeZone;
     /// Returns what the running configuration lacks for the listeners of the node.
-    fn unconfigured(&self) -> Unconfigured {
-        Unconfigured::default()
-    }
+    fn unconfigured(&self) -> Unconfigured;
     /// Returns the ways in which the running policy is an open relay.
-    fn open_relays(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn open_relays(&self) -> Vec<String>;
     /// Describes each statement for which the relay guard has deferred mail.
-    fn deferred_relays(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn deferred_relays(&self) -> Vec<String>;
     /// Says whether the running version may be an open relay, which turns the relay guard off.
-    fn allow_open_relay(&self, _is_allowed: bool) {}
+    fn allow_open_relay(&self, is_allowed: bool);
     /// Whether the running policy defers recipients because it has no user yet.
-    fn awaits_users(&self) -> bool {
-        false
-    }
+    fn awaits_users(&self) -> bool;
     /// Whether the running policy keeps soft bounce on, whatever the standing rules say.
-    fn has_soft_bounce_option(&self) -> bool {
-        false
-    }
+    fn has_soft_bounce_option(&self) -> bool;
     /// Returns the names of all personalities in the policy.
     fn personalities(&self) -> Vec<String>;
     /// Describes the users' settings that older releases have stored, and that cannot be assigned
     /// to one person with certainty. Each text tells the operator how to assign or erase them.
-    async fn unclear_records(&self) -> Vec<String> {
-        Vec::new()
-    }
+    async fn unclear_records(&self) -> Vec<String>;
     /// Returns everything that the cluster keeps about a person, as JSON.
     ///
     /// # Errors
     /// See [`HookError`].
-    async fn show_user(&self, _user: String) -> Result<String, HookError> {
-        Err(HookError::Starting)
-    }
+    async fn show_user(&self, user: String) -> Result<String, HookError>;
     /// Renames, removes or restores users.
     ///
     /// # Errors
     /// See [`HookError`].
     async fn change_user(
         &self,
-        _by: String,
-        _request: pb::ChangeUserRequest,
-    ) -> Result<pb::ChangeUserReply, HookError> {
-        Err(HookError::Starting)
-    }
+        by: String,
+        request: pb::ChangeUserRequest,
+    ) -> Result<pb::ChangeUserReply, HookError>;
     /// Compiles the files of a version into a configuration. This uses a thread of its own, because
     /// large tables take seconds. Unchanged tables are shared with other configurations.
     ///
@@ -135,14 +106,12 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     /// The node is starting.
     async fn assess(
         &self,
-        _new: Arc<dyn Compiled>,
-        _partitions: Vec<Partition>,
-    ) -> Result<pb::PushImpact, HookError> {
-        Err(HookError::Starting)
-    }
+        new: Arc<dyn Compiled>,
+        partitions: Vec<Partition>,
+    ) -> Result<pb::PushImpact, HookError>;
     /// Sets the grace periods that are in force, the oldest first. The mail that they have deferred
     /// is retried whenever `revision` changes.
-    fn set_grace(&self, _periods: Vec<GracePeriod>, _revision: u64) {}
+    fn set_grace(&self, periods: Vec<GracePeriod>, revision: u64);
     /// Lists up to `limit` differences between two contents of a file. `None` is a missing file.
     fn diff(
         &self,
@@ -152,22 +121,16 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
         limit: usize,
     ) -> pb::FileDiff;
     /// Removes what is too old from the history of a domain or list.
-    fn trim_history(&self, history: Bytes, _now: UnixMs) -> Bytes {
-        history
-    }
+    fn trim_history(&self, history: Bytes, now: UnixMs) -> Bytes;
 }
 
 /// The explanations, traces and searches that operators ask for.
 #[async_trait]
 pub trait DiagnosticHooks: Send + Sync + 'static {
     /// Returns the observer that records what happens to the messages of all partitions.
-    fn observer(&self) -> Option<Arc<dyn Observer>> {
-        None
-    }
+    fn observer(&self) -> Option<Arc<dyn Observer>>;
     /// Sums up the reports that have arrived for a domain.
-    fn reports(&self, _domain: &str) -> Vec<pb::ReportedSource> {
-        Vec::new()
-    }
+    fn reports(&self, domain: &str) -> Vec<pb::ReportedSource>;
     /// Explains where mail for an address would go. `files` replace the running configuration.
     ///
     /// # Errors
@@ -191,10 +154,8 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     /// A condition is invalid. The text says what was expected.
     fn search_mail_log(
         &self,
-        _query: &pb::MailLogQuery,
-    ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError> {
-        Err(HookError::Refused("this node has no mail log".to_owned()))
-    }
+        query: &pb::MailLogQuery,
+    ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError>;
     /// Starts a dry run of an SMTP session. `files` replace the running configuration.
     ///
     /// # Errors
@@ -249,34 +210,24 @@ pub trait Compiled: Any + Send + Sync {
     /// Returns the memory that the tables need.
     fn bytes(&self) -> u64;
     /// Returns the feature level that all members need in order to run it. Blocks.
-    fn feature_level(&self) -> u32 {
-        0
-    }
+    fn feature_level(&self) -> u32;
     /// Returns the ways in which the policy is an open relay.
     async fn objections(&self) -> Vec<String>;
     /// Looks up a key in all the ways that the policy could, or in the order that `search` names.
     /// `None` if there is no such table or order.
     fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply>;
     /// Returns a name and all logins of the same person, the usual one first.
-    fn synonyms(&self, name: &str) -> Vec<String> {
-        vec![name.to_owned()]
-    }
+    fn synonyms(&self, name: &str) -> Vec<String>;
     /// Returns the table entries that record which users arrive and leave if `after` replaces this
     /// configuration. Blocks.
     ///
     /// They must be stored before the switch, so that a new owner of an address is not taken for
     /// the previous one. If `edited` names tables, no others differ. If it is empty, any may.
-    fn turnover(&self, _after: &dyn Compiled, _edited: &[String], _moment: Moment) -> Vec<Entry> {
-        Vec::new()
-    }
+    fn turnover(&self, after: &dyn Compiled, edited: &[String], moment: Moment) -> Vec<Entry>;
     /// Describes the people who have a mailbox but no password if `after` replaces this version.
-    fn removed_passwords(&self, _after: &dyn Compiled, _cause: Cause) -> Vec<String> {
-        Vec::new()
-    }
+    fn removed_passwords(&self, after: &dyn Compiled, cause: Cause) -> Vec<String>;
     /// Describes each password, right and relay network that a rollback to `earlier` brings back.
-    async fn revived_by(&self, _earlier: &dyn Compiled) -> Vec<String> {
-        Vec::new()
-    }
+    async fn revived_by(&self, earlier: &dyn Compiled) -> Vec<String>;
     /// Returns the times at which release 0.5.0 may have mistaken a user with a new password for a
     /// new user. Blocks.
     ///
@@ -284,45 +235,29 @@ pub trait Compiled: Any + Send + Sync {
     /// the address, and withheld their queued mail. The stored history does not say whether the
     /// mailbox stayed. So the caller finds the configurations from each of these times, which are
     /// in Unix milliseconds, and passes them to [`Self::free_withheld_mail`].
-    fn doubtful_arrivals(&self) -> BTreeSet<u64> {
-        BTreeSet::new()
-    }
+    fn doubtful_arrivals(&self) -> BTreeSet<u64>;
     /// Returns the entries that release the mail which was withheld at one of the
     /// [`Self::doubtful_arrivals`]. `push` has the versions before and after that time. It is
     /// `None` if only `users/passwd` was changed then. Blocks.
-    fn free_withheld_mail(&self, _at_ms: u64, _push: Option<[&dyn Compiled; 2]>) -> Vec<Entry> {
-        Vec::new()
-    }
+    fn free_withheld_mail(&self, at_ms: u64, push: Option<[&dyn Compiled; 2]>) -> Vec<Entry>;
     /// Returns the value of the policy's option `grace_period`.
-    fn grace_period(&self) -> Option<Duration> {
-        None
-    }
+    fn grace_period(&self) -> Option<Duration>;
     /// Whether the table at a path has a source that has never succeeded.
-    fn awaits(&self, _path: &str) -> bool {
-        false
-    }
+    fn awaits(&self, path: &str) -> bool;
     /// Returns the form in which the configuration is kept for a grace period, if that differs.
-    fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
-        None
-    }
+    fn as_baseline(&self) -> Option<Arc<dyn Compiled>>;
     /// Returns this baseline with the edits of the tables at `paths` that have turned `before` into
     /// `after`, or `None` if they do not concern it. Blocks.
     fn with_edits_of(
         &self,
-        _before: &dyn Compiled,
-        _after: &dyn Compiled,
-        _paths: &[String],
-    ) -> Option<Arc<dyn Compiled>> {
-        None
-    }
+        before: &dyn Compiled,
+        after: &dyn Compiled,
+        paths: &[String],
+    ) -> Option<Arc<dyn Compiled>>;
     /// Returns the memory that the tables of `others` need besides these. Blocks.
-    fn extra_bytes_of(&self, _others: &[&dyn Compiled]) -> u64 {
-        0
-    }
+    fn extra_bytes_of(&self, others: &[&dyn Compiled]) -> u64;
     /// Counts the entries of tables that neither of the `others` has. Blocks.
-    fn entries_unlike(&self, _others: [&dyn Compiled; 2]) -> u64 {
-        0
-    }
+    fn entries_unlike(&self, others: [&dyn Compiled; 2]) -> u64;
     /// Activates the configuration. Running sessions use it from their next command on.
     fn activate(&self);
 }

@@ -1,7 +1,8 @@
 //! Nodes in this process, and what every test asks of them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    io,
     net::SocketAddr,
     path::Path,
     sync::{
@@ -12,11 +13,16 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::stream::BoxStream;
-use ppsw_base::{Envelope, PartitionId, Recipient, SystemClock, UnixMs};
+use jiff::tz::TimeZone;
+use ppsw_base::{
+    Envelope, PartitionId, Recipient, SystemClock, UnixMs,
+    people::{Cause, Entry, Moment},
+};
 use ppsw_control::{
-    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DryRun, Plane, PlaneError,
-    PlaneOptions,
+    CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DryRun, GracePeriod, Plane,
+    PlaneError, PlaneOptions, Unconfigured,
     client::{Credentials, Operator},
     init, join,
     parts::Parts,
@@ -24,7 +30,12 @@ use ppsw_control::{
 };
 use ppsw_interface::parts::{Deliveries, Hints, HookError, Sessions};
 use ppsw_proto::control as pb;
-use ppsw_spool::{env::SystemDisk, group::Timing};
+use ppsw_spool::{
+    env::SystemDisk,
+    group::Timing,
+    queue::{Observer, Partition},
+};
+use tokio::net::TcpStream;
 
 /// Returns the time limit for each step of a test.
 pub(crate) fn patience() -> Duration {
@@ -95,9 +106,85 @@ impl Compiled for Tables {
     fn activate(&self) {
         *self.runs.lock().unwrap() = Some(self.clone());
     }
+
+    fn feature_level(&self) -> u32 {
+        0
+    }
+
+    fn synonyms(&self, name: &str) -> Vec<String> {
+        vec![name.to_owned()]
+    }
+
+    fn turnover(&self, _: &dyn Compiled, _: &[String], _: Moment) -> Vec<Entry> {
+        Vec::new()
+    }
+
+    fn removed_passwords(&self, _: &dyn Compiled, _: Cause) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn revived_by(&self, _: &dyn Compiled) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn doubtful_arrivals(&self) -> BTreeSet<u64> {
+        BTreeSet::new()
+    }
+
+    fn free_withheld_mail(&self, _: u64, _: Option<[&dyn Compiled; 2]>) -> Vec<Entry> {
+        Vec::new()
+    }
+
+    fn grace_period(&self) -> Option<Duration> {
+        None
+    }
+
+    fn awaits(&self, _: &str) -> bool {
+        false
+    }
+
+    fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
+        None
+    }
+
+    fn with_edits_of(
+        &self,
+        _: &dyn Compiled,
+        _: &dyn Compiled,
+        _: &[String],
+    ) -> Option<Arc<dyn Compiled>> {
+        None
+    }
+
+    fn extra_bytes_of(&self, _: &[&dyn Compiled]) -> u64 {
+        0
+    }
+
+    fn entries_unlike(&self, _: [&dyn Compiled; 2]) -> u64 {
+        0
+    }
 }
 
-impl ppsw_control::HealingHooks for Hooks {}
+#[async_trait]
+impl ppsw_control::HealingHooks for Hooks {
+    async fn check_services(&self, _: &[String], _: bool) -> Vec<pb::SelfCheck> {
+        Vec::new()
+    }
+
+    fn faults(&self) -> Vec<pb::NodeFault> {
+        Vec::new()
+    }
+
+    fn learn_crashes(&self, _: &pb::CrashNews) {}
+
+    async fn resolve(&self, _: pb::ResolveRequest) -> Option<Bytes> {
+        None
+    }
+
+    async fn connect(&self, _: &pb::Egress, _: SocketAddr) -> io::Result<(TcpStream, String)> {
+        Err(io::ErrorKind::NetworkUnreachable.into())
+    }
+}
 
 impl Sessions for Hooks {
     fn drain(&self, is_draining: bool) {
@@ -158,6 +245,62 @@ impl ConfigurationHooks for Hooks {
             ..Default::default()
         }
     }
+
+    fn time_zone(&self) -> TimeZone {
+        TimeZone::UTC
+    }
+
+    fn unconfigured(&self) -> Unconfigured {
+        Unconfigured::default()
+    }
+
+    fn open_relays(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn deferred_relays(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn allow_open_relay(&self, _: bool) {}
+
+    fn awaits_users(&self) -> bool {
+        false
+    }
+
+    fn has_soft_bounce_option(&self) -> bool {
+        false
+    }
+
+    async fn unclear_records(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn show_user(&self, _: String) -> Result<String, HookError> {
+        Err(HookError::Starting)
+    }
+
+    async fn change_user(
+        &self,
+        _: String,
+        _: pb::ChangeUserRequest,
+    ) -> Result<pb::ChangeUserReply, HookError> {
+        Err(HookError::Starting)
+    }
+
+    async fn assess(
+        &self,
+        _: Arc<dyn Compiled>,
+        _: Vec<Partition>,
+    ) -> Result<pb::PushImpact, HookError> {
+        Err(HookError::Starting)
+    }
+
+    fn set_grace(&self, _: Vec<GracePeriod>, _: u64) {}
+
+    fn trim_history(&self, history: Bytes, _: UnixMs) -> Bytes {
+        history
+    }
 }
 
 #[async_trait]
@@ -180,6 +323,21 @@ impl DiagnosticHooks for Hooks {
         _: Option<Files>,
     ) -> Result<Box<dyn DryRun>, HookError> {
         Err(HookError::Refused("this node has no policy".to_owned()))
+    }
+
+    fn observer(&self) -> Option<Arc<dyn Observer>> {
+        None
+    }
+
+    fn reports(&self, _: &str) -> Vec<pb::ReportedSource> {
+        Vec::new()
+    }
+
+    fn search_mail_log(
+        &self,
+        _: &pb::MailLogQuery,
+    ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError> {
+        Err(HookError::Refused("this node has no mail log".to_owned()))
     }
 }
 

@@ -57,7 +57,7 @@ use super::{
 };
 
 /// Returns `Some` if a majority of the nodes has confirmed this node's wall clock. See
-/// [`ppsw_interface::Cluster::confirmed_clock`] for the number.
+/// `Plane::confirmed_clock` for the number.
 pub type ConfirmedClock = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// Returns the standing rules that apply now. These are lasting orders of operators, such as to
