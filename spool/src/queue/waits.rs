@@ -291,7 +291,12 @@ impl RecipientEntry {
             // The remaining addresses inherit the count of attempts, so a delivery to another
             // address must not raise it.
             let counts_as_attempt = finishes || !only_delivers || self.attempts == 0;
-            self.record_for_recipient(results, counts_as_attempt);
+            // A partial outcome has counted the first attempt already, if that has only delivered so
+            // far. Its last outcome lists those addresses again.
+            let is_counted = self.attempts == 1
+                && self.last_error.is_empty()
+                && results.iter().any(|result| self.done.contains(&result.address));
+            self.record_for_recipient(results, counts_as_attempt && !(finishes && is_counted));
         }
     }
 
@@ -472,5 +477,43 @@ impl AttemptOutcome {
             }
         }
         outcome
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::queue::example::message;
+
+    #[test]
+    fn delivery_that_is_recorded_early_counts_as_one_attempt() {
+        let outcome = |verdict, text: &str, finished: &[u32]| AttemptOutcome {
+            results: vec![AddressOutcome {
+                recipient: 0,
+                address: "bo@a.test".to_owned(),
+                verdict,
+                text: text.to_owned(),
+                reason: Reason::Other,
+                obstacle: None,
+                host: String::new(),
+                began: None,
+                has_siblings: false,
+            }],
+            finished: finished.to_vec(),
+            ..AttemptOutcome::default()
+        };
+        for deferrals in 0..3 {
+            let mut queued = message("a@x", &[("bo@a.test", RecipientState::New)], 1);
+            for _ in 0..deferrals {
+                queued.record(&outcome(
+                    AddressStatus::Deferred { next_due: UnixMs(9) },
+                    "451",
+                    &[],
+                ));
+            }
+            queued.record(&outcome(AddressStatus::Delivered, "250", &[]));
+            queued.record(&outcome(AddressStatus::Delivered, "250", &[0]));
+            assert_eq!(queued.recipients[0].attempts, deferrals + 1);
+        }
     }
 }
