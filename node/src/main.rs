@@ -394,23 +394,27 @@ fn check(path: &Path) -> Result<(), Failure> {
     let config = read_config(path)?;
     let loaded = ppsw_policy_dir::load(&config.config);
     let problems = futures::executor::block_on(Configuration::problems_of(&loaded));
+    let mut stderr = std::io::stderr();
     for problem in &problems {
-        eprintln!("{}", problem.report);
+        writeln!(stderr, "{}", problem.report)?;
     }
     // A "problem" keeps the configuration from loading, while a "fault" is an entry that loads but
     // does not work for mail. A push refuses faults, but a node starts with them, so we only warn.
     for fault in ppsw_policy_dir::faults(&config.config) {
-        eprintln!("warning: {fault}");
+        writeln!(stderr, "warning: {fault}")?;
     }
 
-    let certificates =
-        Certificates::load(&config.certificates).inspect_err(|errors| eprintln!("{errors}")).ok();
+    let certificates = Certificates::load(&config.certificates);
+    if let Err(errors) = &certificates {
+        writeln!(stderr, "{errors}")?;
+    }
+    let certificates = certificates.ok();
     // Obstacles would keep a valid configuration from running under this machine's systemd unit,
     // such as a path that the unit forbids. They change the last line, but not the exit code.
     let systemd_obstacles = run::obstacles(&config, path);
     let warnings = run::service_warnings(&config, path, certificates.as_ref());
     for warning in systemd_obstacles.iter().chain(&warnings) {
-        eprintln!("warning: {warning}");
+        writeln!(stderr, "warning: {warning}")?;
     }
 
     if !problems.is_empty() {

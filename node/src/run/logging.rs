@@ -42,11 +42,14 @@ const MOVED_IN_0_6: [(&str, &str); 12] = [
 ];
 
 /// Pairs of a module path in version 0.6.0 and its path today.
-const MOVED_IN_0_7: [(&str, &str); 23] = [
+const MOVED_IN_0_7: [(&str, &str); 26] = [
+    ("ppsw_deliver::attempt::planning", "ppsw_deliver::attempt::route"),
+    ("ppsw_deliver::attempt::record", "ppsw_deliver::attempt::commit"),
     ("ppsw_list_server::expiry", "ppsw_deliver::operations::hold_expiry"),
     ("ppsw_manage", "ppsw_web"),
     ("ppsw_observe::agent_check", "ppsw_status::agent_check"),
     ("ppsw_observe::http", "ppsw_status"),
+    ("ppsw_policy::configuration::review", "ppsw_policy::configuration::check::review"),
     ("ppsw_provision::certificates", "ppsw_acme"),
     ("ppsw_provision::command", "ppsw_sys::command"),
     ("ppsw_provision::dns", "ppsw_dns_check"),
@@ -70,7 +73,8 @@ const MOVED_IN_0_7: [(&str, &str); 23] = [
 
 /// Reads the value of `PPSWD_LOG`, which may still use the module paths of earlier versions.
 fn parse_filter(levels: &str) -> Option<EnvFilter> {
-    let levels = with_new_paths(levels, &MOVED_IN_0_6);
+    // Targets match by prefix, and the resolver's level is not meant for `ppsw_dns_check`.
+    let levels = with_new_paths(levels, &MOVED_IN_0_6).replace("ppsw_dns=", "ppsw_dns::=");
     EnvFilter::try_new(with_new_paths(&levels, &MOVED_IN_0_7)).ok()
 }
 
@@ -251,6 +255,15 @@ mod tests {
         assert!(shows_acme("info,ppsw_provision=debug"));
         assert!(shows_acme("info,ppsw_node::manage=debug"));
         assert!(!shows_acme("info,ppsw_provision::dns=debug"));
+    }
+
+    #[test]
+    fn level_of_the_resolver_does_not_silence_the_dns_checks() {
+        let subscriber = registry().with(parse_filter("info,ppsw_dns=off").unwrap());
+        tracing::subscriber::with_default(subscriber, || {
+            assert!(!tracing::enabled!(target: "ppsw_dns::resolver", Level::WARN));
+            assert!(tracing::enabled!(target: "ppsw_dns_check::daily", Level::WARN));
+        });
     }
 
     #[test]

@@ -219,7 +219,7 @@ impl ManagedDomains for Domains {
             None if https.is_some() => Audit::default(),
             None => {
                 return Err(Refused(format!(
-                    "no managed domain {name}; see `ppswctl domains list`"
+                    "no managed domain {name} with aliases; see `ppswctl domains list`"
                 )));
             }
         };

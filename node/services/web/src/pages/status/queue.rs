@@ -1,6 +1,5 @@
 //! The queue and the operator rules on the status page.
 
-
 use maud::{Markup, html};
 use ppsw_base::units::{counted, format_size, millis};
 use ppsw_control::{ClusterView, slowed::Slowed, unknown_partitions};
