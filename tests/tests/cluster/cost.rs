@@ -25,7 +25,7 @@ const ROUNDS: usize = 3;
 /// work depends on the time, and is counted in the simulation.
 const PARTS: [&str; 2] = [
     "ppsw_smtp::session::serve::{{closure}}",
-    "ppsw_deliver::attempt::Attempt::run_rounds::{{closure}}",
+    "ppsw_deliver::attempt::further_rounds::<impl ppsw_deliver::attempt::Attempt>::run_rounds::{{closure}}",
 ];
 
 /// More than the budget by this part fails.

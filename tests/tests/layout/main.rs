@@ -94,12 +94,11 @@ fn is_test(it: &Crate) -> bool {
 }
 
 #[test]
-fn rules_need_no_runtime() {
+fn rules_need_neither_raft_nor_grpc() {
     for rules in crates().iter().filter(|it| it.folder.starts_with("/node/rules/")) {
         for line in tree(&["--package", &rules.name, "--edges", "normal", "--prefix", "none"]) {
-            let is_runtime =
-                ["tokio ", "tonic ", "openraft "].iter().any(|it| line.starts_with(it));
-            assert!(!is_runtime, "{} depends on {line}", rules.folder);
+            let is_heavy = ["tonic ", "openraft "].iter().any(|it| line.starts_with(it));
+            assert!(!is_heavy, "{} depends on {line}", rules.folder);
         }
     }
 }

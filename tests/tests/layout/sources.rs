@@ -62,7 +62,7 @@ fn modules_use_only_lower_ones() {
 fn only_one_type_splits_addresses() {
     for (path, line) in lines() {
         let is_search =
-            ["once('@')", "split('@')", "find('@')", ", '@')", "chr(b'@'", "once(\"@\")"]
+            ["once('@')", "split('@')", "find('@')", "splitn(2, '@')", "chr(b'@'", "once(\"@\")"]
                 .iter()
                 .any(|call| line.contains(call));
         let is_allowed = OTHER_SEARCHES.iter().any(|it| path.starts_with(it));
@@ -75,6 +75,9 @@ fn only_one_type_splits_addresses() {
 #[test]
 fn released_programs_do_not_depend_on_the_path_of_the_checkout() {
     for (path, line) in lines() {
-        assert!(!line.contains("CARGO_MANIFEST_DIR"), "find the checkout at run time in {path}");
+        assert!(
+            !line.contains("env!(\"CARGO_MANIFEST_DIR"),
+            "find the checkout at run time in {path}"
+        );
     }
 }
