@@ -35,7 +35,7 @@ use crate::{
 const MESSAGES_MAX: usize = 10_000;
 
 /// Time to commit a message, as for one that comes by SMTP.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Finds the messages that any partition has imported, and the partition for the others.
 pub(crate) async fn find(
@@ -161,7 +161,7 @@ pub(crate) async fn find_here(
                 reply.ids.push(message.id.clone());
             }
         }
-        let remembered = partition.imports() as u64;
+        let remembered = partition.remembered() as u64;
         reply.partitions.push(pb::PartitionImports { partition: partition.id(), remembered });
     }
     Ok(reply)
@@ -204,7 +204,7 @@ fn former_ids(request: &pb::FindImportedRequest) -> Result<Vec<FormerId>, Status
     Ok(ids)
 }
 
-fn read_id(text: &str) -> Result<MessageId, Status> {
+pub(crate) fn read_id(text: &str) -> Result<MessageId, Status> {
     text.parse::<MessageId>().map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
@@ -242,7 +242,7 @@ pub(crate) async fn send(
 
 /// Returns the node that leads a partition, or `None` if no leader is known. A node without a
 /// replica of the partition has to ask the voters.
-async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
+pub(crate) async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
     if let Some(replica) = context.spool.get(partition) {
         return replica.group().leader();
     }
@@ -285,7 +285,7 @@ pub(crate) async fn here(
         return Ok(pb::ImportReply::default());
     }
 
-    let mut writer = context.spool.begin_in(partition).map_err(not_accepted)?;
+    let mut writer = context.spool.begin_in(partition, None).map_err(not_accepted)?;
     let new_id = writer.id();
     copy_content(&mut pieces, &mut writer, import.body_bytes(), &id).await?;
 
@@ -326,7 +326,7 @@ async fn copy_content(
     Ok(())
 }
 
-fn not_accepted(error: AcceptError) -> Status {
+pub(crate) fn not_accepted(error: AcceptError) -> Status {
     match error {
         AcceptError::TooLarge { .. } => Status::invalid_argument(error.to_string()),
         AcceptError::NoSpace => Status::resource_exhausted(error.to_string()),
@@ -334,6 +334,6 @@ fn not_accepted(error: AcceptError) -> Status {
     }
 }
 
-fn no_leader(partition: PartitionId) -> Status {
+pub(crate) fn no_leader(partition: PartitionId) -> Status {
     Status::unavailable(format!("partition {partition} has no leader at the moment"))
 }

@@ -35,6 +35,7 @@ mod https;
 pub mod identity;
 mod import;
 pub mod kept;
+mod keys;
 mod levels;
 pub mod limits;
 pub mod listing;

@@ -15,15 +15,16 @@
 use std::time::Duration;
 
 use ppsw_base::{
-    Envelope, MessageId, NodeId, Origin, Owner, PartitionId, Recipient, Ret, TlsDemand, UnixMs,
+    ApplicationMail, Envelope, EventKind, MessageId, NodeId, Origin, Owner, PartitionId, Recipient,
+    Ret, TlsDemand, UnixMs,
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{read_reason, take_obstacle, write_reason_at};
 use ppsw_spool::{
     group::ProposeError,
     queue::{
-        AddressOutcome, AddressStatus, AttemptOutcome, Created, FinalAddress, RecordError,
-        decode_provenance, encode_provenance,
+        AddressOutcome, AddressStatus, Announcement, AttemptOutcome, Created, FinalAddress,
+        RecordError, decode_provenance, encode_provenance,
     },
 };
 use prost::Message as _;
@@ -204,8 +205,14 @@ fn write_obsolete(FinalAddress { recipient, address }: FinalAddress) -> pb::Obso
 }
 
 fn read_created(created: pb::CreatedMessage) -> Result<Created, WireError> {
-    let envelope = created.envelope.ok_or(WireError::NoEnvelope)?;
-    Ok(Created::new(read_id(&created.id)?, read_envelope(envelope)?, created.content))
+    let mut envelope = read_envelope(created.envelope.ok_or(WireError::NoEnvelope)?)?;
+    envelope.application = created.event_for.map(|name| Box::new(ApplicationMail::Event(name)));
+    let mut message = Created::new(read_id(&created.id)?, envelope, created.content);
+    if let Some(recipient) = created.announced_recipient {
+        let kind = EventKind::read(created.announced_kind).ok_or(WireError::UnknownVerdict)?;
+        message.announces = Some(Announcement { recipient, kind });
+    }
+    Ok(message)
 }
 
 /// Encodes a message that the attempt has created, such as a bounce.
@@ -220,6 +227,9 @@ fn write_created(created: &Created) -> Result<pb::CreatedMessage, WireError> {
         id: created.id.to_string(),
         envelope: Some(write_envelope(&created.envelope)),
         content: content.clone(),
+        event_for: created.envelope.event_for().map(str::to_owned),
+        announced_recipient: created.announces.map(|it| it.recipient),
+        announced_kind: created.announces.map_or(0, |it| it.kind as u32),
     })
 }
 
@@ -297,6 +307,8 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         user_owner: _,
         replaced: _,
         label: _,
+        // `write_created` passes on the name in an event.
+        application: _,
     } = envelope.clone();
     let recipients = recipients
         .into_iter()
@@ -362,6 +374,7 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, WireError> {
         user_owner: Owner::Unrecorded,
         replaced: Vec::new(),
         label: String::new(),
+        application: None,
     })
 }
 

@@ -24,6 +24,7 @@ pub struct Parts {
     pub traffic: Arc<dyn TrafficHistory>,
     pub domains: Arc<dyn ManagedDomains>,
     pub dns_checks: Arc<dyn DnsChecks>,
+    pub applications: Arc<dyn ApplicationAccounts>,
 }
 
 /// The listeners of a node.
@@ -97,6 +98,34 @@ pub trait DnsChecks: Send + Sync {
     }
 }
 
+/// The accounts of applications. `by` names the operator.
+#[async_trait]
+pub trait ApplicationAccounts: Send + Sync {
+    async fn change(
+        &self,
+        _by: String,
+        _: pb::ChangeApplicationRequest,
+    ) -> Result<pb::ChangeApplicationReply, HookError> {
+        Err(HookError::Starting)
+    }
+    fn list(&self) -> Result<Vec<pb::ApplicationInfo>, HookError> {
+        Err(HookError::Starting)
+    }
+    async fn list_suppressions(
+        &self,
+        _: pb::ListSuppressionsRequest,
+    ) -> Result<pb::ListSuppressionsReply, HookError> {
+        Err(HookError::Starting)
+    }
+    async fn edit_suppressions(
+        &self,
+        _by: String,
+        _: pb::EditSuppressionsRequest,
+    ) -> Result<pb::EditSuppressionsReply, HookError> {
+        Err(HookError::Starting)
+    }
+}
+
 /// The appearance of each node by its number, or `None` if it has not answered.
 pub type Appearances = BTreeMap<u64, Option<pb::NodeAppearance>>;
 
@@ -111,6 +140,7 @@ impl SoftState for Starting {}
 impl TrafficHistory for Starting {}
 impl ManagedDomains for Starting {}
 impl DnsChecks for Starting {}
+impl ApplicationAccounts for Starting {}
 
 impl Default for Parts {
     fn default() -> Self {
@@ -124,6 +154,7 @@ impl Default for Parts {
             traffic: Arc::new(Starting),
             domains: Arc::new(Starting),
             dns_checks: Arc::new(Starting),
+            applications: Arc::new(Starting),
         }
     }
 }

@@ -541,6 +541,28 @@ impl Plane {
         secrets::current(&self.context).await
     }
 
+    /// Encrypts the key that signs the events of an application, for [`pb::Webhook::sealed`].
+    ///
+    /// # Errors
+    /// If this node lacks the CA's key.
+    pub fn seal_webhook_key(&self, application: &str, key: &[u8]) -> Result<Bytes, PlaneError> {
+        Ok(self.context.vault()?.encrypt(Purpose::Webhook(application), key)?.into())
+    }
+
+    /// Decrypts the key of a webhook.
+    ///
+    /// # Errors
+    /// If no node that has the CA's key answers.
+    pub async fn open_webhook_key(&self, webhook: &pb::Webhook) -> Result<Bytes, PlaneError> {
+        if let Ok(vault) = self.context.vault() {
+            let key = vault.decrypt(Purpose::Webhook(&webhook.application), &webhook.sealed)?;
+            return Ok(key.to_vec().into());
+        }
+        let opened = secrets::open_anywhere(&self.context).await?.webhooks;
+        let found = opened.into_iter().find(|it| it.application == webhook.application);
+        found.map(|it| it.sealed).ok_or_else(|| PlaneError::Peer("the webhook is gone".to_owned()))
+    }
+
     /// Returns the random id of the cluster.
     #[must_use]
     pub fn cluster_id(&self) -> String {

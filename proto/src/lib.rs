@@ -99,6 +99,22 @@ pub mod control {
         }
     }
 
+    impl std::fmt::Debug for Webhook {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("Webhook")
+                .field("application", &self.application)
+                .finish_non_exhaustive()
+        }
+    }
+
+    impl std::fmt::Debug for ChangeApplicationReply {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("ChangeApplicationReply")
+                .field("application", &self.application)
+                .finish_non_exhaustive()
+        }
+    }
+
     impl std::fmt::Debug for OpenDkimKey {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("OpenDkimKey")

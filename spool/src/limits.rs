@@ -383,9 +383,18 @@ pub const LIST_PAGE_MESSAGES: usize = 1000;
 /// of a lost cluster has been delivered or returned.
 pub const IMPORT_DAYS: u64 = 30;
 
-/// Imported messages that a partition remembers. Further ones go to another partition. Each takes
-/// 11 bytes in a checkpoint.
+/// Imported messages that a partition remembers. Further ones go to another partition.
 pub const IMPORTS_MAX: usize = 400_000;
+
+/// The most bytes that an imported message takes in a checkpoint.
+pub const IMPORT_BYTES: usize = 13;
+
+/// The most bytes that an idempotency key takes in a checkpoint. Keys use the room of imports, so a
+/// partition without imports remembers about 120,000.
+pub const KEY_BYTES: usize = 43;
+
+/// How long a partition remembers an idempotency key.
+pub const KEY_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Longest name of a cluster that messages are imported from.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
@@ -453,7 +462,7 @@ const RPC_OVERHEAD_BYTES: usize = 1024 * 1024;
 const _: () = assert!(ENTRY_BYTES_MAX + 512 * 1024 <= PROPOSAL_BYTES_MAX);
 const _: () = assert!(PROPOSAL_BYTES_MAX < LOG_RECORD_BYTES_MAX);
 const _: () = assert!(CHECKPOINT_BYTES_MAX + RPC_OVERHEAD_BYTES <= LOG_RECORD_BYTES_MAX);
-const _: () = assert!(IMPORTS_MAX * 13 < CHECKPOINT_BYTES_MAX);
+const _: () = assert!(IMPORTS_MAX * IMPORT_BYTES < CHECKPOINT_BYTES_MAX);
 const _: () = assert!(CHECKPOINT_BYTES_MAX + RPC_OVERHEAD_BYTES <= RPC_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + PROPOSAL_BYTES_MAX + RPC_OVERHEAD_BYTES <= RPC_BYTES_MAX);
 

@@ -164,7 +164,7 @@ fn special(ledger: &Ledger, tag: Tag) -> Draft {
     Draft { body, envelope, items, case: Some(tag.case) }
 }
 
-fn envelope(sender: String, addresses: impl Iterator<Item = String>) -> Envelope {
+pub(super) fn envelope(sender: String, addresses: impl Iterator<Item = String>) -> Envelope {
     Envelope {
         sender,
         recipients: addresses

@@ -4,13 +4,16 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ppsw_base::{Clock as _, Envelope, MessageId, NodeId, PartitionId, Reason, Recipient, UnixMs};
+use ppsw_base::{
+    ApplicationMail, Clock as _, Envelope, EventKind, MessageId, NodeId, PartitionId, Reason,
+    Recipient, UnixMs,
+};
 use ppsw_spool::{
     group::ProposeError,
     log::LogError,
     queue::{
-        AddressOutcome, AddressStatus, AttemptOutcome, Created, Partition, QueuedMessage,
-        RecipientEntry, RecordError, Turn,
+        AddressOutcome, AddressStatus, Announcement, AttemptOutcome, Created, Partition,
+        QueuedMessage, RecipientEntry, RecordError, Turn,
     },
 };
 use rand::RngExt as _;
@@ -68,6 +71,14 @@ impl Reply {
         matches!(self, Self::Taken | Self::Refused)
     }
 
+    fn event_kind(self) -> EventKind {
+        match self {
+            Self::Taken => EventKind::Delivered,
+            Self::Refused => EventKind::Bounced,
+            Self::Later(_) | Self::Cut(_) => EventKind::Delayed,
+        }
+    }
+
     /// Converts the reply to the result that the queue records for a recipient.
     fn result_for(self, recipient: u32) -> AddressOutcome {
         let verdict = match self {
@@ -97,6 +108,8 @@ struct AttemptReport {
     replies: Vec<(u32, Reply)>,
     /// Id and text of each bounce.
     bounces: Vec<(String, String)>,
+    /// Id and text of the event for each reply, if an application has sent the message.
+    events: Vec<(String, String)>,
 }
 
 impl AttemptReport {
@@ -111,15 +124,20 @@ impl AttemptReport {
 
     /// Converts this to the form that the queue records. Returns `None` if an id is malformed.
     fn outcome(&self) -> Option<AttemptOutcome> {
+        let bounces = self.bounces.iter().map(|(id, text)| bounce(id, text));
+        let events =
+            self.events.iter().zip(&self.replies).map(|((id, text), (recipient, reply))| {
+                let mut event = bounce(id, text)?;
+                event.envelope.application = Some(Box::new(ApplicationMail::Event(String::new())));
+                event.announces =
+                    Some(Announcement { recipient: *recipient, kind: reply.event_kind() });
+                Some(event)
+            });
         Some(AttemptOutcome {
             message: self.message.parse().ok()?,
             results: self.replies.iter().map(|(number, reply)| reply.result_for(*number)).collect(),
             finished: self.finished(),
-            creates: self
-                .bounces
-                .iter()
-                .map(|(id, text)| bounce(id, text))
-                .collect::<Option<_>>()?,
+            creates: bounces.chain(events).collect::<Option<_>>()?,
             warned: false,
             partial: false,
             obsolete: Vec::new(),
@@ -253,6 +271,7 @@ fn dot(
         message: message.id.to_string(),
         replies: Vec::new(),
         bounces: Vec::new(),
+        events: Vec::new(),
     };
     let added_header = if message.envelope.sender.is_empty() { "" } else { PREPEND };
     let Some(body) = bytes.strip_prefix(added_header.as_bytes()) else {
@@ -270,6 +289,13 @@ fn dot(
                 ledger.bounced(now(), item);
                 Reply::Taken
             }
+            Some(Content::Event(item, kind)) => {
+                ledger.applications(|seen| seen.event(item, kind, message.id));
+                if kind == EventKind::Bounced {
+                    ledger.bounced(now(), item);
+                }
+                Reply::Taken
+            }
             Some(Content::Message(text)) => {
                 let item = Item { message: text, recipient };
                 // Nothing copies ordinary mail, and the cost of a message is counted with it.
@@ -283,7 +309,14 @@ fn dot(
                 Reply::Taken
             }
         };
-        if reply == Reply::Refused
+        if message.envelope.submission().is_some()
+            && let Some(Content::Message(text)) = content
+        {
+            // Unlike ppswd, this also proposes the events that were made before. The queue must drop them.
+            ledger.applications(|seen| seen.message(text, message.id));
+            let event = format!("event {text} {recipient} {}\r\n", reply.event_kind() as u32);
+            report.events.push((process.spool.new_id()?.to_string(), event));
+        } else if reply == Reply::Refused
             && let Some(Content::Message(text)) = content
         {
             let id = process.spool.new_id()?;
@@ -318,6 +351,7 @@ fn sink(process: &Process, item: Item, body: &[u8]) -> Reply {
 pub(super) enum Content {
     Message(u64),
     Bounce(Item),
+    Event(Item, EventKind),
 }
 
 impl Content {
@@ -331,6 +365,13 @@ impl Content {
                 let message = words.next()?.parse().ok()?;
                 let recipient = words.next()?.parse().ok()?;
                 Some(Self::Bounce(Item { message, recipient }))
+            }
+            "event" => {
+                let item = Item {
+                    message: words.next()?.parse().ok()?,
+                    recipient: words.next()?.parse().ok()?,
+                };
+                Some(Self::Event(item, EventKind::read(words.next()?.parse().ok()?)?))
             }
             _ => None,
         }

@@ -10,6 +10,7 @@ use std::{
 
 use ppsw_base::{MessageId, NodeId, PartitionId};
 
+use super::applications::Seen;
 use crate::{
     checker::{Answer, BodyHash, Delivery, Fault, Findings, History, Item},
     traffic::cases::{Case, Plan},
@@ -30,6 +31,9 @@ pub(crate) struct Ledger {
 struct Inner {
     history: History,
     messages: u64,
+    applications: Seen,
+    /// The requests of applications that have been confirmed.
+    confirmed: BTreeSet<u64>,
     /// Recipients whose outcome is in the log. No node may deliver to them again.
     recorded: BTreeSet<(MessageId, u32)>,
     /// The leader of the highest term that was seen, by partition.
@@ -79,6 +83,17 @@ impl Ledger {
     /// Notes what must come of a message with a case, and returns its items.
     pub(crate) fn offer_case(&self, plan: &Plan, message: u64, body: &[u8]) -> Vec<Item> {
         plan.offer(&mut self.lock().history, message, body)
+    }
+
+    pub(super) fn applications<T>(&self, does: impl FnOnce(&mut Seen) -> T) -> T {
+        does(&mut self.lock().applications)
+    }
+
+    /// Counts the confirmation of a request, and returns whether it is the first.
+    pub(super) fn confirm_request(&self, request: u64, was_known: bool) -> bool {
+        let mut inner = self.lock();
+        inner.history.count(if was_known { "repeated request" } else { "request with a key" });
+        inner.confirmed.insert(request)
     }
 
     /// Counts an acknowledged message.
@@ -220,6 +235,7 @@ impl Ledger {
         let mut verdict = inner.history.check();
         let mut violations = inner.violations.clone();
         violations.append(&mut verdict.violations);
+        violations.extend(inner.applications.violations().into_iter().take(VIOLATIONS_MAX));
         verdict.violations = violations;
         verdict
     }

@@ -2,6 +2,7 @@
 //! in memory. They run the real log, groups and queue of `spool`. The seed determines everything
 //! that happens. See docs/internals/testing.md.
 
+mod applications;
 mod client;
 mod cluster;
 mod damage;

@@ -23,7 +23,7 @@ use rand::RngExt as _;
 use tokio::time::sleep;
 
 use super::{
-    client, deliverer,
+    applications, client, deliverer,
     network::{self, RAFT_PORT, SimulatedDialer},
     salvage, staff, voters,
     world::{Command, Failure, Life, Machine, Process, SimClock, World, now},
@@ -107,6 +107,8 @@ async fn live(world: &World, node: NodeId) -> Result<String, LogError> {
     tokio::spawn(voters::tend(process.clone()));
     if world.has_cases {
         tokio::spawn(staff::run(process.clone()));
+        tokio::spawn(applications::serve(process.clone()));
+        tokio::spawn(applications::run(process.clone()));
     }
     if let Some(salvage) = world.salvage.clone() {
         tokio::spawn(salvage::import(process.clone(), salvage));

@@ -162,7 +162,7 @@ fn items(salvage: &Arc<Salvage>, salvaged: &Salvaged) -> Option<(Vec<u8>, Vec<It
     let body = chunks.ok()?.concat();
     let open = (0..).zip(&salvaged.message.recipients).filter(|(_, attempt)| attempt.is_open());
     let items = match Content::parse(&body)? {
-        Content::Bounce(item) => vec![item],
+        Content::Bounce(item) | Content::Event(item, _) => vec![item],
         Content::Message(message) => {
             open.map(|(recipient, _)| Item { message, recipient }).collect()
         }
@@ -270,7 +270,7 @@ pub(crate) async fn import(process: Process, salvage: Arc<Salvage>) {
             };
             let added = loop {
                 sleep(Duration::from_millis(2)).await;
-                let Ok(mut writer) = process.spool.begin_in(INTO) else { continue };
+                let Ok(mut writer) = process.spool.begin_in(INTO, None) else { continue };
                 if writer.write(&body).await.is_err() {
                     continue;
                 }

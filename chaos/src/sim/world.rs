@@ -95,7 +95,7 @@ pub(crate) struct World {
     pub(crate) calm: Arc<AtomicBool>,
     /// Whether sinks accept everything from the beginning.
     pub(crate) sinks_accept: bool,
-    /// Whether clients also send posts to lists, and mail that is held.
+    /// Whether clients also send posts to lists, mail that is held, and requests with keys.
     pub(crate) has_cases: bool,
     /// Whether a log gets damaged. Such a run is short, so its waits are short too.
     pub(crate) has_damage: bool,

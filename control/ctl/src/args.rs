@@ -9,6 +9,7 @@ use ppsw_interface::Pattern;
 
 use crate::age;
 
+mod application;
 mod backup;
 mod balancer;
 mod certificates;
@@ -28,6 +29,7 @@ mod tables;
 mod trace;
 mod user;
 
+pub(crate) use application::{ApplicationCommand, ApplicationSettings};
 pub(crate) use backup::{BackupFile, Restore};
 pub(crate) use balancer::{BalancerCommand, BalancerTest, SetBalancer};
 pub(crate) use certificates::{CertificateOrder, CertificatesCommand, Challenge};
@@ -224,6 +226,12 @@ pub(crate) enum Command {
     User {
         #[command(subcommand)]
         command: UserCommand,
+    },
+    /// Manage the applications that send mail by HTTP or SMTP, and their webhooks.
+    #[command(alias = "applications")]
+    Application {
+        #[command(subcommand)]
+        command: ApplicationCommand,
     },
     /// Show what clients have sent, and their reputation, or forget it.
     #[command(

@@ -31,6 +31,7 @@ macro_rules! note {
 
 mod address;
 mod age;
+mod application;
 mod args;
 mod backup;
 mod balancer;
@@ -348,6 +349,10 @@ async fn run(args: Args) -> Result<ExitCode, Failure> {
         Command::User { command } => {
             let mut admin = target.connect().await?;
             user::run(&mut admin, command, json).await?;
+        }
+        Command::Application { command } => {
+            let mut admin = target.connect().await?;
+            application::run(&mut admin, command, json).await?;
         }
         Command::Destination { command } => {
             let mut admin = target.connect().await?;

@@ -5,9 +5,9 @@ use std::{io, net::SocketAddr, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use ppsw_base::{NodeId, PartitionId};
+use ppsw_base::{Envelope, FirstUse, NodeId, PartitionId, RequestKey};
 use ppsw_proto::control::{self as pb, miss_reply::Freshness};
-use ppsw_spool::queue::AttemptOutcome;
+use ppsw_spool::queue::{AttemptOutcome, Keyed, MessageWriter};
 use tokio::{io::DuplexStream, sync::mpsc};
 use zeroize::Zeroizing;
 
@@ -121,6 +121,35 @@ pub trait Forward: Send + Sync + 'static {
     ) -> Result<pb::ProgramEnd, String> {
         Err(format!("there is no node {node}"))
     }
+}
+
+/// Accepts each message with an idempotency key once, whichever nodes it is given to.
+#[async_trait]
+pub trait KeyedQueue: Send + Sync + 'static {
+    /// Finds the messages that have used the keys of an application, whose record names `partition`.
+    async fn find_keys(
+        &self,
+        partition: PartitionId,
+        hashes: &[u128],
+    ) -> Result<FoundKeys, ClusterError>;
+    /// Commits the content of `writer` in the partition that [`Self::find_keys`] has returned. After
+    /// an error, the message may have been accepted all the same.
+    async fn accept_once(
+        &self,
+        partition: PartitionId,
+        writer: MessageWriter,
+        envelope: Envelope,
+        key: RequestKey,
+    ) -> Result<Keyed, ClusterError>;
+}
+
+/// The state of an application's keys.
+#[derive(Debug)]
+pub struct FoundKeys {
+    /// The partition that takes its new keys.
+    pub partition: PartitionId,
+    /// The first use of each key, in the order of the question.
+    pub uses: Vec<Option<FirstUse>>,
 }
 
 /// The other nodes, as a resolver sees them.

@@ -22,7 +22,8 @@ pub mod traffic;
 
 pub use action::{QueueAction, Verb};
 pub use cluster::{
-    Cluster, ClusterError, Forward, Lenders, Member, Peers, RefreshToken, SharedGrants,
+    Cluster, ClusterError, Forward, FoundKeys, KeyedQueue, Lenders, Member, Peers, RefreshToken,
+    SharedGrants,
 };
 pub use filter::{Cause, Pattern};
 pub use locks::{Locks, lock_text};

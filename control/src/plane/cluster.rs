@@ -6,17 +6,19 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::BoxStream};
 use ppsw_base::{
-    MutexExt as _, NodeId, PartitionId,
+    Envelope, MutexExt as _, NodeId, PartitionId, RequestKey,
     levels::{BROADCAST_LEVEL, RATES_LEVEL},
 };
-use ppsw_interface::{Cluster, ClusterError, Forward, Lenders, Member, Peers};
+use ppsw_interface::{
+    Cluster, ClusterError, Forward, FoundKeys, KeyedQueue, Lenders, Member, Peers,
+};
 use ppsw_proto::control::{self as pb, miss_reply::Freshness};
-use ppsw_spool::queue::AttemptOutcome;
+use ppsw_spool::queue::{AttemptOutcome, Keyed, MessageWriter};
 use tokio::{io::DuplexStream, sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Plane;
-use crate::{limits, outcome, tunnel, versions::refresh};
+use crate::{keys, limits, outcome, tunnel, versions::refresh};
 
 #[async_trait]
 impl Cluster for Plane {
@@ -150,6 +152,29 @@ impl Forward for Plane {
     ) -> Result<pb::ProgramEnd, String> {
         let ran = tunnel::run_program(&self.context, node, ReceiverStream::new(pieces)).await;
         ran.map_err(|error| error.to_string())
+    }
+}
+
+#[async_trait]
+impl KeyedQueue for Plane {
+    async fn find_keys(
+        &self,
+        partition: PartitionId,
+        hashes: &[u128],
+    ) -> Result<FoundKeys, ClusterError> {
+        let found = keys::find(&self.context, partition, hashes).await;
+        found.map_err(|status| ClusterError(status.message().to_owned()))
+    }
+
+    async fn accept_once(
+        &self,
+        partition: PartitionId,
+        writer: MessageWriter,
+        envelope: Envelope,
+        key: RequestKey,
+    ) -> Result<Keyed, ClusterError> {
+        let accepted = keys::accept(&self.context, partition, writer, envelope, key).await;
+        accepted.map_err(|status| ClusterError(status.message().to_owned()))
     }
 }
 

@@ -38,16 +38,8 @@ pub struct Secrets {
 pub(crate) async fn current(context: &Context) -> Result<Secrets, PlaneError> {
     let state = context.state();
     let has_secrets = state.dkim_keys.values().any(signs) || !state.path_secrets.is_empty();
-    let opened = if !has_secrets {
-        pb::OpenSecretsReply::default()
-    } else if context.identity().ca_key.is_some() {
-        open(context).map_err(|error| PlaneError::Peer(error.to_string()))?
-    } else {
-        let opened = issue::ask(context, |mut client| {
-            async move { client.open_secrets(pb::OpenSecretsRequest {}).await }.boxed()
-        });
-        opened.await.map_err(|status| PlaneError::Peer(status.message().to_owned()))?
-    };
+    let opened =
+        if !has_secrets { pb::OpenSecretsReply::default() } else { open_anywhere(context).await? };
 
     let mut signing_keys = Vec::new();
     for key in opened.dkim_keys {
@@ -60,6 +52,17 @@ pub(crate) async fn current(context: &Context) -> Result<Secrets, PlaneError> {
         path_secrets.push((number, Zeroizing::new(secret.to_vec())));
     }
     Ok(Secrets { signing_keys, path_secrets })
+}
+
+/// Like [`open`], but asks another node if this one lacks the CA's key.
+pub(crate) async fn open_anywhere(context: &Context) -> Result<pb::OpenSecretsReply, PlaneError> {
+    if context.identity().ca_key.is_some() {
+        return open(context).map_err(|error| PlaneError::Peer(error.to_string()));
+    }
+    let opened = issue::ask(context, |mut client| {
+        async move { client.open_secrets(pb::OpenSecretsRequest {}).await }.boxed()
+    });
+    opened.await.map_err(|status| PlaneError::Peer(status.message().to_owned()))
 }
 
 /// Decrypts the secrets that are in use.
@@ -88,7 +91,18 @@ pub(crate) fn open(context: &Context) -> Result<pb::OpenSecretsReply, VaultError
         path_secrets
             .push(pb::OpenPathSecret { number: secret.number, secret: opened.to_vec().into() });
     }
-    Ok(pb::OpenSecretsReply { dkim_keys, path_secrets })
+
+    let mut webhooks = Vec::new();
+    for webhook in state.webhooks.values() {
+        let opened = vault.decrypt(Purpose::Webhook(&webhook.application), &webhook.sealed)?;
+        let application = webhook.application.clone();
+        webhooks.push(pb::Webhook {
+            application,
+            sealed: opened.to_vec().into(),
+            ..<_>::default()
+        });
+    }
+    Ok(pb::OpenSecretsReply { dkim_keys, path_secrets, webhooks })
 }
 
 /// Adds a secret that signs return paths from now on.

@@ -82,6 +82,8 @@ pub(crate) enum Purpose<'a> {
     TlsKey(&'a str),
     /// The keys of the account at this ACME directory.
     AcmeAccount(&'a str),
+    /// The key that signs the events of the application with this name.
+    Webhook(&'a str),
 }
 
 impl Purpose<'_> {
@@ -96,6 +98,7 @@ impl Purpose<'_> {
             Self::RefreshToken(grant) => format!("refresh token\0{grant}"),
             Self::TlsKey(name) => format!("tls key\0{name}"),
             Self::AcmeAccount(directory) => format!("acme account\0{directory}"),
+            Self::Webhook(application) => format!("webhook\0{application}"),
         })
     }
 
@@ -113,6 +116,7 @@ impl Purpose<'_> {
             Self::AcmeAccount(directory) => {
                 format!("the key of the account at {directory} cannot be read: {why}")
             }
+            Self::Webhook(name) => format!("the signing secret of {name} cannot be read: {why}"),
             Self::RefreshToken(_) => format!("a refresh token cannot be read: {why}"),
             Self::Password(domain) => format!(
                 "the password of {domain} cannot be read ({why}): set it again with `ppswctl domains set`"

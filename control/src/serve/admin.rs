@@ -334,6 +334,38 @@ impl Admin for Service {
         Ok(Response::new(pb::RotateSecretReply { secret: Some(secret) }))
     }
 
+    async fn change_application(
+        &self,
+        request: Request<pb::ChangeApplicationRequest>,
+    ) -> Result<Response<pb::ChangeApplicationReply>, Status> {
+        let by = caller_name(&request);
+        Ok(Response::new(self.0.parts.applications.change(by, request.into_inner()).await?))
+    }
+
+    async fn list_applications(
+        &self,
+        _: Request<pb::ListApplicationsRequest>,
+    ) -> Result<Response<pb::ListApplicationsReply>, Status> {
+        let applications = self.0.parts.applications.list()?;
+        Ok(Response::new(pb::ListApplicationsReply { applications }))
+    }
+
+    async fn list_suppressions(
+        &self,
+        request: Request<pb::ListSuppressionsRequest>,
+    ) -> Result<Response<pb::ListSuppressionsReply>, Status> {
+        Ok(Response::new(self.0.parts.applications.list_suppressions(request.into_inner()).await?))
+    }
+
+    async fn edit_suppressions(
+        &self,
+        request: Request<pb::EditSuppressionsRequest>,
+    ) -> Result<Response<pb::EditSuppressionsReply>, Status> {
+        let by = caller_name(&request);
+        let applications = &self.0.parts.applications;
+        Ok(Response::new(applications.edit_suppressions(by, request.into_inner()).await?))
+    }
+
     async fn configure_balancer(
         &self,
         request: Request<pb::SetBalancer>,

@@ -452,6 +452,20 @@ impl Node for Service {
         let head = import::head(&mut chunks).await?;
         import::here(&self.0, head, chunks).await.map(Response::new)
     }
+
+    async fn find_keys(
+        &self,
+        request: Request<pb::FindKeysRequest>,
+    ) -> Result<Response<pb::FindKeysReply>, Status> {
+        crate::keys::find_here(&self.0, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn accept_keyed(
+        &self,
+        request: Request<Streaming<pb::KeyedPiece>>,
+    ) -> Result<Response<pb::KeyUse>, Status> {
+        crate::keys::accept_here(&self.0, request.into_inner()).await.map(Response::new)
+    }
 }
 
 /// Returns the node number in the caller's certificate.

@@ -68,6 +68,10 @@ impl Operator {
         self.context.parts.traffic.summary(pb::traffic_request::Period::Day).recent_users
     }
 
+    pub fn applications(&self) -> Result<Vec<pb::ApplicationInfo>, HookError> {
+        self.context.parts.applications.list()
+    }
+
     /// Returns the groups of the matching messages, and the messages that the request lists.
     pub async fn browse(
         &self,

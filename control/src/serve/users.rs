@@ -53,7 +53,9 @@ pub(crate) async fn lock(
     let since_ms = context.now().0;
     let until_ms = if duration_ms == 0 { 0 } else { since_ms.saturating_add(duration_ms) };
     tracing::info!(user, by, reason, "user locked");
-    let stranger = is_missing_from_passwords(context, &user);
+    let applications = context.parts.applications.list().unwrap_or_default();
+    let is_application = applications.iter().any(|it| it.name == canonical_user(&user));
+    let stranger = !is_application && is_missing_from_passwords(context, &user);
     let lock = pb::UserLock { user, by, reason, since_ms, until_ms };
     let command = pb::LockUser { lock: Some(lock.clone()) };
     context.command_and_wait(Change::LockUser(command)).await?;

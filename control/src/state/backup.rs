@@ -15,6 +15,7 @@ impl State {
         pb::StoredSecrets {
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
+            webhooks: self.webhooks.values().cloned().collect(),
             grants: self.grants_for_backup(),
             certificates: self.certificates.values().cloned().collect(),
             https_domains: self
@@ -70,6 +71,7 @@ impl State {
             self.path_secrets = Arc::new(secrets.path_secrets);
         }
         self.restore_grants(secrets.grants);
+        self.webhooks = super::webhooks::from_proto(secrets.webhooks);
 
         // A fetch of aliases names the revision of the domain's settings that it began with. A new
         // revision ensures that the results of fetches that are running now are refused.

@@ -43,6 +43,7 @@ mod standing;
 mod survival;
 pub(crate) mod unknown;
 pub(crate) mod versions;
+mod webhooks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -132,6 +133,8 @@ pub struct State {
     pub dkim_keys: Arc<dkim::DkimKeys>,
     /// Secrets that mark return paths, the oldest first.
     pub path_secrets: Arc<Vec<pb::PathSecret>>,
+    /// The webhooks of applications, by name.
+    pub webhooks: Arc<webhooks::Webhooks>,
     /// OAuth grants with their refresh tokens, by id.
     pub(crate) grants: Arc<grants::Grants>,
     /// TLS certificates that all nodes present to clients.
@@ -301,6 +304,7 @@ impl State {
             Some(Change::StartDkimKey(start)) => self.start_dkim_key(start),
             Some(Change::RemoveDkimKeys(remove)) => self.remove_dkim_keys(&remove),
             Some(Change::AddPathSecret(add)) => self.add_path_secret(add),
+            Some(Change::SetWebhook(webhook)) => self.set_webhook(webhook),
             Some(Change::PutCertificate(put)) => return self.put_certificate(put),
             Some(Change::ClaimGrant(claim)) => return self.claim_grant(claim),
             Some(Change::ReleaseGrant(release)) => self.release_grant(release),
@@ -349,6 +353,7 @@ impl State {
             locks: self.locks.to_proto(),
             dkim_keys: self.dkim_keys.values().cloned().collect(),
             path_secrets: self.path_secrets.to_vec(),
+            webhooks: self.webhooks.values().cloned().collect(),
             grants: self.grants.values().cloned().collect(),
             certificates: self.certificates.values().cloned().collect(),
             balancer: self.balancer.as_deref().cloned(),
@@ -396,6 +401,7 @@ impl State {
             locks: Locks::new(state.locks),
             dkim_keys: dkim::from_proto(state.dkim_keys),
             path_secrets: Arc::new(state.path_secrets),
+            webhooks: webhooks::from_proto(state.webhooks),
             grants: Arc::new(state.grants.into_iter().map(|g| (g.id.clone(), g)).collect()),
             certificates: certificates::from_proto(state.certificates),
             balancer: state.balancer.map(Arc::new),

@@ -156,6 +156,10 @@ pub(crate) enum Refusal {
     ConcurrentPathSecret(u32),
     #[error("expected at most {max} secrets in 30 days: bounces to the older ones would be lost")]
     TooManyPathSecrets { max: usize },
+    #[error(
+        "the URLs and CA files of all webhooks may have {max} bytes: move a common CA to `https_ca_file`"
+    )]
+    WebhooksTooLarge { max: usize },
 
     // Domains whose aliases are fetched.
     #[error("the URL, password or CA file is too long")]

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use ppsw_base::{
     Review,
-    levels::{ACME_LEVEL, BACKUP_LEVEL, SHORT_RSA_LEVEL},
+    levels::{ACME_LEVEL, APPLICATIONS_LEVEL, BACKUP_LEVEL, SHORT_RSA_LEVEL},
 };
 use ppsw_interface::dkim::short_rsa_bits;
 use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, command::Change};
@@ -160,6 +160,9 @@ fn convert_secrets(
     for domain in &mut secrets.https_domains {
         fields.push((Purpose::Password(&domain.domain), &mut domain.sealed_password));
     }
+    for webhook in &mut secrets.webhooks {
+        fields.push((Purpose::Webhook(&webhook.application), &mut webhook.sealed));
+    }
     for grant in &mut secrets.grants {
         fields.push((Purpose::RefreshToken(&grant.id), &mut grant.sealed));
     }
@@ -250,6 +253,9 @@ fn needed_level(secrets: &pb::StoredSecrets) -> u32 {
     }
     if secrets.certificates.iter().any(needs_acme_level) {
         level = level.max(ACME_LEVEL);
+    }
+    if !secrets.webhooks.is_empty() {
+        level = level.max(APPLICATIONS_LEVEL);
     }
     level
 }

@@ -167,7 +167,8 @@ impl Assessment {
         let mut sample = Sample::begin();
         for partition in partitions {
             self.impact.partitions.push(partition.id());
-            for message in partition.messages() {
+            // Events do not pass the routers.
+            for message in partition.messages().filter(|it| it.envelope.event_for().is_none()) {
                 let unfinished = std::iter::zip(0_u32.., &message.recipients)
                     .filter(|(_, state)| state.is_open());
                 let mut unfinished = unfinished.map(|(number, _)| number);

@@ -10,6 +10,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use metrics_exporter_prometheus::PrometheusHandle;
+use ppsw_applications::Applications;
 use ppsw_base::SystemClock;
 use ppsw_client::{
     callout::CalloutClient,
@@ -45,7 +46,7 @@ use ppsw_observe::{
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients, tokens::TokenKeys};
 use ppsw_proto::control as pb;
 use ppsw_sign_and_verify::sign;
-use ppsw_smtp::{Activity, Certificates, FrontEnd};
+use ppsw_smtp::{Activity, Certificates, ClusterIntake, FrontEnd};
 use ppsw_soft_state::{
     broadcast::{Broadcast, Topic},
     cache::{Persistent, StateCache},
@@ -190,13 +191,26 @@ impl Node<'_> {
             self.start_outgoing(certificates.clone(), has_certificates.clone(), tasks)?;
         let (keys, page_keys) = self.follow_keys(tasks);
         let front = self.front_end(&outgoing, &keys, certificates, Arc::clone(&load));
-        let deliverer = self.start_deliverer(&outgoing, &keys, &load, front.activity.flow.clone());
+        let applications = Applications::new(
+            self.plane.clone(),
+            front.clone(),
+            self.configuration.clone(),
+            &outgoing.web,
+        );
+        let flow = front.activity.flow.clone();
+        let deliverer = self.start_deliverer(&outgoing, &keys, &load, flow, &applications);
         let rate_file = self.open_rate_file(&front, tasks);
         let traffic = Arc::new(self.traffic());
         let (cache, broadcast) =
             self.start_state_sharing(&front, &deliverer, &outgoing, &traffic, tasks);
-        let pages =
-            self.start_lists_and_pages(&front, keys, page_keys, outgoing.web.clone(), tasks)?;
+        let pages = self.start_lists_and_pages(
+            &front,
+            keys,
+            page_keys,
+            outgoing.web.clone(),
+            &applications,
+            tasks,
+        )?;
         let explainer =
             Explainer::new(front.clone(), self.configuration.clone(), Some(outgoing.sts.clone()));
 
@@ -225,6 +239,7 @@ impl Node<'_> {
             traffic: traffic.clone(),
             domains: Arc::new(domains),
             dns_checks: Arc::new(dns_checker),
+            applications: Arc::new(applications),
         });
 
         // The node goes into service now, so its start does not count as an outage of the spool.
@@ -310,6 +325,7 @@ impl Node<'_> {
         keys: &sign::Keys,
         load: &Arc<Load>,
         flow: FlowRecords,
+        applications: &Applications,
     ) -> Deliverer {
         let Self { config, hooks, plane, .. } = *self;
         let own_addresses = Addresses::of(config);
@@ -363,6 +379,7 @@ impl Node<'_> {
             oauth_tokens: outgoing.tokens.clone(),
             tracer: hooks.tracer.clone(),
             list_processor: Arc::new(hooks.lists.clone()),
+            applications: Arc::new(applications.clone()),
         };
         Deliverer::start(deps, hooks.suspects.clone())
     }
@@ -398,7 +415,10 @@ impl Node<'_> {
             },
             keys: keys.clone(),
             filters: Filters::new(self.dialer.clone()).with_tasks(contain::inherit),
-            intake: Arc::new(plane.spool()),
+            intake: Arc::new(ClusterIntake {
+                spool: plane.spool(),
+                keyed: Arc::new(plane.clone()),
+            }),
             events: Arc::new(self.log.clone()),
             certificates,
             lock_user: {
@@ -633,6 +653,7 @@ impl Node<'_> {
         keys: sign::Keys,
         page_keys: TokenKeys,
         web: HttpsFetcher,
+        applications: &Applications,
         tasks: &mut Tasks,
     ) -> Result<pages::Pages, Failure> {
         let deps = pages::WebDeps {
@@ -643,6 +664,7 @@ impl Node<'_> {
             keys: page_keys,
             web: web.for_services(),
             lists: self.hooks.lists.clone(),
+            applications: applications.clone(),
             own_mail: self.own_mail(),
         };
         let configuration = self.configuration.clone();

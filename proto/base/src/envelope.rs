@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::{Owner, Provenance, UnixMs};
+use crate::{ApplicationMail, Owner, Provenance, Submission, UnixMs};
 
 /// Origin of a message, for `Received`, logs and policy at delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,9 +69,29 @@ pub struct Envelope {
     pub replaced: Vec<Recipient>,
     /// The label that rules have put on the message for the routers; empty if none.
     pub label: String,
+    /// It is boxed, so that other mail does not pay for its size.
+    pub application: Option<Box<ApplicationMail>>,
 }
 
 impl Envelope {
+    /// Returns the facts for events, if an application has sent the message.
+    #[must_use]
+    pub fn submission(&self) -> Option<&Submission> {
+        match self.application.as_deref()? {
+            ApplicationMail::Sent(submission) => Some(submission),
+            ApplicationMail::Event(_) => None,
+        }
+    }
+
+    /// Returns the name of the application, if the message is an event for one.
+    #[must_use]
+    pub fn event_for(&self) -> Option<&str> {
+        match self.application.as_deref()? {
+            ApplicationMail::Sent(_) => None,
+            ApplicationMail::Event(application) => Some(application),
+        }
+    }
+
     /// Records in `notice`, the envelope of a report about this message, that it is meant for the
     /// person who has sent it, and not for a later owner of their address.
     pub fn address_to_sender(&self, notice: &mut Self) {

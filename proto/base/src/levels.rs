@@ -114,3 +114,5 @@ pub const MEMBERS_LEVEL: u32 = 10;
 pub const PUSHER_LEVEL: u32 = 10;
 /// Requests to the leader to run table sources.
 pub const REFRESH_LEVEL: u32 = 10;
+/// Applications, with their events, idempotency keys and the secrets of their webhooks.
+pub const APPLICATIONS_LEVEL: u32 = 10;

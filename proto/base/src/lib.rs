@@ -4,6 +4,7 @@
 //!
 //! A change here rebuilds everything, so this crate holds only what several others need.
 
+mod application;
 pub mod ascii;
 mod cache;
 mod clock;
@@ -21,6 +22,9 @@ mod status;
 mod sync;
 pub mod units;
 
+pub use application::{
+    ApplicationMail, EventKind, FirstUse, RequestKey, Submission, webhook_domain,
+};
 pub use cache::{Cache, lru_cache};
 pub use clock::{Clock, SystemClock, UnixMs};
 pub use envelope::{Envelope, Expansion, Origin, Quarantine, Recipient, Ret, TlsDemand};

@@ -24,6 +24,9 @@ impl Status {
     pub const BAD_SYNTAX: Self = Self::new(5, 1, 3);
     /// The sender is not a valid address.
     pub const BAD_SENDER: Self = Self::new(5, 1, 7);
+    /// The application that has sent the message may not write to this address. No RFC has a code for
+    /// that, and no router or server of ours gives this one for another reason.
+    pub const SUPPRESSED: Self = Self::new(5, 1, 99);
     /// The address has passed to another person since the message was accepted.
     pub const OWNER_CHANGED: Self = Self::new(4, 2, 1);
     /// A mailing list cannot be expanded.

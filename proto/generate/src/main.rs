@@ -36,6 +36,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         // Message bodies share the buffer that they were read into.
         .bytes(".")
+        // Other mail must not pay for its size.
+        .boxed(".ppsw.queue.v1.Envelope.application")
         // These messages hold secrets. proto/src/lib.rs implements `Debug` without the secrets.
         .skip_debug([
             "ppsw.control.v1.SetHttpsRequest",
@@ -47,6 +49,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             "ppsw.control.v1.CloseGrantRequest",
             "ppsw.control.v1.SetCertificateRequest",
             "ppsw.control.v1.OrderCertificateRequest",
+            "ppsw.control.v1.Webhook",
+            "ppsw.control.v1.ChangeApplicationReply",
         ])
         .client_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
         .server_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)

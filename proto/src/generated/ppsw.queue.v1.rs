@@ -7,7 +7,7 @@ pub struct SpoolEntry {
     pub version: u32,
     #[prost(
         oneof = "spool_entry::Kind",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 20"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20"
     )]
     pub kind: ::core::option::Option<spool_entry::Kind>,
 }
@@ -43,6 +43,8 @@ pub mod spool_entry {
         Wake(super::Wake),
         #[prost(message, tag = "15")]
         Members(super::Members),
+        #[prost(message, tag = "16")]
+        CloseKeys(super::CloseKeys),
         #[prost(message, tag = "20")]
         Import(super::Import),
     }
@@ -84,6 +86,9 @@ pub struct Accept {
     /// Length of the body; checked against the chunks.
     #[prost(uint64, tag = "5")]
     pub body_bytes: u64,
+    /// The entry is refused if the partition knows this key. From version 7 on.
+    #[prost(message, optional, tag = "6")]
+    pub key: ::core::option::Option<RequestKey>,
     #[prost(oneof = "accept::Body", tags = "3, 4")]
     pub body: ::core::option::Option<accept::Body>,
 }
@@ -99,6 +104,24 @@ pub mod accept {
         Chunks(u32),
     }
 }
+/// An idempotency key of an application.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestKey {
+    /// The two halves of the hash of the application and its key.
+    #[prost(fixed64, tag = "1")]
+    pub hash_high: u64,
+    #[prost(fixed64, tag = "2")]
+    pub hash_low: u64,
+    /// The hash of the request.
+    #[prost(fixed64, tag = "3")]
+    pub digest: u64,
+    /// The time of the leader, which expires older keys: seconds since 1970.
+    #[prost(uint64, tag = "4")]
+    pub at_seconds: u64,
+}
+/// The partition takes no further keys, because another one has taken its place. From version 7 on.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CloseKeys {}
 /// A message is given up by its receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Abort {
@@ -311,6 +334,18 @@ pub struct Created {
     /// The message is not created if the outcome only repeats what is recorded already. From version 5 on.
     #[prost(bool, tag = "6")]
     pub once: bool,
+    /// The message is an event, and is not created if the queue has made the same one before. From version 7 on.
+    #[prost(message, optional, tag = "7")]
+    pub announces: ::core::option::Option<Announcement>,
+}
+/// What an event says about a recipient of the message that creates it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Announcement {
+    #[prost(uint32, tag = "1")]
+    pub recipient: u32,
+    /// The number of an EventKind in proto/base.
+    #[prost(uint32, tag = "2")]
+    pub kind: u32,
 }
 /// A recipient, or one of the addresses that it leads to, becomes others, once and for all.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -586,6 +621,38 @@ pub struct Envelope {
     /// The label that rules have put on the message, or empty. Routers can test it from feature level 9 on.
     #[prost(string, tag = "20")]
     pub label: ::prost::alloc::string::String,
+    /// From feature level 10 on.
+    #[prost(message, optional, boxed, tag = "21")]
+    pub application: ::core::option::Option<::prost::alloc::boxed::Box<ApplicationMail>>,
+}
+/// What a message has to do with an application.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ApplicationMail {
+    #[prost(string, tag = "1")]
+    pub application: ::prost::alloc::string::String,
+    /// The id that the application was told. It is absent if the message is an event for the application.
+    #[prost(message, optional, tag = "2")]
+    pub email_id: ::core::option::Option<MessageId>,
+    #[prost(bool, tag = "3")]
+    pub wants_events: bool,
+    #[prost(string, tag = "4")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "6")]
+    pub tags: ::prost::alloc::vec::Vec<NamedValue>,
+    #[prost(message, repeated, tag = "7")]
+    pub headers: ::prost::alloc::vec::Vec<NamedValue>,
+    /// The recipients that the policy has added.
+    #[prost(string, repeated, tag = "8")]
+    pub unnamed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedValue {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 /// The facts about who sent a message.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -791,6 +858,9 @@ pub struct Attempt {
     /// An operator holds all its addresses. From version 7 on.
     #[prost(bool, tag = "13")]
     pub held: bool,
+    /// One bit for each kind of Announcement that was made about it. From feature level 10 on.
+    #[prost(uint32, tag = "14")]
+    pub announced: u32,
 }
 /// Until when, and why, one of a recipient's addresses waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -813,7 +883,7 @@ pub struct Wait {
 /// State of a checkpoint of a partition: no message, only what keeps ids unique when the log before it is gone.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckpointState {
-    /// 1; 2 with imports.
+    /// 1; 2 with imports; 3 with keys.
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// The highest id of each node.
@@ -822,6 +892,36 @@ pub struct CheckpointState {
     /// Messages that were imported.
     #[prost(message, repeated, tag = "30")]
     pub imports: ::prost::alloc::vec::Vec<Imported>,
+    #[prost(message, optional, tag = "31")]
+    pub keys: ::core::option::Option<KnownKeys>,
+}
+/// The idempotency keys of a partition, in the order of the log. The lists have the same length.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownKeys {
+    #[prost(fixed64, repeated, tag = "1")]
+    pub hashes_high: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub hashes_low: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub digests: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub at_seconds: ::prost::alloc::vec::Vec<u64>,
+    /// The parts of the ids of their messages.
+    #[prost(uint64, repeated, tag = "5")]
+    pub seconds: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, repeated, tag = "6")]
+    pub counters: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, repeated, tag = "7")]
+    pub nodes: ::prost::alloc::vec::Vec<u32>,
+    /// The indexes of their entries. This list and the next are left out in a checkpoint of the group.
+    #[prost(uint64, repeated, tag = "8")]
+    pub indexes: ::prost::alloc::vec::Vec<u64>,
+    /// For the first keys only: the index of the entry that has expired each.
+    #[prost(uint64, repeated, tag = "9")]
+    pub expired_by: ::prost::alloc::vec::Vec<u64>,
+    /// The index of the first CloseKeys.
+    #[prost(uint64, optional, tag = "10")]
+    pub closed_at: ::core::option::Option<u64>,
 }
 /// Messages that were imported one after the other, from one cluster and on one day. The lists have the same length.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -894,6 +994,11 @@ pub struct IndexState {
     /// The imports are those of the round before.
     #[prost(bool, tag = "31")]
     pub same_imports: bool,
+    #[prost(message, optional, tag = "32")]
+    pub keys: ::core::option::Option<KnownKeys>,
+    /// If this is set, `keys` lists only the new ones. They follow those of the round before, of which so many are gone.
+    #[prost(uint64, optional, tag = "33")]
+    pub keys_forgotten: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Upload {

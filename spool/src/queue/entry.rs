@@ -28,11 +28,13 @@ use convert::{
     write_expand, write_final_address, write_quarantine,
 };
 pub(super) use error::FormatError;
-use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, UnixMs};
+use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, RequestKey, UnixMs};
 use ppsw_proto::queue::{self as pb, spool_entry::Kind};
 use prost::Message as _;
 
 use super::{
+    imports::Imports,
+    keys::{Keys, join_hash, split_hash},
     members::{MemberChange, Selected},
     message::{
         AttemptOutcome, Created, CreatedBody, Expand, FormerId, MessageState, QueuedMessage,
@@ -47,6 +49,9 @@ pub(super) const VERSION: u32 = 7;
 /// Version of entries that change single members, or contain a held one. Older programs would
 /// deliver to it.
 pub const MEMBERS_VERSION: u32 = 7;
+
+/// Version of entries with an idempotency key or an event. Older programs would accept a repetition.
+const APPLICATIONS_VERSION: u32 = 7;
 
 /// Version of `Wake` entries, and of outcomes that schedule each address behind an alias
 /// separately. Older programs would compute other due times.
@@ -70,7 +75,10 @@ const EXPANSION_VERSION: u32 = 2;
 const FIRST_VERSION: u32 = 1;
 
 /// Version of a checkpoint's state with imports. Older programs must not continue without them.
-const CHECKPOINT_VERSION: u32 = 2;
+const IMPORTS_CHECKPOINT_VERSION: u32 = 2;
+
+/// Version of a checkpoint's state with idempotency keys, which is the highest.
+const CHECKPOINT_VERSION: u32 = 3;
 
 /// A decoded entry. It contains only the length of a body: the bytes stay in the log.
 #[derive(Clone, Debug)]
@@ -79,8 +87,10 @@ pub(super) enum Change {
     Chunk { id: MessageId, number: u32, bytes: u64 },
     /// A part of the recipients of a `Carry` that is too long for one entry.
     RecordChunk { id: MessageId, number: u32, data: Bytes },
-    /// Adds a message to the queue.
-    Accept { id: MessageId, envelope: Envelope, body: NewBody },
+    /// Adds a message to the queue, unless it has a key that is known at that time.
+    Accept { id: MessageId, envelope: Envelope, body: NewBody, key: Option<(RequestKey, UnixMs)> },
+    /// Refuses all further messages with a key.
+    CloseKeys,
     /// Discards the pending chunks of a message and, unless `upload_only`, the untried message.
     Abort { id: MessageId, upload_only: bool },
     /// The results of a delivery attempt.
@@ -219,8 +229,10 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
                 pb::accept::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
                 pb::accept::Body::Chunks(count) => NewBody::Chunks { count, bytes: e.body_bytes },
             };
-            Change::Accept { id: read_id(e.message)?, envelope: read_envelope(e.envelope)?, body }
+            let envelope = read_envelope(e.envelope)?;
+            Change::Accept { id: read_id(e.message)?, envelope, body, key: e.key.map(read_key) }
         }
+        Kind::CloseKeys(_) => Change::CloseKeys,
         Kind::Abort(e) => Change::Abort { id: read_id(e.message)?, upload_only: e.upload_only },
         Kind::Outcome(e) => Change::Outcome(read_outcome(e)?),
         Kind::Expand(e) => Change::Expand(read_expand(e)?),
@@ -249,6 +261,11 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
             Change::Begin { ids: ids.collect::<Result<_, _>>()? }
         }
     })
+}
+
+fn read_key(key: pb::RequestKey) -> (RequestKey, UnixMs) {
+    let hash = join_hash(key.hash_high, key.hash_low);
+    (RequestKey { hash, digest: key.digest }, UnixMs(key.at_seconds.saturating_mul(1000)))
 }
 
 fn read_members(members: pb::Members) -> Result<Change, FormatError> {
@@ -384,6 +401,20 @@ pub(super) fn record_chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
 }
 
 pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Bytes {
+    accept_with_key(id, envelope, body, None)
+}
+
+/// Encodes an `Accept`. A key comes with the time of the leader.
+pub(super) fn accept_with_key(
+    id: MessageId,
+    envelope: Envelope,
+    body: BodyBytes,
+    key: Option<(RequestKey, UnixMs)>,
+) -> Bytes {
+    let key = key.map(|(RequestKey { hash, digest }, at)| {
+        let (hash_high, hash_low) = split_hash(hash);
+        pb::RequestKey { hash_high, hash_low, digest, at_seconds: at.0 / 1000 }
+    });
     let (body_bytes, body) = match body {
         BodyBytes::Inline(data) => (data.len() as u64, pb::accept::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::accept::Body::Chunks(count)),
@@ -393,7 +424,26 @@ pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Byte
         envelope: Some(write_envelope(envelope)),
         body: Some(body),
         body_bytes,
+        key,
     }))
+}
+
+pub(super) fn close_keys() -> Bytes {
+    encode(Kind::CloseKeys(pb::CloseKeys {}))
+}
+
+/// Encodes an envelope as the log does, for a message that is passed to another node.
+pub fn encode_envelope(envelope: Envelope) -> Bytes {
+    write_envelope(envelope).encode_to_vec().into()
+}
+
+/// Reverses [`encode_envelope`].
+///
+/// # Errors
+/// The reason why the bytes are invalid.
+pub fn decode_envelope(bytes: Bytes) -> Result<Envelope, String> {
+    let stored = pb::Envelope::decode(bytes).map_err(|error| error.to_string())?;
+    read_envelope(Some(stored)).map_err(|error| error.to_string())
 }
 
 pub(super) fn abort(id: MessageId, upload_only: bool) -> Bytes {
@@ -593,25 +643,32 @@ pub(super) fn begin(ids: &[MessageId]) -> Bytes {
     encode(Kind::Begin(pb::Begin { messages }))
 }
 
-/// State of a checkpoint: the highest id of each node, and the imported messages.
+/// The state of a checkpoint: what a partition remembers of the entries that are gone.
+#[derive(Debug, Default)]
+pub(super) struct Remembered {
+    /// The highest id of each node.
+    pub(super) highest: Vec<MessageId>,
+    pub(super) imports: Imports,
+    pub(super) keys: Keys,
+}
+
+/// Encodes the parts of [`Remembered`].
 pub(super) fn checkpoint_state(
     highest: impl Iterator<Item = MessageId>,
     imports: Vec<pb::Imported>,
+    keys: Option<pb::KnownKeys>,
 ) -> Bytes {
     let highest = highest.map(write_id).collect();
-    let version = if imports.is_empty() { FIRST_VERSION } else { CHECKPOINT_VERSION };
-    pb::CheckpointState { version, highest, imports }.encode_to_vec().into()
+    let version = match keys {
+        Some(_) => CHECKPOINT_VERSION,
+        None if imports.is_empty() => FIRST_VERSION,
+        None => IMPORTS_CHECKPOINT_VERSION,
+    };
+    pb::CheckpointState { version, highest, imports, keys }.encode_to_vec().into()
 }
 
-/// Decodes the highest message ID of each node and the imported messages, as written by
-/// [`checkpoint_state`].
-pub(super) fn read_checkpoint_state(
-    state: &Bytes,
-) -> Result<(Vec<MessageId>, Vec<pb::Imported>), EntryError> {
-    // A group that has not taken a checkpoint yet has an empty state.
-    if state.is_empty() {
-        return Ok(Default::default());
-    }
+/// Reverses [`checkpoint_state`]. A group that has not taken a checkpoint yet has an empty state.
+pub(super) fn read_checkpoint_state(state: &Bytes) -> Result<Remembered, EntryError> {
     let state =
         pb::CheckpointState::decode(state.clone()).map_err(|e| EntryError::Bad(e.to_string()))?;
     if state.version > CHECKPOINT_VERSION {
@@ -621,7 +678,11 @@ pub(super) fn read_checkpoint_state(
         )));
     }
     let highest = state.highest.into_iter().map(|id| read_id(Some(id)));
-    Ok((highest.collect::<Result<_, _>>()?, state.imports))
+    Ok(Remembered {
+        highest: highest.collect::<Result<_, _>>()?,
+        imports: Imports::read(state.imports)?,
+        keys: Keys::read(state.keys)?,
+    })
 }
 
 /// Whether an outcome uses any of the fields that need [`WAITS_VERSION`].
@@ -660,6 +721,10 @@ fn required_version(kind: &Kind) -> u32 {
 
     // The arms go from the highest version to the lowest, because the first match wins.
     match kind {
+        Kind::CloseKeys(_) | Kind::Accept(pb::Accept { key: Some(_), .. }) => APPLICATIONS_VERSION,
+        Kind::Outcome(e) if e.creates.iter().any(|created| created.announces.is_some()) => {
+            APPLICATIONS_VERSION
+        }
         Kind::Members(_) => MEMBERS_VERSION,
         Kind::Expand(e) if !e.replaces.is_empty() => MEMBERS_VERSION,
         _ if record.is_some_and(has_held_member) => MEMBERS_VERSION,

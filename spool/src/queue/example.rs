@@ -26,6 +26,7 @@ pub fn message(sender: &str, to: &[(&str, RecipientState)], received: u64) -> Qu
             waits: <_>::default(),
             final_address: String::new(),
             is_held: false,
+            announced: 0,
         })
         .collect();
     QueuedMessage {

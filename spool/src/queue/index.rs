@@ -59,13 +59,14 @@ pub(super) use self::{key::Key, needed::Pin, written::LoadedMessages};
 #[cfg(test)]
 pub(super) use view::View;
 
+use bytes::Bytes;
 use ppsw_base::{MessageId, NodeId, UnixMs};
-use ppsw_proto::queue as pb;
 
 use super::{
-    entry::AttemptFlags,
+    entry::{self, AttemptFlags, Remembered},
     history::{History, Volume},
     imports::Imports,
+    keys::Keys,
     message::{QueuedMessage, RecipientEntry, Turn},
 };
 use crate::group::Position;
@@ -112,6 +113,8 @@ pub(super) struct Index {
     /// The former ids of messages that were salvaged from other clusters, so that none is imported
     /// twice.
     imports: Imports,
+    /// The idempotency keys, so that no request of an application is accepted twice.
+    keys: Keys,
     /// Messages that the local checkpoint lacks. Not replicated.
     changed: Changed,
 }
@@ -122,7 +125,7 @@ struct PendingUpload {
     /// The index and the length of each chunk of the body, by number.
     chunks: BTreeMap<u32, (u64, u64)>,
     /// Index and content of the chunks with the record of a rewrite.
-    record_chunks: BTreeMap<u32, (u64, bytes::Bytes)>,
+    record_chunks: BTreeMap<u32, (u64, Bytes)>,
     /// Index of the first chunk.
     pin: u64,
     /// Term of the first chunk.
@@ -186,18 +189,24 @@ pub(super) fn all(
 }
 
 impl Index {
-    /// Creates an empty queue from a Raft checkpoint. `highest` has the highest id of each node.
-    pub(super) fn restored(highest: Vec<MessageId>, imports: Imports) -> Self {
-        let mut index = Self { imports, ..Self::default() };
+    /// Creates an empty queue from a Raft checkpoint.
+    pub(super) fn restored(Remembered { highest, imports, keys }: Remembered) -> Self {
+        let mut index = Self { imports, keys, ..Self::default() };
         for id in highest {
             index.note_id(id);
         }
         index
     }
 
-    /// The imported messages for a checkpoint that ends at `upto`. Forgets those that are too old.
-    pub(super) fn checkpoint_imports(&mut self, upto: u64) -> Vec<pb::Imported> {
-        self.imports.checkpoint(upto)
+    /// The state for a checkpoint that ends at `upto`. Forgets imports and keys that are too old.
+    pub(super) fn checkpoint_state(&mut self, upto: Option<u64>) -> Bytes {
+        let imports = upto.map(|upto| self.imports.checkpoint(upto)).unwrap_or_default();
+        let keys = upto.and_then(|upto| self.keys.checkpoint(upto));
+        entry::checkpoint_state(self.highest(), imports, keys)
+    }
+
+    pub(super) fn keys(&self) -> &Keys {
+        &self.keys
     }
 
     /// The imported messages.

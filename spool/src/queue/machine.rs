@@ -29,7 +29,6 @@ use super::{
     QueueChange,
     entry::{self, Change, EntryError},
     ids::IdGenerator,
-    imports::Imports,
     index::{Effects, Index},
     message::Turn,
     observer::{MessageChange, Observer},
@@ -350,14 +349,11 @@ impl Machine for QueueMachine {
         // This is 0, unless a test has enabled the deliberate bug that purges one entry too many.
         let extra_purged = u64::from(faults::active(Fault::TruncateEarly));
         let upto = upto.map(|upto| upto.saturating_add(extra_purged).min(applied.index));
-        let imports = upto.map(|upto| state.index.checkpoint_imports(upto)).unwrap_or_default();
-        Checkpoint { upto, state: entry::checkpoint_state(state.index.highest(), imports) }
+        Checkpoint { upto, state: state.index.checkpoint_state(upto) }
     }
 
     fn restore(&self, checkpoint: &Checkpoint) {
-        let decoded = entry::read_checkpoint_state(&checkpoint.state)
-            .and_then(|(highest, imports)| Ok((highest, Imports::read(imports)?)));
-        let (highest, imports) = decoded.unwrap_or_else(|error| {
+        let remembered = entry::read_checkpoint_state(&checkpoint.state).unwrap_or_else(|error| {
             warn!(partition = self.partition, "ids of the checkpoint are lost: {error}");
             if let EntryError::Newer(why) = error {
                 self.lock().outdated = Some(why);
@@ -365,9 +361,9 @@ impl Machine for QueueMachine {
             Default::default()
         });
 
-        highest.iter().for_each(|id| self.ids.seen(*id));
+        remembered.highest.iter().for_each(|id| self.ids.seen(*id));
         let mut state = self.lock();
-        state.index = Index::restored(highest, imports);
+        state.index = Index::restored(remembered);
         // The local checkpoint describes the index that was just replaced. `track` makes its next
         // update write the whole queue instead of only the changes.
         if !matches!(*self.local_checkpoint(), LocalCheckpoint::Off) {

@@ -21,7 +21,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Obstacle, Reason, Recipient, SenderKind, UnixMs};
+use ppsw_base::{
+    Envelope, EventKind, Expansion, MessageId, Obstacle, Reason, Recipient, SenderKind, UnixMs,
+};
 
 use super::waits::{FinalAddress, Wait};
 use crate::limits::{EXPAND_PART_BYTES, OUTCOME_TEXT_BYTES_MAX};
@@ -98,6 +100,8 @@ pub struct RecipientEntry {
     pub final_address: String,
     /// An operator holds all its addresses.
     pub is_held: bool,
+    /// One bit for each [`EventKind`] that an application has been told about it.
+    pub announced: u32,
     /// The position in [`QueuedMessage::expansions`] of the expansion that created this recipient.
     /// It is `None` for a recipient from the envelope.
     pub expansion: Option<u32>,
@@ -121,6 +125,7 @@ impl RecipientEntry {
             waits: BTreeMap::new(),
             final_address: String::new(),
             is_held: false,
+            announced: 0,
             expansion: None,
         }
     }
@@ -290,10 +295,19 @@ pub struct Created {
     /// The results that this message reports, each as the number of a recipient and an address. If
     /// an outcome needs several entries, these results share an entry with the message. Not stored.
     pub about: Vec<(u32, String)>,
+    /// What it says, if it is an event. The queue creates each event only once.
+    pub announces: Option<Announcement>,
     pub(super) body: CreatedBody,
     /// Whether the message is left out if the outcome only repeats what is recorded already.
     pub(super) once: bool,
     pub(super) upload: Upload,
+}
+
+/// What an event says about a recipient of the message that creates it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    pub recipient: u32,
+    pub kind: EventKind,
 }
 
 /// Place of the body of a [`Created`] message.
@@ -331,7 +345,8 @@ impl Created {
     }
 
     pub(super) fn with_body(id: MessageId, envelope: Envelope, body: CreatedBody) -> Self {
-        Self { id, envelope, about: Vec::new(), body, once: false, upload: Upload::default() }
+        let upload = Upload::default();
+        Self { id, envelope, about: Vec::new(), announces: None, body, once: false, upload }
     }
 
     /// Returns the content, unless it is in the log.
@@ -442,6 +457,34 @@ impl QueuedMessage {
     pub fn expansion_of(&self, recipient: u32) -> Option<&Expansion> {
         let entry = self.recipients.get(recipient as usize)?;
         self.expansions.get(entry.expansion? as usize)
+    }
+
+    /// Returns the number of the recipient in the envelope whose expansions have led to this one.
+    #[must_use]
+    pub fn root_of(&self, mut recipient: u32) -> u32 {
+        while let Some(from) = self.expansion_of(recipient).filter(|it| it.recipient < recipient) {
+            recipient = from.recipient;
+        }
+        recipient
+    }
+
+    /// Whether an event would be news. An application knows only the recipients that it has named,
+    /// so it hears of each of them once, however many addresses they lead to.
+    #[must_use]
+    pub fn is_unannounced(&self, Announcement { recipient, kind }: Announcement) -> bool {
+        let root = self.recipients.get(self.root_of(recipient) as usize);
+        self.open_recipient(recipient).is_some()
+            && root.is_some_and(|root| root.announced & 1 << kind as u32 == 0)
+    }
+
+    /// Notes an event, and returns whether it is news.
+    pub(super) fn announce(&mut self, announcement: Announcement) -> bool {
+        let is_news = self.is_unannounced(announcement);
+        let root = self.root_of(announcement.recipient);
+        if is_news && let Some(root) = self.recipients.get_mut(root as usize) {
+            root.announced |= 1 << announcement.kind as u32;
+        }
+        is_news
     }
 
     /// Returns the addresses whose expansions led to the recipient number `recipient`, oldest

@@ -15,6 +15,8 @@ mod ids;
 mod import;
 mod imports;
 mod index;
+mod keyed;
+mod keys;
 mod machine;
 mod marks;
 mod member_changes;
@@ -46,14 +48,16 @@ pub use carry::CarryError;
 pub use checkpoint::Checkpoints;
 pub use derive::Draft;
 pub use entry::reason::{read_reason, take_obstacle, write_reason, write_reason_at};
-pub use entry::{DERIVE_VERSION, MEMBERS_VERSION, WAITS_VERSION};
+pub use entry::{DERIVE_VERSION, MEMBERS_VERSION, WAITS_VERSION, decode_envelope, encode_envelope};
 pub use import::Import;
 pub use index::{Class, ClassTotal, Recipients, Summary, quarantine_key};
+pub use keyed::Keyed;
+pub use keys::{join_hash, split_hash};
 pub use machine::accepted_total;
 pub use members::{Member, MemberChange, Selected};
 pub use message::{
-    AddressOutcome, AddressStatus, AttemptOutcome, Body, Created, Expand, FormerId, MessageState,
-    QueuedMessage, RecipientEntry, RecipientState, Turn,
+    AddressOutcome, AddressStatus, Announcement, AttemptOutcome, Body, Created, Expand, FormerId,
+    MessageState, QueuedMessage, RecipientEntry, RecipientState, Turn,
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;
@@ -95,6 +99,9 @@ pub enum AcceptError {
     /// should prevent this.
     #[error("{bytes} bytes are more than the {limit} that the spool takes")]
     TooLarge { bytes: usize, limit: usize },
+    /// The partition remembers as many idempotency keys as it can, until the oldest ones expire.
+    #[error("the partition has no room for more idempotency keys today")]
+    NoRoomForKeys,
     /// The spool has stopped.
     #[error("the spool has stopped: {0}")]
     Stopped(String),

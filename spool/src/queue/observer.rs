@@ -71,6 +71,7 @@ impl<'a> MessageChange<'a> {
                 Self::Released { id: *id }
             }
             Change::Members { .. }
+            | Change::CloseKeys
             | Change::Chunk { .. }
             | Change::RecordChunk { .. }
             | Change::Abort { .. }

@@ -142,22 +142,17 @@ impl Partition {
                 .is_ok_and(|payload| crc32c::crc32c(&payload) == checksum)
     }
 
-    /// How many imported messages this partition remembers. It should get no more once this reaches
-    /// [`crate::limits::IMPORTS_MAX`].
-    pub fn imports(&self) -> usize {
-        self.replica.machine.lock().index.imports().len()
-    }
-
     /// Whether this node leads with a lease, the queue is empty, and nothing can enter it any more
     /// under this leader: the partition is closed to new messages, and none is being written. Also
-    /// false while the partition has to refuse repeated imports.
+    /// false while the partition has to refuse repeated imports or requests.
     pub fn is_idle(&self) -> bool {
         let is_drained = self.replica.is_drained();
         let now = self.replica.clock.now();
         let is_empty = {
             let state = self.replica.machine.lock();
-            let import_may_be_repeated = state.index.imports().may_be_repeated(now);
-            state.index.len() == 0 && state.index.uploads().is_empty() && !import_may_be_repeated
+            let may_be_repeated = state.index.imports().may_be_repeated(now)
+                || state.index.keys().may_be_repeated(now);
+            state.index.len() == 0 && state.index.uploads().is_empty() && !may_be_repeated
         };
         is_drained && is_empty && self.group.has_lease()
     }

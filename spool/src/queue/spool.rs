@@ -18,7 +18,7 @@ use std::{
 };
 
 use metrics::{describe_counter, describe_gauge};
-use ppsw_base::{Clock, MutexExt as _, NodeId, PartitionId};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId};
 use tokio::{sync::watch, task::AbortHandle};
 
 use super::{
@@ -316,7 +316,7 @@ impl Spool {
         // hide such a cause. Any other error would be the same for all partitions.
         let mut error = AcceptError::NoPartition;
         for partition in candidates {
-            match self.new_writer(&partition) {
+            match self.new_writer(&partition, None) {
                 Err(AcceptError::NoPartition) => {}
                 Err(cause @ (AcceptError::NoMajority | AcceptError::NoSpace)) => error = cause,
                 result => return result,
@@ -325,16 +325,25 @@ impl Spool {
         Err(error)
     }
 
-    /// Begins a message in this partition, which this node must lead.
+    /// Begins a message in this partition, which this node must lead. `id` is the one that the
+    /// message has got from the node that has received it, if any.
     ///
     /// # Errors
     /// As for `begin`.
-    pub fn begin_in(&self, partition: PartitionId) -> Result<MessageWriter, AcceptError> {
+    pub fn begin_in(
+        &self,
+        partition: PartitionId,
+        id: Option<MessageId>,
+    ) -> Result<MessageWriter, AcceptError> {
         let partition = self.get(partition).filter(Partition::accepts_messages);
-        self.new_writer(&partition.ok_or(AcceptError::NoPartition)?)
+        self.new_writer(&partition.ok_or(AcceptError::NoPartition)?, id)
     }
 
-    fn new_writer(&self, partition: &Partition) -> Result<MessageWriter, AcceptError> {
+    fn new_writer(
+        &self,
+        partition: &Partition,
+        id: Option<MessageId>,
+    ) -> Result<MessageWriter, AcceptError> {
         let inner = &self.inner;
         let term = partition.leading().ok_or(AcceptError::NoPartition)?;
         if !partition.group().has_lease() {
@@ -343,7 +352,7 @@ impl Spool {
         if partition.group().headroom() == 0 {
             return Err(AcceptError::NoSpace);
         }
-        let id = inner.ids.next(inner.clock.now()).ok_or_else(|| {
+        let id = id.or_else(|| self.new_id()).ok_or_else(|| {
             AcceptError::Stopped(format!("node number {} does not fit into ids", inner.node))
         })?;
         partition.writer(id, term).ok_or(AcceptError::NoPartition)
@@ -394,7 +403,7 @@ impl Spool {
 
     /// Returns a new id, for a message that an [`super::AttemptOutcome`] creates. `None` if the
     /// node's number is too large for ids.
-    pub fn new_id(&self) -> Option<ppsw_base::MessageId> {
+    pub fn new_id(&self) -> Option<MessageId> {
         self.inner.ids.next(self.inner.clock.now())
     }
 

@@ -11,7 +11,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use ppsw_base::{Envelope, MessageId};
+use ppsw_base::{Envelope, MessageId, PartitionId, RequestKey};
 use tokio::task::JoinSet;
 use tracing::debug;
 
@@ -19,6 +19,7 @@ use super::{
     AcceptError,
     entry::{self, BodyBytes},
     import::Import,
+    keyed::Keyed,
     permits::LongUpload,
     replica::Replica,
     so_far::PartialBody,
@@ -54,10 +55,10 @@ pub struct MessageWriter {
     in_flight: JoinSet<Result<Reply, ProposeError>>,
     /// Whether the log may contain parts of the message, so that a failure needs an abort.
     needs_abort: bool,
-    /// Whether the message comes from another cluster. An import is never aborted: once it is
-    /// committed, a repeated import is refused, so an abort would lose the message. The chunks of a
-    /// failed import are left to the sweep of uploads.
-    is_import: bool,
+    /// Whether the message is an import or has an idempotency key. Once it is committed, its
+    /// repetition is refused, so an abort would lose it. After a failure, its chunks are left to the
+    /// sweep of uploads.
+    is_never_aborted: bool,
     /// The error that ended this message.
     failure: Option<AcceptError>,
 }
@@ -75,7 +76,7 @@ impl MessageWriter {
             long_upload: None,
             in_flight: JoinSet::new(),
             needs_abort: false,
-            is_import: false,
+            is_never_aborted: false,
             failure: None,
         }
     }
@@ -83,6 +84,11 @@ impl MessageWriter {
     /// The id of the message.
     pub fn id(&self) -> MessageId {
         self.id
+    }
+
+    /// The partition that the message is written to.
+    pub fn partition(&self) -> PartitionId {
+        self.replica.id()
     }
 
     /// Adds bytes. A small message (up to `INLINE_BODY_BYTES_MAX`) stays in memory. A larger one
@@ -158,6 +164,45 @@ impl MessageWriter {
         Ok(self.id)
     }
 
+    /// Like [`Self::accept`], unless another message has used `key`. After an error, the message may
+    /// be in the queue all the same, which a repetition with the same key finds out.
+    ///
+    /// # Errors
+    /// As for `accept`; also `NoRoomForKeys`.
+    pub async fn accept_once(
+        mut self,
+        envelope: Envelope,
+        key: RequestKey,
+        deadline: Duration,
+    ) -> Result<Keyed, AcceptError> {
+        self.is_never_aborted = true;
+        if let Some(first) = self.replica.first_use(key.hash) {
+            return Ok(Keyed::Known(first));
+        }
+        if !self.replica.has_room_for_key() {
+            return Err(AcceptError::NoRoomForKeys);
+        }
+        let stored_key = Some((key, self.replica.clock.now()));
+        let encode = |id, body| entry::accept_with_key(id, envelope, body, stored_key);
+        let reply = self.finish(deadline, encode).await?;
+        if let Reply::Refused(_) = reply
+            && let Some(first) = self.replica.machine.lock().index.keys().get(key.hash)
+        {
+            return Ok(Keyed::Known(first));
+        }
+        self.require_committed(Ok(reply)).map(|()| Keyed::Accepted)
+    }
+
+    /// Returns the whole content, so that it can be accepted in another partition under the same id.
+    /// This writer then proposes no abort, which would show that message as withdrawn.
+    ///
+    /// # Errors
+    /// As for `write`.
+    pub async fn pass_on(&mut self) -> Result<PartialBody, AcceptError> {
+        self.is_never_aborted = true;
+        self.so_far().await
+    }
+
     /// Accepts the message with the state that it had in another cluster. `Refused` if it was
     /// imported before.
     ///
@@ -168,7 +213,7 @@ impl MessageWriter {
         import: &Import,
         deadline: Duration,
     ) -> Result<Reply, AcceptError> {
-        self.is_import = true;
+        self.is_never_aborted = true;
         let imported_at = self.replica.clock.now();
         let Import { former, record, .. } = import;
         self.finish(deadline, |id, body| {
@@ -360,7 +405,7 @@ impl MessageWriter {
 impl Drop for MessageWriter {
     fn drop(&mut self) {
         self.in_flight.abort_all();
-        let needs_abort = self.needs_abort && !self.is_import;
+        let needs_abort = self.needs_abort && !self.is_never_aborted;
         self.replica.leave(self.id, needs_abort);
     }
 }

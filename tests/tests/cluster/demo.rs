@@ -82,6 +82,8 @@ fn guides_work_on_the_demo_of_the_readme() {
     wait_for("the first message", PATIENCE, || {
         shell(&cluster, step("grep")).contains("It works.").then_some(())
     });
+    assert!(shell(&cluster, step("curl")).contains(r#"{"id":""#));
+    wait_for("the event", PATIENCE, || screen(&cluster).contains("email.delivered").then_some(()));
 
     for (guide, marker, expected) in [
         ("smarthost", "EHLO printer", "< 250 2.1.5 Recipient OK"),

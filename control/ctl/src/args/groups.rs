@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["queue", "suspend", "resume", "soft-bounce", "shed", "destination", "clients"],
     ),
     ("Test and change the policy", &["policy", "tables", "route", "session", "import"]),
-    ("Manage users, domains and lists", &["user", "domains", "lists"]),
+    ("Manage users, domains and lists", &["user", "application", "domains", "lists"]),
     ("Set up DNS, signing and TLS", &["dns", "dkim", "certificates", "secrets"]),
     (
         "Maintain the cluster",

@@ -30,7 +30,7 @@ impl Dialer for Sandbox {
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
-        if to != self.0.smtp && to != self.0.lmtp {
+        if to != self.0.smtp && to != self.0.lmtp && Some(to) != self.0.webhook {
             return Err(refusal());
         }
         TcpConnector::default().connect(None, to, limit).await
@@ -68,7 +68,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let _socket = tokio::net::UnixListener::bind(&path).unwrap();
-        let sandbox = Sandbox(Sink { smtp: sink, lmtp: sink });
+        let sandbox = Sandbox(Sink { smtp: sink, lmtp: sink, webhook: None });
         let limit = Duration::from_secs(9);
         assert!(sandbox.connect(None, sink, limit).await.is_ok());
         assert!(sandbox.connect(None, other, limit).await.is_err());

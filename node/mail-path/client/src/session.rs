@@ -581,7 +581,11 @@ impl Session {
     /// Sends `EHLO` or `LHLO`, and records the extensions that the server offers.
     async fn send_hello(&mut self, name: &str) -> Result<(), SessionError> {
         let stage = match self.protocol {
-            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => "EHLO",
+            Protocol::Smtp
+            | Protocol::Pipe
+            | Protocol::List
+            | Protocol::Application
+            | Protocol::Discard => "EHLO",
             Protocol::Lmtp => "LHLO",
         };
         let reply = self.command(stage, &format!("{stage} {name}\r\n")).await?;

@@ -520,7 +520,11 @@ impl Transaction<'_> {
             return Ok(());
         }
         match self.session.protocol {
-            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
+            Protocol::Smtp
+            | Protocol::Pipe
+            | Protocol::List
+            | Protocol::Application
+            | Protocol::Discard => {
                 let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
                 self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
             }

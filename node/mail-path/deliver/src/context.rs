@@ -103,6 +103,7 @@ pub struct DeliveryDeps {
     /// Shows sessions to operators.
     pub tracer: Tracer,
     pub list_processor: Arc<dyn traits::ListProgram>,
+    pub applications: Arc<dyn traits::ApplicationProgram>,
 }
 
 impl std::fmt::Debug for DeliveryDeps {
@@ -263,7 +264,7 @@ impl DeliveryContext {
                 ),
                 AddressStatus::Failed => {
                     log.failed(&event);
-                    if message.envelope.sender.is_empty() {
+                    if attempted.is_kept_bounce() {
                         log.bounce_dropped(message.id, attempted.age());
                     }
                 }
@@ -292,7 +293,28 @@ impl DeliveryContext {
         });
     }
 
-    /// Adds the reports that the results require to their outcome.
+    /// Adds the events that the results require to their outcome, if an application has sent the message.
+    pub(crate) fn add_events(
+        &self,
+        replica: &Replica,
+        attempted: &AttemptContext<'_>,
+        results: &[AddressResult],
+        outcome: &mut AttemptOutcome,
+    ) -> Result<(), NoMessageId> {
+        match attempted
+            .message
+            .envelope
+            .submission()
+            .and_then(|_| replica.get(attempted.message.id))
+        {
+            Some(current) => {
+                attempted.attach_events(&current, results, &*self.deps.applications, outcome)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the reports and events that the results require to their outcome.
     pub(crate) async fn add_reports(
         &self,
         replica: &Arc<Replica>,
@@ -300,6 +322,7 @@ impl DeliveryContext {
         results: &[AddressResult],
         outcome: &mut AttemptOutcome,
     ) -> Result<(), NoMessageId> {
+        self.add_events(replica, attempted, results, outcome)?;
         let mut requested = attempted.reports(results);
         if requested.is_empty() {
             return Ok(());
@@ -325,6 +348,7 @@ impl DeliveryContext {
             // is released from quarantine keeps the client of its original.
             if envelope.origin.protocol != ppsw_list_rules::PROTOCOL
                 && envelope.origin.client.is_empty()
+                && envelope.application.is_none()
             {
                 counter!("ppsw_bounces_total").increment(1);
             }

@@ -16,6 +16,7 @@
 //!   checks again that the lease holds and that the recipients are still open.
 //! - An address is not touched again before its result is recorded.
 
+pub mod applications;
 pub mod attempt;
 pub mod content;
 mod context;

@@ -41,11 +41,16 @@ use ppsw_soft_state::{
 use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
 use tokio::{sync::watch, time::Instant};
 
-use super::reports::tls::{CountSessions as _, TlsSessions};
+use super::reports::{
+    events::Event,
+    tls::{CountSessions as _, TlsSessions},
+};
 use crate::{
+    applications::OwnRoutes,
     fresh_routes,
     spf_of_sender::{Families, SendingHost, is_from_store},
 };
+use ppsw_base::UnixMs;
 
 /// The partitions of this node.
 pub trait Queues: Send + Sync + 'static {
@@ -162,7 +167,39 @@ pub trait ListProgram: Send + Sync + 'static {
     fn member_fields(&self, return_path: &str, member: Option<&str>) -> String;
 }
 
-/// Result of the list program.
+/// The bounds of the delay before a message is handled again after a temporary failure.
+const RETRY_MIN: Duration = Duration::from_secs(3);
+const RETRY_MAX: Duration = Duration::from_secs(600);
+
+/// Messages older than this follow the ordinary retry rules instead.
+const QUICK_RETRY_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// The result of a temporary failure in a built-in program. Most end as soon as the cluster has elected a leader, so the
+/// next try comes soon: after a quarter of the message's age. After a day, the retry rules decide.
+pub fn retry_soon(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
+    let age = now.since(message.envelope.received);
+    if age > QUICK_RETRY_AGE_MAX {
+        return RecipientResult::deferred(text);
+    }
+    let wait = (age / 4).clamp(RETRY_MIN, RETRY_MAX);
+    RecipientResult::Suspended { text, rule: None, until: now.plus(wait) }
+}
+
+/// The program for applications.
+#[async_trait]
+pub trait ApplicationProgram: Send + Sync + 'static {
+    /// Writes the message that carries an event. Returns `None` if this node cannot create ids.
+    fn write_event(&self, event: &Event<'_>) -> Option<Created>;
+    /// Handles an event, or a late report about the mail of an application.
+    async fn process(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        address: &str,
+    ) -> ListResult;
+}
+
+/// Result of the program for lists or for applications.
 #[derive(Clone, Debug)]
 pub struct ListResult {
     pub answer: RecipientResult,
@@ -369,7 +406,8 @@ impl Routing for ConfiguredRouting {
     async fn route(&self, message: &QueuedMessage, recipient_indexes: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
         let context = context_for_delivery(message);
-        let recipients = recipients_of(message, recipient_indexes);
+        let own = OwnRoutes::of(&self.configuration, message, recipient_indexes);
+        let recipients = recipients_of(message, &own.others);
         let routes = self.configuration.routes();
         let mut routed = match &self.refresher {
             Some(refresher) if self.configuration.tables().refreshes_any() => {
@@ -390,7 +428,7 @@ impl Routing for ConfiguredRouting {
                 sessions.count_policy_failure(&failure, sts.now());
             }
         }
-        routed
+        own.merge(routed)
     }
 
     async fn route_within(
@@ -401,7 +439,8 @@ impl Routing for ConfiguredRouting {
     ) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
         let context = context_for_delivery(message);
-        let recipients = recipients_of(message, recipient_indexes);
+        let own = OwnRoutes::of(&self.configuration, message, recipient_indexes);
+        let recipients = recipients_of(message, &own.others);
         let routes = self.configuration.routes();
 
         // Routing and the lookup of TLS policies each get half of the time.
@@ -411,7 +450,7 @@ impl Routing for ConfiguredRouting {
         if let Some(sources) = self.tls_policy_sources(envelope) {
             sources.apply_tls_policies_within(&mut routed, requires_tls(envelope), limit / 2).await;
         }
-        routed
+        own.merge(routed)
     }
 
     async fn return_path(&self, envelope: &Envelope) -> ReturnPath {

@@ -32,6 +32,9 @@ pub use tcp::TcpConnector;
 pub struct Sink {
     pub smtp: SocketAddr,
     pub lmtp: SocketAddr,
+    /// The webhook of the demo's application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub webhook: Option<SocketAddr>,
 }
 
 /// A byte stream to a server.

@@ -53,6 +53,7 @@ async fn stored(message: &str, submits: bool, chunk: usize) -> String {
     let reader = ContentReader::data(LineEnds::Refuse);
     let editor = HeaderEditor {
         policy: None,
+        is_from_application: false,
         spares_signed: false,
         keeps_author: false,
         fix_up,

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::{Envelope, MessageId};
 pub use ppsw_filter::StoredBody;
+use ppsw_interface::KeyedQueue;
 use ppsw_spool::queue::{AcceptError, MessageWriter, PartialBody, Spool};
 use ppsw_sys::limits::BEGIN_TIMEOUT;
 
@@ -20,6 +21,10 @@ pub trait Intake: Send + Sync + 'static {
     }
     /// Begins a message.
     async fn begin(&self) -> Result<Box<dyn Incoming>, AcceptError>;
+    /// Returns the queue for messages with an idempotency key, if there is one.
+    fn keyed(&self) -> Option<Arc<dyn KeyedQueue>> {
+        None
+    }
 }
 
 /// A message that is arriving. Dropping it aborts it.
@@ -39,6 +44,31 @@ pub trait Incoming: Send {
     ) -> Result<MessageId, AcceptError>;
     /// Aborts the message.
     async fn abort(self: Box<Self>);
+    /// Returns the spool's own writer, which a [`KeyedQueue`] needs.
+    fn into_writer(self: Box<Self>) -> Option<MessageWriter> {
+        None
+    }
+}
+
+/// The spool of a node in a cluster.
+pub struct ClusterIntake {
+    pub spool: Spool,
+    pub keyed: Arc<dyn KeyedQueue>,
+}
+
+#[async_trait]
+impl Intake for ClusterIntake {
+    fn check(&self, bytes: u64) -> Result<(), AcceptError> {
+        self.spool.check(bytes)
+    }
+
+    async fn begin(&self) -> Result<Box<dyn Incoming>, AcceptError> {
+        Ok(Box::new(self.spool.begin(BEGIN_TIMEOUT).await?))
+    }
+
+    fn keyed(&self) -> Option<Arc<dyn KeyedQueue>> {
+        Some(Arc::clone(&self.keyed))
+    }
 }
 
 /// The content that the spool has got of a message.
@@ -49,17 +79,6 @@ struct Spooled(PartialBody);
 impl StoredBody for Spooled {
     async fn part(&self, number: usize) -> Result<Option<Bytes>, String> {
         self.0.part(number).await.map_err(|error| error.to_string())
-    }
-}
-
-#[async_trait]
-impl Intake for Spool {
-    fn check(&self, bytes: u64) -> Result<(), AcceptError> {
-        Self::check(self, bytes)
-    }
-
-    async fn begin(&self) -> Result<Box<dyn Incoming>, AcceptError> {
-        Ok(Box::new(Self::begin(self, BEGIN_TIMEOUT).await?))
     }
 }
 
@@ -87,5 +106,9 @@ impl Incoming for MessageWriter {
 
     async fn abort(self: Box<Self>) {
         Self::abort(*self).await;
+    }
+
+    fn into_writer(self: Box<Self>) -> Option<MessageWriter> {
+        Some(*self)
     }
 }

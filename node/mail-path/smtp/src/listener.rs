@@ -265,11 +265,6 @@ impl PendingConnection {
     }
 
     /// Gives the client a session, if it may have one.
-    ///
-    /// Two defences against overload come before the limits on the number of sessions. The node is
-    /// *busy* while the load average exceeds `smtp_load_reserve`, and then refuses new clients. It
-    /// sheds load by refusing a random percentage of them, either on its own or because of
-    /// `ppswctl shed`. The site's own hosts, listed in `smtp_reserve_hosts`, are exempt from both.
     fn admit_or_refuse(self, front: &Arc<FrontEnd>) {
         if front.activity.is_draining() {
             let text = "421 4.3.2 This host is not accepting mail now, try another\r\n";
@@ -278,24 +273,8 @@ impl PendingConnection {
 
         let policy = front.rules.current();
         let client = self.client.ip();
-        let is_reserve_host = policy.is_reserve_host(client.to_canonical());
-        let is_busy = policy.options().smtp_load_reserve.is_some_and(|load_max| {
-            // The load is read only if the policy has a limit for it.
-            front.eval_context.facts.load().is_some_and(|load| load > load_max)
-        });
         let personality = policy.personality_of(self.endpoints());
-        // Our own hosts are never shed: they would queue their mail, which only delays the load.
-        let is_shed = !is_reserve_host
-            && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
-
-        let admitted = if is_busy && !is_reserve_host {
-            Err(Refusal::Busy)
-        } else if is_shed {
-            Err(Refusal::Shed)
-        } else {
-            front.activity.admission.admit(client, is_reserve_host, policy.options())
-        };
-        let ticket = match admitted {
+        let ticket = match front.admit(client, &personality, &policy) {
             Ok(ticket) => ticket,
             Err(refusal) => {
                 // These two refusals show that the whole node lacks capacity, so they count when

@@ -21,6 +21,7 @@ pub struct Original {
     pub user_owner: Owner,
     pub sender_owner: Owner,
     pub label: String,
+    pub application: Option<Box<ppsw_base::ApplicationMail>>,
     sender: String,
     /// The recipients that go to the filter, each with the address that the sender has used.
     recipients: Vec<Recipient>,
@@ -36,6 +37,7 @@ impl Original {
             user_owner: envelope.user_owner.clone(),
             sender_owner: envelope.sender_owner.clone(),
             label: envelope.label.clone(),
+            application: envelope.application.clone(),
             sender: envelope.sender.clone(),
             recipients,
         }

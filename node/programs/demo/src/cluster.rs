@@ -15,7 +15,7 @@ use futures::future::join_all;
 use ppsw_sys::{limits::DEV_START_MAX, probe};
 
 use super::{
-    DevArgs, DevError, accounts, balancer,
+    DevArgs, DevError, accounts, application, balancer,
     children::{Child, Program, Role},
     files,
     nameserver::NameServer,
@@ -104,8 +104,17 @@ impl Cluster {
             self.wait_until_ready().await?;
         }
 
+        // The webhook listens until this set is dropped.
+        let mut webhook = tokio::task::JoinSet::new();
+        let mut application = String::new();
+        if args.traffic {
+            let started = application::start(&self.plan, &mut webhook).await;
+            application = started
+                .unwrap_or_else(|why| format!("The example application does not run: {why}\n\n"));
+        }
+
         self.write_cluster_file()?;
-        screen::ready(&self.plan, &self.node_entries(), args.traffic);
+        screen::ready(&self.plan, &self.node_entries(), args.traffic, &application);
         let traffic = traffic::run(self.plan.clone());
         tokio::select! {
             result = self.watch(args.restart) => result,

@@ -17,9 +17,11 @@
 //! | `node-N/` | `ppswd.toml`, `data/`, `log/` (what the process prints is in `log/process.log`) |
 //! | `admin`, `viewer` | credentials for `ppswctl` |
 //! | `dev.json` | what `--resume` needs |
+//! | `application.json` | the key and the signing secret of the application that `--traffic` adds |
 //! | `traffic.log` | ids of the messages that `--traffic` has handed over |
 
 mod accounts;
+mod application;
 mod balancer;
 mod children;
 mod cluster;
@@ -55,7 +57,7 @@ pub struct DevArgs {
     /// Run a copy of this policy directory, with the sink in place of every destination. Ignored with --resume.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["clamd", "rspamd", "spamd", "milter"])]
     pub policy: Option<PathBuf>,
-    /// Send about two messages a second, and count those that are accepted, delivered and waiting.
+    /// Send about two messages a second, and count those that are accepted, delivered and waiting. Also add an example application.
     #[arg(long)]
     pub traffic: bool,
     /// Number of nodes; ignored with --resume.

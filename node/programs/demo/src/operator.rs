@@ -135,6 +135,15 @@ impl Operator {
         }
     }
 
+    pub(super) async fn change_application(
+        &self,
+        request: ppsw_proto::control::ChangeApplicationRequest,
+    ) -> Result<ppsw_proto::control::ChangeApplicationReply, OperatorError> {
+        let mut admin = self.client.admin();
+        let changed = timeout(DEV_START_MAX, admin.change_application(request)).await;
+        Ok(changed.map_err(|_| OperatorError::Timeout)??.into_inner())
+    }
+
     pub(super) async fn status(&self) -> Result<ClusterStatus, OperatorError> {
         let reply = with_timeout(self.client.status()).await??;
         let partitions = reply.partitions.into_iter().map(|group| PartitionStatus {

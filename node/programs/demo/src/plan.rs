@@ -35,6 +35,7 @@ const SUBMISSIONS: u16 = 2465;
 const CONTROL: u16 = 2590;
 const HTTP: u16 = 2580;
 const DNS: u16 = 2553;
+const WEBHOOK: u16 = 2543;
 const AGENT: u16 = 2570;
 const IMAP: u16 = 2143;
 const POP: u16 = 2110;
@@ -183,6 +184,10 @@ impl Plan {
         self.address(NO_NODE, SINK_OCTET, SMTP)
     }
 
+    pub(super) fn webhook(&self) -> SocketAddr {
+        self.address(NO_NODE, SINK_OCTET, WEBHOOK)
+    }
+
     pub(super) fn sink_lmtp(&self) -> SocketAddr {
         self.address(NO_NODE, SINK_OCTET, LMTP)
     }
@@ -263,10 +268,11 @@ impl Plan {
             },
             // The user's policy names real destinations. This setting sends all their mail to the
             // sink instead.
-            dev_sink: self
-                .site
-                .as_ref()
-                .map(|_| Sink { smtp: self.sink_smtp(), lmtp: self.sink_lmtp() }),
+            dev_sink: self.site.as_ref().map(|_| Sink {
+                smtp: self.sink_smtp(),
+                lmtp: self.sink_lmtp(),
+                webhook: Some(self.webhook()),
+            }),
             listener: self.listeners(node),
         })
     }

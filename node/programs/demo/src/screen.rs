@@ -33,12 +33,12 @@ pub(super) fn progress(text: &str) {
 }
 
 /// Says that the cluster is ready, and prints the commands that a new user tries next.
-pub(super) fn ready(plan: &Plan, nodes: &[NodeEntry], has_traffic: bool) {
+pub(super) fn ready(plan: &Plan, nodes: &[NodeEntry], has_traffic: bool, application: &str) {
     let commands = Commands::here();
     if let Some(site) = &plan.site {
         line(&differences_from_real_cluster(plan, site, &commands.directory));
     }
-    line(&first_steps(plan, nodes, &commands, has_traffic));
+    line(&first_steps(plan, nodes, &commands, has_traffic, application));
     line(&format!("ready: {}", plan.path("cluster.json").display()));
 }
 
@@ -140,7 +140,13 @@ See a user's own page, and the help desk as spqr9:
     }
 }
 
-fn first_steps(plan: &Plan, nodes: &[NodeEntry], commands: &Commands, has_traffic: bool) -> String {
+fn first_steps(
+    plan: &Plan,
+    nodes: &[NodeEntry],
+    commands: &Commands,
+    has_traffic: bool,
+    application: &str,
+) -> String {
     let Commands { ppswd, ppswctl, directory } = commands;
     let Some(first) = nodes.first() else { return String::new() };
     // Suggest killing the last node, because the other examples use the first one.
@@ -158,7 +164,7 @@ The cluster runs: {count} on this machine. Ctrl-C stops it.
 
 {sending}
 
-Show the state of the cluster:
+{application}Show the state of the cluster:
     {ppswctl} --cluster {cluster} status
 
 Kill node {id}: another node takes over its queue within seconds. Then start it again:
@@ -196,7 +202,7 @@ mod tests {
             ppswctl: "ppswctl".to_owned(),
             directory: PathBuf::from(directory),
         };
-        let text = first_steps(&plan, &nodes, &commands("/home/me/a b"), false);
+        let text = first_steps(&plan, &nodes, &commands("/home/me/a b"), false, "");
         assert!(text.contains("3 nodes on this machine"), "{text}");
         assert!(
             text.contains("\n    ppswctl --cluster dev-cluster/cluster.json status\n"),
@@ -205,7 +211,7 @@ mod tests {
         assert!(text.contains("\n    kill -9 4243\n"), "{text}");
         assert!(text.contains("\n    http://127.10.1.9:2580/\n"), "{text}");
         assert!(text.contains(r#"SMTP("127.10.1.2", 2525)"#), "{text}");
-        let elsewhere = first_steps(&plan, &nodes, &commands("/"), false);
+        let elsewhere = first_steps(&plan, &nodes, &commands("/"), false, "");
         assert!(elsewhere.contains("cat 'home/me/a b/dev-cluster/sink'/new/*"), "{elsewhere}");
     }
 }

@@ -19,7 +19,7 @@ use super::{DevError, accounts};
 const INTERNET_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 5));
 
 /// The correspondent outside the site.
-const EXTERNAL_ADDRESS: &str = "you@elsewhere.example";
+pub(super) const EXTERNAL_ADDRESS: &str = "you@elsewhere.example";
 
 /// The table of users and their password hashes. A user without a password has `*`.
 const PASSWORD_TABLE: &str = "users/passwd";

@@ -73,8 +73,16 @@ enum Finding {
 /// One recipient in a delivery status notification.
 struct ReportedRecipient {
     address: String,
-    /// The delivery has failed for good, and because of the address.
-    has_bounced: bool,
+    /// Set if the delivery has failed for good.
+    failure: Option<ReportedFailure>,
+}
+
+/// The reason that a report gives for a failure.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReportedFailure {
+    pub status: Option<Status>,
+    /// The reply of the server that has refused the message, or empty.
+    pub reply: String,
 }
 
 /// Checks if an address is one from which mail servers send their reports.
@@ -100,6 +108,24 @@ pub fn failed_members(verp_member: &str, content: &[u8]) -> Vec<String> {
     failed
 }
 
+/// Returns the first failure in a message from a mail server, whoever is to blame for it. `content`
+/// may be cut anywhere in its body.
+#[must_use]
+pub fn reported_failure(content: &[u8]) -> Option<ReportedFailure> {
+    let (header, body) = header_and_body(content);
+    let reports = read_status_report(header, body);
+    if !reports.is_empty() {
+        return reports.into_iter().find_map(|report| report.failure);
+    }
+    let text = first_text(header, body).to_lowercase();
+    let lines = own_lines(&text);
+    if field_texts(header, "X-Failed-Recipients").is_empty() && !is_failure_notice(header, &lines) {
+        return None;
+    }
+    let reply = quoted_reply(&lines).unwrap_or_default();
+    Some(ReportedFailure { status: Status::find(&reply), reply })
+}
+
 /// Reads a message as a delivery status notification, or else as free text.
 fn read_report(content: &[u8]) -> Finding {
     let (header, body) = header_and_body(content);
@@ -107,7 +133,9 @@ fn read_report(content: &[u8]) -> Finding {
     if reports.is_empty() {
         return read_free_text(header, body);
     }
-    let bounced = reports.into_iter().filter(|report| report.has_bounced);
+    let bounced = reports.into_iter().filter(|report| {
+        report.failure.as_ref().is_some_and(|it| blames_the_address(it.status, &it.reply))
+    });
     let failed: Vec<String> = bounced.map(|report| report.address).collect();
     if failed.is_empty() { Finding::NoBounce } else { Finding::Bounce(failed) }
 }
@@ -137,8 +165,8 @@ fn reported_recipient(group: &str) -> Option<ReportedRecipient> {
     // A server that gives up after temporary failures reports `failed` with a status of class 4.
     let has_failed =
         first_word(group, "Action").is_some_and(|action| action.eq_ignore_ascii_case("failed"));
-    let has_bounced = has_failed && blames_the_address(status, reply);
-    Some(ReportedRecipient { address: normalise(address), has_bounced })
+    let failure = has_failed.then(|| ReportedFailure { status, reply: reply.to_owned() });
+    Some(ReportedRecipient { address: normalise(address), failure })
 }
 
 fn field<'a>(group: &'a str, name: &str) -> Option<&'a str> {
@@ -161,8 +189,7 @@ fn blames_the_address(status: Option<Status>, reply: &str) -> bool {
 /// Reads a report in free text, up to the message that it returns.
 fn read_free_text(header: &[u8], body: &[u8]) -> Finding {
     let text = first_text(header, body).to_lowercase();
-    let lines = text.lines().take(LINES_MAX).map(str::trim);
-    let lines: Vec<&str> = lines.take_while(|line| !begins_returned_message(line)).collect();
+    let lines = own_lines(&text);
     if let Some(reply) = quoted_reply(&lines)
         && !blames_the_address(Status::find(&reply), &reply)
     {
@@ -175,15 +202,26 @@ fn read_free_text(header: &[u8], body: &[u8]) -> Finding {
         return Finding::Bounce(addresses.map(normalise).collect());
     }
 
-    let subject = field_texts(header, "Subject").pop().unwrap_or_default().to_lowercase();
-    let is_person = Authors::of(header).addresses().iter().any(|from| !is_from_mail_system(from));
-    if is_person || has_responder_prefix(&subject) || !describes_failure(&subject, &lines) {
+    if !is_failure_notice(header, &lines) {
         return Finding::NoBounce;
     }
 
     // qmail and Postfix begin a line with each address.
     let named = lines.iter().filter_map(|line| line.strip_prefix('<')?.split_once(">:"));
     Finding::Bounce(named.map(|(address, _)| normalise(address)).collect())
+}
+
+/// Returns the lines of a report that precede the message that it returns.
+fn own_lines(text: &str) -> Vec<&str> {
+    let lines = text.lines().take(LINES_MAX).map(str::trim);
+    lines.take_while(|line| !begins_returned_message(line)).collect()
+}
+
+/// Whether a mail server has written these lines about a failure.
+fn is_failure_notice(header: &[u8], lines: &[&str]) -> bool {
+    let subject = field_texts(header, "Subject").pop().unwrap_or_default().to_lowercase();
+    let is_person = Authors::of(header).addresses().iter().any(|from| !is_from_mail_system(from));
+    !is_person && !has_responder_prefix(&subject) && describes_failure(&subject, lines)
 }
 
 /// Whether a subject and text, in lower case, speak of a failure and not of a mere delay.

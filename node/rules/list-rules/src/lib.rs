@@ -21,7 +21,7 @@ mod verdict;
 
 pub use admission::{Admission, admission, is_banned};
 pub use automatic::Automatic;
-pub use bounce::{failed_members, is_from_mail_system};
+pub use bounce::{ReportedFailure, failed_members, is_from_mail_system, reported_failure};
 pub use compose::{Author, compose, personal_fields};
 pub use decision::Instruction;
 pub use join::MembershipRequest;

@@ -3,17 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ppsw_deliver::content::derived::read_beginning;
 use ppsw_list_rules::Received;
-use ppsw_policy::transaction::HEADER_BYTES_MAX;
 use ppsw_spool::{
     log::LogError,
-    queue::{BodyReader, QueuedMessage, Replica},
+    queue::{QueuedMessage, Replica},
 };
 use ppsw_sys::blocking;
-
-/// Bytes that are read of a message: the longest header, and as much again for the fields that were
-/// added to it and for the beginning of the text. The status part of a bounce comes early too.
-const HEAD_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 
 /// The beginning of a message.
 pub(super) struct Head {
@@ -27,15 +23,7 @@ impl Head {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
     ) -> Result<Self, LogError> {
-        let mut reader = BodyReader::new(Arc::clone(replica), message);
-        let mut bytes = Vec::new();
-        while bytes.len() < HEAD_BYTES_MAX
-            && let Some(chunk) = reader.next().await?
-        {
-            bytes.extend_from_slice(&chunk);
-        }
-        bytes.truncate(HEAD_BYTES_MAX);
-        Ok(Self { bytes: bytes.into(), size: message.size })
+        Ok(Self { bytes: read_beginning(replica, message).await?, size: message.size })
     }
 
     /// Whether the message ends within these bytes.

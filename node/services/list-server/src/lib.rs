@@ -25,10 +25,7 @@ mod moderators;
 mod post;
 mod subscribe;
 
-use std::{
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use bounces::Bounces;
@@ -46,7 +43,7 @@ use ppsw_deliver::{
     attempt::loops::LoopGuard,
     content::derived::{DeriveError, Parent, store_notice},
     reports::own_mail::{OwnMail, form_in, rewrite_recipients},
-    traits::{ListProgram, ListResult},
+    traits::{ListProgram, ListResult, retry_soon},
 };
 use ppsw_interface::{Cluster as _, Verb};
 use ppsw_list_rules::{
@@ -67,13 +64,6 @@ use ppsw_spool::queue::{BodySource, Created, QueuedMessage, Replica, Spool};
 use ppsw_web::{Decision, Site};
 pub use subscribe::Asked;
 use tokio::sync::watch;
-
-/// The bounds of the delay before a message is handled again after a temporary failure.
-const RETRY_MIN: Duration = Duration::from_secs(3);
-const RETRY_MAX: Duration = Duration::from_secs(600);
-
-/// Messages older than this follow the ordinary retry rules instead.
-const QUICK_RETRY_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 const TOO_MANY_REPLIES: &str = "its sender has had too many automatic replies today";
 
@@ -156,7 +146,7 @@ impl ListProgram for Lists {
     ) -> ListResult {
         let Some(program) = self.0.get() else {
             let text = "this node is starting".to_owned();
-            return ListResult::from(retry_later(message, SystemClock.now(), text));
+            return ListResult::from(retry_soon(message, SystemClock.now(), text));
         };
 
         let configuration = program.deps.configuration.borrow().clone();
@@ -181,7 +171,7 @@ impl ListProgram for Lists {
         let list = List { name: &name, domain };
         if let Some(awaited) = awaited_table(&configuration, &list) {
             let now = program.deps.clock.now();
-            return ListResult::from(retry_later(message, now, awaited.to_string()));
+            return ListResult::from(retry_soon(message, now, awaited.to_string()));
         }
         if purpose == Purpose::Post
             && let Some(answer) = refusal_by_envelope(&configuration, &list, message)
@@ -216,7 +206,7 @@ impl ListProgram for Lists {
             }
             // The messages created so far are dropped, because the next attempt creates them again.
             Err(why) => {
-                ListResult::from(retry_later(message, program.deps.clock.now(), why.to_string()))
+                ListResult::from(retry_soon(message, program.deps.clock.now(), why.to_string()))
             }
         }
     }
@@ -353,17 +343,6 @@ impl ListDeps {
         let (envelope, content) = notice.to_message(list, &writer);
         (Envelope { origin: self.origin(), ..envelope }, content.into())
     }
-}
-
-/// The result of a temporary failure. Most end as soon as the cluster has elected a leader, so the
-/// next try comes soon: after a quarter of the message's age. After a day, the retry rules decide.
-fn retry_later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
-    let age = now.since(message.envelope.received);
-    if age > QUICK_RETRY_AGE_MAX {
-        return RecipientResult::deferred(text);
-    }
-    let wait = (age / 4).clamp(RETRY_MIN, RETRY_MAX);
-    RecipientResult::Suspended { text, rule: None, until: now.plus(wait) }
 }
 
 /// Ends the delivery to a list's address. The mail log shows the text, which says what the list has

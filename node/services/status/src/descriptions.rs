@@ -56,6 +56,14 @@ pub fn describe() {
         "Passwords of users that were checked for other services than SMTP."
     );
     describe_counter!(
+        "ppsw_application_requests_total",
+        "Requests to the HTTP API for applications."
+    );
+    describe_counter!(
+        "ppsw_application_repeats_total",
+        "Requests of applications that were answered from their idempotency key."
+    );
+    describe_counter!(
         "ppsw_smtp_accept_errors_total",
         "Failures to accept a connection, usually for lack of file descriptors."
     );

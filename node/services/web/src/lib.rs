@@ -84,6 +84,7 @@ pub use oidc::{Provider, Web};
 pub use oidc_claims::UserClaim;
 pub use pages::status as status_page;
 pub use services::{Actor, Notice, Searched, Services, Unavailable};
+pub use sign_in::client_of;
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 pub use users::{abridged, change_user, show_user};
 
@@ -152,6 +153,7 @@ pub fn router(site: Site) -> Router {
             "/manage/console/destinations",
             get(console::destinations::page).post(console::destinations::change),
         )
+        .route("/manage/console/applications", get(console::applications::page))
         .route("/manage/console/traffic", get(console::overview::traffic));
 
     body::SMALL

@@ -240,11 +240,7 @@ fn local_path(path: &str) -> &str {
 }
 
 /// Returns the address of the user. `X-Forwarded-For` is trusted only from the reverse proxy.
-pub(crate) fn client_of(
-    site: &Site,
-    headers: &HeaderMap,
-    client: Option<Extension<Client>>,
-) -> IpAddr {
+pub fn client_of(site: &Site, headers: &HeaderMap, client: Option<Extension<Client>>) -> IpAddr {
     let direct = client.map(|Extension(Client(address))| address);
     forwarded_for(site, headers).or(direct).unwrap_or_else(|| IpAddr::from([0, 0, 0, 0]))
 }

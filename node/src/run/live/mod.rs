@@ -22,7 +22,7 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::{
     MutexExt as _, Review,
-    levels::{LABEL_LEVEL, REPLACED_LEVEL},
+    levels::{APPLICATIONS_LEVEL, LABEL_LEVEL, REPLACED_LEVEL},
     people::{Cause, Entry, Moment},
 };
 use ppsw_config::TableSourceConfig;
@@ -339,6 +339,10 @@ impl Compiled for Prepared {
     fn feature_level(&self) -> u32 {
         if self.grace_period().is_some() {
             return REPLACED_LEVEL;
+        }
+        let has_domain = self.configuration.options().applications_domain.is_some();
+        if has_domain || self.configuration.takes_late_reports() {
+            return APPLICATIONS_LEVEL;
         }
         if self.configuration.uses_labels() { LABEL_LEVEL } else { 0 }
     }

@@ -1,12 +1,12 @@
-//! Connects a node with the web pages (`/manage`, see [`ppsw_web`]), and with the endpoint that
-//! finds the mail store of a user (`/auth`).
+//! Connects a node with the web pages (`/manage`, see [`ppsw_web`]), with the API for applications
+//! (`/api`), and with the endpoint that finds the mail store of a user (`/auth`).
 
 mod cluster;
 mod provider;
 mod services;
 mod stores;
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -15,6 +15,7 @@ use axum::{
     routing::get,
 };
 use cluster::Node;
+use ppsw_applications::{Applications, Door};
 use ppsw_client::https::HttpsFetcher;
 use ppsw_config::{ManageConfig, NodeConfig};
 use ppsw_control::{Compiled, Plane};
@@ -50,6 +51,7 @@ pub(super) struct WebDeps {
     pub configuration_of: fn(&dyn Compiled) -> Option<Arc<Configuration>>,
     pub keys: TokenKeys,
     pub lists: Lists,
+    pub applications: Applications,
     pub own_mail: OwnMail,
     pub web: HttpsFetcher,
 }
@@ -86,8 +88,17 @@ impl Pages {
 /// A file with a secret cannot be read.
 pub(super) fn pages(config: &NodeConfig, deps: WebDeps) -> io::Result<Pages> {
     let manage = &config.manage;
-    let WebDeps { plane, front, configuration, configuration_of, keys, lists, own_mail, web } =
-        deps;
+    let WebDeps {
+        plane,
+        front,
+        configuration,
+        configuration_of,
+        keys,
+        lists,
+        applications,
+        own_mail,
+        web,
+    } = deps;
     let dns = Arc::clone(&front.eval_context.dns);
     let provider = openid_provider(manage, &web)?;
     let reverse_proxy = reverse_proxy(manage)?;
@@ -125,9 +136,31 @@ pub(super) fn pages(config: &NodeConfig, deps: WebDeps) -> io::Result<Pages> {
     let router = ppsw_web::router(site.clone())
         .route_layer(on_blocking_thread)
         .merge(stores::router(stores))
+        .merge(applications.router(door(config, site.clone())))
         .route("/manage/runbook/{entry}", get(runbook::serve))
         .route("/manage/manual/{*name}", get(runbook::serve_book));
     Ok(Pages { router, site })
+}
+
+/// Lets the policy treat requests to the API like sessions at the node's port for submission.
+fn door(config: &NodeConfig, site: Site) -> Door {
+    let listener =
+        config.listener.iter().find(|it| it.service != Service::Smtp && it.proxy_from.is_empty());
+    let usual = (
+        SocketAddr::new(config.manage.address.unwrap_or(config.http).ip(), 587),
+        Service::Submission,
+    );
+    let (server, service) = listener.map_or(usual, |it| (it.address, it.service));
+    // At the node's own HTTP address, a reverse proxy has ended TLS.
+    let tls = if config.manage.address == Some(config.http) { "assumed" } else { "HTTPS" };
+    let client_of = Box::new(move |head: &axum::http::request::Parts| {
+        ppsw_web::client_of(
+            &site,
+            &head.headers,
+            head.extensions.get().copied().map(axum::Extension),
+        )
+    });
+    Door { server, service, tls, client_of }
 }
 
 /// Returns the domains in which a user's name is also their address. They come from the node's

@@ -141,6 +141,8 @@ pub(super) struct Writer {
     /// The change counter of the imported messages (`Imports::changes`) at the last mark that this
     /// writer wrote. It is `None` before the first one, which therefore lists the imports in full.
     imports_revision: Option<u64>,
+    /// The numbers of the idempotency keys in that mark.
+    pub(super) keys_written: Option<std::ops::Range<usize>>,
 }
 
 impl Writer {
@@ -170,6 +172,7 @@ impl Writer {
             unsynced: cursor.offset,
             compact_bytes: 0,
             imports_revision: None,
+            keys_written: None,
         })
     }
 
@@ -276,10 +279,11 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, 
             PIECE => pending_pieces.push(payload),
             MARK => {
                 let mut index_state = pb::IndexState::decode(payload).map_err(FormatError::from)?;
+                let before = last_mark.take().map(|(before, ..)| before).unwrap_or_default();
                 if index_state.same_imports {
-                    index_state.imports =
-                        last_mark.take().map(|(before, ..)| before.imports).unwrap_or_default();
+                    index_state.imports = before.imports;
                 }
+                crate::queue::keys::carry_forward(&mut index_state, before.keys);
                 for piece in pending_pieces.drain(..) {
                     loaded.enter(&piece)?;
                 }
@@ -302,6 +306,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path, owner: &Owner) -> Result<Read, 
         unsynced: 0,
         compact_bytes,
         imports_revision: None,
+        keys_written: None,
     };
     Ok(Read { index, note, writer })
 }

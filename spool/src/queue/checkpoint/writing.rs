@@ -152,8 +152,10 @@ impl CheckpointWriter {
         while state.index.changed() > 0 {
             pieces.push(state.index.changed_piece());
         }
-        let rest = state.index.rest();
+        let mut rest = state.index.rest();
         let imports_revision = state.index.imports().changes();
+        let keys = state.index.keys();
+        let keys_written = rest.as_mut().map(|it| keys.write_into(it, writer.keys_written.clone()));
         drop(state);
 
         for piece in pieces {
@@ -172,6 +174,7 @@ impl CheckpointWriter {
         // The first mark makes a new file usable. Only then may the older files be removed.
         let is_first_mark = !writer.has_complete_round();
         writer.write_mark(rest, imports_revision)?;
+        writer.keys_written = keys_written;
         self.written = Some(at);
         if is_first_mark {
             debug!(partition = self.owner.partition, index = at.index, "a local checkpoint began");

@@ -11,8 +11,8 @@
 
 use bytes::Bytes;
 use ppsw_base::{
-    Envelope, Expansion, MessageId, Origin, Owner, Quarantine, Reason, Recipient, Ret, TlsDemand,
-    UnixMs,
+    ApplicationMail, Envelope, EventKind, Expansion, MessageId, Origin, Owner, Quarantine, Reason,
+    Recipient, Ret, Submission, TlsDemand, UnixMs,
 };
 use ppsw_proto::queue as pb;
 
@@ -20,8 +20,8 @@ use super::reason::{read_reason, take_obstacle, write_reason_at};
 use super::{AttemptFlags, FormatError, Record};
 use crate::queue::{
     message::{
-        AddressOutcome, AddressStatus, AttemptOutcome, Created, CreatedBody, Expand, MessageState,
-        RecipientEntry, RecipientState, truncate_text,
+        AddressOutcome, AddressStatus, Announcement, AttemptOutcome, Created, CreatedBody, Expand,
+        MessageState, RecipientEntry, RecipientState, truncate_text,
     },
     provenance::{read_provenance, write_provenance},
     waits::{FinalAddress, Wait},
@@ -94,7 +94,47 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
         user_owner: envelope.user_owner.stored(),
         replaced: envelope.replaced.into_iter().map(write_recipient).collect(),
         label: envelope.label,
+        application: envelope.application.map(|it| Box::new(write_application(*it))),
     }
+}
+
+fn write_application(mail: ApplicationMail) -> pb::ApplicationMail {
+    let write_values = |values: Vec<(String, String)>| {
+        values.into_iter().map(|(name, value)| pb::NamedValue { name, value }).collect()
+    };
+    match mail {
+        ApplicationMail::Event(application) => {
+            pb::ApplicationMail { application, ..<_>::default() }
+        }
+        ApplicationMail::Sent(sent) => pb::ApplicationMail {
+            application: sent.application,
+            email_id: Some(write_id(sent.email_id)),
+            wants_events: sent.wants_events,
+            from: sent.from,
+            subject: sent.subject,
+            tags: write_values(sent.tags),
+            headers: write_values(sent.headers),
+            unnamed: sent.unnamed,
+        },
+    }
+}
+
+fn read_application(stored: pb::ApplicationMail) -> Result<Box<ApplicationMail>, FormatError> {
+    if stored.email_id.is_none() {
+        return Ok(Box::new(ApplicationMail::Event(stored.application)));
+    }
+    let read_values =
+        |values: Vec<pb::NamedValue>| values.into_iter().map(|it| (it.name, it.value)).collect();
+    Ok(Box::new(ApplicationMail::Sent(Submission {
+        application: stored.application,
+        email_id: read_id(stored.email_id)?,
+        wants_events: stored.wants_events,
+        from: stored.from,
+        subject: stored.subject,
+        tags: read_values(stored.tags),
+        headers: read_values(stored.headers),
+        unnamed: stored.unnamed,
+    })))
 }
 
 pub(in crate::queue) fn read_envelope(
@@ -140,6 +180,7 @@ pub(in crate::queue) fn read_envelope(
         user_owner: Owner::read(envelope.user_owner.as_deref()),
         replaced: envelope.replaced.into_iter().map(read_recipient).collect(),
         label: envelope.label,
+        application: envelope.application.map(|it| read_application(*it)).transpose()?,
     })
 }
 
@@ -216,6 +257,9 @@ pub(super) fn write_created(created: &Created) -> Option<pb::Created> {
         CreatedBody::Accepted { .. } => return None,
     }
     stored.message = Some(write_id(created.id));
+    stored.announces = created
+        .announces
+        .map(|it| pb::Announcement { recipient: it.recipient, kind: it.kind as u32 });
     stored.envelope = Some(write_envelope(created.envelope.clone()));
     Some(stored)
 }
@@ -227,7 +271,13 @@ fn read_created(stored: pb::Created) -> Result<Created, FormatError> {
     };
     let id = read_id(stored.message)?;
     let envelope = read_envelope(stored.envelope)?;
-    Ok(Created { once: stored.once, ..Created::with_body(id, envelope, body) })
+    let announces = stored.announces.map(read_announcement).transpose()?;
+    Ok(Created { once: stored.once, announces, ..Created::with_body(id, envelope, body) })
+}
+
+fn read_announcement(stored: pb::Announcement) -> Result<Announcement, FormatError> {
+    let kind = EventKind::read(stored.kind).ok_or(FormatError::Invalid("an unknown event"))?;
+    Ok(Announcement { recipient: stored.recipient, kind })
 }
 
 fn read_delivered(mut stored: pb::Delivered) -> Result<AddressOutcome, FormatError> {
@@ -313,6 +363,7 @@ pub(in crate::queue) fn write_progress(entry: &RecipientEntry) -> pb::Attempt {
         waits: entry.waits.iter().map(write_wait).collect(),
         final_address: entry.final_address.clone(),
         held: entry.is_held,
+        announced: entry.announced,
         // Stored numbers count from 1, so that 0 can stand for none.
         expansion: entry.expansion.map_or(0, |number| number.saturating_add(1)),
     }
@@ -355,6 +406,7 @@ pub(in crate::queue) fn read_attempts(
             waits: attempt.waits.into_iter().map(read_wait).collect(),
             final_address: attempt.final_address,
             is_held: attempt.held,
+            announced: attempt.announced,
             expansion: attempt.expansion.checked_sub(1),
         });
     }

@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Owner, UnixMs};
+use ppsw_base::{Envelope, Expansion, MessageId, Owner, RequestKey, UnixMs};
 
 use super::{Effects, Handover, Index, Key, PendingUpload, Refusal};
 use crate::{
@@ -54,10 +54,14 @@ impl Index {
                 self.touch(at.index, id);
                 result.map(|()| Effects::default())
             }
-            Change::Accept { id, envelope, body } => {
-                let result = self.apply_accept(at.index, id, envelope, body);
+            Change::Accept { id, envelope, body, key } => {
+                let result = self.apply_accept(at.index, id, envelope, body, key);
                 self.touch(at.index, id);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
+            }
+            Change::CloseKeys => {
+                self.keys.close(at.index);
+                Ok(Effects::default())
             }
             Change::Abort { id, upload_only } => {
                 let result = self.apply_abort(id, upload_only);
@@ -164,16 +168,24 @@ impl Index {
         id: MessageId,
         envelope: Envelope,
         body: NewBody,
+        key: Option<(RequestKey, UnixMs)>,
     ) -> Result<(), Refusal> {
         // The upload is taken before the checks, so that its chunks stop pinning the log even if
         // the entry is refused.
         let upload = self.take_upload(id);
+        if let Some((key, at)) = key {
+            self.check_key(index, id, key, at)?;
+        }
         self.check_new(index, id)?;
         if envelope.recipients.is_empty() {
             return Err(format!("{id} has no recipient"));
         }
 
         let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
+        if let Some((key, at)) = key {
+            self.keep_with_chunks(index, pin);
+            self.keys.note(index, key, id, at);
+        }
         self.insert(
             untried_message(id, envelope, body, bytes),
             pin,
@@ -181,6 +193,32 @@ impl Index {
             AttemptFlags::default(),
         );
         Ok(())
+    }
+
+    /// Refuses a message whose key is known, or may be known to the partition's successor.
+    fn check_key(
+        &mut self,
+        index: u64,
+        id: MessageId,
+        key: RequestKey,
+        at: UnixMs,
+    ) -> Result<(), Refusal> {
+        self.keys.expire(index, at);
+        if let Some(first) = self.keys.get(key.hash) {
+            return Err(format!("{id} has the same idempotency key as {}", first.id));
+        }
+        if self.keys.is_closed() {
+            return Err(format!("{id} has an idempotency key, but this partition takes no more"));
+        }
+        Ok(())
+    }
+
+    /// Keeps checkpoints from falling between the entry at `index` and its chunks. A replay that
+    /// began there would refuse the entry, and so lack an effect that outlives its message.
+    fn keep_with_chunks(&mut self, index: u64, body_pin: u64) {
+        if body_pin < index {
+            self.history.note_refusal(index, body_pin);
+        }
     }
 
     /// Refuses a message that is known or was aborted.
@@ -222,6 +260,7 @@ impl Index {
 
         let PlacedBody { body, bytes, pin } = locate_body(index, id, body, upload)?;
         let (message, tried) = message_from_record(id, record, body, bytes);
+        self.keep_with_chunks(index, pin);
         self.insert(message, pin, index, tried);
         self.imports.note_import(index, former, at);
         Ok(())
@@ -264,14 +303,10 @@ impl Index {
 
         let (head, mut message) = self.open(id).ok_or_else(|| not_in_queue(id))?;
         check_outcome(&message, &outcome)?;
-        let new_messages = self.new_messages(index, &message, &outcome, uploads)?;
+        let new_messages = self.new_messages(index, &mut message, &outcome, uploads)?;
         let mut effects = Effects::default();
         for (created, body_pin) in new_messages {
-            if body_pin < index {
-                // Nothing is refused here, but the same protection is needed. A replay that began
-                // among the chunks would refuse this outcome, so no checkpoint may fall there.
-                self.history.note_refusal(index, body_pin);
-            }
+            self.keep_with_chunks(index, body_pin);
             self.history.note_creation(index, created.id);
             // The new message inherits the pin of its parent. A replay that did not know the parent
             // would refuse this outcome, and the bounce or list copy would be lost.
@@ -312,7 +347,7 @@ impl Index {
     fn new_messages(
         &mut self,
         index: u64,
-        parent: &QueuedMessage,
+        parent: &mut QueuedMessage,
         outcome: &AttemptOutcome,
         uploads: Vec<Option<PendingUpload>>,
     ) -> Result<Vec<(QueuedMessage, u64)>, Refusal> {
@@ -325,6 +360,11 @@ impl Index {
             // message has a new id: an outcome that finishes nothing new has no reason to create
             // anything. The proposer sets `once` only where that test is valid.
             if created.once && is_repeated {
+                continue;
+            }
+            // Two leaders may report the same result beside different ones, so each event is
+            // tested by itself.
+            if created.announces.is_some_and(|it| !parent.announce(it)) {
                 continue;
             }
             // If the proposer timed out and records the same outcome again, that must not create a

@@ -23,6 +23,8 @@ pub(in crate::queue) struct View {
     total_bytes: u64,
     held_count: usize,
     import_count: usize,
+    /// The uses of the few idempotency keys that tests have, and whether further ones are refused.
+    keys: ([Option<ppsw_base::FirstUse>; 3], bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +75,7 @@ impl Index {
             total_bytes: self.bytes,
             held_count: self.held.len(),
             import_count: self.imports.len(),
+            keys: ([0, 1, 2].map(|hash| self.keys.get(hash)), self.keys.is_closed()),
         }
     }
 }

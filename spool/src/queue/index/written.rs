@@ -25,6 +25,7 @@ use crate::{
         entry::{FormatError, read_id, write_id},
         history::{History, Volume},
         imports::Imports,
+        keys::Keys,
     },
 };
 
@@ -227,10 +228,12 @@ impl Index {
             history: Some(self.history.write()),
             marks,
             volume,
-            // The writer of the checkpoint fills in `group` and `same_imports`.
+            // The writer of the checkpoint fills in `group`, `same_imports` and the keys.
             group: Default::default(),
             imports: self.imports.write_all(),
             same_imports: false,
+            keys: None,
+            keys_forgotten: None,
         })
     }
 
@@ -252,6 +255,7 @@ impl Index {
             volume: Volume::read(&rest.marks, rest.volume),
             handover: rest.handover.map(|last| Handover { term: last.term, to: last.to }),
             imports: Imports::read(rest.imports)?,
+            keys: Keys::read(rest.keys)?,
             ..Self::default()
         };
 

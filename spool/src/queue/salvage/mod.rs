@@ -23,7 +23,6 @@ use prost::Message as _;
 use self::merged::Merged;
 use super::{
     entry::{self, Change, EntryError, NewBody, Part},
-    imports::Imports,
     index::Index,
     message::{Body, QueuedMessage, RecipientEntry},
 };
@@ -325,10 +324,9 @@ impl Queue {
             return Ok(Some(Self { entries, index: Index::default() }));
         }
 
-        let (highest_ids, imports) =
+        let remembered =
             entry::read_checkpoint_state(&checkpoint.state).map_err(|e| misuse(group, e))?;
-        let imports = Imports::read(imports).map_err(|e| misuse(group, e))?;
-        let mut queue = Self { entries, index: Index::restored(highest_ids, imports) };
+        let mut queue = Self { entries, index: Index::restored(remembered) };
         queue.apply_entries(group, losses)?;
         Ok(Some(queue))
     }
@@ -394,7 +392,8 @@ fn apply_after_gap(
             // That has the outcome's position, which is where their content will be read from.
             for created in &outcome.creates {
                 let envelope = created.envelope.clone();
-                let accept = Change::Accept { id: created.id, envelope, body: created.into() };
+                let accept =
+                    Change::Accept { id: created.id, envelope, body: created.into(), key: None };
                 apply_after_gap(index, entry_position, accept, losses);
             }
         }
@@ -437,7 +436,10 @@ fn subject(change: &Change) -> Option<MessageId> {
         | Change::Import { id, .. } => Some(*id),
         Change::Outcome(outcome) => Some(outcome.message),
         Change::Expand(expand) => Some(expand.message),
-        Change::Handover { .. } | Change::Settle { .. } | Change::Begin { .. } => None,
+        Change::Handover { .. }
+        | Change::Settle { .. }
+        | Change::Begin { .. }
+        | Change::CloseKeys => None,
     }
 }
 

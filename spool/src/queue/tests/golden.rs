@@ -74,6 +74,7 @@ fn message() -> QueuedMessage {
         waits: <_>::default(),
         final_address: String::new(),
         is_held: false,
+        announced: 0,
     };
     QueuedMessage {
         id: id(9),
@@ -153,6 +154,7 @@ fn entries_of_version_2() -> Vec<Bytes> {
         waits: <_>::default(),
         final_address: String::new(),
         is_held: false,
+        announced: 0,
     });
     expanded.expansions.push(from.clone());
     let expand = Expand {
@@ -250,7 +252,7 @@ fn entries_of_version_6() -> Vec<Bytes> {
     ]
 }
 
-/// Changes of single members.
+/// Changes of single members, and the mail of applications.
 fn entries_of_version_7() -> Vec<Bytes> {
     let replaces = vec!["m@example.net".to_owned()];
     let selected =
@@ -259,6 +261,30 @@ fn entries_of_version_7() -> Vec<Bytes> {
     let changes = [MemberChange::Name, MemberChange::Hold, release];
     let mut entries = Vec::from(changes.map(|it| entry::members(id(9), selected.clone(), it)));
     entries.push(entry::expand(&Expand { message: id(9), replaces, ..Expand::default() }));
+
+    let with = |mail| Envelope { application: Some(Box::new(mail)), ..full_envelope() };
+    let pair = || vec![("name".to_owned(), "value".to_owned())];
+    let sent = ppsw_base::Submission {
+        application: "shop".to_owned(),
+        email_id: id(8),
+        wants_events: true,
+        from: "Shop <shop@example.edu>".to_owned(),
+        subject: "Your order".to_owned(),
+        tags: pair(),
+        headers: pair(),
+        unnamed: vec!["archive@example.edu".to_owned()],
+    };
+    let key = (ppsw_base::RequestKey { hash: 1 << 64 | 2, digest: 3 }, UnixMs(1_700_000_000_000));
+    let body = BodyBytes::Inline(Bytes::from_static(b"small"));
+    let sent = with(ppsw_base::ApplicationMail::Sent(sent));
+    entries.extend([entry::accept_with_key(id(9), sent, body, Some(key)), entry::close_keys()]);
+
+    let envelope = with(ppsw_base::ApplicationMail::Event("shop".to_owned()));
+    let mut event = Created::new(id(10), envelope, Bytes::from_static(b"{}"));
+    event.announces = Some(Announcement { recipient: 0, kind: ppsw_base::EventKind::Delayed });
+    let mut delivery = outcome(id(9), 0, AddressStatus::Delivered, true);
+    delivery.creates.push(event);
+    entries.push(entry::outcome(&delivery));
     entries
 }
 
@@ -341,9 +367,10 @@ fn reads_the_entries_of_all_versions() {
             Change::RecordChunk { .. } => 13,
             Change::Wake { .. } => 14,
             Change::Members { .. } => 15,
+            Change::CloseKeys => 16,
         });
     }
-    assert_eq!(kinds.len(), 16, "one entry of each kind");
+    assert_eq!(kinds.len(), 17, "one entry of each kind");
 }
 
 /// If the written bytes changed without a new version, nodes that are not yet upgraded would

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use prost::Message as _;
 
 use super::*;
 use crate::{
     group::Position,
     queue::{
         entry::{self, BodyBytes, RecordChunks},
-        imports::Imports,
         index::{Index, View},
         message::CreatedBody,
     },
@@ -33,6 +33,14 @@ pub(super) enum Step {
     Abort(u64, bool),
     /// A message of another cluster with this former id.
     Import(u64, u64),
+    /// A message with an idempotency key. Without chunks, its body is inline.
+    Keyed {
+        id: u64,
+        key: u128,
+        chunks: u32,
+        day: u32,
+    },
+    CloseKeys,
     Outcome {
         id: u64,
         recipient: u32,
@@ -80,6 +88,9 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         3 => (id.clone(), 0..3_u32).prop_map(|(id, n)| Step::AcceptChunks(id, n)),
         2 => (id.clone(), any::<bool>()).prop_map(|(id, only)| Step::Abort(id, only)),
         2 => (id.clone(), 0..3_u64).prop_map(|(id, former)| Step::Import(id, former)),
+        4 => (id.clone(), 0..3_u128, 0..3_u32, 0..4_u32)
+            .prop_map(|(id, key, chunks, day)| Step::Keyed { id, key, chunks, day }),
+        1 => (0..4).prop_map(|luck| if luck == 0 { Step::CloseKeys } else { Step::Blank }),
         9 => (id.clone(), recipient.clone(), 0..3_u8, prop::bool::weighted(0.7), prop::option::of(0..8_u64))
             .prop_map(|(id, recipient, verdict, finish, creates)| {
                 Step::Outcome { id, recipient, verdict, finish, creates }
@@ -148,6 +159,16 @@ impl Full {
                 Some(entry::accept(id(n), envelope(2), body))
             }
             Step::Abort(n, only) => Some(entry::abort(id(n), only)),
+            Step::Keyed { id: n, key, chunks, day } => {
+                let body = match chunks {
+                    0 => BodyBytes::Inline(Bytes::from_static(b"small")),
+                    count => BodyBytes::Chunks { count, bytes: u64::from(count) * 10 },
+                };
+                let key = ppsw_base::RequestKey { hash: key, digest: n };
+                let at = due.plus(crate::limits::KEY_LIFETIME * day);
+                Some(entry::accept_with_key(id(n), envelope(2), body, Some((key, at))))
+            }
+            Step::CloseKeys => Some(entry::close_keys()),
             Step::Import(n, former) => {
                 let former = FormerId { cluster: "c0ffee".to_owned(), id: id(former) };
                 let body = BodyBytes::Inline(Bytes::from_static(b"small"));
@@ -281,6 +302,7 @@ pub(super) fn tried() -> QueuedMessage {
         waits: <_>::default(),
         final_address: String::new(),
         is_held: false,
+        announced: 0,
     };
     QueuedMessage {
         id: id(0),
@@ -297,8 +319,8 @@ pub(super) fn tried() -> QueuedMessage {
 
 /// The state of a checkpoint that ends at `start`.
 fn state(index: &mut Index, start: Option<u64>) -> Bytes {
-    let imports = start.map(|start| index.checkpoint_imports(start)).unwrap_or_default();
-    entry::checkpoint_state([].into_iter(), imports)
+    let state = ppsw_proto::queue::CheckpointState::decode(index.checkpoint_state(start)).unwrap();
+    entry::checkpoint_state([].into_iter(), state.imports, state.keys)
 }
 
 pub(super) fn apply(index: &mut Index, at: u64, payload: Option<&Bytes>) {
@@ -315,8 +337,7 @@ type Start = (u64, u64, Bytes);
 /// replica. Returns the checkpoints that this replica would take.
 fn replay(full: &Full, start: Start) -> Result<BTreeSet<Start>, TestCaseError> {
     let (start, from, before) = start;
-    let (highest, imports) = entry::read_checkpoint_state(&before).unwrap();
-    let mut index = Index::restored(highest, Imports::read(imports).unwrap());
+    let mut index = Index::restored(entry::read_checkpoint_state(&before).unwrap());
     index.set_history(full.window);
     let mut starts = BTreeSet::new();
     for at in start + 1..full.log.len() as u64 {

@@ -354,6 +354,7 @@ fn largest_expansion_fits_into_a_carry() {
         waits: <_>::default(),
         final_address: String::new(),
         is_held: false,
+        announced: 0,
     };
     let mut message = QueuedMessage {
         id: id(1),

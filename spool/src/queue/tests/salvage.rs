@@ -200,7 +200,7 @@ async fn import(node: &Node, salvage: &Arc<Salvage>) -> Vec<Reply> {
     for salvaged in salvage.messages() {
         let record = salvage.record(&salvaged).unwrap();
         let import = Import::read("c0ffee", salvaged.message.id, record).unwrap();
-        let mut writer = node.spool.begin_in(1).unwrap();
+        let mut writer = node.spool.begin_in(1, None).unwrap();
         for piece in salvage.body(&salvaged) {
             writer.write(&piece.unwrap()).await.unwrap();
         }
@@ -252,7 +252,7 @@ async fn imported_messages_keep_their_state_and_are_not_imported_again() {
         let node = start().await;
         assert_eq!(node.partition.machine().has_recalled(), keeps);
         node.leads().await;
-        wait(|| node.partition.imports() == stopped.queue.len()).await;
+        wait(|| node.partition.remembered() == stopped.queue.len()).await;
         let again = import(&node, &salvage).await;
         assert!(again.iter().all(|reply| matches!(reply, Reply::Refused(_))), "{again:?}");
         assert!(node.partition.is_empty());

@@ -7,8 +7,14 @@ use ppsw_tests::{cluster::PATIENCE, wait_for};
 use super::office::{CONSOLE, DESTINATIONS, Office, QUEUE};
 use crate::{quarantine::hidden, user_scale::curl};
 
-const PAGES: [&str; 5] =
-    ["", "/queue", "/queue/confirm?verb=drop&all=yes", "/destinations", "/traffic"];
+const PAGES: [&str; 6] = [
+    "",
+    "/queue",
+    "/queue/confirm?verb=drop&all=yes",
+    "/destinations",
+    "/traffic",
+    "/applications",
+];
 
 /// Returns each action, with what the operator sees after it.
 fn actions(office: &Office) -> Vec<(String, String, String)> {

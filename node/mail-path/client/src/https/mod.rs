@@ -322,6 +322,15 @@ impl HttpsFetcher {
         self.with_deadline(deadline, "answer", sent).await?.map_err(protocol_error)
     }
 
+    /// Returns an error unless `ca_pem` is empty or has usable certificates.
+    pub fn check_ca(&self, ca_pem: &str) -> Result<(), FetchError> {
+        if !ca_pem.is_empty() && CertificateDer::pem_slice_iter(ca_pem.as_bytes()).next().is_none()
+        {
+            return Err(unusable_ca_file("expected certificates in PEM"));
+        }
+        self.tls_config_for(ca_pem).map(drop)
+    }
+
     /// Returns a configuration that trusts only `ca_pem`, or the usual CAs if that is empty.
     fn tls_config_for(&self, ca_pem: &str) -> Result<Arc<ClientConfig>, FetchError> {
         if ca_pem.is_empty() {

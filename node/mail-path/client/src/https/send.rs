@@ -66,6 +66,21 @@ impl HttpsFetcher {
         }
     }
 
+    /// Sends a request, and returns the status of the answer without reading its body.
+    pub async fn status_of(
+        &self,
+        method: Method,
+        url: &Url,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+        ca_pem: &str,
+    ) -> Result<hyper::StatusCode, FetchError> {
+        let deadline = Instant::now() + self.fetch_limits.total_timeout;
+        let (_, response) =
+            self.connect_and_send(method, url, fields, content, ca_pem, deadline).await?;
+        Ok(response.status())
+    }
+
     /// Sends a request over a new connection. The caller must keep the returned connection until it
     /// has read the body, because dropping it closes the socket.
     async fn connect_and_send(

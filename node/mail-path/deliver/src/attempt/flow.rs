@@ -18,10 +18,7 @@ use ppsw_mail::{
         scope::{Scope, Step},
     },
 };
-use ppsw_policy::{
-    retry::Cause,
-    route::{Destination, Protocol},
-};
+use ppsw_policy::{retry::Cause, route::Destination};
 use ppsw_proto::control::FlowStep;
 use ppsw_spool::queue::{AddressStatus, QueuedMessage};
 
@@ -30,7 +27,7 @@ use super::{
     plan::{Address, Delivery},
     result::{AddressResult, AttemptContext},
 };
-use crate::{context::DeliveryContext, traits::Routing};
+use crate::{context::DeliveryContext, reports::events::is_suppressed, traits::Routing};
 
 /// The subjects and details of the statuses for a mailbox that a sender can fill, and for a message
 /// that is too large (RFC 3463 §3).
@@ -122,7 +119,9 @@ impl DeliveryContext {
         delivery: &Delivery,
         is_own: bool,
     ) -> Option<RunningTransaction<'_>> {
-        let address = delivery.addresses.first()?;
+        // A webhook that hangs is no sign that mail has stopped.
+        let address =
+            delivery.addresses.first().filter(|_| message.envelope.event_for().is_none())?;
         let entry = message.recipients.get(*address.recipients.first()? as usize)?;
         let hop = hop_of(Some(&delivery.destination), address, |_| is_own);
         let domain = AddrSpec::new(&entry.recipient.address).domain();
@@ -140,7 +139,7 @@ impl DeliveryContext {
     ) {
         let destination = &delivery.destination;
         // A hop that refuses all mail may still take its bounces, which would halve its share.
-        if destination.protocol == Protocol::List || message.envelope.sender.is_empty() {
+        if destination.protocol.is_built_in() || message.envelope.sender.is_empty() {
             return;
         }
         let flow = &self.deps.flow;
@@ -179,6 +178,7 @@ impl DeliveryContext {
         for result in results.iter().filter(|_| !message.envelope.sender.is_empty()) {
             let has_no_route = result.verdict == AddressStatus::Failed
                 && result.transport.is_empty()
+                && !is_suppressed(result)
                 && result.began.is_some()
                 && result.status.is_permanent();
             let detail = if result.is_discarded {
@@ -206,7 +206,7 @@ impl AttemptContext<'_> {
         sent: &DeliveryAnswer,
         inquiry: Option<Blame>,
     ) -> Option<Blame> {
-        if destination.protocol == Protocol::List {
+        if destination.protocol.is_built_in() {
             return None;
         }
         let why = match &sent.answer {

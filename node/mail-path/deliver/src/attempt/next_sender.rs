@@ -1,7 +1,8 @@
 //! Chooses the sender that the next hop gets: the return path, or its form for VERP, SRS or BATV.
 //!
 //! These forms are called *tagged*. VERP encodes the member of a list, SRS lets forwarded mail pass
-//! SPF, and BATV signs the sender so that forged bounces can be recognised.
+//! SPF, and BATV signs the sender so that forged bounces can be recognised. The mail of an
+//! application gets a token that names its recipient.
 
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
@@ -10,7 +11,7 @@ use ppsw_sign_and_verify::provenance::{is_returned, kind_of};
 use ppsw_spool::queue::QueuedMessage;
 
 use super::{named_hop::named_hop, plan::Address};
-use crate::{spf_of_sender::Families, traits::Routing};
+use crate::{applications::tracking_token, spf_of_sender::Families, traits::Routing};
 
 /// Up to this message size, each member of a list gets a separate copy, so that bounces name the
 /// member and one click ends a subscription. Larger messages go to many members at once.
@@ -37,6 +38,9 @@ impl<'a> NextSender<'a> {
         destination: &Destination,
     ) -> Option<String> {
         let Self { message, routing, .. } = *self;
+        if let Some((token, domain)) = tracking_token(routing, message, address, destination) {
+            return Some(format!("{token}@{domain}"));
+        }
         if message.size <= VERP_MESSAGE_BYTES_MAX
             && let Some(member) = message.recipients.get(recipient_index as usize)
             && let Some(path) =

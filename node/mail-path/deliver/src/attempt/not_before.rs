@@ -103,7 +103,11 @@ impl AttemptContext<'_> {
             (Why::SoftBounceRule, true, soft_bounce_until.unwrap_or_default()),
             (Why::SoftBounceOption, !is_expiry && options.soft_bounce, last_retry),
             (Why::StandingIn, !is_expiry && is_standing_in, last_retry),
-            (Why::YoungBounce, self.is_bounce(), born.plus(options.ignore_bounce_errors_after)),
+            (
+                Why::YoungBounce,
+                self.is_kept_bounce(),
+                born.plus(options.ignore_bounce_errors_after),
+            ),
         ];
         let now = self.now;
         let ahead =
@@ -144,7 +148,7 @@ impl AttemptContext<'_> {
     }
 
     fn not_before_of(&self, entry: &RecipientEntry) -> Option<NotBefore> {
-        let rule = self.routing.retry(&entry.recipient.address, &DeliveryError::default());
+        let rule = self.retry_rule(&entry.recipient.address, &DeliveryError::default());
         let usual_expiry = self.message.envelope.received.plus(rule.expires_after());
         let is_held = self.message.state == MessageState::Held;
         let circumstances = Circumstances {
@@ -164,8 +168,8 @@ impl AttemptContext<'_> {
     pub(crate) fn expiry(&self) -> Option<UnixMs> {
         let mut lifetime = None;
         for entry in self.message.recipients.iter().filter(|entry| entry.is_open()) {
-            let rule = self.routing.retry(&entry.recipient.address, &DeliveryError::default());
-            let is_refused_bounce = self.is_bounce() && entry.reason.status()?.is_permanent();
+            let rule = self.retry_rule(&entry.recipient.address, &DeliveryError::default());
+            let is_refused_bounce = self.is_kept_bounce() && entry.reason.status()?.is_permanent();
             let bounce_lifetime = self.routing.options().ignore_bounce_errors_after;
             let own_lifetime =
                 if is_refused_bounce { bounce_lifetime } else { rule.expires_after() };

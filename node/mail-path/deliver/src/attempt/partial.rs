@@ -70,6 +70,7 @@ impl PartialOutcomes<'_> {
                 router: self.delivery.destination.router.clone(),
                 transport: self.delivery.destination.transport.clone(),
                 host: sent.host.clone(),
+                is_at_content_filter: self.delivery.destination.client.is_content_filter,
                 duration: sent.duration,
                 shares_transaction: !unrecorded.is_empty(),
                 success_report,
@@ -122,7 +123,12 @@ impl Fence for PartialOutcomes<'_> {
         // This finishes no recipient: the last outcome of the attempt does, and lists these
         // addresses again.
         let outcome = outcome_of(self.message.id, &results);
-        let outcome = AttemptOutcome { partial: true, ..outcome };
+        let mut outcome = AttemptOutcome { partial: true, ..outcome };
+        if self.context.add_events(self.replica, &attempt_context, &results, &mut outcome).is_err()
+        {
+            return;
+        }
+        let events = outcome.creates.clone();
         let recorded = tokio::select! {
             recorded = Box::pin(record(self.replica, &*self.context.deps.forward, outcome)) => recorded,
             () = self.broken() => return,
@@ -134,6 +140,7 @@ impl Fence for PartialOutcomes<'_> {
 
         // Remember these addresses, so that the end of the attempt does not log them again.
         self.context.log(&attempt_context, &results);
+        self.context.log_created(self.message.id, &events);
         let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
         self.context.logged_deliveries.lock().extend(logged);
         self.recorded_addresses.locked().extend(indexes);

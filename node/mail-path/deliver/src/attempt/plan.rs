@@ -494,7 +494,7 @@ impl DeliveryGrouper {
 
 fn recipients_per_transaction(destination: &Destination) -> usize {
     // A program gets one address at a time, as in Exim, because its environment names the address.
-    if destination.program.is_some() || destination.protocol == Protocol::List {
+    if destination.program.is_some() || destination.protocol.is_built_in() {
         return 1;
     }
     destination.client.max_recipients.max(1).into()

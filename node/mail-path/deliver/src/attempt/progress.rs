@@ -428,7 +428,8 @@ fn sent_results(
     let mut has_earlier_delivery = false;
     for (address, sent) in delivery.addresses.iter().zip(sent) {
         let transport = transport_label(delivery.destination.protocol);
-        let is_local = matches!(delivery.destination.protocol, Protocol::Pipe | Protocol::List);
+        let is_local = delivery.destination.protocol == Protocol::Pipe
+            || delivery.destination.protocol.is_built_in();
         let status = if is_local { local_error_status(&sent.answer) } else { None };
 
         // `blame` says how far a failure reaches, for example to the whole next hop or only to this
@@ -466,6 +467,7 @@ fn sent_results(
             router: delivery.destination.router.clone(),
             transport: delivery.destination.transport.clone(),
             is_discarded: delivery.destination.protocol == Protocol::Discard,
+            is_at_content_filter: delivery.destination.client.is_content_filter,
             host: sent.host,
             began: Some(began),
             duration: sent.duration,
@@ -502,6 +504,7 @@ const fn transport_label(protocol: Protocol) -> &'static str {
         Protocol::Lmtp => "lmtp",
         Protocol::Pipe => "pipe",
         Protocol::List => "list",
+        Protocol::Application => "application",
         Protocol::Discard => "discard",
     }
 }

@@ -71,6 +71,7 @@ fn message(address: &str, notify: &str) -> QueuedMessage {
         waits: <_>::default(),
         final_address: String::new(),
         is_held: false,
+        announced: 0,
     };
     QueuedMessage {
         id: MessageId { second: 1, counter: 1, node: 1 },

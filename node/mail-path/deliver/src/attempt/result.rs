@@ -18,7 +18,7 @@ use ppsw_mail::{
     smtp::ServerReply,
 };
 use ppsw_policy::{
-    retry::{Cause, DeliveryError},
+    retry::{Cause, DeliveryError, RetryRule},
     route::Protocol,
 };
 use ppsw_soft_state::grace::Period;
@@ -28,7 +28,7 @@ use super::{
     not_before::{Circumstances, Failure, Why},
     plan::Address,
 };
-use crate::traits::Routing;
+use crate::{applications::event_retry_rule, traits::Routing};
 
 /// Longest wait before suspended recipients are looked at again: a node that was away when the
 /// suspension ended does not know of its end.
@@ -60,6 +60,8 @@ pub(crate) struct AddressResult {
     pub(crate) transport: String,
     /// Its router discards mail.
     pub(crate) is_discarded: bool,
+    /// Its destination is a content filter, which hands the message back.
+    pub(crate) is_at_content_filter: bool,
     pub(crate) host: Option<HostAddress>,
     /// When its transaction began, or when it was routed if it had none.
     pub(crate) began: Option<UnixMs>,
@@ -93,6 +95,7 @@ impl AddressResult {
             router: String::new(),
             transport: String::new(),
             is_discarded: false,
+            is_at_content_filter: false,
             host: None,
             began: None,
             duration: Duration::ZERO,
@@ -156,11 +159,24 @@ impl AttemptContext<'_> {
         self.message.envelope.sender.is_empty()
     }
 
+    /// Whether the message is a bounce that is kept for a while after it has been refused.
+    pub(crate) fn is_kept_bounce(&self) -> bool {
+        self.is_bounce() && self.message.envelope.event_for().is_none()
+    }
+
+    /// Returns the retry rule for an address of the message.
+    pub(crate) fn retry_rule(&self, address: &str, error: &DeliveryError) -> RetryRule {
+        match self.message.envelope.event_for() {
+            Some(_) => event_retry_rule(),
+            None => self.routing.retry(address, error),
+        }
+    }
+
     /// Returns the wait before the next attempt for an address, or `None` if its retries have
     /// ended. After a throttling reply, the short wait of [`throttled_wait`] applies if it ends
     /// sooner than that of the retry rule, or if the rule has run out.
     fn retry_wait(&self, address: &Address, error: &DeliveryError) -> Option<Duration> {
-        let by_rule = self.routing.retry(&address.rcpt.address, error).next(self.known_age());
+        let by_rule = self.retry_rule(&address.rcpt.address, error).next(self.known_age());
         by_rule.into_iter().chain(throttled_wait(error.cause, address.schedule.attempts)).min()
     }
 
@@ -267,7 +283,8 @@ impl AttemptContext<'_> {
 
     /// Returns the grace period of a change that has shortened the retry rule of an overdue address.
     fn period_with_longer_rule(&self, address: &Address, error: &DeliveryError) -> Option<&Period> {
-        let (period, _) = self.routing.grace()?.baselines().find(|(_, baseline)| {
+        let grace = self.routing.grace().filter(|_| self.message.envelope.event_for().is_none())?;
+        let (period, _) = grace.baselines().find(|(_, baseline)| {
             self.routing.retry_under(baseline, &address.rcpt.address, error).expires_after()
                 > self.age()
         })?;
@@ -286,7 +303,7 @@ impl AttemptContext<'_> {
         let entries = address.recipients.iter();
         let entries = entries.filter_map(|number| self.message.recipients.get(*number as usize));
         let circumstances = Circumstances {
-            rule: self.routing.retry(&address.rcpt.address, error),
+            rule: self.retry_rule(&address.rcpt.address, error),
             paused_until: entries.map(|entry| entry.paused_until).max().unwrap_or_default(),
             grace_until: period.map(|period| period.until),
         };
@@ -384,7 +401,11 @@ fn throttled_wait(cause: Cause, attempts: u32) -> Option<Duration> {
 pub(crate) fn success_report_kind(protocol: Protocol) -> Kind {
     match protocol {
         Protocol::Smtp => Kind::Relayed,
-        Protocol::Lmtp | Protocol::Pipe | Protocol::List | Protocol::Discard => Kind::Delivered,
+        Protocol::Lmtp
+        | Protocol::Pipe
+        | Protocol::List
+        | Protocol::Application
+        | Protocol::Discard => Kind::Delivered,
     }
 }
 

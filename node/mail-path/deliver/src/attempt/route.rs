@@ -66,7 +66,7 @@ impl Attempt<'_> {
         &self,
         routing: &'r dyn Routing,
     ) -> Result<(Admitted, Option<SlowRouting<'r>>), AttemptEnd> {
-        if routing.options().srs_domain.is_some() {
+        if routing.options().srs_domain.is_some() || self.first.envelope.application.is_some() {
             self.context.deps.dkim_keys.await_path_secret().await;
         }
         // A list may contain lists: each pass expands one level, and routing bounds the number of

@@ -39,7 +39,7 @@ use crate::{
     operations::standing_rules::is_suspended,
     scheduling::destinations::{Permit, PermitRequest, Position},
     traits::Routing,
-    transports::{list::deliver_to_list, pipe::deliver_to_program, smtp::Transmission},
+    transports::{built_in::deliver_to_built_in, pipe::deliver_to_program, smtp::Transmission},
 };
 
 /// Result of one transaction.
@@ -168,6 +168,11 @@ async fn send_copy(
 ) -> Result<SentCopy, RecipientResult> {
     let Outgoing { context, replica, message, routing, delivery, .. } = outgoing;
     let destination = &delivery.destination;
+    if destination.protocol == Protocol::Application {
+        // That program reads the message as it is stored.
+        let delivered = deliver_to_built_in(context, replica, message, routing, delivery, &fence);
+        return Ok(SentCopy { answers: Box::pin(delivered).await, has_addition: false });
+    }
     let copy = tokio::select! {
         biased;
         copy = signatures.copy_for(outgoing) => copy,
@@ -199,7 +204,8 @@ async fn send_copy(
             Box::pin(deliver_to_program(context, body, message, delivery, program, &fence)).await
         }
         None if destination.protocol == Protocol::List => {
-            Box::pin(deliver_to_list(context, replica, message, routing, delivery, &fence)).await
+            Box::pin(deliver_to_built_in(context, replica, message, routing, delivery, &fence))
+                .await
         }
         None => {
             // The client may need several SMTP transactions for these addresses. This wrapper

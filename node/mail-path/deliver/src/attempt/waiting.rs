@@ -127,7 +127,7 @@ pub(crate) fn add_warnings_and_expiries(
 
     for &(delivery, address) in waiting {
         let to = &address.rcpt.address;
-        let lifetime = attempted.routing.retry(to, &DeliveryError::default()).expires_after();
+        let lifetime = attempted.retry_rule(to, &DeliveryError::default()).expires_after();
         let until_expiry = time_left(attempted, wait, lifetime);
         if !until_expiry.is_zero() {
             until_review = until_review.min(until_expiry);

@@ -7,13 +7,37 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ppsw_base::{Envelope, MessageId, SenderKind};
-use ppsw_policy::transaction::RECEIVED_FIELDS_MAX;
+use ppsw_policy::transaction::{HEADER_BYTES_MAX, RECEIVED_FIELDS_MAX};
 use ppsw_sign_and_verify::provenance::kind_of;
-use ppsw_spool::queue::{AcceptError, BodyReader, BodySource, Created, QueuedMessage, Replica};
+use ppsw_spool::{
+    log::LogError,
+    queue::{AcceptError, BodyReader, BodySource, Created, QueuedMessage, Replica},
+};
 use ppsw_sys::limits::COMMIT_DEADLINE;
 
 use super::rewriting::read_stored_header;
 use crate::attempt::loops::LoopGuard;
+
+/// Bytes that a built-in program reads of a message: the longest header, and as much again for the
+/// fields that were added to it and for the beginning of the text. The status part of a bounce comes
+/// early too.
+const BEGINNING_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
+
+/// Reads as much of a message as a built-in program needs to decide about it.
+pub async fn read_beginning(
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+) -> Result<Bytes, LogError> {
+    let mut reader = BodyReader::new(Arc::clone(replica), message);
+    let mut bytes = Vec::new();
+    while bytes.len() < BEGINNING_BYTES_MAX
+        && let Some(chunk) = reader.next().await?
+    {
+        bytes.extend_from_slice(&chunk);
+    }
+    bytes.truncate(BEGINNING_BYTES_MAX);
+    Ok(bytes.into())
+}
 
 /// The message from which another one is made.
 #[derive(Clone, Copy)]

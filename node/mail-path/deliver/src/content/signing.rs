@@ -32,7 +32,7 @@ use super::{
     rewriting::Editor,
     short_domains::ShortDomains,
 };
-use crate::{attempt::plan::Address, traits::Routing};
+use crate::{applications::feedback_fields, attempt::plan::Address, traits::Routing};
 
 /// Caches the signatures that the deliveries of a round share. There is one for each [`Form`], that
 /// is, for each combination of stripping NUL bytes and folding long lines.
@@ -89,6 +89,9 @@ impl Signatures {
         };
         if let Some(urgency) = urgency {
             Box::pin(copy.shorten_lines(replica, message, urgency)).await?;
+        }
+        if let Some(fields) = feedback_fields(routing, message, delivery) {
+            copy = copy.with_fields_before(fields);
         }
         let fields = self.signature_fields(outgoing, &copy, provenance.as_ref()).await?;
         let copy = copy.with_fields_before(fields);
@@ -147,7 +150,7 @@ impl Signatures {
         };
         match cache {
             // The signature of a changed copy is valid only for this delivery.
-            Some(cache) if !copy.replaces_header() => {
+            Some(cache) if !copy.replaces_header() && copy.fields.is_empty() => {
                 cache.get_or_try_init(|| sign_copy(signer)).await.cloned()
             }
             _ => sign_copy(signer).await,

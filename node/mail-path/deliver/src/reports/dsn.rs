@@ -112,6 +112,11 @@ impl ReportCollector<'_> {
     fn add_problem(&mut self, kind: Kind, message: &QueuedMessage, result: &AddressResult) {
         let address = &result.address;
         let to = &address.return_path;
+        // An application with a webhook gets events instead.
+        if crate::applications::has_webhook(self.routing, message) && *to == message.envelope.sender
+        {
+            return;
+        }
         for number in address.recipients.iter().copied() {
             let (name, notify) = if *to == sender_for(message, number) {
                 (reported_name(message, number), notify_of(message, number))
@@ -168,7 +173,7 @@ fn success_kind(result: &AddressResult, is_expanded: bool) -> Option<Kind> {
 
 /// Describes a result to somebody who knows the recipient as `name`. If the mail was forwarded from
 /// there, the addresses behind that name are concealed.
-fn describe_recipient(
+pub(super) fn describe_recipient(
     kind: Kind,
     name: ReportedName<'_>,
     result: &AddressResult,

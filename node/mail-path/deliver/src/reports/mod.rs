@@ -4,6 +4,7 @@
 pub(crate) mod attachment;
 pub mod dmarc;
 pub(crate) mod dsn;
+pub mod events;
 pub(crate) mod incoming;
 pub mod lost_bounces;
 pub mod own_mail;

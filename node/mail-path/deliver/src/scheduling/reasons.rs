@@ -249,7 +249,10 @@ impl Search {
             Reason::Suspended { .. } | Reason::Locked | Reason::Grace { .. } => SUSPENDED_RETRY,
             Reason::Unanswered => return false,
             _ => {
-                let rule = routing.retry(address, &DeliveryError::default());
+                let rule = match message.envelope.event_for() {
+                    Some(_) => crate::applications::event_retry_rule(),
+                    None => routing.retry(address, &DeliveryError::default()),
+                };
                 let age = self.now.since(message.envelope.received);
                 // A node that doubts its clock plans as for new mail.
                 rule.next(age).max(rule.next(Duration::ZERO)).unwrap_or_default()

@@ -209,6 +209,19 @@ impl ListProgram for NoLists {
     }
 }
 
+struct NoApplications;
+
+#[async_trait]
+impl crate::traits::ApplicationProgram for NoApplications {
+    fn write_event(&self, event: &crate::reports::events::Event<'_>) -> Option<Created> {
+        panic!("unexpected event {event:?}");
+    }
+
+    async fn process(&self, _: &Arc<Replica>, _: &QueuedMessage, address: &str) -> ListResult {
+        panic!("{address} was routed to the program for applications");
+    }
+}
+
 /// A deliverer with everything that it needs.
 pub(super) struct Setting {
     pub(super) queue: Arc<Replica>,
@@ -309,6 +322,7 @@ impl Setting {
             ),
             tracer: Tracer::default(),
             list_processor: Arc::new(NoLists),
+            applications: Arc::new(NoApplications),
         };
         let deliverer = Deliverer::new(parts, crate::suspects::Suspects::default());
         let running = deliverer.clone();

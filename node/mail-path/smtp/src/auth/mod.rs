@@ -279,13 +279,20 @@ impl Credentials {
         front.activity.guessing.guess(&self.user, &self.password)
     }
 
-    /// If the password is an application password, returns it with the name of its account.
-    /// Returns `None` for a locked user.
+    pub(super) fn is_key_of_application(&self, policy: &Configuration) -> bool {
+        policy.application_with_key(&self.user, &self.password).is_some()
+    }
+
+    /// If the password is an application password or the key of an application, returns it with the
+    /// name of its account. Returns `None` for a locked user.
     pub(super) async fn as_application(
         &self,
         front: &FrontEnd,
         policy: &Configuration,
     ) -> Option<(String, ApplicationPassword)> {
+        if let Some(key) = policy.application_with_key(&self.user, &self.password) {
+            return (!(front.is_locked)(&self.user)).then(|| (self.user.clone(), key));
+        }
         let password = Box::pin(policy.application_password(&self.user, &self.password)).await?;
         // Somebody who types `Anna` is logged in as `anna`, even if the account is called
         // `anna@example.org`, because a table of senders may know only the bare name.

@@ -7,6 +7,7 @@ pub(super) mod logins;
 mod requests;
 
 use std::{
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -18,7 +19,7 @@ use ppsw_base::Clock;
 use ppsw_filter::Filters;
 use ppsw_interface::flow::FlowRecords;
 use ppsw_observe::{proxies::Proxies, trace::Tracer};
-use ppsw_policy::{EvaluationContext, Options, Personality};
+use ppsw_policy::{Configuration, EvaluationContext, Options, Personality};
 use ppsw_sign_and_verify::sign::Keys;
 use ppsw_soft_state::{
     batv::BatvSenders, cache::Persistent, password_uses::PasswordUses, tickets::Tickets,
@@ -31,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 use self::logins::Logins;
 use super::{
-    admission::Admission,
+    admission::{Admission, Refusal, Ticket},
     auth::guessing::Guessing,
     counts::ReplyCounts,
     events::Events,
@@ -93,6 +94,36 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
+    /// Returns a place for a client's session, if it may have one.
+    ///
+    /// Two defences against overload come before the limits on the number of sessions. The node is
+    /// *busy* while the load average exceeds `smtp_load_reserve`, and then refuses new clients. It
+    /// sheds load by refusing a random percentage of them, either on its own or because of
+    /// `ppswctl shed`. The site's own hosts, listed in `smtp_reserve_hosts`, are exempt from both.
+    pub(super) fn admit(
+        &self,
+        client: IpAddr,
+        personality: &Personality,
+        policy: &Configuration,
+    ) -> Result<Ticket, Refusal> {
+        let is_reserve_host = policy.is_reserve_host(client.to_canonical());
+        let is_busy = policy.options().smtp_load_reserve.is_some_and(|load_max| {
+            // The load is read only if the policy has a limit for it.
+            self.eval_context.facts.load().is_some_and(|load| load > load_max)
+        });
+        // Our own hosts are never shed: they would queue their mail, which only delays the load.
+        let is_shed = !is_reserve_host
+            && self.shed_percent(personality, policy.options()) > rand::random_range(0..100);
+
+        if is_busy && !is_reserve_host {
+            Err(Refusal::Busy)
+        } else if is_shed {
+            Err(Refusal::Shed)
+        } else {
+            self.activity.admission.admit(client, is_reserve_host, policy.options())
+        }
+    }
+
     /// Percentage of new sessions of a personality to refuse, because of `ppswctl shed` or because
     /// this node is overloaded.
     pub(super) fn shed_percent(&self, personality: &Personality, options: &Options) -> u8 {

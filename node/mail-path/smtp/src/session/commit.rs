@@ -8,20 +8,26 @@
 //! A *reinjected* message is one that a content filter hands back. It takes over the origin of its
 //! original, and does not count against its sender again.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use ppsw_base::{
-    Envelope, FilterVerdict, MessageId, Origin, Owner, Provenance, Ret, SenderKind, TlsDemand,
-    UnixMs, levels::HOLD_LEVEL,
+    ApplicationMail, Envelope, FilterVerdict, MessageId, Origin, Owner, Provenance, Recipient, Ret,
+    SenderKind, Submission, TlsDemand, UnixMs, levels::HOLD_LEVEL,
 };
 use ppsw_mail::{canonical, message::change::tag_subject, smtp::reply::Reply};
 use ppsw_policy::{
-    AddressPlace, DkimSwitch, PassedOn, Signing,
+    AddressPlace, Configuration, DkimSwitch, PassedOn, Rewriting, Signing,
     clients::ClientEvent,
     transaction::{Accepted, Driver as _, MailTransaction},
 };
 use ppsw_sign_and_verify::provenance::first_author;
+use ppsw_spool::queue::AcceptError;
+use ppsw_sys::limits::COMMIT_DEADLINE;
+use tokio::time::timeout;
 
 use super::{
     Session,
@@ -30,7 +36,39 @@ use super::{
     receive::Receiving,
     reinjection, returned, srs_reply,
 };
-use crate::{Arrival, SigningNote, content::Failure};
+use crate::{Arrival, Incoming, SigningNote, content::Failure};
+
+/// A message that the rules have accepted, and that is ready to be committed.
+pub(super) struct Judged {
+    pub(super) id: MessageId,
+    /// Its content. This is `None` if the message is discarded, and after the commit.
+    pub(super) writer: Option<Box<dyn Incoming>>,
+    is_discarded: bool,
+    pub(super) envelope: Envelope,
+    size: u64,
+    /// When the content began.
+    since: Instant,
+    /// The addresses that were rewritten in the envelope and the header.
+    rewritten: Vec<Rewriting>,
+    /// The kind of its sender, the domain of its author, and the decision about signing. For a
+    /// reinjected message, that was logged at its first arrival.
+    signing: Option<(SenderKind, String, Signing)>,
+}
+
+impl Judged {
+    /// Passes the message on to the spool. It is safe when this returns `Ok`.
+    pub(super) async fn commit(&mut self) -> Result<(), Reply> {
+        let Some(writer) = self.writer.take() else { return Ok(()) };
+        // The spool observes the deadline itself. Should it fail to, it must not hold up the
+        // client.
+        let max_wait = COMMIT_DEADLINE + Duration::from_secs(5);
+        let result = timeout(max_wait, writer.accept(self.envelope.clone(), COMMIT_DEADLINE)).await;
+        result.unwrap_or(Err(AcceptError::NoMajority)).map(|_| ()).map_err(|error| {
+            tracing::warn!(%error, id = %self.id, "message rejected temporarily");
+            Failure::from(error).reply()
+        })
+    }
+}
 
 impl Session {
     /// Applies the changes that rules want, and commits the message for its recipients.
@@ -84,6 +122,7 @@ impl Session {
         // adds those that edits have removed, and notes who owns each address that edits have
         // added.
         envelope.replaced = std::mem::take(&mut receiving.mail.discarded);
+        envelope.application = self.submission(receiving, &envelope, &recipients_before_edits);
         owners::record(&mut envelope, recipients_before_edits, &self.policy());
         if let Some(original) = &original {
             reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
@@ -96,29 +135,61 @@ impl Session {
         }
 
         let size = receiving.content.size + envelope.prepend.len() as u64;
-        let mut commit_time = Duration::ZERO;
-        if discard {
+        let writer = if discard {
             receiving.abort().await;
+            None
         } else {
-            let commit_start = self.front.clock.instant();
-            receiving.commit(envelope.clone()).await?;
-            commit_time = self.elapsed_since(commit_start);
-            self.record_acceptance(&envelope);
-            let client = self.dialogue.connection.client.ip();
-            if original.is_none() {
-                self.front.activity.senders.count(self.front.clock.now(), client, &envelope);
-            }
+            let missing = || Failure::Spool("message has no writer".into()).reply();
+            Some(receiving.content.take_writer().ok_or_else(missing)?)
+        };
+        receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
+        let domain =
+            receiving.mail.facts.authors.first_domain().map(|it| canonical(it).into_owned());
+        let mut judged = Judged {
+            id: receiving.id,
+            writer,
+            is_discarded: discard,
+            envelope,
+            size,
+            since: receiving.since,
+            rewritten: receiving.mail.rewritten.clone(),
+            signing: original.is_none().then(|| (kind, domain.unwrap_or_default(), decision)),
+        };
+        if let Some(staged) = &mut self.staged {
+            staged.push(judged);
+            return Ok(());
         }
+
+        let commit_start = self.front.clock.instant();
+        judged.commit().await?;
+        self.note_arrival(&judged, commit_start);
         // The message is accepted, so its charges to rate limits must not be refunded any more.
         self.charges.clear();
-
-        self.log_arrival(receiving, &envelope, size, commit_time, discard);
-
-        // For a reinjected message, the decision was made and logged at its first arrival.
-        if original.is_none() {
-            self.log_signing(receiving, kind, decision, discard);
-        }
         Ok(())
+    }
+
+    /// Returns the facts for the events about a message, if an application has sent it.
+    fn submission(
+        &self,
+        receiving: &Receiving,
+        envelope: &Envelope,
+        recipients_before_edits: &[Recipient],
+    ) -> Option<Box<ApplicationMail>> {
+        let application = self.dialogue.connection.application()?;
+        let fields = receiving.content.edited.application.as_ref()?;
+        let named: HashSet<&str> =
+            recipients_before_edits.iter().map(Recipient::as_given).collect();
+        let all = envelope.recipients.iter().map(Recipient::as_given);
+        let unnamed = all.filter(|address| !named.is_empty() && !named.contains(address));
+        Some(Box::new(ApplicationMail::Sent(Submission {
+            application: application.name.clone(),
+            email_id: receiving.id,
+            wants_events: application.has_webhook,
+            from: fields.from.clone(),
+            subject: fields.subject.clone(),
+            unnamed: unnamed.map(str::to_owned).collect(),
+            ..Submission::default()
+        })))
     }
 
     /// Defers a message that must be held, unless all nodes can hold messages.
@@ -135,43 +206,33 @@ impl Session {
         Ok(())
     }
 
-    /// Reports the arrival, with the addresses that were rewritten in the envelope and the header.
-    fn log_arrival(
-        &self,
-        receiving: &mut Receiving,
-        envelope: &Envelope,
-        size: u64,
-        commit_time: Duration,
-        is_discarded: bool,
-    ) {
-        let elapsed = self.elapsed_since(receiving.since);
-        receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
+    /// Counts and logs a message that has been committed or discarded, and whether it will be signed.
+    pub(super) fn note_arrival(&self, judged: &Judged, commit_start: Instant) {
+        let Judged { id, ref envelope, size, is_discarded, .. } = *judged;
+        if !is_discarded {
+            self.record_acceptance(envelope);
+            if judged.signing.is_some() {
+                let client = self.dialogue.connection.client.ip();
+                self.front.activity.senders.count(self.front.clock.now(), client, envelope);
+            }
+        }
         let arrival = Arrival {
-            id: receiving.id,
+            id,
             envelope,
             size,
             mechanism: self.dialogue.connection.mechanism,
-            elapsed,
-            commit: commit_time,
+            elapsed: self.elapsed_since(judged.since),
+            commit: if is_discarded { Duration::ZERO } else { self.elapsed_since(commit_start) },
             discarded: is_discarded,
-            rewritten: &receiving.mail.rewritten,
+            rewritten: &judged.rewritten,
         };
         self.front.events.arrival(&self.peer(), &arrival);
-    }
 
-    /// Reports whether the message will be signed, and why.
-    fn log_signing(
-        &self,
-        receiving: &Receiving,
-        kind: SenderKind,
-        decision: Signing,
-        is_discarded: bool,
-    ) {
-        let author_domain = receiving.mail.facts.authors.first_domain().map(canonical);
-        let domain = author_domain.as_deref().unwrap_or_default();
-        let has_key = !is_discarded && self.front.keys.cover(domain);
-        let note = SigningNote { id: receiving.id, kind, domain, has_key, decision };
-        self.front.events.signing(&self.peer(), &note);
+        if let Some((kind, ref domain, decision)) = judged.signing {
+            let has_key = !is_discarded && self.front.keys.cover(domain);
+            let note = SigningNote { id, kind, domain, has_key, decision };
+            self.front.events.signing(&self.peer(), &note);
+        }
     }
 
     /// Returns the kind of sender that counts for signing, given the `kind` of the transaction.
@@ -288,7 +349,6 @@ impl Session {
         });
 
         let policy = self.policy();
-        let user = self.dialogue.connection.authenticated.as_ref();
         let mut envelope = Envelope {
             sender: mail.facts.sender.clone(),
             recipients: mail.recipients.clone(),
@@ -309,9 +369,10 @@ impl Session {
             quarantine: changes.disposition.quarantine,
             tls: tls_demand(receiving),
             sender_owner: policy.owner(&mail.facts.sender),
-            user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
+            user_owner: self.owner_of_login(&policy),
             replaced: Vec::new(),
             label: changes.disposition.label,
+            application: None,
             origin,
             provenance,
         };
@@ -322,6 +383,13 @@ impl Session {
         prepend.extend_from_slice(changes.header.as_bytes());
         envelope.prepend = Bytes::from(prepend);
         envelope
+    }
+
+    /// Returns the person who has logged in. An application is nobody, even if it has a user's name.
+    pub(super) fn owner_of_login(&self, policy: &Configuration) -> Owner {
+        let connection = &self.dialogue.connection;
+        let user = connection.authenticated.as_ref().filter(|_| connection.application().is_none());
+        user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user))
     }
 
     /// Returns our `Received` field.

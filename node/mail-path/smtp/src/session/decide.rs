@@ -170,6 +170,13 @@ impl Session {
             return Err(reply);
         }
 
+        // A staged request is accepted for all its recipients or for none.
+        if self.staged.is_some()
+            && let Some(refusal) = parts.iter().find_map(|part| part.fate.as_ref().err())
+        {
+            return Err(refusal.clone());
+        }
+
         let part_count = parts.len();
         parts.sort_by_key(processing_order);
         let mut copies = copy_for_each_part(receiving, inspection, &mut parts).await?.into_iter();
@@ -211,7 +218,7 @@ impl Session {
             // Without PRDR, a temporary failure of one part defers the whole message.
             let reply = match part_result {
                 Ok(()) => MailTransaction::stored(receiving.id),
-                Err(reply) if uses_prdr || reply.code() >= 500 => reply,
+                Err(reply) if self.staged.is_none() && (uses_prdr || reply.code() >= 500) => reply,
                 Err(reply) => return Err(reply),
             };
             for &group in &groups {

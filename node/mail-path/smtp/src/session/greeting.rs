@@ -354,7 +354,7 @@ impl Session {
     }
 
     /// Logs the user in, and tells the client.
-    async fn accept_login(
+    pub(super) async fn accept_login(
         &mut self,
         mechanism: &'static str,
         user: String,
@@ -368,6 +368,7 @@ impl Session {
         // first synonym. A login with its own hash in `users/passwd` counts under its own name.
         let synonym = match proof {
             Proof::Password(_) => None,
+            _ if self.dialogue.connection.application().is_some() => None,
             _ => self.policy().synonyms(&user).into_iter().next(),
         };
         let primary = login_key(synonym.as_ref().unwrap_or(&user));
@@ -393,7 +394,9 @@ impl Session {
         let guess = credentials.as_guess(&self.front);
         let policy = self.policy();
         // The user may have typed another name of their account than the one in `users/passwd`.
-        if let Some(login) = policy.login_for(&user) {
+        if let Some(login) = policy.login_for(&user)
+            && !credentials.is_key_of_application(&policy)
+        {
             credentials.user = login;
         }
 

@@ -7,13 +7,15 @@
 //! `greeting` handles the steps outside transactions (banner, HELO, STARTTLS, AUTH), `envelope`
 //! MAIL and RCPT, and `receive` DATA and BDAT. `decide` carries out the decision about a whole
 //! message, for which `inspection` prepares the checks, and `commit` passes the message on to the
-//! spool. `milters` asks milters about the commands. `refusal` can soften a reply. This file has
+//! spool, or `keyed` if it has an idempotency key. `direct` gives the commands for an application that
+//! uses HTTP. `milters` asks milters about the commands. `refusal` can soften a reply. This file has
 //! the states, the loop, and the methods that these modules share.
 
 mod acts;
 mod checks;
 mod commit;
 mod decide;
+pub mod direct;
 mod envelope;
 mod extensions;
 mod facts;
@@ -21,6 +23,7 @@ pub(crate) mod flow;
 mod grace;
 mod greeting;
 mod inspection;
+mod keyed;
 mod milters;
 mod owners;
 mod receive;
@@ -150,6 +153,10 @@ struct Session {
     refreshes: refresh::Refreshes,
     /// Verb of the current command: a metric label.
     verb: &'static str,
+    /// While this is set, accepted messages wait here to be committed together.
+    staged: Option<Vec<commit::Judged>>,
+    /// Set if the node itself gives the commands, and takes the replies.
+    direct: Option<Box<direct::LastAnswer>>,
 }
 
 /// Serves one client until its session ends.
@@ -224,6 +231,8 @@ impl Session {
             auth_failures: 0,
             refreshes: <_>::default(),
             verb: "connect",
+            staged: None,
+            direct: None,
         }
     }
 
@@ -464,6 +473,10 @@ impl Session {
         let reply =
             if has_early_input { Box::pin(self.reply_to_early_input(reply)).await } else { reply };
         let mut reply = self.soften(reply);
+        if let Some(last) = &mut self.direct {
+            last.reply = Some(reply);
+            return Ok(next);
+        }
         if self.is_data_of_impatient_client() && reply.is_error() {
             // The content follows anyway, and its lines must not be executed as commands.
             reply = reply.closing();
@@ -534,6 +547,9 @@ impl Session {
         self.sync.is_pipelining_off |= decision.pipelining_off;
         self.sync.is_check_off |= decision.enforce_sync_off;
         self.charges.extend_from_slice(&decision.rate_charges);
+        if let Some(last) = &mut self.direct {
+            last.is_over_rate = decision.is_over_rate();
+        }
         for line in &decision.log {
             self.front.events.note(&self.peer(), line);
         }

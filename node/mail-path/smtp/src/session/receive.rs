@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{Envelope, MessageId, SenderKind};
+use ppsw_base::{MessageId, SenderKind};
 use ppsw_mail::smtp::{
     ContentReader, LineEnds,
     reply::{self, Reply},
@@ -57,6 +57,11 @@ impl Receiving {
         self.content.abort().await;
     }
 
+    /// Takes the idempotency key that an application has given in the header.
+    fn take_idempotency_key(&mut self) -> Option<String> {
+        self.content.edited.application.as_mut()?.idempotency_key.take()
+    }
+
     /// Uses the body that a filter has sent instead of that of the client.
     pub(super) async fn replace_body(
         &mut self,
@@ -89,24 +94,6 @@ impl Receiving {
             body
         });
         self.replace_body(body).await
-    }
-
-    /// Passes the message on to the spool. It is safe when this returns `Ok`.
-    pub(super) async fn commit(&mut self, envelope: Envelope) -> Result<(), Reply> {
-        let Some(writer) = self.content.take_writer() else {
-            return Err(Failure::Spool("message has no writer".into()).reply());
-        };
-        // The spool observes the deadline itself. Should it fail to, it must not hold up the
-        // client.
-        let max_wait = COMMIT_DEADLINE + Duration::from_secs(5);
-        let result = match timeout(max_wait, writer.accept(envelope, COMMIT_DEADLINE)).await {
-            Ok(result) => result,
-            Err(_) => Err(AcceptError::NoMajority),
-        };
-        result.map(|_| ()).map_err(|error| {
-            tracing::warn!(%error, id = %self.id, "message rejected temporarily");
-            Failure::from(error).reply()
-        })
     }
 }
 
@@ -299,7 +286,7 @@ impl Session {
     }
 
     /// Asks the rules and the spool before content arrives. A refusal ends the transaction.
-    async fn begin_content(
+    pub(super) async fn begin_content(
         &mut self,
         mut mail: Box<MailTransaction>,
         new_reader: impl FnOnce(LineEnds) -> ContentReader,
@@ -409,7 +396,10 @@ impl Session {
     }
 
     /// Handles complete content: the decision, the commit, and the reply.
-    async fn finish_message(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+    pub(super) async fn finish_message(
+        &mut self,
+        mut receiving: Box<Receiving>,
+    ) -> Result<State, Lost> {
         let content_ended = self.front.clock.instant();
         self.tap.end_of_content(names(&self.dialogue.connection));
         receiving.content.finish().await;
@@ -430,7 +420,11 @@ impl Session {
                 }
                 Err(self.reply_to_failure(&receiving, failure, failure.reply()))
             }
-            None => self.decide(&mut receiving).await,
+            None => match receiving.take_idempotency_key() {
+                // Boxed, so that the future of every message does not grow.
+                Some(key) => Box::pin(self.decide_once(&mut receiving, key)).await,
+                None => self.decide(&mut receiving).await,
+            },
         };
         let FinalReplies { each: prdr_replies, last: reply } = match outcome {
             Ok(replies) => replies,

@@ -48,13 +48,12 @@ impl Session {
                 .map(|recipient| recipient.owner.logged().unwrap_or_default())
                 .collect(),
         };
-        let user = self.dialogue.connection.authenticated.as_ref();
         let mail = RefusedMail {
             recipients,
             message_id,
             accounts,
             sender_owner: rejection.sender.map_or(Owner::Unrecorded, |sender| policy.owner(sender)),
-            user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
+            user_owner: self.owner_of_login(&policy),
         };
         self.front.events.rejected_for(&self.peer(), &rejection, mail);
     }

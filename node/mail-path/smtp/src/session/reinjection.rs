@@ -138,6 +138,7 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
         envelope.sender_owner = original.sender_owner.clone();
     }
     envelope.tls = original.tls;
+    envelope.application.clone_from(&original.application);
     if envelope.label.is_empty() {
         envelope.label.clone_from(&original.label);
     }

@@ -71,7 +71,27 @@ impl HeaderBuilder {
     ///  <zoe@example.org>
     /// ```
     pub fn mailbox(&mut self, name: &str, display_name: &str, address: &str) -> &mut Self {
+        self.begin(name).push_mailbox(display_name, address).end()
+    }
+
+    /// Like [`Self::mailbox`], for a list of display names and addresses.
+    pub fn mailboxes<'a>(
+        &mut self,
+        name: &str,
+        list: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> &mut Self {
         self.begin(name);
+        for (number, (display_name, address)) in list.into_iter().enumerate() {
+            if number > 0 {
+                self.text.push_str(",\r\n");
+                self.column = 0;
+            }
+            self.push_mailbox(display_name, address);
+        }
+        self.end()
+    }
+
+    fn push_mailbox(&mut self, display_name: &str, address: &str) -> &mut Self {
         let display_name = plain(display_name);
         let display_name = display_name.trim();
         let quoted = format!("\"{}\"", display_name.replace('\\', "\\\\").replace('"', "\\\""));
@@ -88,7 +108,7 @@ impl HeaderBuilder {
         let address = preferably_ascii(address);
         let fold_indent = if display_name.is_empty() { None } else { Some(' ') };
         self.push_word(&["<", &one_line(&address), ">"], fold_indent);
-        self.end()
+        self
     }
 
     /// Adds `Content-Type`, given as the type and its parameters, and `Content-Transfer-Encoding`.

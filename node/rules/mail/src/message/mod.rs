@@ -8,6 +8,7 @@ mod boundaries;
 mod builder;
 pub mod change;
 mod clean;
+pub mod compose;
 pub mod date;
 mod edit;
 mod excerpts;
@@ -47,5 +48,5 @@ pub use reader::{
 };
 pub use received::{Trace, rfc5322_date};
 pub use text::{delivery_status, files, first_text};
-pub use values::{Mailbox, MediaType, field_texts, mailboxes, without_open_words};
+pub use values::{Mailbox, MediaType, decoded, field_texts, mailboxes, without_open_words};
 pub use xtext::orcpt;

@@ -143,7 +143,8 @@ pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
 }
 
 /// Decodes a text with encoded words (RFC 2047).
-pub(super) fn decoded(text: &[u8]) -> String {
+#[must_use]
+pub fn decoded(text: &[u8]) -> String {
     match MessageStream::new(&parser_input(text.trim_ascii())).parse_unstructured() {
         HeaderValue::Text(text) => text.trim().to_owned(),
         _ => String::new(),

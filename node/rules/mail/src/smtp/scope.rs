@@ -192,6 +192,22 @@ pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
     names_an_ip_address(text) && (is_blocked || has_bad_reputation)
 }
 
+/// Whether a permanent refusal says that a mailbox does not exist or is disabled, so that writing to
+/// it again is useless. A full mailbox, a limit and a decision of policy do not count.
+#[must_use]
+pub fn names_dead_mailbox(status: Option<Status>, text: &str) -> bool {
+    let words = normalised_words(text);
+    // Some servers use the same codes for the sender's address, and for a user who gets too much.
+    if contains_any(&words, "sender| rate |full|quota") {
+        return false;
+    }
+    match status.map(|status| (status.is_permanent(), status.subject_and_detail())) {
+        Some((true, (1, 1 | 6 | 10) | (2, 1))) => true,
+        None | Some((true, (0 | 1 | 3 | 5, 0))) => contains_any(&words, UNKNOWN_USER_PHRASES),
+        Some(_) => false,
+    }
+}
+
 /// Whether the words of a refusal name a cause other than our IP address.
 fn names_another_cause(words: &str) -> bool {
     const UNRELATED_PHRASES: &str = " rate |too many|volume|greylist|graylist|sender address|sender domain|\

@@ -4,6 +4,7 @@
 //! tables too long, and a single table would have to be read again after every change. So the
 //! records are spread over 256 tables.
 
+mod application;
 pub(crate) mod history;
 mod password;
 mod record;
@@ -14,6 +15,8 @@ mod words;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use application::is_of_applications;
+pub use application::{APPLICATIONS, Application, Suppression, SuppressionOrigin};
 pub use history::{Period, PriorUse};
 pub use password::ApplicationPassword;
 pub use record::{Forwarding, Record, UnconfirmedForwarding};

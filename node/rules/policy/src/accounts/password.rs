@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ppsw_mail::{AddrSpec, canonical};
 
-use super::validity::CredentialValidity;
+use super::{Application, validity::CredentialValidity};
 use crate::rate::Rate;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -27,6 +27,8 @@ pub struct ApplicationPassword {
     /// The senders that it may use: addresses, and whole domains as `@DOMAIN`.
     pub senders: Vec<String>,
     pub validity: CredentialValidity,
+    /// Set if the password is the key of an application, and so belongs to no person.
+    pub application: Option<Application>,
 }
 
 impl ApplicationPassword {

@@ -100,6 +100,7 @@ impl Record {
                 recipients_per_hour: values.next()?.parse().ok()?,
                 needs_entry: values.next()? == YES,
                 senders: values.collect(),
+                application: None,
             }),
             _ => return None,
         }

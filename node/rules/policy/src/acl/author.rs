@@ -11,6 +11,7 @@ use super::{
     context::{Request, Verifier},
 };
 use crate::{
+    accounts::ApplicationPassword,
     language::{definitions::Definitions, list::NamePattern},
     rewrite::Rewriting,
 };
@@ -23,7 +24,7 @@ pub(crate) const SEND_AS: &str = "users/send_as";
 pub enum Ownership {
     /// It is the user's own, perhaps with a `+` extension.
     Own,
-    /// The table `users/send_as` grants it.
+    /// The table `users/send_as` grants it, or it is a sender of an application.
     Granted,
     /// It is an alias that leads to the user.
     Alias,
@@ -39,6 +40,8 @@ pub(crate) struct User<'a> {
     personality: &'a str,
     /// The addresses in `From` that the policy has rewritten.
     rewritten: &'a [Rewriting],
+    /// The key with which an application has logged in. Its senders are all that it owns.
+    key: Option<&'a ApplicationPassword>,
 }
 
 impl<'a> User<'a> {
@@ -62,6 +65,7 @@ impl<'a> User<'a> {
             address,
             personality: &personality.acl,
             rewritten: &transaction.rewritten_authors,
+            key: connection.application_password.as_deref().filter(|it| it.application.is_some()),
         })
     }
 
@@ -140,6 +144,9 @@ impl<'a> User<'a> {
     /// Like [`Self::owns`], but without regard to rewriting. The address is tried with and without
     /// its `+` extension.
     async fn owns_as_given(&self, author: &str, verifier: &dyn Verifier) -> Option<Ownership> {
+        if let Some(key) = self.key {
+            return key.allows(author).then_some(Ownership::Granted);
+        }
         let author = canonical_address(author);
         let (local, domain) = AddrSpec::new(&author).parts()?;
         let local = unquoted(local);

@@ -79,6 +79,8 @@ pub struct Connection {
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
+    /// The client is an application that submits by HTTP, for which the node gives the commands.
+    pub is_http: bool,
     /// The name with which the client has logged in.
     pub authenticated: Option<String>,
     /// The usual login of that user, if it is another one. Rates count under this name.
@@ -134,6 +136,12 @@ pub enum Unverified {
 }
 
 impl Connection {
+    /// Returns the application that has logged in, if the client is one.
+    #[must_use]
+    pub fn application(&self) -> Option<&crate::accounts::Application> {
+        self.application_password.as_ref()?.application.as_ref()
+    }
+
     /// Creates a connection of which only the addresses are known.
     pub fn new(client: SocketAddr, server: SocketAddr, service: Service) -> Self {
         Self {
@@ -147,6 +155,7 @@ impl Connection {
             must_still_authenticate: false,
             helo: None,
             is_esmtp: false,
+            is_http: false,
             authenticated: None,
             primary_login: None,
             application_password: None,

@@ -202,6 +202,12 @@ impl Decision {
         matches!(self.verdict, Verdict::Deny(_) | Verdict::Drop(_) | Verdict::Discard)
     }
 
+    /// Whether an exceeded rate has gone into the verdict.
+    #[must_use]
+    pub fn is_over_rate(&self) -> bool {
+        self.observed.iter().any(|it| matches!(it, Observation::RateOver { .. }))
+    }
+
     /// Returns the reply, if the decision refuses. The given reply codes are defaults, for a
     /// decision that has no code of its own.
     #[must_use]

@@ -74,7 +74,10 @@ impl Definitions {
 
     /// Whether anything is stored about users. If not, mail need not look for their accounts.
     pub(crate) fn has_records(&self) -> bool {
-        *self.has_records.get_or_init(|| self.tables.names().any(|it| it.starts_with("accounts/")))
+        let is_of_users = |name: &str| {
+            name.starts_with("accounts/") && !crate::accounts::is_of_applications(name)
+        };
+        *self.has_records.get_or_init(|| self.tables.names().any(is_of_users))
     }
 
     /// Whether the option `await_users` is set, and no table has a user or an alias yet.
@@ -147,6 +150,7 @@ impl Definitions {
             Some(&options.qualify_domain),
             options.lists_domain.as_ref(),
             options.srs_domain.as_ref(),
+            options.applications_domain.as_ref(),
         ];
         named.into_iter().flatten().map(String::as_str)
     }

@@ -98,6 +98,8 @@ pub struct Options {
     pub dkim_sign_headers: Vec<String>,
     /// Domain in which foreign senders of forwarded mail get an address of ours.
     pub srs_domain: Option<String>,
+    /// Domain of the return paths at which bounces of the mail of applications arrive.
+    pub applications_domain: Option<String>,
     /// The sender address of reports about TLS to other domains (RFC 8460).
     pub tls_report_sender: Option<String>,
     /// The sender address of aggregate DMARC reports to other domains (RFC 9990).
@@ -163,7 +165,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 63] = [
+pub(crate) const NAMES: [&str; 64] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -171,6 +173,7 @@ pub(crate) const NAMES: [&str; 63] = [
     "dkim_relay_domains",
     "dkim_sign_headers",
     "srs_domain",
+    "applications_domain",
     "own_domains",
     "local_domains",
     "recipient_delimiter",
@@ -285,6 +288,7 @@ impl Default for Options {
             dkim_personalities: None,
             dkim_sign_headers: Vec::new(),
             srs_domain: None,
+            applications_domain: None,
             lists_domain: None,
             tls_report_sender: None,
             dmarc_report_sender: None,
@@ -521,6 +525,7 @@ fn compile_text(
         }
         "recipient_delimiter" => set_recipient_delimiter(setting, entry, options, errors),
         "srs_domain" => options.srs_domain = canonical_domain(entry, errors),
+        "applications_domain" => options.applications_domain = canonical_domain(entry, errors),
         "lists_domain" => options.lists_domain = canonical_domain(entry, errors),
         "report_recipients" => {
             options.report_recipients = parse_local_parts(setting, entry, errors)
@@ -591,6 +596,7 @@ fn warn_of_invalid_address_or_domain(setting: &Setting<'_>, compiler: &mut Compi
         "errors_reply_to" => true,
         "qualify_domain"
         | "srs_domain"
+        | "applications_domain"
         | "lists_domain"
         | "user_domains"
         | "remote_sort_domains" => false,

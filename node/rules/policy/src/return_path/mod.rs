@@ -8,6 +8,7 @@
 
 mod batv;
 mod srs;
+mod tracking;
 
 use std::{
     fmt,
@@ -20,6 +21,9 @@ use std::{
 use aws_lc_rs::hmac;
 use ppsw_base::{Clock, RwLockExt as _, SystemClock};
 use ppsw_mail::{AddrSpec, local_part::unquoted, preferably_ascii, smtp::mailbox_fault};
+
+pub(crate) use tracking::takes_reports_at;
+pub use tracking::{COMPLAINTS, TrackedCopy};
 
 /// Longest local part (RFC 5321 §4.5.3.1.1).
 const LOCAL_PART_BYTES_MAX: usize = 64;

@@ -229,6 +229,10 @@ impl AddressResolver<'_> {
             Precondition::Original => {
                 view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
             }
+            Precondition::TakesReports => crate::return_path::takes_reports_at(
+                view.definitions.return_paths.get(),
+                view.local,
+            ),
             Precondition::FromParent(parent) => {
                 let Some(Ok(wanted)) = parent.value(view) else { return false };
                 let wanted = wanted.text(&view.definitions.options.qualify_domain);

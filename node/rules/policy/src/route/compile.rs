@@ -12,6 +12,7 @@
 //! an error.
 
 mod affixes;
+mod applications;
 pub(crate) mod changes;
 mod client;
 mod command;
@@ -50,7 +51,8 @@ use crate::language::{
 /// Maximum for `fraction`: no useful sample is smaller than one message in a million.
 const FRACTION_MAX: u64 = 1_000_000;
 
-const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fail", LISTS];
+const KINDS: [&str; 7] =
+    ["redirect", "manualroute", "dnslookup", "accept", "fail", LISTS, applications::WORD];
 
 /// The statement that expands to the routers for mailing lists (see [`lists`]).
 const LISTS: &str = "lists";
@@ -136,6 +138,11 @@ pub(crate) fn compile(
             LISTS => {
                 let transport = transport_indexes.get(lists::TRANSPORT).copied();
                 for router in lists::routers(statement, transport, compiler).unwrap_or_default() {
+                    add_router(router, &mut routing, span, compiler);
+                }
+            }
+            applications::WORD => {
+                if let Some(router) = applications::router(statement, &mut routing, compiler) {
                     add_router(router, &mut routing, span, compiler);
                 }
             }

@@ -35,8 +35,18 @@ pub enum Protocol {
     Pipe,
     /// The node's own program for mailing lists.
     List,
+    /// The node's own program for applications, which posts their events and reads late reports.
+    Application,
     /// The message is dropped, and counts as delivered.
     Discard,
+}
+
+impl Protocol {
+    /// Whether the node handles the message itself, one address at a time.
+    #[must_use]
+    pub const fn is_built_in(self) -> bool {
+        matches!(self, Self::List | Self::Application)
+    }
 }
 
 /// A host to try. Hosts with equal preference are tried in random order.

@@ -141,7 +141,7 @@ impl AddressResolver<'_> {
     ) -> Option<Violation> {
         let transport = &self.routes.routing.transports[transport];
         // A content filter returns the message to us, so only its own host matters here.
-        let leaves = !router.is_content_filter() && transport.protocol != Protocol::List;
+        let leaves = !router.is_content_filter() && !transport.protocol.is_built_in();
         // Other protocols end at a mailbox or a program, which follow no route.
         let may_relay = leaves && transport.protocol == Protocol::Smtp;
         if let Some(violation) = self.violation_in_address(router, view, may_relay)

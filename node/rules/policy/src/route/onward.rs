@@ -54,7 +54,7 @@ pub(crate) async fn onward(
     for result in results {
         match result {
             RouteResult::Deliver(to) => match to.protocol {
-                Protocol::List | Protocol::Discard => {}
+                Protocol::List | Protocol::Application | Protocol::Discard => {}
                 // The mailbox is listed without its affix. As this is the final delivery, nobody
                 // follows a route in the affix.
                 Protocol::Lmtp | Protocol::Pipe if listing.is_mailbox() => {}

@@ -235,6 +235,8 @@ pub(crate) enum Precondition {
     Original,
     /// Whether the recipient of a queued message has yet to pass a content filter.
     AwaitsFilter,
+    /// Whether the address is one at which reports about the mail of applications arrive.
+    TakesReports,
 }
 
 /// The prefixes and suffixes that a router removes from local parts. The first matching one of each

@@ -15,7 +15,7 @@ use ppsw_mail::{
     AddrSpec, ascii_address, escaped_address,
     message::{
         Authors, FromForm, Header, HeaderFacts, LineFolder, RawField, Submitter, TICKET_FIELD,
-        fields, fix_up, name_and_value, rfc5322_date, scan_header,
+        field_texts, fields, fix_up, name_and_value, rfc5322_date, scan_header,
     },
     smtp::reply::{self, Reply},
 };
@@ -132,7 +132,19 @@ impl MailTransaction {
         let keeps_author =
             spares_signed && needs.as_ref().is_some_and(|needs| needs.sender_authentication);
         let policy = if is_reinjection { None } else { Some((policy, self.rewriting.clone())) };
-        (HeaderEditor { policy, spares_signed, keeps_author, fix_up, stamps: None }, needs)
+        let is_from_application = dialogue.connection.application().is_some();
+        let stamps = None;
+        (
+            HeaderEditor {
+                policy,
+                spares_signed,
+                keeps_author,
+                fix_up,
+                stamps,
+                is_from_application,
+            },
+            needs,
+        )
     }
 
     /// Returns the needs of the rules, or `None` if nothing inspects or changes the message.
@@ -180,8 +192,11 @@ impl MailTransaction {
         of_sender.is_none_or(|change| !change.is_by_recipient_rule)
     }
 
-    /// Returns the authenticated user as an address.
+    /// Returns the authenticated user as an address. An application has none.
     fn authenticated_address(&self, dialogue: &Dialogue, policy: &Configuration) -> Option<String> {
+        if dialogue.connection.application().is_some() {
+            return None;
+        }
         let name = dialogue.connection.authenticated.as_deref()?;
         let domain = self.facts.user_domain.as_deref().or(dialogue.personality.domain.as_deref());
         let address = user::mailbox(name, domain.unwrap_or(&policy.options().qualify_domain));
@@ -219,6 +234,7 @@ pub struct HeaderEditor<P> {
     pub fix_up: Option<FixUp>,
     /// For one of our own clients: the key of our stamps, and the sender of this message.
     pub stamps: Option<(StampKey, String)>,
+    pub is_from_application: bool,
 }
 
 /// The result of a [`HeaderEditor`].
@@ -238,6 +254,20 @@ pub struct EditedHeader {
     pub wants_short_lines: bool,
     /// Set if this is a stranger's message that one of our clients hands back.
     pub stamp: Option<Stamp>,
+    /// Set if an application has sent the message.
+    pub application: Option<Box<ApplicationFields>>,
+}
+
+/// The field in which an application can give an idempotency key. Recipients do not see it.
+pub const IDEMPOTENCY_FIELD: &str = "Resend-Idempotency-Key";
+
+/// The values in the header of an application's message that its events and its key need.
+#[derive(Debug, Default)]
+pub struct ApplicationFields {
+    pub from: String,
+    pub subject: String,
+    /// The value of the first [`IDEMPOTENCY_FIELD`].
+    pub idempotency_key: Option<String>,
 }
 
 impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
@@ -246,6 +276,9 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         let mut header = EditedHeader { fields, facts, ..EditedHeader::default() };
         if header.facts.has_ticket {
             header.take_ticket();
+        }
+        if self.is_from_application {
+            header.take_application_fields();
         }
         if let Some((key, sender)) = self.stamps.as_ref().filter(|_| header.facts.has_stamp) {
             header.stamp = key.find(&header.fields, &header.facts, sender);
@@ -264,6 +297,10 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
         let is_signed_by_stranger = header.stamp.is_some() && header.facts.has_dkim;
         if let Some(inputs) = self.fix_up.as_ref().filter(|_| !is_signed_by_stranger) {
             self.apply_fix_ups(inputs, &mut header);
+        }
+        // Events name the `Message-ID`, even if a fix-up has added it.
+        if self.is_from_application && header.facts.message_id.is_empty() {
+            header.facts.message_id = scan_header(header.added.as_bytes()).message_id;
         }
         header
     }
@@ -394,6 +431,28 @@ impl EditedHeader {
             true
         });
         self.fields = header.into_bytes();
+    }
+
+    /// Notes the [`ApplicationFields`] as the client has written them, and removes its key.
+    fn take_application_fields(&mut self) {
+        /// Every event repeats these texts.
+        const TEXT_BYTES_MAX: usize = 2_000;
+        let first_text = |name| {
+            let mut text = field_texts(&self.fields, name).into_iter().next()?;
+            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+            Some(text)
+        };
+        let found = ApplicationFields {
+            from: first_text("From").unwrap_or_default(),
+            subject: first_text("Subject").unwrap_or_default(),
+            idempotency_key: first_text(IDEMPOTENCY_FIELD),
+        };
+        if found.idempotency_key.is_some() {
+            let mut header = Header::new(std::mem::take(&mut self.fields));
+            header.remove(IDEMPOTENCY_FIELD, |_| true);
+            self.fields = header.into_bytes();
+        }
+        self.application = Some(Box::new(found));
     }
 
     /// Takes all fields, as the rules see them.

@@ -27,7 +27,8 @@ use ppsw_mail::smtp::{
 
 pub use self::{
     content::{
-        EditedHeader, ExceededLimit, FixUp, HEADER_BYTES_MAX, HeaderEditor, RECEIVED_FIELDS_MAX,
+        ApplicationFields, EditedHeader, ExceededLimit, FixUp, HEADER_BYTES_MAX, HeaderEditor,
+        IDEMPOTENCY_FIELD, RECEIVED_FIELDS_MAX,
     },
     decide::{Accepted, FinalReplies, Part, RecipientFilters},
     dialogue::{Dialogue, SESSION_MESSAGES_MAX},

@@ -61,6 +61,9 @@ impl MailTransaction {
 
     /// Returns the protocol for the `Received` field (RFC 3848, RFC 6531 §4.3).
     fn protocol(&self, connection: &Connection) -> String {
+        if connection.is_http {
+            return "HTTP".into();
+        }
         if !connection.is_esmtp {
             return "SMTP".into();
         }

@@ -196,6 +196,7 @@ fn read_new_password(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Ve
         needs_entry: me.configuration.has_password(&me.account),
         senders,
         validity,
+        application: None,
     };
     if problems.is_empty() { Ok(password) } else { Err(problems) }
 }

@@ -24,5 +24,6 @@ pub use addition::{Addition, AdditionError, Purpose};
 pub use editor::{BodyEdit, BodyEditor, Changed};
 pub use fields::{NewAuthor, ORIGINAL_FROM, replace_author, tag_subject};
 pub use long_lines::{LongLineSurvey, Shortened};
+pub(super) use recode::Encoder;
 pub use selection::is_invitation;
 pub use survey::Survey;

@@ -181,7 +181,7 @@ pub(super) fn relabelled(fields: &[u8], encoding: Encoding, is_message: bool) ->
 
 /// Applies a transfer encoding. The encoded text ends with a line break, and none of its lines can be
 /// taken for a MIME boundary.
-pub(super) struct Encoder {
+pub(in crate::message) struct Encoder {
     encoding: Encoding,
     pending: Vec<u8>,
     column: usize,
@@ -189,7 +189,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    pub(super) const fn new(encoding: Encoding) -> Self {
+    pub(in crate::message) const fn new(encoding: Encoding) -> Self {
         Self { encoding, pending: Vec::new(), column: 0, base64_line_bytes: LINE_BYTES }
     }
 
@@ -198,7 +198,7 @@ impl Encoder {
         Self { base64_line_bytes: bytes.clamp(LINE_BYTES, SMTP_LINE_BYTES_MAX), ..self }
     }
 
-    pub(super) fn encode(&mut self, chunk: &[u8], is_last: bool, out: &mut Vec<u8>) {
+    pub(in crate::message) fn encode(&mut self, chunk: &[u8], is_last: bool, out: &mut Vec<u8>) {
         self.pending.extend_from_slice(chunk);
         match self.encoding {
             Encoding::Base64 => self.base64(is_last, out),

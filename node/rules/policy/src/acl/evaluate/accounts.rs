@@ -24,6 +24,7 @@ use crate::{
         connection::{Connection, Transaction},
         decision::{Edit, Stage, Verdict},
         explanation::TriedRule,
+        observation::Observation,
         rule::{Rule, Step},
     },
     clients::ClientEvent,
@@ -159,7 +160,11 @@ impl Evaluation<'_> {
         let Some(rate) = password.rate() else { return false };
         // The leading NUL keeps this counter apart from those named after a client or a user.
         let key = format!("\0password {}", password.id());
-        self.charge_once(rate, &key).await == RateOutcome::Within
+        let outcome = self.charge_once(rate, &key).await;
+        if outcome == RateOutcome::Over {
+            self.decision.observed.push(Observation::RateOver { rate, counter: key });
+        }
+        outcome == RateOutcome::Within
     }
 
     /// Refuses a message unless the password may use every address in its `From` field.

@@ -65,7 +65,7 @@ impl Configuration {
         let targets =
             route::route_to_mailboxes(self.routes(), &Permissive, &context, address).await;
         targets.iter().filter(|target| target.copy.is_none()).all(|target| {
-            matches!(&target.result, RouteResult::Deliver(to) if to.protocol != Protocol::List)
+            matches!(&target.result, RouteResult::Deliver(to) if !to.protocol.is_built_in())
                 && self.owner_of(&target.address).is_some()
         })
     }

@@ -4,12 +4,16 @@ use futures::FutureExt as _;
 use ppsw_mail::AddrSpec;
 
 use crate::{
-    accounts::{Account, ApplicationPassword, CONSOLE, HELP_DESK, Record, UserPage, secret_hash},
+    accounts::{
+        Account, Application, ApplicationPassword, CONSOLE, HELP_DESK, Record, UserPage,
+        secret_hash,
+    },
     configuration::{Configuration, simulated::Permissive},
     language::{
         list::{List, Matcher, Subject},
         personality::{LOCAL, Role},
     },
+    return_path::TrackedCopy,
     route::{self, MessageContext, Protocol, Verified, router::Action},
 };
 
@@ -113,7 +117,44 @@ impl Configuration {
     /// Whether an application password has neither been revoked nor become invalid.
     #[must_use]
     pub fn is_valid_password(&self, user: &str, password: &ApplicationPassword) -> bool {
+        if password.application.is_some() {
+            // After any change, the application has to log in again, and gets its new limits.
+            return Application::find(self.tables(), user).as_ref() == Some(password);
+        }
         self.valid_passwords(user).iter().any(|it| it.hash == password.hash)
+    }
+
+    /// Returns the password of an application, if a client has sent its name and its key.
+    #[must_use]
+    pub fn application_with_key(&self, name: &str, key: &[u8]) -> Option<ApplicationPassword> {
+        Application::find(self.tables(), name).filter(|it| it.hash == secret_hash(key))
+    }
+
+    /// Whether the policy has an `applications` router.
+    #[must_use]
+    pub fn takes_late_reports(&self) -> bool {
+        self.routing.transports.iter().any(|transport| transport.protocol == Protocol::Application)
+    }
+
+    /// Returns the token for one copy of an application's message, and the domain that takes reports
+    /// about it. Without a router for them, the copy must keep its own return path.
+    #[must_use]
+    pub fn tracking_token(&self, copy: &TrackedCopy) -> Option<(String, &str)> {
+        let domain = self.options().applications_domain.as_deref();
+        let domain = domain.filter(|_| self.takes_late_reports())?;
+        Some((self.definitions.return_paths.get()?.track(copy)?, domain))
+    }
+
+    /// Reverses [`Self::tracking_token`]. Returns `None` if this cluster has not made the token.
+    #[must_use]
+    pub fn tracked_copy(&self, token: &str) -> Option<TrackedCopy> {
+        self.definitions.return_paths.get()?.tracked_copy(token)
+    }
+
+    /// Whether this node has the secrets that verify tokens. It lacks them just after its start.
+    #[must_use]
+    pub fn can_verify_tokens(&self) -> bool {
+        self.definitions.return_paths.get().is_some_and(|paths| paths.has_secrets())
     }
 
     /// Whether the spam page can offer protection against forged bounces.

@@ -41,6 +41,17 @@ pub(super) fn routers(
 ) -> Option<Vec<Router>> {
     let name = compiler.name(node)?.to_owned();
     let span = node.name().span();
+    let domains = only_domains(node, "lists", compiler)?;
+    let place = place(node, &compiler.errors);
+    Builder { name, place, span, domains, transport, compiler }.build_routers()
+}
+
+/// Reads the only option of a router of this `kind`: its list of domains, with the text of that.
+pub(super) fn only_domains(
+    node: &KdlNode,
+    kind: &str,
+    compiler: &mut Compiler<'_>,
+) -> Option<(List, Box<str>)> {
     let mut domains = None;
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
@@ -49,15 +60,18 @@ pub(super) fn routers(
                 let list = compiler.list_of(Kind::Domains, &setting);
                 domains = Some((list, setting.place(&compiler.errors).text));
             }
-            other => compiler.errors.unknown(setting.span, "option of lists", other, ["domains"]),
+            other => compiler.errors.unknown(
+                setting.span,
+                &format!("option of {kind}"),
+                other,
+                ["domains"],
+            ),
         }
     }
-    let Some(domains) = domains else {
-        compiler.errors.at(span, "lists needs domains=");
-        return None;
-    };
-    let place = place(node, &compiler.errors);
-    Builder { name, place, span, domains, transport, compiler }.build_routers()
+    if domains.is_none() {
+        compiler.errors.at(node.name().span(), format!("{kind} needs domains="));
+    }
+    domains
 }
 
 /// The settings of a `lists` router, which all routers that are built from it share.

@@ -38,6 +38,7 @@ impl Frame {
             ("Queue", "/queue"),
             ("Destinations", "/destinations"),
             ("Traffic", "/traffic"),
+            ("Applications", "/applications"),
         ];
         page(
             current_tab,

@@ -1,5 +1,6 @@
 //! The pages of the console.
 
+pub(crate) mod applications;
 pub(crate) mod confirm;
 pub(crate) mod destinations;
 mod frame;

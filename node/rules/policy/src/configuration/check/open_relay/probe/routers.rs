@@ -227,6 +227,7 @@ const fn is_decided_by_envelope(condition: &Precondition) -> bool {
             | Precondition::Senders(_)
             | Precondition::Personality { .. }
             | Precondition::ListApproved(_)
+            | Precondition::TakesReports
             | Precondition::Lookup { .. }
             | Precondition::HasTable { .. }
             | Precondition::HasLines { .. }

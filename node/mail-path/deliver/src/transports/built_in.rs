@@ -1,5 +1,5 @@
-//! Delivery to the addresses of mailing lists, which this node handles itself, one address at a
-//! time.
+//! Delivery to the programs for mailing lists and for applications, which are part of this node and
+//! take one address at a time.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use ppsw_client::{
     traits::Fence,
 };
 use ppsw_mail::message::Status;
+use ppsw_policy::route::Protocol;
 use ppsw_spool::queue::{
     AddressStatus, AttemptOutcome, Created, QueuedMessage, RecordError, Replica,
 };
@@ -26,9 +27,8 @@ use crate::{
     traits::{ListResult, Routing},
 };
 
-/// Gives a message to the list program for the only address of a delivery, and queues what it
-/// makes.
-pub(crate) async fn deliver_to_list(
+/// Gives a message to its program for the only address of a delivery, and queues what that makes.
+pub(crate) async fn deliver_to_built_in(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
@@ -41,20 +41,32 @@ pub(crate) async fn deliver_to_list(
     let started_at = clock.instant();
 
     // As before a final dot, wait for the attempt mark, and check that this node may still deliver.
-    let has_mark = tokio::select! {
-        has_mark = fence.begun() => has_mark,
-        () = fence.broken() => false,
-    };
+    // An event needs no mark, because its id lets the application recognise a repetition.
+    let has_mark = message.envelope.event_for().is_some()
+        || tokio::select! {
+            has_mark = fence.begun() => has_mark,
+            () = fence.broken() => false,
+        };
     if !has_mark || !fence.is_open() || !fence.holds() {
         return vec![DeliveryAnswer::new(RecipientResult::Fenced)];
     }
 
-    // Run the list program. Unless it has made new messages, there is nothing to queue.
-    let ListResult { answer, new_messages } =
-        context.deps.list_processor.process(replica, message, &address.rcpt.address).await;
+    // Run the program. Unless it has made new messages, there is nothing to queue.
+    let to = &address.rcpt.address;
+    let ListResult { answer, new_messages } = match delivery.destination.protocol {
+        Protocol::Application => tokio::select! {
+            result = context.deps.applications.process(replica, message, to) => result,
+            () = fence.broken() => RecipientResult::Fenced.into(),
+        },
+        _ => context.deps.list_processor.process(replica, message, to).await,
+    };
     let duration = clock.instant().saturating_duration_since(started_at);
     let text = match answer {
         RecipientResult::Delivered(diagnostic) if !new_messages.is_empty() => diagnostic.text,
+        // The webhook has the event, whoever leads by now.
+        answer @ RecipientResult::Delivered(_) if message.envelope.event_for().is_some() => {
+            return vec![DeliveryAnswer { duration, ..DeliveryAnswer::new(answer) }];
+        }
         // A failure to read or write may only mean that another node leads by now.
         _ if !fence.holds() => return vec![DeliveryAnswer::new(RecipientResult::Fenced)],
         answer => return vec![DeliveryAnswer { duration, ..DeliveryAnswer::new(answer) }],
@@ -72,19 +84,19 @@ pub(crate) async fn deliver_to_list(
     };
     let attempt = context.attempt_context(message, routing);
     let answer = tokio::select! {
-        answer = queue_list_messages(context, replica, &attempt, result, new_messages) => answer,
+        answer = queue_new_messages(context, replica, &attempt, result, new_messages) => answer,
         () = fence.broken() => RecipientResult::Fenced,
     };
     vec![DeliveryAnswer { duration, sends_dsn: true, ..DeliveryAnswer::new(answer) }]
 }
 
-/// Queues the messages that a list has made, in the same log entry that marks its address as done.
+/// Queues the messages that a program has made, in the same log entry that marks its address as done.
 /// They do not wait for the other recipients, and the end of the attempt only finishes the
 /// recipient.
 ///
 /// The outcome is never forwarded to a new leader: nothing has left the cluster yet, so that node
 /// can simply start again.
-async fn queue_list_messages(
+async fn queue_new_messages(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     attempt: &AttemptContext<'_>,
@@ -112,7 +124,7 @@ async fn queue_list_messages(
     RecipientResult::Delivered(text.into())
 }
 
-/// Logs a local failure, and returns the answer that defers the address of the list.
+/// Logs a local failure, and returns the answer that defers the address.
 fn cannot_queue(id: MessageId, why: String) -> RecipientResult {
     error!(%id, "cannot queue the messages that a list generated: {why}");
     RecipientResult::Unread(why)
