@@ -11,6 +11,7 @@
     reason = "a test harness fails by panicking"
 )]
 
+pub mod applications;
 pub mod bench;
 pub mod browser;
 pub mod callgrind;

@@ -155,6 +155,41 @@ fn slow_provider_is_explained_in_three_clicks() {
     }
 }
 
+#[test]
+#[ignore = "needs Chromium"]
+fn failing_webhook_is_found_in_three_clicks() {
+    let office = Office::start(1);
+    let add = "application add shop --senders ben@example.edu --webhook https://127.0.0.1:1/events";
+    let added = office.cluster.ctl_json(&Vec::from_iter(add.split(' ')));
+    office.ctl("application suppressions shop --add gone@elsewhere.example");
+    let letter =
+        serde_json::json!({"from": "ben@example.edu", "to": "anna@example.edu", "subject": "s"});
+    let key = added["key"].as_str().unwrap();
+    let answer = ppsw_tests::applications::call(
+        office.cluster.node(1).http,
+        key,
+        "POST /emails",
+        "",
+        &letter,
+    );
+    assert_eq!(answer.unwrap().0, 200);
+
+    let visitor = operator(&office);
+    for screen in SCREENS {
+        let task = Task::begin(&office, &visitor, screen);
+        task.click("Console", "The queue has");
+        task.click("Applications", "ben@example.edu");
+        visitor.reloads_until("the webhook failed");
+        task.click("shop", "Recent mail");
+        for expected in
+            ["Waiting events: 1", "anna@example.edu: delivered", "gone@elsewhere.example"]
+        {
+            visitor.sees(expected);
+        }
+        task.shows("application");
+    }
+}
+
 /// `PPSW_QUEUED_MESSAGES` sets the length of the queue.
 #[test]
 #[ignore = "a measurement that needs curl"]
