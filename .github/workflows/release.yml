@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 240
     # Programs that are built on Debian 12 also run on later releases. buildah needs the privileges and the volume.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
       volumes:
         - /var/lib/containers

@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: ${{ inputs.minutes }}
     # The tests need Debian 12 and root. They create network namespaces, and mount overlays below /tmp, which cannot be an overlay itself.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init
       volumes:
         - /tmp

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use mail_parser::{MessageParser, MimeHeaders};
+use mail_parser::MessageParser;
 use serde::Deserialize;
 
 /// A report that both programs understand.
@@ -49,10 +49,10 @@ pub fn read(content: &[u8]) -> Report {
     let kind = parsed.content_type().unwrap();
     assert_eq!((kind.ctype(), kind.subtype()), ("multipart", Some("report")));
     assert_eq!(kind.attribute("report-type"), Some("delivery-status"));
-    let status = parsed.parts.iter().find(|part| {
+    let status = parsed.parts().find(|part| {
         part.content_type().is_some_and(|kind| kind.subtype() == Some("delivery-status"))
     });
-    let status = String::from_utf8(status.unwrap().contents().to_vec()).unwrap();
+    let status = String::from_utf8(status.unwrap().decoded().into_owned()).unwrap();
 
     let mut python = Command::new("python3")
         .args(["-c", SCRIPT])

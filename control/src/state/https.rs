@@ -139,7 +139,7 @@ impl State {
     /// Refuses changes to the aliases of fetched domains, unless they come from a fetch. Also
     /// refuses the result of a late fetch if the domain is no longer fetched.
     pub(crate) fn check_fetched(&self, path: &str, source: pb::Source) -> Result<(), Refusal> {
-        let domain = path.strip_prefix("domains/").and_then(|path| path.strip_suffix("/aliases"));
+        let domain = path.strip_circumfix("domains/", "/aliases");
         let Some(domain) = domain else { return Ok(()) };
 
         let is_fetch = source == pb::Source::Https;

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use mail_parser::{Message, MessageParser, MessagePart, MimeHeaders, PartType};
+use mail_parser::{MessageParser, MessagePart, MessageRef, PartKind};
 use regex::{Regex, bytes};
 
 use crate::masks::readable;
@@ -36,7 +36,7 @@ pub(crate) fn of(copy: &[u8], additions: &[String]) -> String {
     };
     let mut text = SIZE_AND_BODY.replace_all(&readable(commands), "").into_owned();
     let mut found = Found::default();
-    for line in message_lines(&message, additions, &mut found) {
+    for line in message_lines(message.root(), additions, &mut found) {
         text += &format!("{line}\r\n");
     }
     found.lines.sort();
@@ -46,16 +46,17 @@ pub(crate) fn of(copy: &[u8], additions: &[String]) -> String {
     text
 }
 
-fn message_lines(message: &Message<'_>, additions: &[String], found: &mut Found) -> Vec<String> {
+fn message_lines(message: MessageRef<'_>, additions: &[String], found: &mut Found) -> Vec<String> {
     let mut lines = Vec::new();
     for field in message.headers() {
-        let raw = &message.raw_message[field.offset_field as usize..field.offset_end as usize];
-        lines.extend(field_line(field.name(), &readable(raw)));
+        let raw =
+            &message.source_bytes()[field.offset_field() as usize..field.offset_end() as usize];
+        lines.extend(field_line(field.raw_name(), &readable(raw)));
     }
-    for part in &message.parts {
-        match &part.body {
-            PartType::Multipart(_) => {}
-            PartType::Message(inner) => lines.extend(message_lines(inner, additions, found)),
+    for part in message.parts() {
+        match part.kind() {
+            PartKind::Multipart => {}
+            PartKind::Message(inner) => lines.extend(message_lines(inner, additions, found)),
             _ => lines.extend(part_lines(part, additions, found)),
         }
     }
@@ -77,11 +78,12 @@ fn field_line(name: &str, field: &str) -> Option<String> {
 }
 
 /// A part that has nothing but an addition has no lines.
-fn part_lines(part: &MessagePart<'_>, additions: &[String], found: &mut Found) -> Vec<String> {
+fn part_lines(part: MessagePart<'_>, additions: &[String], found: &mut Found) -> Vec<String> {
     static OUR_MARKUP: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"<div\s+(?:dir=\w+ )?style="[^"]*">(?s:.*?)</div>"#).unwrap()
     });
-    let mut text = readable(part.contents());
+    let mut text =
+        part.text().map_or_else(|| readable(&part.decoded()), |text| readable(text.as_bytes()));
     let added = Vec::from_iter(additions.iter().filter(|addition| text.contains(*addition)));
     text = OUR_MARKUP.replace_all(&text, "").into_owned();
     for addition in &added {

@@ -122,7 +122,7 @@ impl Pattern {
 /// Removes surrounding angle brackets, and turns `@example.org` into `*@example.org`.
 fn normalise_address(text: &str) -> String {
     let text = text.trim();
-    let inner = text.strip_prefix('<').and_then(|text| text.strip_suffix('>'));
+    let inner = text.strip_circumfix('<', '>');
     let text = inner.map_or(text, str::trim);
     if text.starts_with('@') { format!("*{text}") } else { text.to_owned() }
 }

@@ -80,7 +80,7 @@ fn has_no_brackets_or_spaces(text: &str) -> bool {
 /// Whether a local part is one quoted string (RFC 5321 §4.1.2), which may contain brackets and
 /// blanks.
 fn is_quoted(local: &str) -> bool {
-    let Some(inside) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+    let Some(inside) = local.strip_circumfix('"', '"') else {
         return false;
     };
     let mut escaped = false;

@@ -99,8 +99,8 @@ impl Writer {
         let records = records.ok_or_else(|| io::Error::other("its format is not known"))?;
         let now = self.clock.now();
         // A crash may have cut the last record.
-        let complete_records = records.chunks_exact(RECORD_BYTES);
-        self.rates.restore(complete_records.filter_map(|record| decode(record, now)));
+        let (complete_records, _) = records.as_chunks::<RECORD_BYTES>();
+        self.rates.restore(complete_records.iter().filter_map(|record| decode(record, now)));
         Ok(())
     }
 

@@ -17,15 +17,16 @@ use std::{
 const PRODUCT: [&str; 2] = ["ppswd", "ppswctl"];
 
 /// Returns the path `target/PROFILE/NAME`. The caller is another program in that folder, or a test
-/// in its subfolder `deps`. A test builds the program first, unless `PPSW_BUILT` is set.
+/// in `build/PACKAGE/HASH/out` below it. A test builds the program first, unless `PPSW_BUILT` is set.
 ///
 /// # Panics
 /// The program does not compile, or is missing.
 pub fn program(name: &str) -> PathBuf {
     let mut dir = env::current_exe().expect("the path of this program");
     dir.pop();
-    if dir.ends_with("deps") {
-        dir.pop();
+    let build = dir.ancestors().nth(3).filter(|it| it.ends_with("build") && dir.ends_with("out"));
+    if let Some(profile) = build.and_then(Path::parent) {
+        dir = profile.to_owned();
         if env::var_os("PPSW_BUILT").is_none() {
             build_once(&dir, name);
         }

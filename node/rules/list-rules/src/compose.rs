@@ -129,10 +129,10 @@ mod tests {
         let message = MessageParser::default().parse(text.as_bytes()).unwrap();
         assert_eq!(message.subject(), Some("[punting] Hä"));
         let from = message.from().unwrap().first().unwrap();
-        assert_eq!(from.name.as_deref(), Some("J. Doe via punting"));
-        assert_eq!(from.address.as_deref(), Some("punting@l.example"));
+        assert_eq!(from.name(), Some("J. Doe via punting"));
+        assert_eq!(from.address(), Some("punting@l.example"));
         let reply = message.reply_to().unwrap().first().unwrap();
-        assert_eq!(reply.address.as_deref(), Some("j@x.example"));
+        assert_eq!(reply.address(), Some("j@x.example"));
         settings.replies_to_list = true;
         assert!(composed(&settings, Author::Kept).contains("Reply-To: punting@l.example\r\n"));
     }

@@ -321,10 +321,7 @@ mod tests {
         println!("{text}");
         let parsed = MessageParser::default().parse(text.as_bytes()).unwrap();
         assert_eq!(parsed.bcc(), None);
-        assert_eq!(
-            parsed.reply_to().unwrap().first().unwrap().address.as_deref(),
-            Some(decide.as_str())
-        );
+        assert_eq!(parsed.reply_to().unwrap().first().unwrap().address(), Some(decide.as_str()));
         assert_eq!(envelope.recipients[0].address, "punting-moderators@l.example");
         assert!(parsed.subject().unwrap().contains("jörg@x.example"));
         assert!(!text.contains('\u{1b}') && text.lines().all(|line| line.len() < 100));

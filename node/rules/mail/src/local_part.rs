@@ -5,7 +5,7 @@ use std::borrow::Cow;
 /// Returns the meaning of a local part: `"postmaster"` is the same as `postmaster`.
 #[must_use]
 pub fn unquoted(local: &str) -> Cow<'_, str> {
-    let Some(inner) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+    let Some(inner) = local.strip_circumfix('"', '"') else {
         return Cow::Borrowed(local);
     };
     let mut out = String::with_capacity(inner.len());

@@ -43,7 +43,7 @@ enum Readiness {
 /// Activates each new certificate as soon as that is safe. Never returns.
 pub async fn activate(plane: Plane, dns: Arc<Resolver>, certificates: Certificates) {
     let mut job = OnLeader::every(CHECK_INTERVAL, || plane.leads_control());
-    for turn in 0_u64.. {
+    for turn in 0..=u64::MAX {
         job.turn().await;
         let all = plane.certificates().all();
         for certificate in all.values() {

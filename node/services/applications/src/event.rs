@@ -44,7 +44,7 @@ fn to_json(event: &Event<'_>, now: UnixMs) -> Value {
     let sent = event.submission;
     let tags = Map::from_iter(sent.tags.iter().map(|(name, value)| (name.clone(), json!(value))));
     let headers = sent.headers.iter().map(|(name, value)| json!({"name": name, "value": value}));
-    let bare_sender = sent.from.strip_prefix('<').and_then(|rest| rest.strip_suffix('>'));
+    let bare_sender = sent.from.strip_circumfix('<', '>');
     let mut data = json!({
         "email_id": sent.email_id.to_string(),
         "message_id": event.message_id,

@@ -242,7 +242,7 @@ impl ListProgram for Lists {
 
 fn list_names(configuration: &Configuration) -> impl Iterator<Item = &str> {
     let tables = configuration.tables().names();
-    tables.filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"))
+    tables.filter_map(|table| table.strip_circumfix("lists/", "/members"))
 }
 
 /// Returns a table of a list that its source has yet to fill. Until then, it is unknown who may post.

@@ -282,7 +282,7 @@ fn with_torn_part(before: &[&str], address: &str, after: Option<&str>) -> Option
 /// Checks an address, and removes what programs put around it.
 fn parse_address(text: &str) -> Result<String, AddressError> {
     let text = text.trim();
-    let inner = text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(text);
+    let inner = text.strip_circumfix('\'', '\'').unwrap_or(text);
     let address = without_label(inner).trim_end_matches('.');
     if !address.contains('@') {
         return Err(AddressError::NoDomain);

@@ -28,12 +28,12 @@ pub async fn remove_expired(site: &Site) {
 
 /// Returns `NAME` for the table `lists/NAME/bounces`.
 fn list_with_bounces(table: &str) -> Option<String> {
-    table.strip_prefix("lists/")?.strip_suffix("/bounces").map(str::to_owned)
+    table.strip_circumfix("lists/", "/bounces").map(str::to_owned)
 }
 
 /// Returns `NAME` for the table `domains/NAME/aliases`.
 fn domain_with_aliases(table: &str) -> Option<String> {
-    table.strip_prefix("domains/")?.strip_suffix("/aliases").map(str::to_owned)
+    table.strip_circumfix("domains/", "/aliases").map(str::to_owned)
 }
 
 /// Removes all addresses whose last day is over in the organisation's time zone.

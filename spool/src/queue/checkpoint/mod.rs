@@ -217,7 +217,7 @@ fn write_periodically(shared: &Shared) {
 
 /// Returns the partition and the generation in the name of a checkpoint file.
 fn parse_name(name: &str) -> Option<(PartitionId, u64)> {
-    let stem = name.strip_prefix("partition-")?.strip_suffix(".ckp")?;
+    let stem = name.strip_circumfix("partition-", ".ckp")?;
     let (partition, generation) = stem.split_once('-')?;
     Some((partition.parse().ok()?, u64::from_str_radix(generation, 16).ok()?))
 }

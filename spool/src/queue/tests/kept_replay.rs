@@ -18,7 +18,9 @@ impl Written {
         for piece in &self.pieces {
             kept.enter(piece).unwrap();
         }
-        let mut read = Index::read(kept, index.rest().unwrap()).unwrap();
+        let mut rest = index.rest().unwrap();
+        index.keys().write_into(&mut rest, None);
+        let mut read = Index::read(kept, rest).unwrap();
         read.set_history(window);
         read
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use mail_parser::decoders::quoted_printable::quoted_printable_decode;
+use mail_parser::Encoding;
 use ppsw_tests::client::server::path;
 
 use super::secure::{Tls, wait_for_starttls};
@@ -232,7 +232,9 @@ fn comparable(content: &[String]) -> (Vec<String>, String) {
     let mut body = body.to_vec();
     if fields.iter().any(|field| field == ENCODING_FIELDS[0]) {
         fields.retain(|field| !ENCODING_FIELDS.contains(&field.as_str()));
-        let decoded = quoted_printable_decode((body.join("\r\n") + "\r\n").as_bytes()).unwrap();
+        let encoded = body.join("\r\n") + "\r\n";
+        let (decoded, is_malformed) = Encoding::QuotedPrintable.decode_checked(encoded.as_bytes());
+        assert!(!is_malformed, "{encoded}");
         let decoded = String::from_utf8_lossy(&decoded);
         let lines = decoded.lines().map(str::to_owned);
         // The encoded lines were short, so the long one counts as folded.

@@ -131,7 +131,8 @@ impl Trial<'_> {
             self.site.write("tables/other", &format!("{}\n", self.random.random::<u64>()));
             self.site.set("other");
         }
-        let victim = Some(self.random.random_range(1..=3)).filter(|_| self.random.random_bool(0.5));
+        let node = self.random.random_range(1..=3);
+        let victim = self.random.random_bool(0.5).then_some(node);
         if let Some(node) = victim {
             self.site.cluster.kill(node);
         }

@@ -267,9 +267,7 @@ pub(crate) fn verbs() -> BTreeSet<String> {
     assert!(made.status.success(), "{}", said(&made));
     let pages = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
     let names: BTreeSet<String> = pages
-        .filter_map(|page| {
-            Some(page.to_str()?.strip_prefix("ppswctl-")?.strip_suffix(".1")?.to_owned())
-        })
+        .filter_map(|page| Some(page.to_str()?.strip_circumfix("ppswctl-", ".1")?.to_owned()))
         .collect();
     let has_others = |verb: &String| {
         let below = format!("{verb}-");

@@ -218,7 +218,7 @@ impl Trial {
     pub(crate) fn arguments(&self, stage: &Stage) -> Vec<String> {
         let words = self.verb.split(' ').chain(self.rest.split_whitespace());
         words
-            .map(|word| match word.strip_prefix('{').and_then(|word| word.strip_suffix('}')) {
+            .map(|word| match word.strip_circumfix('{', '}') {
                 Some(name) => stage.names[name].clone(),
                 None => word.to_owned(),
             })

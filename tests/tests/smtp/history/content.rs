@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-use mail_parser::{Message, MessageParser, PartType};
+use mail_parser::{Message, MessageParser, PartKind};
 use ppsw_tests::{client::send_message, corpus::normalise};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
@@ -68,12 +68,12 @@ fn part(random: &mut StdRng, depth: u32) -> String {
 }
 
 fn leaves(message: &Message<'_>) -> Vec<Vec<u8>> {
-    let contents = message.parts.iter().map(|part| match &part.body {
-        PartType::Message(inner) => leaves(inner),
-        PartType::Multipart(_) => Vec::new(),
-        _ => vec![part.contents().to_vec()],
-    });
-    contents.flatten().collect()
+    let is_leaf = |kind| !matches!(kind, PartKind::Message(_) | PartKind::Multipart);
+    message
+        .parts()
+        .filter(|part| is_leaf(part.kind()))
+        .map(|part| part.decoded().into_owned())
+        .collect()
 }
 
 #[test]

@@ -46,7 +46,7 @@ async fn recipients_are_given_up_and_the_sender_is_told_if_wanted() {
     let bytes = report.content().unwrap();
     assert_eq!((envelope.sender.as_str(), envelope.recipients[0].address.as_str()), ("", "s@x"));
     let message = MessageParser::default().parse(&bytes[..]).unwrap();
-    let status = String::from_utf8_lossy(message.parts[2].contents()).into_owned();
+    let status = String::from_utf8_lossy(&message.part(2).unwrap().decoded()).into_owned();
     assert!(status.contains("Final-Recipient: rfc822; a@y\r\nAction: failed"), "{status}");
     assert!(!String::from_utf8_lossy(bytes).contains("why"), "the reason is for the records");
 

@@ -122,10 +122,10 @@ async fn failure_is_bounced_and_the_bounce_delivered() {
     assert!(taken[0].mail.starts_with("MAIL FROM:<> "), "{}", taken[0].mail);
     assert_eq!(taken[0].rcpts, ["RCPT TO:<s@x>"]);
     let message = MessageParser::default().parse(&taken[0].data[..]).unwrap();
-    let status = String::from_utf8_lossy(message.parts[2].contents()).into_owned();
+    let status = String::from_utf8_lossy(&message.part(2).unwrap().decoded()).into_owned();
     assert!(status.contains("Final-Recipient: rfc822; gone@y\r\nAction: failed\r\nStatus: 5.1.1"));
     assert!(status.contains("Final-Recipient: rfc822; nowhere@z"));
-    assert_eq!(message.attachment(1).unwrap().message().unwrap().subject(), Some("hello"));
+    assert_eq!(message.attachments().nth(1).unwrap().nested().unwrap().subject(), Some("hello"));
     setting.until("logged", || setting.mainlog().matches("Completed").count() == 2).await;
     let log = setting.mainlog();
     assert!(log.contains(" ** gone@y F=<s@x> P=<s@x> R=router T=transport H=host1 "), "{log}");

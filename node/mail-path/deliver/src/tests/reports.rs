@@ -1,7 +1,7 @@
 //! Every `NOTIFY` and `RET`, with every kind of sender and outcome. A seed chooses the route and the
 //! content of each message.
 
-use mail_parser::{MessageParser, MimeHeaders as _};
+use mail_parser::MessageParser;
 use ppsw_base::{
     AuthResult, Authentication, Envelope, Provenance, Recipient, Ret, SenderKind, UnixMs,
 };
@@ -131,8 +131,8 @@ impl Case {
         let message = MessageParser::default().parse(&bytes[..]).unwrap();
         let boundary = message.content_type().unwrap().attribute("boundary").unwrap();
         assert!(text.ends_with(&format!("\r\n--{boundary}--\r\n")));
-        assert_eq!(message.parts[0].sub_parts().unwrap().len(), 3);
-        assert!(message.parts.iter().all(|part| !part.is_encoding_problem));
+        assert_eq!(message.root_part().children().count(), 3);
+        assert!(message.parts().all(|part| !part.has_problems()));
         if action == "failed" {
             let status = if self.has_members() { "5.2.4" } else { "5.1.1" };
             assert!(text.contains(&format!("Status: {status}\r\n")), "{self:?}: {text}");

@@ -89,7 +89,7 @@ impl Exporter {
     async fn run(mut self) {
         let mut ticks = interval(SPANS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for tick in 0_u64.. {
+        for tick in 0..=u64::MAX {
             ticks.tick().await;
             self.send_spans().await;
             if tick.is_multiple_of(TICKS_PER_METRICS_EXPORT) {

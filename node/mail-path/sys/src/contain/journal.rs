@@ -162,11 +162,11 @@ fn read_crash(dir: &Path, boot_id: &str) -> Option<Crash> {
 }
 
 fn parse_lines(file: &[u8]) -> Vec<(MessageId, char)> {
-    file.chunks_exact(LINE_BYTES).filter_map(parse_line).collect()
+    file.as_chunks().0.iter().filter_map(parse_line).collect()
 }
 
 /// Returns the message and its state, unless the line is unused.
-fn parse_line(line: &[u8]) -> Option<(MessageId, char)> {
+fn parse_line(line: &[u8; LINE_BYTES]) -> Option<(MessageId, char)> {
     let (id, state) = line.split_at(LINE_BYTES - 2);
     let id = str::from_utf8(id).ok()?.parse().ok()?;
     Some((id, char::from(state[0])))

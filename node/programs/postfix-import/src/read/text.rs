@@ -60,7 +60,7 @@ pub(crate) fn split_outside_braces(text: &str, is_separator: impl Fn(char) -> bo
 
 /// Removes the braces around a text, if it has any, and the white space inside them.
 pub(crate) fn unbraced(text: &str) -> &str {
-    text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).map_or(text, str::trim)
+    text.strip_circumfix('{', '}').map_or(text, str::trim)
 }
 
 /// Returns the first word, and the rest without the white space between them.

@@ -197,7 +197,7 @@ proptest! {
         // `mail-parser` finds the same number of addresses.
         let count = |text: &str| {
             let message = MessageParser::new().parse_headers(text.as_bytes());
-            message.and_then(|m| m.cc().map(|cc| cc.iter().count()))
+            message.and_then(|m| m.cc().map(|cc| cc.mailboxes().count()))
         };
         prop_assert_eq!(count(&new), count(&old));
     }

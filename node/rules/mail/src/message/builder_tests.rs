@@ -12,7 +12,7 @@ fn parsed(content: &[u8]) -> Message<'_> {
 }
 
 fn names<'a>(message: &'a Message<'_>) -> Vec<&'a str> {
-    message.headers().iter().map(|field| field.name()).collect()
+    message.headers().iter().map(|field| field.raw_name()).collect()
 }
 
 fn words(text: &str) -> Vec<&str> {
@@ -88,7 +88,7 @@ proptest! {
         prop_assert_eq!(message.body_text(0).unwrap(), "body\r\n");
         let (name, subject) = (plain(&name), plain(&subject));
         prop_assert_eq!(words(message.subject().unwrap_or_default()), words(&subject));
-        let from: Vec<_> = message.from().unwrap().iter().collect();
+        let from: Vec<_> = message.from().unwrap().mailboxes().collect();
         prop_assert_eq!(from.len(), 1);
         prop_assert_eq!(from[0].address(), Some("a@x.example"));
         prop_assert_eq!(words(from[0].name().unwrap_or_default()), words(&name));

@@ -181,7 +181,7 @@ fn with_crlf(text: &str) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use mail_parser::{MessageParser, MimeHeaders as _};
+    use mail_parser::MessageParser;
 
     use super::*;
 
@@ -214,7 +214,8 @@ mod tests {
         assert!(bytes.is_ascii() && bytes.split(|it| *it == b'\n').all(|line| line.len() < 80));
 
         let message = MessageParser::new().parse(&bytes).unwrap();
-        let to = Vec::from_iter(message.to().unwrap().iter().map(|it| (it.name(), it.address())));
+        let to =
+            Vec::from_iter(message.to().unwrap().mailboxes().map(|it| (it.name(), it.address())));
         assert_eq!(
             to,
             [(Some("Berg, Änne"), Some("a@example.org")), (None, Some("b@example.org"))]
@@ -223,11 +224,11 @@ mod tests {
         assert_eq!(message.body_text(0).unwrap().replace("\r\n", "\n"), text);
         assert_eq!(message.body_html(0).as_deref(), composition.html.as_deref());
         for given in &composition.attachments {
-            let has_name = |part: &&mail_parser::MessagePart<'_>| {
+            let has_name = |part: &mail_parser::MessagePart<'_>| {
                 part.attachment_name() == Some(given.file_name.as_str())
             };
-            let part = message.parts.iter().find(has_name).unwrap();
-            assert_eq!(part.contents(), given.content);
+            let part = message.parts().find(has_name).unwrap();
+            assert_eq!(part.decoded(), given.content);
             assert_eq!(part.content_id(), given.content_id.as_deref());
         }
     }

@@ -3,7 +3,7 @@
 
 use super::{
     parameters,
-    values::{MediaType, PARAMETERS_BYTES_MAX, decoded},
+    values::{MediaType, PARAMETERS_BYTES_MAX, decoded, decoded_word_by_word},
 };
 
 /// Names that are kept for one part. Real mail has at most four.
@@ -22,7 +22,13 @@ pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
     names.dedup();
     names
         .iter()
-        .flat_map(|name| name_variants(&decoded(with_base64_padding(name).as_bytes())))
+        .map(|name| with_base64_padding(name))
+        .flat_map(|name| {
+            let mut readings = vec![decoded(name.as_bytes()), decoded_word_by_word(&name)];
+            readings.dedup();
+            readings
+        })
+        .flat_map(|name| name_variants(&name))
         .collect()
 }
 

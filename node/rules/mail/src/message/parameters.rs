@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use mail_parser::decoders::charsets::map::charset_decoder;
+use mail_parser::Charset;
 
 /// A name in lower case, and a decoded value.
 pub(super) type Parameter = (String, String);
@@ -159,10 +159,7 @@ fn decode_with_charset(value: &[u8]) -> Option<String> {
     let charset = pieces.next()?;
     let _language = pieces.next()?;
     let text = pieces.next()?;
-    Some(match charset_decoder(charset) {
-        Some(decode) => decode(text),
-        None => String::from_utf8_lossy(text).into_owned(),
-    })
+    Some(Charset::from_label(charset).unwrap_or(Charset::Utf8).decode(text).into_owned())
 }
 
 /// Decodes `%41`. Any other percent sign stays.

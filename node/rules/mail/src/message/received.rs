@@ -93,7 +93,7 @@ pub fn rfc5322_date(time: UnixMs) -> String {
 /// Splits `192.0.2.1:25` or `[2001:db8::1]:25`. An IPv6 address gets its tag (RFC 5321 §4.1.3).
 fn address_and_port(text: &str) -> (Cow<'_, str>, &str) {
     let (address, port) = text.rsplit_once(':').unwrap_or((text, "0"));
-    match address.strip_prefix('[').and_then(|a| a.strip_suffix(']')) {
+    match address.strip_circumfix('[', ']') {
         Some(v6) => (Cow::Owned(format!("IPv6:{v6}")), port),
         None => (Cow::Borrowed(address), port),
     }

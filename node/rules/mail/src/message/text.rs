@@ -2,15 +2,9 @@
 
 use std::borrow::Cow;
 
-use mail_parser::decoders::{
-    base64::base64_decode, charsets::map::charset_decoder, html::html_to_text,
-    quoted_printable::quoted_printable_decode,
-};
+use mail_parser::{Charset, html_to_text};
 
-use super::{
-    mime::{MimeScan, Part},
-    transfer::Encoding,
-};
+use super::mime::{MimeScan, Part};
 
 /// Bytes of a part that are decoded. HTML can begin with long style sheets.
 const PART_BYTES_MAX: usize = 256 * 1024;
@@ -51,7 +45,7 @@ pub fn files<'a>(header: &[u8], body: &'a [u8]) -> impl Iterator<Item = Cow<'a, 
     scan_parts(header, body)
         .into_iter()
         .filter(|part| !is_inline_text(part))
-        .map(move |part| decode_content(&part, encoded_content(&part, body)))
+        .map(move |part| part.body.encoding.decode(encoded_content(&part, body)))
 }
 
 fn is_inline_text(part: &Part) -> bool {
@@ -68,16 +62,6 @@ fn encoded_content<'a>(part: &Part, body: &'a [u8]) -> &'a [u8] {
     body.get(part.body.start..end).unwrap_or_default()
 }
 
-/// Removes the transfer encoding. Content that cannot be decoded stays as it is.
-fn decode_content<'a>(part: &Part, raw: &'a [u8]) -> Cow<'a, [u8]> {
-    let decoded = match part.body.encoding {
-        Encoding::Base64 => base64_decode(raw),
-        Encoding::QuotedPrintable => quoted_printable_decode(raw),
-        Encoding::Identity | Encoding::Unknown => None,
-    };
-    decoded.map_or(Cow::Borrowed(raw), Cow::Owned)
-}
-
 fn scan_parts(header: &[u8], body: &[u8]) -> Vec<Part> {
     let mut scan = MimeScan::new(header);
     scan.add(body);
@@ -89,11 +73,9 @@ fn decode_text(part: &Part, body: &[u8]) -> (String, bool) {
     let full_length = part.body.end.map(|end| end.saturating_sub(part.body.start));
     let raw = encoded_content(part, body);
     let raw = &raw[..raw.len().min(PART_BYTES_MAX)];
-    let bytes = decode_content(part, raw);
-    let text = match part.body.charset.as_ref().and_then(|name| charset_decoder(name.as_bytes())) {
-        Some(decode) => decode(&bytes),
-        None => String::from_utf8_lossy(&bytes).into_owned(),
-    };
+    let bytes = part.body.encoding.decode(raw);
+    let charset = part.body.charset.as_ref().and_then(|name| Charset::from_label(name.as_bytes()));
+    let text = charset.unwrap_or(Charset::Utf8).decode(&bytes).into_owned();
     let may_be_cut = full_length != Some(raw.len());
     (text, may_be_cut)
 }

@@ -1,6 +1,6 @@
 //! Content transfer encodings (RFC 2045 §6), decoded line by line.
 
-use mail_parser::decoders::{base64::base64_decode, quoted_printable::quoted_printable_decode};
+use std::borrow::Cow;
 
 use super::{parameters::without_comments, values};
 
@@ -21,6 +21,24 @@ impl Encoding {
             "base64" => Self::Base64,
             "quoted-printable" => Self::QuotedPrintable,
             _ => Self::Unknown,
+        }
+    }
+
+    /// Decodes content that may be cut anywhere. Text that only claims to be Base64 stays as it is.
+    pub(super) fn decode(self, content: &[u8]) -> Cow<'_, [u8]> {
+        let is_encoded = |byte: &u8| is_base64(*byte) || byte.is_ascii_whitespace();
+        match self {
+            Self::Base64 if content.iter().all(is_encoded) => {
+                mail_parser::Encoding::Base64.decode(content)
+            }
+            Self::QuotedPrintable => {
+                let whole = match content {
+                    [whole @ .., b'=', b'0'..=b'9' | b'A'..=b'F' | b'\r'] => whole,
+                    whole => whole,
+                };
+                mail_parser::Encoding::QuotedPrintable.decode(whole)
+            }
+            Self::Base64 | Self::Identity | Self::Unknown => content.into(),
         }
     }
 }
@@ -46,15 +64,13 @@ impl LineDecoder {
                 self.pending.extend(line.iter().filter(|byte| is_base64(**byte)));
                 let incomplete_group = self.pending.split_off(self.pending.len() / 4 * 4);
                 let complete_groups = std::mem::replace(&mut self.pending, incomplete_group);
-                base64_decode(&complete_groups)
+                Some(self.encoding.decode(&complete_groups).into_owned())
             }
             Encoding::QuotedPrintable => {
-                let line = line.trim_ascii_end();
-                // A final `=` is a soft line break, which is not part of the content.
-                match line.strip_suffix(b"=") {
-                    Some(continued) => quoted_printable_decode(continued),
-                    None => Some([quoted_printable_decode(line)?, b"\r\n".to_vec()].concat()),
-                }
+                let line = [line.trim_ascii_end(), b"\r\n"].concat();
+                let (decoded, is_malformed) =
+                    mail_parser::Encoding::QuotedPrintable.decode_checked(&line);
+                (!is_malformed).then(|| decoded.into_owned())
             }
             Encoding::Identity | Encoding::Unknown => Some(line.to_vec()),
         }

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use mail_parser::{HeaderValue, parsers::MessageStream};
+use mail_parser::HeaderForm;
 
 use super::{
     parameters::{self, Parameter, unfolded},
@@ -88,9 +88,16 @@ impl MediaType {
         Some(media_type)
     }
 
-    /// Reads a value as programs do that forgive mistakes. Some of them take a fold for a missing
-    /// semicolon, or drop its white space, so a folded value has two readings.
+    /// Reads a value as programs do that forgive mistakes.
     pub(super) fn read_leniently(value: &[u8]) -> Option<Self> {
+        let mut media_type = Self::read_folded(value)?;
+        let others = with_early_ends(value).filter_map(|other| Self::parse(&other));
+        media_type.readings.extend(others.flat_map(|other| other.readings));
+        Some(media_type)
+    }
+
+    /// Some programs drop the white space of a fold, so a folded value has two readings.
+    fn read_folded(value: &[u8]) -> Option<Self> {
         let as_written = Self::parse(value);
         if !value.contains(&b'\n') {
             return as_written;
@@ -107,18 +114,55 @@ impl MediaType {
 
     fn parse(value: &[u8]) -> Option<Self> {
         let input = parser_input(value);
-        let HeaderValue::ContentType(parsed) = MessageStream::new(&input).parse_content_type()
-        else {
-            return None;
-        };
-        let parameters = parsed.attributes.into_iter().flatten();
+        let parsed = HeaderForm::ContentType.parse(&input);
+        let parsed = parsed.value().as_content_type()?;
+        let parameters = parsed.attributes().map(|(name, value)| (name.into(), value.into()));
         Some(Self {
-            main: parsed.c_type.to_ascii_lowercase(),
-            sub: parsed.c_subtype.unwrap_or_default().to_ascii_lowercase(),
-            readings: vec![parameters.map(|pair| (pair.name.into(), pair.value.into())).collect()],
+            main: parsed.ctype().to_ascii_lowercase(),
+            sub: parsed.subtype().unwrap_or_default().to_ascii_lowercase(),
+            readings: vec![parameters.collect()],
             raw_boundaries: Vec::new(),
         })
     }
+}
+
+/// Returns a malformed value with semicolons where some programs end a parameter: at a fold, and at
+/// the first or the second quote within a value that did not begin with one.
+fn with_early_ends(value: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    let (mut folds, mut stray_quotes) = (Vec::new(), Vec::new());
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    // The last byte that is not white space.
+    let mut previous = b';';
+    // Only the first of them in a parameter begins its value.
+    let mut equals_signs = 0;
+    for (at, &byte) in value.iter().enumerate() {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if is_quoted => is_escaped = true,
+            b'"' if is_quoted => is_quoted = false,
+            b'"' if previous == b'=' && equals_signs == 1 => is_quoted = true,
+            b'=' if !is_quoted => equals_signs += 1,
+            b';' if !is_quoted => equals_signs = 0,
+            b'"' => stray_quotes.push(at),
+            b'\n' if !is_quoted && previous != b';' && at + 1 < value.len() => {
+                folds.push(at);
+                equals_signs = usize::from(previous == b'=');
+            }
+            _ => {}
+        }
+        if !byte.is_ascii_whitespace() {
+            previous = byte;
+        }
+    }
+
+    let count = if stray_quotes.is_empty() { usize::from(!folds.is_empty()) } else { 2 };
+    (0..count).map(move |first| {
+        let mut other = value.to_vec();
+        for &at in folds.iter().chain(stray_quotes.iter().skip(first).step_by(2)) {
+            other[at] = b';';
+        }
+        other
+    })
 }
 
 /// Returns the values of the fields with this name, decoded and unfolded.
@@ -131,10 +175,9 @@ pub fn field_texts(header: &[u8], name: &str) -> Vec<String> {
 #[must_use]
 pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
     let input = parser_input(value);
-    let HeaderValue::Address(list) = MessageStream::new(&input).parse_address() else {
-        return Vec::new();
-    };
-    list.iter()
+    let parsed = HeaderForm::Addresses.parse(&input);
+    let Some(list) = parsed.value().as_address() else { return Vec::new() };
+    list.mailboxes()
         .map(|entry| Mailbox {
             name: entry.name().map(str::to_owned),
             address: entry.address().map(str::to_owned),
@@ -145,10 +188,27 @@ pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
 /// Decodes a text with encoded words (RFC 2047).
 #[must_use]
 pub fn decoded(text: &[u8]) -> String {
-    match MessageStream::new(&parser_input(text.trim_ascii())).parse_unstructured() {
-        HeaderValue::Text(text) => text.trim().to_owned(),
-        _ => String::new(),
+    decoded_with_blanks(text).trim().to_owned()
+}
+
+/// Like [`decoded`], for programs that convert each encoded word by itself. The parser joins their
+/// bytes first, which gives another text if each word begins with a byte order mark.
+pub(super) fn decoded_word_by_word(text: &str) -> String {
+    let starts = text.match_indices("=?").map(|(at, _)| at);
+    let cuts = starts.filter(|at| text[..*at].trim_ascii_end().ends_with("?="));
+    let mut decoded = String::new();
+    let mut start = 0;
+    for end in cuts.chain([text.len()]) {
+        decoded += &decoded_with_blanks(text[start..end].as_bytes());
+        start = end;
     }
+    decoded
+}
+
+/// Keeps any white space that is encoded at the ends of the text.
+fn decoded_with_blanks(text: &[u8]) -> String {
+    let input = parser_input(text.trim_ascii());
+    HeaderForm::Text.parse(&input).value().as_text().unwrap_or_default().to_owned()
 }
 
 /// Prepares a value for the parser, which expects a line end.
@@ -194,6 +254,19 @@ mod tests {
         assert_eq!(field_texts(header.as_bytes(), "Subject"), ["Übung zwei", "plain", ""]);
         assert_eq!(field_texts(header.as_bytes(), "x"), ["y"]);
         assert!(field_texts(header.as_bytes(), "Date").is_empty());
+    }
+
+    #[test]
+    fn stray_quote_or_fold_can_end_a_value() {
+        let names = |value: &str| {
+            let media_type = MediaType::read_leniently(value.as_bytes()).unwrap();
+            Vec::from_iter(media_type.readings_of("name").map(str::to_owned))
+        };
+        for value in ["a/b; name=a.exe\"b\".txt", "a/b; =x\r\n name=a.exe"] {
+            assert!(names(value).contains(&"a.exe".to_owned()), "{value}");
+        }
+        assert!(names("a/b; name=b\"a.exe\".txt").contains(&"b\"a.exe".to_owned()));
+        assert_eq!(names("a/b; name=\"b \\\"a.exe\\\".txt\""), ["b \"a.exe\".txt"]);
     }
 
     #[test]

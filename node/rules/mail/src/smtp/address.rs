@@ -278,7 +278,7 @@ fn is_label_char(c: char) -> bool {
 
 /// Whether `text` is an address literal: `[192.0.2.1]` or `[IPv6:2001:db8::1]` (RFC 5321 §4.1.3).
 pub fn is_literal(text: &str) -> bool {
-    let Some(inner) = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')) else {
+    let Some(inner) = text.strip_circumfix('[', ']') else {
         return false;
     };
     match inner.split_at_checked("IPv6:".len()) {

@@ -114,7 +114,7 @@ impl AnswerFilter {
 
 /// Parses the values that one byte of an answer may have, such as `2` or `[2;4-7]`.
 fn parse_ranges(part: &str) -> Option<Vec<RangeInclusive<u8>>> {
-    let inner = part.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let inner = part.strip_circumfix('[', ']');
     let mut ranges = Vec::new();
     for text in inner.unwrap_or(part).split(';') {
         let (first, last) = text.split_once('-').unwrap_or((text, text));

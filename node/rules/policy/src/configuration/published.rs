@@ -19,8 +19,7 @@ impl Configuration {
     #[must_use]
     pub fn hosted_domains(&self) -> BTreeSet<String> {
         let tables = self.tables().names();
-        let managed =
-            tables.filter_map(|name| name.strip_prefix("domains/")?.strip_suffix("/aliases"));
+        let managed = tables.filter_map(|name| name.strip_circumfix("domains/", "/aliases"));
         let all = self.definitions.domains_in_options().chain(managed);
         all.filter(|domain| domain.contains('.')).map(str::to_owned).collect()
     }

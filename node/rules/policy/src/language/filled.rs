@@ -121,7 +121,7 @@ impl Filled {
     pub(crate) fn push_local_part(&mut self, local: &str, origin: Origin) {
         let content_origin = Some(origin.with_role(Role::Local));
         let quoting_origin = Some(origin.with_role(Role::Quoting));
-        let Some(mut rest) = local.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        let Some(mut rest) = local.strip_circumfix('"', '"') else {
             return self.push(local, content_origin);
         };
         self.push("\"", quoting_origin);
@@ -472,7 +472,7 @@ mod tests {
     fn filled(parts: &[&str]) -> Filled {
         let mut filled = Filled::default();
         for (index, part) in parts.iter().enumerate() {
-            filled.push(part, Some(Origin::OTHER).filter(|_| index % 2 == 1));
+            filled.push(part, (index % 2 == 1).then_some(Origin::OTHER));
         }
         filled
     }

@@ -430,7 +430,7 @@ async fn fault(case: &Case, plain: &[Seen], value: &str, label: &str) -> (Option
     let is_contained = seen.iter().zip(plain).all(|(seen, plain)| seen.is_contained(plain));
     let fault =
         format!("{}\n  with {value:?} gives {seen:?}\n  not {expected:?}", case.text.trim());
-    (Some(fault).filter(|_| !is_same || !is_contained), true)
+    ((!is_same || !is_contained).then_some(fault), true)
 }
 
 #[tokio::test]

@@ -132,7 +132,7 @@ impl Routes<'_> {
         path: &str,
         is_selected: &dyn Fn(&str) -> bool,
     ) -> Option<TableError> {
-        let name = path.strip_prefix("lists/")?.strip_suffix("/members")?;
+        let name = path.strip_circumfix("lists/", "/members")?;
         // Skip edits of members that replace whole tables instead of using the journal. They are
         // recognised by the selected paths: unlike `lists set`, they write the history of the list,
         // and unlike a push of the configuration, they leave the policy alone.

@@ -103,7 +103,7 @@ fn is_word(text: &str) -> bool {
 }
 
 fn is_message_id(text: &str) -> bool {
-    let inside = text.strip_prefix('<').and_then(|it| it.strip_suffix('>')).unwrap_or_default();
+    let inside = text.strip_circumfix('<', '>').unwrap_or_default();
     is_word(inside) && inside.matches('@').count() == 1 && !inside.contains(['<', '>', '(', '"'])
 }
 

@@ -195,7 +195,10 @@ mod tests {
         assert_eq!(envelope.sender, "postmaster@cam.ac.uk");
         assert!(envelope.eight_bit);
         let message = MessageParser::default().parse(text.as_bytes()).unwrap();
-        assert_eq!(message.header_raw("Auto-Submitted").unwrap().trim(), "auto-generated");
+        assert_eq!(
+            message.headers().get("Auto-Submitted").unwrap().raw_value().trim_ascii(),
+            b"auto-generated"
+        );
         assert_eq!(message.bcc(), None);
         let subject = message.subject().unwrap();
         assert_eq!(

@@ -31,8 +31,7 @@ pub(crate) async fn page(
     let me = Me::admit(&site, &user, &[UserPage::Lists]).await?;
     let tables = me.configuration.tables();
     let domain = list_domain(&site);
-    let list_names =
-        tables.names().filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
+    let list_names = tables.names().filter_map(|table| table.strip_circumfix("lists/", "/members"));
     let aliases = me.configuration.aliases_of(&me.account);
 
     let mut memberships = Vec::new();

@@ -1,7 +1,7 @@
 //! The help desk's forms for a new list and a new domain.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     Visitor,
@@ -26,11 +26,11 @@ pub(crate) struct CreatePage<'a> {
 }
 
 impl CreatePage<'_> {
-    fn field(&self, name: &str, label: &str, hint: &str) -> Markup {
+    fn field(&self, name: &str, label: &str, hint: &str) -> Html {
         Field { name, label, hint, problems: self.problems }.address(self.typed.get(name))
     }
 
-    fn manager_field(&self, name: &str) -> Markup {
+    fn manager_field(&self, name: &str) -> Html {
         self.field(name, "First manager", "A user name or an address. They can add other managers.")
     }
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_policy::{AddressRoute, Delivery, Destinations};
 
 /// The most addresses that one sentence names.
 const NAMED_MAX: usize = 10;
 
 /// Renders one paragraph for each group of the user's addresses that share a route.
-pub(crate) fn describe(delivery: &Delivery) -> Markup {
+pub(crate) fn describe(delivery: &Delivery) -> Html {
     html! {
         @for AddressRoute { addresses, ordinary, spam } in &delivery.routes {
             p {
@@ -24,7 +24,7 @@ pub(crate) fn describe(delivery: &Delivery) -> Markup {
 
 /// Continues a sentence that begins with "Mail". `mention_no_copy` allows the remark that no copy
 /// is kept, which would mislead if spam still reached the mailbox.
-fn describe_fate(destinations: &Destinations, mention_no_copy: bool) -> Markup {
+fn describe_fate(destinations: &Destinations, mention_no_copy: bool) -> Html {
     let Destinations { has_mailbox, forwarded, failing } = destinations;
     html! {
         @if !forwarded.is_empty() {
@@ -40,7 +40,7 @@ fn describe_fate(destinations: &Destinations, mention_no_copy: bool) -> Markup {
     }
 }
 
-fn address_list(addresses: &BTreeSet<String>) -> Markup {
+fn address_list(addresses: &BTreeSet<String>) -> Html {
     html! {
         @for (index, address) in addresses.iter().take(NAMED_MAX).enumerate() {
             @if index > 0 { ", " }

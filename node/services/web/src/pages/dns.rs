@@ -1,7 +1,7 @@
 //! The state of a domain's DNS records, and what other servers report about it.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_proto::control::{DnsFinding, ReportedSource, dns_finding::State};
 
@@ -73,7 +73,7 @@ pub(crate) fn dns(
 }
 
 /// Renders the reports of one kind, `dmarc` or `tls`. `title` heads the column of their sources.
-fn reports_table(reported: &[ReportedSource], kind: &str, title: &str) -> Markup {
+fn reports_table(reported: &[ReportedSource], kind: &str, title: &str) -> Html {
     let sources = Vec::from_iter(reported.iter().filter(|it| it.kind == kind));
     html! {
         @if sources.is_empty() {

@@ -1,7 +1,7 @@
 //! The addresses of a domain.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{
     Visitor,
@@ -109,7 +109,7 @@ pub(crate) fn domain(visitor: &Visitor, view: &Domain<'_>) -> Response {
 }
 
 /// Says what was saved, and offers to undo it.
-pub(crate) fn saved(visitor: &Visitor, object: &ManagedObject, record: &Record) -> Markup {
+pub(crate) fn saved(visitor: &Visitor, object: &ManagedObject, record: &Record) -> Html {
     html! {
         div.notice.good role="status" {
             p { "Saved: " bdi { (record.what) } ". All nodes use it now." }
@@ -123,7 +123,7 @@ pub(crate) fn saved(visitor: &Visitor, object: &ManagedObject, record: &Record) 
 }
 
 /// Renders the form that adds an address, or changes an existing one.
-fn alias_form(visitor: &Visitor, object: &ManagedObject, typed: &AliasForm<'_>) -> Markup {
+fn alias_form(visitor: &Visitor, object: &ManagedObject, typed: &AliasForm<'_>) -> Html {
     let is_new = typed.was.is_empty();
     html! {
         section #add {

@@ -1,6 +1,6 @@
 //! Labelled fields of forms, with their problems.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::entry::Problem;
 
@@ -24,7 +24,7 @@ pub(crate) struct Control {
 
 impl Field<'_> {
     /// Puts the label, the hint and the problems before a control.
-    pub(crate) fn around(&self, control: impl FnOnce(Control) -> Markup) -> Markup {
+    pub(crate) fn around(&self, control: impl FnOnce(Control) -> Html) -> Html {
         let Self { name, label, hint, problems } = *self;
         let own_problems: Vec<&Problem> =
             problems.iter().filter(|problem| problem.field == name).collect();
@@ -52,7 +52,7 @@ impl Field<'_> {
     }
 
     /// Renders an input for one line. `kind` is its HTML type.
-    pub(crate) fn input(&self, kind: &str, value: &str) -> Markup {
+    pub(crate) fn input(&self, kind: &str, value: &str) -> Html {
         self.around(|control| {
             html! {
                 input id=(self.name) type=(kind) name=(self.name) value=(value)
@@ -63,7 +63,7 @@ impl Field<'_> {
     }
 
     /// Renders an input for one address or name, which browsers must not correct.
-    pub(crate) fn address(&self, value: &str) -> Markup {
+    pub(crate) fn address(&self, value: &str) -> Html {
         self.around(|control| {
             html! {
                 input id=(self.name) name=(self.name) value=(value) inputmode="email"
@@ -74,17 +74,17 @@ impl Field<'_> {
     }
 
     /// Renders a text area for prose.
-    pub(crate) fn text(&self, rows: usize, value: &str) -> Markup {
+    pub(crate) fn text(&self, rows: usize, value: &str) -> Html {
         self.area(rows, value, false)
     }
 
     /// Renders a text area for addresses, which browsers must not correct.
-    pub(crate) fn addresses(&self, rows: usize, value: &str) -> Markup {
+    pub(crate) fn addresses(&self, rows: usize, value: &str) -> Html {
         self.area(rows, value, true)
     }
 
     /// Renders a text area. `is_literal` turns off spell checking and automatic capitalization.
-    fn area(&self, rows: usize, value: &str, is_literal: bool) -> Markup {
+    fn area(&self, rows: usize, value: &str, is_literal: bool) -> Html {
         self.around(|control| {
             html! {
                 textarea id=(self.name) name=(self.name) rows=(rows)
@@ -100,7 +100,7 @@ impl Field<'_> {
 
     /// Renders a drop-down list. Each option is a tuple of the caller's own data, which is ignored
     /// here, the value in the form, and the label.
-    pub(crate) fn choice<T>(&self, options: &[(T, &str, &str)], chosen: &str) -> Markup {
+    pub(crate) fn choice<T>(&self, options: &[(T, &str, &str)], chosen: &str) -> Html {
         self.around(|control| {
             html! {
                 select id=(self.name) name=(self.name) aria-describedby=(control.described_by)
@@ -114,7 +114,7 @@ impl Field<'_> {
     }
 }
 
-pub(crate) fn checkbox(name: &str, value: &str, is_checked: bool, label: &str) -> Markup {
+pub(crate) fn checkbox(name: &str, value: &str, is_checked: bool, label: &str) -> Html {
     html! {
         div.check {
             label { input type="checkbox" name=(name) value=(value) checked[is_checked]; (label) }

@@ -1,7 +1,7 @@
 //! The messages that wait for a moderator.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_mail::message::Part;
 
 use super::{
@@ -122,7 +122,7 @@ fn is_attachment(part: &Part) -> bool {
 }
 
 /// Renders the sender, the attachments, the text and the header of a post.
-fn post_details(post: &Post<'_>) -> Markup {
+fn post_details(post: &Post<'_>) -> Html {
     let Held { sender, size, received_ms, reason, .. } = post.held;
     let attachments: Vec<&Part> = post.parts.iter().filter(|part| is_attachment(part)).collect();
     html! {
@@ -156,7 +156,7 @@ fn post_details(post: &Post<'_>) -> Markup {
 ///
 /// `label_suffix` is appended to the labels of the buttons. It is empty in the form of a single
 /// message.
-fn decision_controls(reason: &str, label_suffix: &str) -> Markup {
+fn decision_controls(reason: &str, label_suffix: &str) -> Html {
     html! {
         div.field {
             label.soft {

@@ -1,7 +1,7 @@
 //! The help desk's list of held spam. It shows envelopes, but no subjects.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_proto::control::HeldSpam;
 
 use super::{
@@ -49,7 +49,7 @@ pub(crate) fn list(visitor: &Visitor, page: &HeldSpamPage<'_>) -> Response {
     frame(visitor, "Spam", body)
 }
 
-fn row(visitor: &Visitor, message: &HeldSpam, search: &str) -> Markup {
+fn row(visitor: &Visitor, message: &HeldSpam, search: &str) -> Html {
     html! {
         tr {
             td.when { a href={ "/manage/helpdesk/messages/" (message.id) } { (time(message.received_ms)) } }

@@ -1,7 +1,7 @@
 //! The frame of the help desk's pages, its search, and the path of a message.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_log_search::{MessageHistory, State, story::timeline};
 use ppsw_policy::{Configuration, lists::TRANSPORT};
@@ -21,7 +21,7 @@ const LINES_MAX: usize = 300;
 const FOLDED_FIELDS: [&str; 3] = ["message_id", "since", "until"];
 
 /// Puts the help desk's tabs above some content.
-pub(super) fn frame(visitor: &Visitor, current_tab: &str, content: Markup) -> Response {
+pub(super) fn frame(visitor: &Visitor, current_tab: &str, content: Html) -> Response {
     let links = [
         ("Find mail", ""),
         ("Spam", "/spam"),
@@ -102,7 +102,7 @@ pub(crate) fn search(
     frame(visitor, "Find mail", body)
 }
 
-fn results_section(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
+fn results_section(Results { rows, older, is_complete }: &Results<'_>) -> Html {
     html! {
         (gaps(*is_complete))
         section {
@@ -131,7 +131,7 @@ fn results_section(Results { rows, older, is_complete }: &Results<'_>) -> Markup
     }
 }
 
-fn message_link(id: &str) -> Markup {
+fn message_link(id: &str) -> Html {
     html! { a href={ "/manage/helpdesk/messages/" (id) } { (id) } }
 }
 

@@ -1,7 +1,7 @@
 //! Renders the page on which the addresses of a domain are imported and exported.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Visitor, fields::Field, heading, page};
 use crate::{entry::Problem, rights::ManagedObject};
@@ -42,7 +42,7 @@ pub(crate) fn import(visitor: &Visitor, object: &ManagedObject, pasted: &Pasted<
 }
 
 /// The field for a file. It offers files of all names, because their content shows the format.
-pub(crate) fn file(hint: &str) -> Markup {
+pub(crate) fn file(hint: &str) -> Html {
     html! {
         div.field {
             label for="file" { "Or upload a file" }
@@ -54,7 +54,7 @@ pub(crate) fn file(hint: &str) -> Markup {
 
 /// The choice of what an import does. `modes` has values and texts, of which the first is the
 /// default.
-pub(crate) fn mode(legend: &str, modes: &[(&str, &str)], chosen: &str) -> Markup {
+pub(crate) fn mode(legend: &str, modes: &[(&str, &str)], chosen: &str) -> Html {
     let chosen_index = modes.iter().position(|(value, _)| *value == chosen).unwrap_or_default();
     html! {
         fieldset {

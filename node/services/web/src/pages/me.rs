@@ -1,7 +1,7 @@
 //! The frame of a user's own pages, and the pages with their mail and their lists.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_list_rules::List;
 use ppsw_mail::AddrSpec;
@@ -23,7 +23,7 @@ pub(crate) struct Frame<'a> {
 
 impl Frame<'_> {
     /// Puts a tab for each page that the site offers above some content.
-    pub(super) fn page(&self, current_tab: &str, content: Markup) -> Response {
+    pub(super) fn page(&self, current_tab: &str, content: Html) -> Response {
         let optional_tabs = [
             (UserPage::Mail, ("My mail", "/mail")),
             (UserPage::Lists, ("My lists", "/lists")),
@@ -105,7 +105,7 @@ pub(crate) fn mail(frame: &Frame<'_>, view: &MailPage<'_>) -> Response {
 }
 
 /// Renders the sender of a row in a form that a user can recognise.
-fn readable_sender(row: &Row) -> Markup {
+fn readable_sender(row: &Row) -> Html {
     let (local, domain) = AddrSpec::new(&row.sender).parts_or("");
     // Return paths for VERP, SRS and BATV mean nothing to people.
     let is_generated = local.contains('=') || local.contains("bounce") || local.len() > 40;

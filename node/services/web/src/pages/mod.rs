@@ -33,10 +33,10 @@ use std::sync::LazyLock;
 
 use axum::{
     http::{HeaderName, HeaderValue, header},
-    response::{Html, IntoResponse, Response},
+    response::{self, IntoResponse, Response},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use ppsw_policy::accounts::UserPage;
 use sha2::{Digest as _, Sha256};
 
@@ -88,13 +88,13 @@ impl Visitor {
     }
 
     /// The hidden field with the CSRF token.
-    pub(crate) fn key_field(&self) -> Markup {
+    pub(crate) fn key_field(&self) -> Html {
         html! { input type="hidden" name="key" value=(self.key); }
     }
 }
 
 /// Puts a page around its content.
-pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> Response {
+pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Html) -> Response {
     let name = organisation::name();
     let page = html! {
         (DOCTYPE)
@@ -104,7 +104,7 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="robots" content="noindex";
                 title { (title) " · " (name) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 a.skip href="#content" { "Skip to content" }
@@ -122,7 +122,7 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
                     }
                 }
                 main #content { (content) }
-                script { (PreEscaped(SCRIPT)) }
+                script { (Html::from_already_escaped_const(SCRIPT)) }
             }
         }
     };
@@ -133,11 +133,11 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
         (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
     ];
-    (headers, Html(page.into_string())).into_response()
+    (headers, response::Html(page.into_string())).into_response()
 }
 
 /// Renders the heading of a domain or list, with a tab for each of its pages.
-pub(crate) fn heading(object: &ManagedObject, title: &str, current_tab: &str) -> Markup {
+pub(crate) fn heading(object: &ManagedObject, title: &str, current_tab: &str) -> Html {
     let links: &[(&str, &str)] = match object.kind {
         Kind::Domain => &[
             ("Addresses", ""),
@@ -163,7 +163,7 @@ pub(crate) fn heading(object: &ManagedObject, title: &str, current_tab: &str) ->
 
 /// Renders a heading and a row of tabs. Each link is a label and a path below `base`, and
 /// `current_tab` is the label of the page that is shown.
-fn tabs(title: &str, base: &str, links: &[(&str, &str)], current_tab: &str) -> Markup {
+fn tabs(title: &str, base: &str, links: &[(&str, &str)], current_tab: &str) -> Html {
     html! {
         h1 { (address(title)) }
         nav aria-label="Pages" {
@@ -178,16 +178,16 @@ fn tabs(title: &str, base: &str, links: &[(&str, &str)], current_tab: &str) -> M
 }
 
 /// Shows an address so that a narrow screen breaks it between its parts.
-fn address(text: &str) -> Markup {
+fn address(text: &str) -> Html {
     html! { bdi { @for part in text.split_inclusive(['@', '.']) { (part) wbr; } } }
 }
 
 /// Tells the user that something has worked.
-fn success(text: Option<&str>) -> Markup {
+fn success(text: Option<&str>) -> Html {
     html! { @if let Some(text) = text { div.notice.good role="status" { p { (text) } } } }
 }
 
-fn success_if(has_worked: bool, text: &str) -> Markup {
+fn success_if(has_worked: bool, text: &str) -> Html {
     html! { @if has_worked { (success(Some(text))) } }
 }
 

@@ -1,6 +1,6 @@
 //! A line in a table of mail: a message or a refusal, with the fate of its recipients.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_log_search::{End, Event, MessageHistory, Recipient, State};
 use ppsw_policy::{Configuration, lists::TRANSPORT};
@@ -96,7 +96,7 @@ impl DeliveryStatus {
         }
     }
 
-    pub(super) fn markup(self) -> Markup {
+    pub(super) fn markup(self) -> Html {
         let (class, text) = match self {
             Self::Queued => ("warn", "On its way"),
             Self::Held => ("warn", "Held for review"),
@@ -146,7 +146,7 @@ impl Row {
     }
 
     /// Lists the recipients. `visible_part` returns the part of a detail that the reader may see.
-    pub(super) fn outcomes(&self, visible_part: fn(&str) -> &str) -> Markup {
+    pub(super) fn outcomes(&self, visible_part: fn(&str) -> &str) -> Html {
         let omitted = self.outcomes.len().saturating_sub(OUTCOMES_MAX);
         // If the list is cut short, move successful deliveries to its end, so that failures stay
         // visible. The first recipient keeps its place.
@@ -177,12 +177,12 @@ impl Row {
 }
 
 /// Renders an envelope sender, and explains the empty one.
-pub(super) fn sender(address: &str) -> Markup {
+pub(super) fn sender(address: &str) -> Html {
     html! { @if address.is_empty() { "A mail system (bounce or notice)" } @else { bdi { (address) } } }
 }
 
 /// Warns that a search has missed a part of the logs.
-pub(super) fn gaps(is_complete: bool) -> Markup {
+pub(super) fn gaps(is_complete: bool) -> Html {
     html! {
         @if !is_complete {
             div.notice.warn role="alert" {

@@ -1,6 +1,6 @@
 //! Splits long tables into pages, and renders their page links and search form.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 
 use super::query;
@@ -49,7 +49,7 @@ impl Paging {
     }
 
     /// Links to the other pages of the table at `path`.
-    pub(crate) fn links(self, path: &str, search: &str) -> Markup {
+    pub(crate) fn links(self, path: &str, search: &str) -> Html {
         html! {
             @if self.last_page() > 1 {
                 p.row.pages {
@@ -68,13 +68,13 @@ impl Paging {
     }
 }
 
-fn link(path: &str, search: &str, number: usize, label: &str) -> Markup {
+fn link(path: &str, search: &str, number: usize, label: &str) -> Html {
     let query = query(&[("q", search), ("page", &number.to_string())]);
     html! { a href={ (path) "?" (query) } { (label) } }
 }
 
 /// The form that searches the table at `path`.
-pub(crate) fn search(path: &str, text: &str, label: &str) -> Markup {
+pub(crate) fn search(path: &str, text: &str, label: &str) -> Html {
     html! {
         form.row method="get" action=(path) role="search" {
             input type="search" name="q" value=(text) aria-label=(label) placeholder=(label);

@@ -1,7 +1,7 @@
 //! People: managers of a domain, and members, managers, moderators and bans of a list.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_list_rules::membership::{BANS, MEMBERS, Suspended};
 
@@ -94,7 +94,7 @@ pub(crate) fn people(visitor: &Visitor, view: &People<'_>) -> Response {
 }
 
 /// Lists the suspended members, each with buttons to resume or remove them.
-fn suspended_table(visitor: &Visitor, members: &[Suspended], path: &str) -> Markup {
+fn suspended_table(visitor: &Visitor, members: &[Suspended], path: &str) -> Html {
     html! {
         form.suspended method="post" action=(path) {
             (visitor.key_field())
@@ -127,7 +127,7 @@ fn suspended_table(visitor: &Visitor, members: &[Suspended], path: &str) -> Mark
 }
 
 /// Renders the form that adds people. For members, it also takes a file, and can remove them.
-fn add_form(visitor: &Visitor, view: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Markup {
+fn add_form(visitor: &Visitor, view: &People<'_>, path: &str, pasted: &Pasted<'_>) -> Html {
     let (label, hint) = match view.table {
         MEMBERS => (
             "Mail addresses",

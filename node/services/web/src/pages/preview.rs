@@ -1,7 +1,7 @@
 //! Shows the effect of a change before it is saved.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_spreadsheets::{Report, RowStatus};
 
@@ -92,7 +92,7 @@ pub(crate) fn preview(visitor: &Visitor, view: &Preview<'_>) -> Response {
 }
 
 /// Lists the rows that are left out, and those that the user should check.
-fn remarks(report: &Report) -> Markup {
+fn remarks(report: &Report) -> Html {
     let remarks = report.remarks();
     let omitted = report.total().saturating_sub(REMARKS_SHOWN);
     html! {
@@ -111,7 +111,7 @@ fn remarks(report: &Report) -> Markup {
 }
 
 /// A table of changed entries.
-pub(crate) fn differences(changes: &[EntryChange]) -> Markup {
+pub(crate) fn differences(changes: &[EntryChange]) -> Html {
     html! {
         table {
             caption { (counted(changes.len(), "change")) }

@@ -4,7 +4,7 @@
 //! `me::quarantine` then redirects to that place, where [`confirmation`] reports the result.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::{Quarantine, UnixMs, units::counted};
 use ppsw_list_rules::Received;
 use ppsw_policy::accounts::UserPage;
@@ -110,7 +110,7 @@ impl<'a> Place<'a> {
     }
 
     /// Renders the place as hidden fields of a form.
-    fn hidden_fields(self) -> Markup {
+    fn hidden_fields(self) -> Html {
         let form = Form::parse(self.query().as_bytes());
         html! { @for (name, value) in form.fields() { input type="hidden" name=(name) value=(value); } }
     }
@@ -187,7 +187,7 @@ pub(crate) fn list(frame: &Frame<'_>, view: &QuarantinePage<'_>) -> Response {
 }
 
 /// Renders the button that turns the daily digest on or off.
-fn digest_section(frame: &Frame<'_>, view: &QuarantinePage<'_>, place: Place<'_>) -> Markup {
+fn digest_section(frame: &Frame<'_>, view: &QuarantinePage<'_>, place: Place<'_>) -> Html {
     html! {
         section #digest {
             h2 { "Daily digest" }
@@ -215,7 +215,7 @@ pub(super) fn table(
     messages: &[HeldSpam],
     subjects: &[String],
     place: Place<'_>,
-) -> Markup {
+) -> Html {
     html! {
         table.quarantine {
             caption { (caption) }
@@ -283,7 +283,7 @@ pub(crate) fn preview(
     frame.page("Quarantine", body)
 }
 
-fn attachment_names(Attachments { names, is_complete }: &Attachments) -> Markup {
+fn attachment_names(Attachments { names, is_complete }: &Attachments) -> Html {
     html! {
         @for name in names.iter().take(ATTACHMENTS_MAX) { div { bdi { (safe_file_name(name)) } } }
         @if !is_complete || names.len() > ATTACHMENTS_MAX { div.soft { "This list may be incomplete." } }
@@ -306,7 +306,7 @@ fn safe_file_name(name: &str) -> String {
 }
 
 /// Renders the form that releases or deletes the messages that are ticked in the table.
-fn selection_form(frame: &Frame<'_>, place: Place<'_>) -> Markup {
+fn selection_form(frame: &Frame<'_>, place: Place<'_>) -> Html {
     html! {
         form.row #selection method="post" action=(PATH) {
             (frame.visitor.key_field())
@@ -326,7 +326,7 @@ pub(super) fn reason(message: &HeldSpam) -> &str {
 }
 
 /// Renders the buttons for one message.
-fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
+fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Html {
     let this_message = std::slice::from_ref(message);
     // "Always accept" and "Always refuse" add the author to the lists on the user's spam page. They
     // are shown only if the site offers that page, and the author is a single valid address.
@@ -349,7 +349,7 @@ fn action_button(
     label: &str,
     place: Place<'_>,
     messages: &[HeldSpam],
-) -> Markup {
+) -> Html {
     html! {
         form method="post" action=(PATH) {
             (frame.visitor.key_field())

@@ -5,7 +5,7 @@
 //! silently overwrite a later change.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Delivery, Scoring, SiteLimit, SpamLimits,
@@ -66,7 +66,7 @@ impl SettingsPage<'_> {
         hint: &str,
         saved: Option<i32>,
         default: SiteLimit,
-    ) -> Markup {
+    ) -> Html {
         let options = threshold_options(saved, default);
         // `Field::choice` ignores the first element of each option.
         let options: Vec<_> =
@@ -77,7 +77,7 @@ impl SettingsPage<'_> {
         Field { name, label, hint, problems: self.problems }.choice(&options, &chosen)
     }
 
-    fn senders_field(&self, name: &str, label: &str, hint: &str, saved: &[String]) -> Markup {
+    fn senders_field(&self, name: &str, label: &str, hint: &str, saved: &[String]) -> Html {
         let value = self.shown_value(name, saved.join("\n"));
         Field { name, label, hint, problems: self.problems }.addresses(4, &value)
     }
@@ -99,7 +99,7 @@ pub(crate) fn settings(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Response {
 }
 
 /// Explains why the route differs from the user's choice, if it does.
-fn forwarding_mismatch(delivery: &Delivery, chosen: Option<&Forwarding>) -> Markup {
+fn forwarding_mismatch(delivery: &Delivery, chosen: Option<&Forwarding>) -> Html {
     let mut reaches_chosen = false;
     let mut reaches_others = false;
     for address in delivery.routes.iter().flat_map(|route| &route.ordinary.forwarded) {
@@ -160,7 +160,7 @@ fn default_limit_label(limit: SiteLimit) -> String {
 fn forwarding_section(
     frame: &Frame<'_>,
     SettingsPage { record, typed, problems, delivery, .. }: &SettingsPage<'_>,
-) -> Markup {
+) -> Html {
     let current = record.forwarding.as_ref();
     let (address, keeps_copy) = if typed.has("address") {
         (typed.get("address"), typed.has("keep"))
@@ -238,7 +238,7 @@ pub(crate) fn seen_forwarding(record: &Record) -> String {
 }
 
 /// Renders the form with the spam thresholds and the lists of senders.
-fn spam_section(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Markup {
+fn spam_section(frame: &Frame<'_>, view: &SettingsPage<'_>) -> Html {
     let SettingsPage { record, typed, limits, .. } = *view;
     let repeats_input = view.repeats_spam_form();
     let choices = &record.spam;

@@ -1,7 +1,7 @@
 //! Renders the help desk's page about a user, on which a stolen account is locked and cleaned up.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_policy::{
     Delivery,
     accounts::{Record, SpamChoices},
@@ -66,7 +66,7 @@ pub(crate) fn users(
 
 impl UserDetails<'_> {
     /// Wraps some content in a form that posts an action about this user.
-    fn action_form(&self, visitor: &Visitor, content: &Markup) -> Markup {
+    fn action_form(&self, visitor: &Visitor, content: &Html) -> Html {
         html! {
             form method="post" action="/manage/helpdesk/users" {
                 (visitor.key_field())
@@ -76,7 +76,7 @@ impl UserDetails<'_> {
         }
     }
 
-    fn action_button(&self, visitor: &Visitor, action: &str, label: &str) -> Markup {
+    fn action_button(&self, visitor: &Visitor, action: &str, label: &str) -> Html {
         self.action_form(
             visitor,
             &html! { p { button.quiet name="action" value=(action) { (label) } } },
@@ -84,7 +84,7 @@ impl UserDetails<'_> {
     }
 
     /// Renders the user's addresses and locks, and the form to lock or unlock them.
-    fn lock_section(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
+    fn lock_section(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Html {
         html! {
             section {
                 h2 { bdi { (self.named.name) } }
@@ -112,7 +112,7 @@ impl UserDetails<'_> {
         }
     }
 
-    fn lock_form(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Markup {
+    fn lock_form(&self, visitor: &Visitor, form: &Form, problems: &[Problem]) -> Html {
         let hint = "A locked user cannot sign in or send mail, and their queued mail waits. They still receive mail.";
         let reason = Field { name: "reason", label: "Reason for a lock", hint, problems };
         let content = html! {
@@ -123,7 +123,7 @@ impl UserDetails<'_> {
     }
 
     /// Renders the forwarding, spam choices and secrets, each with a button that removes them.
-    fn settings_section(&self, visitor: &Visitor) -> Markup {
+    fn settings_section(&self, visitor: &Visitor) -> Html {
         let record = self.named.record();
         let tokens = self.named.tokens();
         let spam = describe_spam_choices(&record);
@@ -167,7 +167,7 @@ impl UserDetails<'_> {
     }
 
     /// Renders the user's recent changes to domains and lists, each with a button to undo it.
-    fn history_section(&self, visitor: &Visitor) -> Markup {
+    fn history_section(&self, visitor: &Visitor) -> Html {
         let search = query(&[("user", self.named.name.as_str()), ("changes", "yes")]);
         html! {
             section {
@@ -189,7 +189,7 @@ impl UserDetails<'_> {
         }
     }
 
-    fn undoable_change(&self, visitor: &Visitor, Change { object, record, .. }: &Change) -> Markup {
+    fn undoable_change(&self, visitor: &Visitor, Change { object, record, .. }: &Change) -> Html {
         html! {
             h3 { "In " (object.to_string()) ": " bdi { (record.what) } }
             details { summary { (time(record.at_ms)) } (differences(&record.entries)) }

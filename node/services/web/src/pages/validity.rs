@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_policy::accounts::CredentialValidity;
 
 use super::{fields::Field, time};
 use crate::{entry::Problem, form::Form, validity::days};
 
 /// Says when a password or token expires, and from where it works.
-pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Markup {
+pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Html {
     let networks: Vec<String> = validity.networks.iter().map(ToString::to_string).collect();
     let verb = if validity.has_expired(now_ms) { "Expired" } else { "Expires" };
     html! {
@@ -19,7 +19,7 @@ pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Markup {
 }
 
 /// Renders the form fields for the expiry and the networks. `max_lifetime` is the site's limit.
-pub(super) fn fields(form: &Form, problems: &[Problem], max_lifetime: Option<Duration>) -> Markup {
+pub(super) fn fields(form: &Form, problems: &[Problem], max_lifetime: Option<Duration>) -> Html {
     let if_empty = match max_lifetime {
         Some(max_lifetime) => format!("for the maximum, which is {}", days(max_lifetime)),
         None => "if it should not expire".to_owned(),

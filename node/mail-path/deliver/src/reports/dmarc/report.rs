@@ -87,7 +87,7 @@ impl Report<'_> {
                                 disposition { (entry.row.disposition) }
                                 dkim { (result_word(entry.passes_dkim)) }
                                 spf { (result_word(entry.passes_spf)) }
-                                @if entry.row.is_overridden { reason { (maud::PreEscaped("<type>local_policy</type>")) } }
+                                @if entry.row.is_overridden { reason { (maud::Html::from_already_escaped_const("<type>local_policy</type>")) } }
                             }
                         }
                         identifiers {

@@ -200,7 +200,7 @@ mod tests {
     use std::io::Read as _;
 
     use flate2::read::GzDecoder;
-    use mail_parser::{MessageParser, MimeHeaders as _};
+    use mail_parser::MessageParser;
 
     use super::*;
 
@@ -227,11 +227,11 @@ mod tests {
         let subject =
             "Report Domain: a.example Submitter: b.example Report-ID: <20000.a.example@b.example>";
         assert_eq!(message.subject(), Some(subject));
-        let attached = message.attachment(0).unwrap();
+        let attached = message.attachments().next().unwrap();
         let name = "b.example!a.example!1728000000!1728086399.json.gz";
         assert_eq!(attached.attachment_name(), Some(name));
         let mut json = String::new();
-        GzDecoder::new(attached.contents()).read_to_string(&mut json).unwrap();
+        GzDecoder::new(&*attached.decoded()).read_to_string(&mut json).unwrap();
         let json: Value = serde_json::from_str(&json).unwrap();
         assert_eq!(json["date-range"]["start-datetime"], "2024-10-04T00:00:00.000Z");
         let policies = json["policies"].as_array().unwrap();

@@ -175,7 +175,7 @@ fn alternatives(filter: &str, depth: usize) -> Result<Alternatives<Term<'_>>, Qu
 
 /// Parses a comparison of an attribute with the key.
 fn parse_comparison(filter: &str) -> Result<Term<'_>, QueryError> {
-    let inner = filter.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+    let inner = filter.strip_circumfix('(', ')');
     let (attribute, written) = inner
         .and_then(|inner| inner.split_once('='))
         .filter(|(attribute, _)| is_attribute(attribute))

@@ -1,6 +1,6 @@
 //! Checks reports as their recipients parse them.
 
-use mail_parser::{MessageParser, MimeHeaders};
+use mail_parser::MessageParser;
 use proptest::prelude::*;
 
 use super::*;
@@ -63,10 +63,13 @@ fn bounce_is_a_valid_delivery_report() {
     let kind = message.content_type().unwrap();
     assert_eq!((kind.ctype(), kind.subtype()), ("multipart", Some("report")));
     assert_eq!(kind.attribute("report-type"), Some("delivery-status"));
-    assert_eq!(message.header_raw("Auto-Submitted").unwrap().trim(), "auto-replied");
-    assert_eq!(message.parts[0].sub_parts().unwrap().len(), 3);
+    assert_eq!(
+        message.headers().get("Auto-Submitted").unwrap().raw_value().trim_ascii(),
+        b"auto-replied"
+    );
+    assert_eq!(message.root_part().children().count(), 3);
     assert!(message.body_text(0).unwrap().contains("list@ours.example"));
-    let status = String::from_utf8_lossy(message.parts[2].contents()).into_owned();
+    let status = String::from_utf8_lossy(&message.part(2).unwrap().decoded()).into_owned();
     for field in [
         "Original-Envelope-Id: QQ314159",
         "Reporting-MTA: dns; ppsw-1.example",
@@ -79,7 +82,7 @@ fn bounce_is_a_valid_delivery_report() {
     ] {
         assert!(status.contains(field), "{field} in {status}");
     }
-    assert_eq!(message.attachment(1).unwrap().message().unwrap().subject(), Some("hello"));
+    assert_eq!(message.attachments().nth(1).unwrap().nested().unwrap().subject(), Some("hello"));
 }
 
 #[test]
@@ -129,8 +132,8 @@ fn status(envelope: &Envelope, recipient: Reported) -> (String, String) {
     let recipients = [recipient];
     let bytes = report(envelope, &recipients, &Returned::Nothing).to_message().1;
     let message = MessageParser::default().parse(&bytes[..]).unwrap();
-    let kind = message.parts[2].content_type().unwrap().subtype().unwrap().to_owned();
-    (kind, String::from_utf8(message.parts[2].contents().to_vec()).unwrap())
+    let kind = message.part(2).unwrap().content_type().unwrap().subtype().unwrap().to_owned();
+    (kind, String::from_utf8(message.part(2).unwrap().decoded().into_owned()).unwrap())
 }
 
 #[test]
@@ -217,7 +220,7 @@ fn any_header_comes_back_unchanged_in_valid_mime() {
         let bytes = report(&envelope, &[reported()], &returned).to_message().1;
         assert!(returned::needs_no_encoding(&bytes));
         let message = MessageParser::default().parse(&bytes[..]).unwrap();
-        assert_eq!(message.parts[3].contents(), header.as_bytes());
+        assert_eq!(message.part(3).unwrap().decoded(), header.as_bytes());
     }
 }
 
@@ -299,7 +302,7 @@ proptest! {
             let bytes = report(&envelope, part, &returned).to_message().1;
             prop_assert!(bytes.len() <= 64 * 1024, "{}", bytes.len());
             let message = MessageParser::default().parse(&bytes[..]).unwrap();
-            prop_assert_eq!(message.parts[0].sub_parts().map(|p| p.len()), Some(3));
+            prop_assert_eq!(message.root_part().children().count(), 3);
             prop_assert!(returned::needs_no_encoding(&bytes));
         }
     }

@@ -173,7 +173,7 @@ fn comment_length(text: &[u8]) -> Option<usize> {
 /// Returns the length up to the first `>`, unless that may be within the value of an attribute.
 fn tag_length(text: &[u8]) -> Option<usize> {
     let tag = &text[..memchr(b'>', text)?];
-    for quote in [b'"', b'\''] {
+    for quote in *b"\"'" {
         if let Some(last) = memchr::memrchr(quote, tag)
             && tag[..last].trim_ascii_end().ends_with(b"=")
         {

@@ -9,7 +9,7 @@
 //! match must have a wide enough gap at both ends, while gaps within it are ignored.
 
 use encoding_rs::{Decoder, Encoding as Charset};
-use mail_parser::decoders::html::html_to_text;
+use mail_parser::html_to_text;
 
 use super::{addition::Addition, recode::to_utf8};
 

@@ -5,7 +5,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use mail_parser::{MessageParser, MimeHeaders as _};
+use mail_parser::MessageParser;
 
 use super::{Addition, AdditionError, BodyEditor, Purpose, Survey, html};
 use crate::message::{MimeScan, first_text, header_and_body};
@@ -57,9 +57,11 @@ fn multipart(kind: &str, parts: &[&str]) -> Vec<u8> {
 /// Returns the bytes of the parts that `peer.py` has marked as no part of the body, as `mail-parser` finds them.
 fn opaque_parts(message: &[u8]) -> Vec<&[u8]> {
     let parsed = MessageParser::default().parse(message).unwrap();
-    let marked = parsed.parts.iter().filter(|part| part.content_description() == Some("opaque"));
+    let marked = parsed.parts().filter(|part| part.content_description() == Some("opaque"));
     marked
-        .map(|part| message[part.offset_body as usize..part.offset_end as usize].trim_ascii_end())
+        .map(|part| {
+            message[part.offset_body() as usize..part.offset_end() as usize].trim_ascii_end()
+        })
         .collect()
 }
 

@@ -141,7 +141,7 @@ fn parse_hop(text: &str) -> Option<Hop> {
         Some(port) => Some(port_number(port)?),
     };
 
-    let in_brackets = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let in_brackets = host.strip_circumfix('[', ']');
     let name = canonical(in_brackets.unwrap_or(host));
     if let Ok(address) = name.strip_prefix("ipv6:").unwrap_or(&name).parse::<IpAddr>() {
         // Without brackets, the end of an IPv6 address could be a port.

@@ -1,7 +1,7 @@
 //! Renders the console's page about applications.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::webhook_domain;
 use ppsw_control::{listing::span, report::QueueGroups};
 use ppsw_log_search::MessageHistory;
@@ -60,7 +60,7 @@ pub(crate) fn page(
     frame.page("Applications", body)
 }
 
-fn row(frame: &Frame, application: &ApplicationInfo, events: &QueueGroups) -> Markup {
+fn row(frame: &Frame, application: &ApplicationInfo, events: &QueueGroups) -> Html {
     let ApplicationInfo { name, senders, webhook, expires_ms, .. } = application;
     let domain = webhook_domain(name);
     let waiting = events.groups.iter().find(|group| group.value == domain);
@@ -87,7 +87,7 @@ fn row(frame: &Frame, application: &ApplicationInfo, events: &QueueGroups) -> Ma
     }
 }
 
-fn recent_mail(details: &Details<'_>) -> Markup {
+fn recent_mail(details: &Details<'_>) -> Html {
     html! {
         @if !details.is_complete { (warning("Not all logs could be searched, so messages may be missing.")) }
         @if details.mail.is_empty() {
@@ -118,7 +118,7 @@ fn recent_mail(details: &Details<'_>) -> Markup {
     }
 }
 
-fn suppressions(Details { name, suppressions, has_more, .. }: &Details<'_>) -> Markup {
+fn suppressions(Details { name, suppressions, has_more, .. }: &Details<'_>) -> Html {
     html! {
         @if let Some(last) = suppressions.last() {
             table {

@@ -1,7 +1,7 @@
 //! The actions on queued messages, and the page that asks before one is carried out.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_control::report::QueueGroups;
 use ppsw_interface::Verb;
@@ -102,7 +102,7 @@ pub(crate) struct Confirmation<'a> {
 }
 
 /// Describes the selection in words that complete the sentence "This covers the mail …".
-fn describe_selection(selection: Selection<'_>) -> Markup {
+fn describe_selection(selection: Selection<'_>) -> Html {
     html! {
         @for (index, (words, value)) in selection.conditions().into_iter().enumerate() {
             @if index > 0 { " and " }

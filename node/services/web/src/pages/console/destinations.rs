@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::NodeId;
 use ppsw_control::{
     listing::span,
@@ -84,7 +84,7 @@ fn destination_link(name: &str) -> String {
     format!("{DESTINATIONS}?{}", query(&[("q", name)]))
 }
 
-fn waiting_by_destination(frame: &Frame, found: &QueueGroups) -> Markup {
+fn waiting_by_destination(frame: &Frame, found: &QueueGroups) -> Html {
     html! {
         h2 { "Waiting for delivery: " (found.total()) }
         (frame.groups("Destination", &found.groups, &|group| Some(destination_link(&group.value))))
@@ -100,12 +100,7 @@ fn queue_link(domain: &str, group: &QueueGroup) -> String {
 }
 
 /// Renders why the mail for one destination waits, with a recent error from each node.
-fn waiting_by_reason(
-    frame: &Frame,
-    name: &str,
-    found: &QueueGroups,
-    items: &[QueueItem],
-) -> Markup {
+fn waiting_by_reason(frame: &Frame, name: &str, found: &QueueGroups, items: &[QueueItem]) -> Html {
     let error_by_node = error_by_node(items);
     html! {
         h2 { (address(name)) ": " (found.total()) }
@@ -140,7 +135,7 @@ fn error_by_node(items: &[QueueItem]) -> BTreeMap<NodeId, &str> {
     errors
 }
 
-fn slowed_table(all: &[Slowed]) -> Markup {
+fn slowed_table(all: &[Slowed]) -> Html {
     html! {
         table {
             (table_head(&["Destination", "Slowed to", "Waiting", "Reason"]))
@@ -191,7 +186,7 @@ fn findings(known: &Destinations) -> Vec<Finding<'_>> {
 }
 
 /// Renders what the nodes have learned about servers that are down or throttle them.
-fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Markup {
+fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Html {
     let findings = findings(known);
     let omitted = known.omitted + findings.len().saturating_sub(ROWS_MAX) as u64;
     html! {
@@ -224,7 +219,7 @@ fn findings_table(frame: &Frame, name: &str, known: &Destinations) -> Markup {
 }
 
 /// Lists the suspensions in force, each with a button that ends it.
-fn suspensions_table(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
+fn suspensions_table(frame: &Frame, name: &str, rules: &[StandingRule]) -> Html {
     html! {
         @if !rules.is_empty() {
             table {
@@ -257,7 +252,7 @@ fn suspension_form(
     frame: &Frame,
     name: &str,
     DestinationsPage { form, problems, .. }: &DestinationsPage<'_>,
-) -> Markup {
+) -> Html {
     let destination = if form.has("destination") { form.get("destination") } else { name };
     let shell_argument =
         shell_word(if destination.is_empty() { "DESTINATION" } else { destination });

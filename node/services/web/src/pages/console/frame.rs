@@ -1,7 +1,7 @@
 //! The parts that several pages of the console have.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::NodeId;
 use ppsw_control::{
     listing::span,
@@ -32,7 +32,7 @@ pub(crate) struct Frame {
 
 impl Frame {
     /// Puts the console's tabs above some content.
-    pub(super) fn page(&self, current_tab: &str, content: Markup) -> Response {
+    pub(super) fn page(&self, current_tab: &str, content: Html) -> Response {
         let links = [
             ("Overview", ""),
             ("Queue", "/queue"),
@@ -62,7 +62,7 @@ impl Frame {
         title: &str,
         all: &[QueueGroup],
         link: &dyn Fn(&QueueGroup) -> Option<String>,
-    ) -> Markup {
+    ) -> Html {
         let (first, rest) = all.split_at(all.len().min(GROUPS_UNFOLDED));
         html! {
             @if !first.is_empty() { (self.group_table(title, first, link)) }
@@ -80,7 +80,7 @@ impl Frame {
         title: &str,
         groups: &[QueueGroup],
         link: &dyn Fn(&QueueGroup) -> Option<String>,
-    ) -> Markup {
+    ) -> Html {
         html! {
             table.groups {
                 (table_head(&[title, "Messages", "Oldest", "Why the oldest waits"]))
@@ -109,21 +109,21 @@ impl Frame {
 }
 
 /// Renders the head of a table.
-pub(super) fn table_head(columns: &[&str]) -> Markup {
+pub(super) fn table_head(columns: &[&str]) -> Html {
     html! { thead { tr { @for column in columns { th scope="col" { (column) } } } } }
 }
 
 /// Shows the command that does the same as a part of the page.
-pub(super) fn command_hint(words: &[impl AsRef<str>]) -> Markup {
+pub(super) fn command_hint(words: &[impl AsRef<str>]) -> Html {
     html! { p.command { code { "ppswctl" @for word in words { " " bdi { (word.as_ref()) } } } } }
 }
 
-pub(super) fn warning(text: &str) -> Markup {
+pub(super) fn warning(text: &str) -> Html {
     html! { div.notice.warn role="alert" { p { (text) } } }
 }
 
 /// Warns if a part of the queue was not searched.
-pub(super) fn missing_partitions_warning(found: &QueueGroups) -> Markup {
+pub(super) fn missing_partitions_warning(found: &QueueGroups) -> Html {
     html! {
         @if !found.missing_partitions.is_empty() {
             div.notice.warn {
@@ -134,6 +134,6 @@ pub(super) fn missing_partitions_warning(found: &QueueGroups) -> Markup {
 }
 
 /// Renders the selection as hidden fields, so that a form leads back to the same list of messages.
-pub(super) fn selection_fields(selection: Selection<'_>) -> Markup {
+pub(super) fn selection_fields(selection: Selection<'_>) -> Html {
     html! { @for (name, value) in selection.place() { input type="hidden" name=(name) value=(value); } }
 }

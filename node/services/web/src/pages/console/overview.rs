@@ -1,7 +1,7 @@
 //! Renders the console's first page: the health banner, the nodes, and busy or locked users.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::counted;
 use ppsw_control::ClusterView;
 use ppsw_proto::control::{NamedCount, UserLock};
@@ -63,11 +63,11 @@ pub(crate) fn page(
 }
 
 /// Renders a user's name as a link to their queued mail.
-fn user_queue_link(user: &str) -> Markup {
+fn user_queue_link(user: &str) -> Html {
     html! { a href={ (QUEUE) "?" (query(&[("user", user)])) } { (address(user)) } }
 }
 
-fn locks_table(frame: &Frame, locks: &[UserLock]) -> Markup {
+fn locks_table(frame: &Frame, locks: &[UserLock]) -> Html {
     html! {
         p.soft { "Unlocking a user also lets their waiting mail go out." }
         table {

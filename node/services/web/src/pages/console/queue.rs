@@ -5,7 +5,7 @@
 //! The buttons only open a confirmation, so their forms use GET.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::{counted, format_size};
 use ppsw_control::{
     listing::{members_of, scheduler_state},
@@ -112,7 +112,7 @@ fn link(selection: Selection<'_>, changes: &[(&str, &str)]) -> String {
 fn filter_form(
     frame: &Frame,
     QueuePage { selection, problems, found, .. }: &QueuePage<'_>,
-) -> Markup {
+) -> Html {
     let conditions = selection.arguments();
     html! {
         details.filter open[found.is_none()] {
@@ -136,7 +136,7 @@ fn filter_form(
     }
 }
 
-fn state_field(chosen: &str, problems: &[Problem]) -> Markup {
+fn state_field(chosen: &str, problems: &[Problem]) -> Html {
     // Each option consists of data that is not needed here, its value in the form, and its label.
     let states = [
         ((), "", "Any"),
@@ -149,7 +149,7 @@ fn state_field(chosen: &str, problems: &[Problem]) -> Markup {
         .choice(&states, chosen)
 }
 
-fn node_field(frame: &Frame, chosen: &str, problems: &[Problem]) -> Markup {
+fn node_field(frame: &Frame, chosen: &str, problems: &[Problem]) -> Html {
     let names: Vec<_> =
         frame.members.iter().map(|it| (it.id.to_string(), frame.node(it.id))).collect();
     let mut nodes = vec![((), "", "Any")];
@@ -172,7 +172,7 @@ fn group_link(frame: &Frame, selection: Selection<'_>, group: &QueueGroup) -> St
 }
 
 /// Renders the groups of the selected messages, and the buttons that act on all of them.
-fn groups_section(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Markup {
+fn groups_section(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) -> Html {
     let GroupingTab { word: chosen, title, .. } = chosen_tab(selection);
     html! {
         section {
@@ -200,7 +200,7 @@ fn groups_section(frame: &Frame, selection: Selection<'_>, found: &QueueGroups) 
 }
 
 /// Renders a button for each action. `scope` ends their labels, as in "Retry all".
-fn action_buttons(scope: &str) -> Markup {
+fn action_buttons(scope: &str) -> Html {
     html! {
         div.row.actions {
             @for action in &ACTIONS {
@@ -213,7 +213,7 @@ fn action_buttons(scope: &str) -> Markup {
 }
 
 /// Renders one page of messages. `items` has one more than is shown if there is a further page.
-fn messages_section(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Markup {
+fn messages_section(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]) -> Html {
     html! {
         section #messages {
             h2 { "Messages, the oldest first" }
@@ -243,7 +243,7 @@ fn messages_section(frame: &Frame, selection: Selection<'_>, items: &[QueueItem]
     }
 }
 
-fn message_row(frame: &Frame, item: &QueueItem) -> Markup {
+fn message_row(frame: &Frame, item: &QueueItem) -> Html {
     let user = item.origin.as_ref().map_or("", |origin| &origin.authenticated);
     let is_held = !item.reason.is_empty();
     html! {

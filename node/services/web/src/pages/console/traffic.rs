@@ -1,7 +1,7 @@
 //! Charts of the mail of a day, a week or a month.
 
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_control::report::{Count, Series, Traffic};
 use ppsw_proto::control::traffic_request::Period;
 
@@ -77,7 +77,7 @@ pub(crate) fn page(frame: &Frame, tab: PeriodTab, traffic: &Traffic) -> Response
     frame.page("Traffic", body)
 }
 
-fn busiest_table(title: &str, counts: &[Count]) -> Markup {
+fn busiest_table(title: &str, counts: &[Count]) -> Html {
     html! {
         @if counts.is_empty() { p { "There was no mail." } } @else {
             table {
@@ -101,7 +101,7 @@ fn start_ms(traffic: &Traffic, bar: usize) -> u64 {
 }
 
 /// Draws a bar chart as SVG: first the grid lines, then the time axis, then the bars.
-fn chart(traffic: &Traffic, series: &Series) -> Markup {
+fn chart(traffic: &Traffic, series: &Series) -> Html {
     let highest = series.counts.iter().copied().max().unwrap_or_default();
     let axis_max = end_of_axis(highest);
     let bar_count = series.counts.len();

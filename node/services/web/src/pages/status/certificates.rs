@@ -1,7 +1,7 @@
 //! Certificates on the status page. The page has no login, so it does not name the operators who
 //! have credentials.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::UnixMs;
 use ppsw_control::{ClusterView, expiry, flow::certificate_warnings};
 
@@ -12,7 +12,7 @@ use super::words;
 const PAGE_CERTIFICATES_MAX: usize = 10;
 
 /// Renders the warnings about certificates or, if there are none, the next certificate to expire.
-pub(super) fn markup(view: &ClusterView) -> Markup {
+pub(super) fn markup(view: &ClusterView) -> Html {
     let warnings = certificate_warnings(&view.status, view.taken);
     let expiring = expiry::public_certificates(&view.status)
         .map(|(_, info)| info)

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_proto::control::TrafficSample;
 
 use super::words;
@@ -44,7 +44,7 @@ const SERIES: [Series; 5] = [
     Series { name: "queue length", value: |sample| sample.queued, adds_up: false },
 ];
 
-pub(super) fn markup(samples: &[TrafficSample], now_ms: u64) -> Markup {
+pub(super) fn markup(samples: &[TrafficSample], now_ms: u64) -> Html {
     html! {
         @for period in &PERIODS {
             h3 { (period.name) }
@@ -81,7 +81,7 @@ impl Series {
 }
 
 /// Draws a bar chart as a single SVG path, in which each bar is a rectangle 0.85 units wide.
-fn chart(series: &Series, period: &Period, bars: &[u64]) -> Markup {
+fn chart(series: &Series, period: &Period, bars: &[u64]) -> Html {
     let highest = bars.iter().copied().max().unwrap_or_default();
     let mut path = String::new();
     for (index, value) in bars.iter().enumerate().filter(|(_, value)| **value > 0) {

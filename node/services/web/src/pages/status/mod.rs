@@ -14,7 +14,7 @@ mod words;
 use std::{sync::LazyLock, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use ppsw_control::{ClusterView, report::Flow};
 use sha2::{Digest, Sha256};
 
@@ -47,7 +47,7 @@ pub fn render(not_ready_reasons: &[String], view: &ClusterView, refreshes: bool)
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="robots" content="noindex";
                 title { (flow.as_ref().map_or("unknown", |flow| flow.level)) " · " (cluster) " · ppswitch" }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 header {
@@ -97,7 +97,7 @@ fn reporting_node_name(view: &ClusterView) -> String {
     }
 }
 
-fn footer(not_ready_reasons: &[String], view: &ClusterView) -> Markup {
+fn footer(not_ready_reasons: &[String], view: &ClusterView) -> Html {
     html! {
         footer {
             p {

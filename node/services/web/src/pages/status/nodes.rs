@@ -1,6 +1,6 @@
 //! Nodes and Raft groups on the status page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::format_size;
 use ppsw_control::{ClusterView, kept, state::Survival};
 use ppsw_proto::control::{DrainProgress, GroupStatus, NodeStatus, drain_progress::Phase};
@@ -21,7 +21,7 @@ const CONTROL_GROUP: u32 = 0;
 const NO_LEADER: u64 = 0;
 
 /// Renders the table of nodes, and says which failures the cluster would survive.
-pub(crate) fn table(view: &ClusterView) -> Markup {
+pub(crate) fn table(view: &ClusterView) -> Html {
     let nodes = &view.status.nodes;
     let survival = Survival::of(&view.status);
     html! {
@@ -37,7 +37,7 @@ pub(crate) fn table(view: &ClusterView) -> Markup {
     }
 }
 
-fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Markup {
+fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Html {
     let member = node.member.clone().unwrap_or_default();
     let report = node.report.as_ref();
     let notes = notes(node, view, survival);
@@ -64,7 +64,7 @@ fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Markup {
 }
 
 /// Free space for the log. Older nodes do not report it.
-fn free_disk(node: &NodeStatus) -> Markup {
+fn free_disk(node: &NodeStatus) -> Html {
     let disk = node.report.as_ref().and_then(|report| report.disk);
     html! {
         @if let Some(disk) = disk {
@@ -163,7 +163,7 @@ fn push_drain_notes(notes: &mut Vec<String>, progress: &DrainProgress) {
 }
 
 /// Renders the table of Raft groups.
-pub(super) fn groups(view: &ClusterView) -> Markup {
+pub(super) fn groups(view: &ClusterView) -> Html {
     let groups: Vec<&GroupStatus> =
         view.status.control.iter().chain(&view.status.partitions).collect();
     html! {
@@ -181,7 +181,7 @@ pub(super) fn groups(view: &ClusterView) -> Markup {
     }
 }
 
-fn group_row(group: &GroupStatus) -> Markup {
+fn group_row(group: &GroupStatus) -> Html {
     html! {
         tr id={ "group-" (group.id) } {
             th scope="row" {
@@ -202,7 +202,7 @@ fn group_row(group: &GroupStatus) -> Markup {
 }
 
 /// Renders the number of messages in a partition, which only a leader can confirm.
-fn message_count(partition: &GroupStatus) -> Markup {
+fn message_count(partition: &GroupStatus) -> Html {
     html! {
         (words::count(partition.messages))
         @if partition.leader == NO_LEADER { span.note { " unconfirmed" } }

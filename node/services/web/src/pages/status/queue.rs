@@ -1,6 +1,6 @@
 //! The queue and the operator rules on the status page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_base::units::{counted, format_size, millis};
 use ppsw_control::{ClusterView, slowed::Slowed, unknown_partitions};
 use ppsw_proto::control::{DomainSummary, QueueSummary, StandingRule};
@@ -56,7 +56,7 @@ fn rate(per_second: Option<f64>) -> String {
 }
 
 /// Totals of the queue, and rates.
-pub(super) fn tiles(view: &ClusterView) -> Markup {
+pub(super) fn tiles(view: &ClusterView) -> Html {
     let queue = &view.queue;
     html! {
         dl.tiles {
@@ -110,7 +110,7 @@ fn age_label(from_ms: u64, to_ms: Option<u64>) -> String {
 }
 
 /// Renders the number of messages in each range of ages.
-pub(super) fn ages(view: &ClusterView) -> Markup {
+pub(super) fn ages(view: &ClusterView) -> Html {
     let ages = &view.queue.ages;
     let most = ages.iter().map(|age| age.messages).max().unwrap_or(0).max(1);
     html! {
@@ -134,7 +134,7 @@ pub(super) fn ages(view: &ClusterView) -> Markup {
 ///
 /// It is drawn in SVG, where the width is an ordinary attribute, because the page's Content
 /// Security Policy forbids inline styles. The length is in thousandths, to match the `viewBox`.
-fn bar(part: u64, most: u64) -> Markup {
+fn bar(part: u64, most: u64) -> Html {
     let length = u128::from(part) * 1000 / u128::from(most.max(1));
     html! {
         svg.bar viewBox="0 0 1000 10" preserveAspectRatio="none" aria-hidden="true" {
@@ -152,7 +152,7 @@ fn time_until_empty(slowed: &Slowed) -> String {
 }
 
 /// A section about the destinations that limits hold back, if there are any.
-pub(super) fn slowed(view: &ClusterView) -> Markup {
+pub(super) fn slowed(view: &ClusterView) -> Html {
     let slowed = Slowed::all(&view.status);
     html! {
         @if !slowed.is_empty() {
@@ -177,7 +177,7 @@ pub(super) fn slowed(view: &ClusterView) -> Markup {
     }
 }
 
-fn slowed_row(destination: &Slowed) -> Markup {
+fn slowed_row(destination: &Slowed) -> Html {
     html! {
         tr {
             td.name { bdi { (words::sanitized(&destination.0.name)) } }
@@ -190,7 +190,7 @@ fn slowed_row(destination: &Slowed) -> Markup {
 }
 
 /// Renders the domains for which most mail is queued, and a total for the others.
-pub(super) fn destinations(view: &ClusterView) -> Markup {
+pub(super) fn destinations(view: &ClusterView) -> Html {
     // A summary names a limited number of domains, and counts the others as `*`.
     let (unnamed_domains, domains): (Vec<&DomainSummary>, Vec<&DomainSummary>) =
         view.queue.domains.iter().partition(|domain| domain.domain == "*");
@@ -220,7 +220,7 @@ pub(super) fn destinations(view: &ClusterView) -> Markup {
 ///
 /// The note reads "and 340 recipients in 12 other domains". The entry `*` does not say how many
 /// domains it stands for, so if it is present, the note says "more than 12 other domains".
-fn other_domains_note(domains: &[&DomainSummary], unnamed_domains: &[&DomainSummary]) -> Markup {
+fn other_domains_note(domains: &[&DomainSummary], unnamed_domains: &[&DomainSummary]) -> Html {
     let hidden = domains.iter().skip(PAGE_DESTINATIONS_MAX).chain(unnamed_domains);
     let hidden_recipients: u64 = hidden.map(|domain| domain.recipients).sum();
     html! {
@@ -234,7 +234,7 @@ fn other_domains_note(domains: &[&DomainSummary], unnamed_domains: &[&DomainSumm
     }
 }
 
-fn destination_row(domain: &DomainSummary, view: &ClusterView) -> Markup {
+fn destination_row(domain: &DomainSummary, view: &ClusterView) -> Html {
     html! {
         tr {
             td.name {
@@ -263,7 +263,7 @@ fn domain_label(domain: &str) -> String {
 ///
 /// The latter are the rules with an `order`, which is a queue command such as "hold", together with
 /// the filter that selects its messages.
-pub(super) fn rules(view: &ClusterView) -> Markup {
+pub(super) fn rules(view: &ClusterView) -> Html {
     let (shown, message_rules): (Vec<&StandingRule>, Vec<&StandingRule>) =
         view.standing.iter().partition(|rule| rule.order.is_none());
     html! {
@@ -284,7 +284,7 @@ pub(super) fn rules(view: &ClusterView) -> Markup {
 }
 
 /// Describes a standing rule.
-fn rule_line(rule: &StandingRule, view: &ClusterView) -> Markup {
+fn rule_line(rule: &StandingRule, view: &ClusterView) -> Html {
     let time_left = words::duration(rule.until_ms.saturating_sub(view.taken.0));
     html! {
         // A rule has no field for its kind, which follows from the field that is set. If none of

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_control::ClusterView;
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control::BusySender;
@@ -20,7 +20,7 @@ struct Row {
     recipients: u64,
 }
 
-pub(super) fn table(view: &ClusterView) -> Markup {
+pub(super) fn table(view: &ClusterView) -> Html {
     let busy = view.status.busy.clone().unwrap_or_default();
     let mut rows = busiest_rows("user", &busy.users, local_part);
     rows.extend(busiest_rows("sender's domain", &busy.senders, domain));

@@ -1,13 +1,13 @@
 //! The banner that says whether mail is flowing, for the console and the status page.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use ppsw_control::report::Flow;
 
 /// Further problems that the banner lists.
 const OTHERS_MAX: usize = 10;
 
 /// Renders the banner. `runbook` is the path below which the entries of the runbook are served.
-pub(crate) fn verdict(flow: &Flow, runbook: &str) -> Markup {
+pub(crate) fn verdict(flow: &Flow, runbook: &str) -> Html {
     html! {
         div #health class={ "health " (flow.level) } {
             strong { (flow.sentence) }
@@ -31,14 +31,14 @@ pub(crate) fn verdict(flow: &Flow, runbook: &str) -> Markup {
     }
 }
 
-fn advice(next_step: &str, runbook: &str, entry: &str) -> Markup {
+fn advice(next_step: &str, runbook: &str, entry: &str) -> Html {
     html! {
         p { (backticks_to_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
     }
 }
 
 /// Renders a text, with the parts between backticks as `<code>`.
-fn backticks_to_code(text: &str) -> Markup {
+fn backticks_to_code(text: &str) -> Html {
     html! {
         @for (index, part) in text.split('`').enumerate() {
             @if index % 2 == 1 { code { (part) } } @else { (part) }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// Maximum number of characters of a name or reason on the status page: enough to recognize a
 /// domain, which has at most 253.
@@ -22,7 +22,7 @@ pub(super) fn count(number: u64) -> String {
 }
 
 /// Renders a note that says how many rows were left out, or nothing if all are shown.
-pub(super) fn omitted_rows_note(total: usize, shown: usize) -> Markup {
+pub(super) fn omitted_rows_note(total: usize, shown: usize) -> Html {
     html! { @if total > shown { p.note { "and " (total - shown) " more" } } }
 }
 

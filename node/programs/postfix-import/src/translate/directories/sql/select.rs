@@ -218,7 +218,7 @@ fn rows_that_satisfy(test: &str, depth: usize) -> Result<Vec<Branch>, QueryError
 /// Returns the operand and the content of the parentheses in `operand IN (…)`.
 fn membership(text: &str) -> Option<(&str, &str)> {
     let [operand, list] = split(text, "in")[..] else { return None };
-    Some((operand, strip_call(list, "")?)).filter(|_| is_operand(operand))
+    is_operand(operand).then_some((operand, strip_call(list, "")?))
 }
 
 /// Multiplies out those parts of a condition that depend on the key. A part that is not understood

@@ -41,7 +41,7 @@ pub(super) fn has_any(text: &str, separators: &[&str]) -> bool {
 /// Returns the text between the parentheses of `function(…)`.
 pub(super) fn strip_call<'a>(text: &'a str, function: &str) -> Option<&'a str> {
     let is_call = outline(text).strip_prefix(function)?.trim_start().chars().all(|c| c == '?');
-    let inner = text[function.len()..].trim_start().strip_prefix('(')?.strip_suffix(')')?;
+    let inner = text[function.len()..].trim_start().strip_circumfix('(', ')')?;
     if is_call { Some(inner.trim()) } else { None }
 }
 
