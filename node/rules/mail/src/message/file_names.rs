@@ -78,12 +78,14 @@ pub(super) fn in_uuencode_line(line: &[u8]) -> Vec<String> {
 }
 
 /// Returns a name in lower case, as it is written and as a file would be called. Programs in C stop
-/// at a NUL, others skip it, and Windows drops dots and spaces at the end.
+/// at a NUL, others skip it, and Windows drops dots and spaces at the end. Some programs also drop
+/// an incomplete last character.
 fn name_variants(name: &str) -> Vec<String> {
+    const DROPPED: [char; 3] = ['.', ' ', char::REPLACEMENT_CHARACTER];
     let name = name.trim().to_lowercase();
-    let before_nul = name.split('\0').next().unwrap_or_default().trim_end_matches(['.', ' ']);
+    let before_nul = name.split('\0').next().unwrap_or_default().trim_end_matches(DROPPED);
     let without_nuls = name.replace('\0', "");
-    let variants = [name.as_str(), before_nul, without_nuls.trim_end_matches(['.', ' '])];
+    let variants = [name.as_str(), before_nul, without_nuls.trim_end_matches(DROPPED)];
     variants.into_iter().filter(|form| !form.is_empty()).map(str::to_owned).collect()
 }
 
@@ -112,6 +114,8 @@ mod tests {
             "filename=(1)b(2)a.exe",
             // Only lenient programs find these.
             "filename=\"=?utf-8?B?YS5leGU?=\"",
+            "filename=\"=?utf-8 ?B?YS5leGU=?=\"",
+            "filename*=utf-16le''a%00.%00e%00x%00e%00%00",
             "filename=\"<a.exe>\"",
             "filename=a.exe,b",
             "filename=a.exe notes.txt",

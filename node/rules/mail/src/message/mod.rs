@@ -14,6 +14,7 @@ mod edit;
 mod excerpts;
 mod file_names;
 mod fixups;
+mod flawed_words;
 mod fold;
 mod foldable;
 mod header;

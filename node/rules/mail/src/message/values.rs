@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use mail_parser::HeaderForm;
 
 use super::{
+    flawed_words,
     parameters::{self, Parameter, unfolded},
     reader::field_values,
 };
@@ -192,7 +193,7 @@ pub fn decoded(text: &[u8]) -> String {
 }
 
 /// Like [`decoded`], for programs that convert each encoded word by itself. The parser joins their
-/// bytes first, which gives another text if each word begins with a byte order mark.
+/// bytes first, which gives another text if a word ends within a character or a shift.
 pub(super) fn decoded_word_by_word(text: &str) -> String {
     let starts = text.match_indices("=?").map(|(at, _)| at);
     let cuts = starts.filter(|at| text[..*at].trim_ascii_end().ends_with("?="));
@@ -208,12 +209,19 @@ pub(super) fn decoded_word_by_word(text: &str) -> String {
 /// Keeps any white space that is encoded at the ends of the text.
 fn decoded_with_blanks(text: &[u8]) -> String {
     let input = parser_input(text.trim_ascii());
-    HeaderForm::Text.parse(&input).value().as_text().unwrap_or_default().to_owned()
+    let mut text = HeaderForm::Text.parse(&input).value().as_text().unwrap_or_default().to_owned();
+    // The parser joins the bytes of adjacent words, each of which may have a byte order mark.
+    if !text.is_ascii() {
+        text.retain(|character| character != '\u{feff}');
+    }
+    text
 }
 
 /// Prepares a value for the parser, which expects a line end.
 fn parser_input(value: &[u8]) -> Vec<u8> {
-    [&*without_open_words(value), b"\r\n"].concat()
+    let mut input = flawed_words::repaired(&without_open_words(value));
+    input.extend(b"\r\n");
+    input
 }
 
 /// Makes fields safe for a parser of encoded words (RFC 2047): where many words begin (`=?`) before
