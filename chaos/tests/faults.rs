@@ -78,7 +78,7 @@ fn log_trimmed_one_entry_too_far_is_found() {
 
 #[test]
 fn post_that_is_lost_with_its_refused_copy_is_found() {
-    let violations = found("ignore-refusal", 3);
+    let violations = found("ignore-refusal", 34);
     // Recipients from 100 on are behind a list.
     let behind_a_list = |line: &str| {
         let item = line.split_once("lost: ")?.1.split(' ').next()?;
@@ -89,5 +89,8 @@ fn post_that_is_lost_with_its_refused_copy_is_found() {
 
 #[test]
 fn skipping_an_entry_that_others_have_purged_is_found() {
-    assert!(found_with(&["--damage"], "skip-purged", 9).contains("has skipped entry"));
+    // The node believes that the entry is lost, and either skips it or gives up its whole log.
+    let violations = found_with(&["--damage"], "skip-purged", 2);
+    let known = ["has skipped entry", "no node has entry"];
+    assert!(known.iter().any(|kind| violations.contains(kind)), "{violations}");
 }

@@ -24,8 +24,8 @@ const ROUNDS: usize = 3;
 /// Functions that are counted in a node: sessions of clients, and attempts to deliver. The rest of its
 /// work depends on the time, and is counted in the simulation.
 const PARTS: [&str; 2] = [
-    "ppsw_smtp::session::serve::{{closure}}",
-    "ppsw_deliver::attempt::further_rounds::<impl ppsw_deliver::attempt::Attempt>::run_rounds::{{closure}}",
+    "ppsw_smtp::session::serve::{closure#0}",
+    "<ppsw_deliver::attempt::Attempt>::run_rounds::<ppsw_deliver::attempt::attempt::{closure#0}::{closure#0}>::{closure#0}",
 ];
 
 /// More than the budget by this part fails.
