@@ -200,7 +200,7 @@ pub(super) fn decoded_word_by_word(text: &str) -> String {
     let mut decoded = String::new();
     let mut start = 0;
     for end in cuts.chain([text.len()]) {
-        decoded += &decoded_with_blanks(text[start..end].as_bytes());
+        decoded += &decoded_with_blanks(&text.as_bytes()[start..end]);
         start = end;
     }
     decoded
