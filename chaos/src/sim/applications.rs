@@ -34,7 +34,7 @@ const PORT: u16 = 2592;
 const COMMIT_DEADLINE: Duration = Duration::from_secs(2);
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the applications have seen.
+/// The answers and events that the applications have received.
 #[derive(Default)]
 pub(super) struct Seen {
     /// The ids under which each request was confirmed or delivered.

@@ -43,7 +43,7 @@ const REPLY_BYTES_MAX: usize = 1_000;
 /// Marks the copy for the postmaster, whose address may lead back here.
 const PASSED_ON: &str = "applications";
 
-/// What a message to a return path, or to `complaints`, says.
+/// The meaning of a message to a return path, or to `complaints`.
 #[derive(Debug, PartialEq, Eq)]
 enum Report {
     /// It has the value of `CFBL-Feedback-ID`, if the report quotes that field.

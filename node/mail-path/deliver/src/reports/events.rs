@@ -21,7 +21,7 @@ use crate::{
     traits::ApplicationProgram,
 };
 
-/// What an application is told about one recipient.
+/// A report to an application about one recipient.
 #[derive(Clone, Debug)]
 pub struct Event<'a> {
     pub kind: EventKind,

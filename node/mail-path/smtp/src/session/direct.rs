@@ -110,7 +110,7 @@ impl From<NotCommitted> for Declined {
     }
 }
 
-/// What a session has last answered.
+/// The latest answer of a session.
 #[derive(Default)]
 pub(super) struct LastAnswer {
     pub(super) reply: Option<Reply>,

@@ -78,7 +78,7 @@ pub(super) struct StagedMessage {
     pub(super) parts: Vec<Judged>,
 }
 
-/// What has become of a [`StagedMessage`].
+/// The result of committing a [`StagedMessage`].
 struct Committed {
     /// The parts that are new, even if a later one has failed.
     new_parts: Vec<Judged>,

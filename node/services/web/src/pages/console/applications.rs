@@ -19,7 +19,7 @@ const PATH: &str = "/manage/console/applications";
 /// The page of a message shows its further recipients.
 const RECIPIENTS_MAX: usize = 3;
 
-/// What is shown of a single application.
+/// The content of a single application's page.
 pub(crate) struct Details<'a> {
     pub(crate) name: &'a str,
     /// The newest first.
