@@ -3,7 +3,7 @@
 
 use super::{
     parameters,
-    values::{MediaType, PARAMETERS_BYTES_MAX, decoded, decoded_word_by_word},
+    values::{MediaType, PARAMETERS_BYTES_MAX, decoded_together, decoded_word_by_word},
 };
 
 /// Names that are kept for one part. Real mail has at most four.
@@ -24,7 +24,9 @@ pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
         .iter()
         .map(|name| with_base64_padding(name))
         .flat_map(|name| {
-            let mut readings = vec![decoded(name.as_bytes()), decoded_word_by_word(&name)];
+            let mut readings = Vec::from(
+                [decoded_together, decoded_word_by_word].map(|decode| decode(name.as_bytes())),
+            );
             readings.dedup();
             readings
         })
@@ -118,6 +120,10 @@ mod tests {
             "filename*=utf-16le''a%00.%00e%00x%00e%00%00",
             "filename=\"<a.exe>\"",
             "filename=a.exe,b",
+            "filename*=utf-8''a.exe\\b",
+            "filename=\r\n a.exe\"\"b",
+            "filename=b\";a.exe\".txt",
+            "filename*0*=utf-16le''a%00.%00; filename*1=exe",
             "filename=a.exe notes.txt",
             "size=1\r\n filename=a.exe",
             "filename=a.exe\r\n size=1",

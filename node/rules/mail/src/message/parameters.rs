@@ -55,7 +55,8 @@ pub(super) fn without_comments(value: &[u8]) -> Vec<u8> {
 /// 1. The plain parameters, such as `name=a`.
 /// 2. The parameters in the form of RFC 2231, with their sections joined. A name can be in both of
 ///    these lists, and programs then disagree about which value counts.
-/// 3. The other readings of malformed plain parameters (see [`python_reading`]).
+/// 3. The other readings of malformed parameters (see [`python_reading`], [`up_to_closing_quote`] and
+///    [`decode_each_section`]).
 pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     let value = unfolded(value);
     let mut plain = Vec::new();
@@ -66,17 +67,33 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
             continue;
         };
         let name = parameter_name(&parameter[..at]);
-        let text = unquoted_text(&parameter[at + 1..]);
-        if let Some((name, suffix)) = name.split_once('*') {
-            extended.entry(name.to_owned()).or_default().push(Section::new(suffix, text));
-        } else {
-            if let Some(variant) = python_reading(&name, &parameter[at + 1..], &text) {
-                variants.push((name.clone(), String::from_utf8_lossy(&variant).into_owned()));
-            }
-            plain.push((name, String::from_utf8_lossy(&text).into_owned()));
+        let tokens = &parameter[at + 1..];
+        let text = unquoted_text(tokens);
+        let (name, suffix) = match name.split_once('*') {
+            Some((name, suffix)) => (name.to_owned(), Some(suffix)),
+            None => (name.clone(), None),
+        };
+        let others = [python_reading(&name, tokens, &text), up_to_closing_quote(tokens)];
+        for variant in others.into_iter().flatten() {
+            variants.push((name.clone(), String::from_utf8_lossy(&variant).into_owned()));
+        }
+        match suffix {
+            Some(suffix) => extended.entry(name).or_default().push(Section::new(suffix, text)),
+            None => plain.push((name, String::from_utf8_lossy(&text).into_owned())),
         }
     }
-    [plain, join_extended(extended), variants]
+
+    let mut joined = Vec::new();
+    for (name, mut sections) in extended {
+        sections.sort_by_key(|section| section.number);
+        for sections in values_among(&sections) {
+            let value = join_sections(sections);
+            let variant = decode_each_section(sections);
+            variants.extend((variant != value).then(|| (name.clone(), variant)));
+            joined.push((name.clone(), value));
+        }
+    }
+    [plain, joined, variants]
 }
 
 /// Returns the readings of one parameter with the bytes that the sender has written.
@@ -92,14 +109,11 @@ pub(super) fn raw_values(value: &[u8], name: &str) -> Vec<Vec<u8>> {
     values
 }
 
-/// Turns the sections of each name into complete parameters.
-fn join_extended(extended: BTreeMap<String, Vec<Section>>) -> Vec<Parameter> {
-    let mut joined = Vec::new();
-    for (name, mut sections) in extended {
-        sections.sort_by_key(|section| section.number);
-        joined.extend(section_values(&sections).map(|value| (name.clone(), value)));
-    }
-    joined
+/// Returns a value for programs that ignore what follows its first quoted string, if anything does.
+fn up_to_closing_quote(tokens: &[Token<'_>]) -> Option<Vec<u8>> {
+    let tokens = trim_gaps(tokens);
+    let end = tokens.iter().position(|token| matches!(token, Token::Quoted(_)))? + 1;
+    (end < tokens.len()).then(|| unquoted_text(&tokens[..end]))
 }
 
 /// Returns what Python's `email`, which Mailman and many filters use, may make of a malformed
@@ -120,9 +134,9 @@ fn python_reading(name: &str, tokens: &[Token<'_>], standard: &[u8]) -> Option<V
     if variant.is_empty() || variant == standard { None } else { Some(variant) }
 }
 
-/// Returns the values that the sorted sections of one name stand for: one for each section without
-/// a number, and one for all numbered sections together.
-fn section_values(sections: &[Section]) -> impl Iterator<Item = String> {
+/// Groups the sorted sections of one name into values: one for each section without a number, and
+/// one for all numbered sections together.
+fn values_among(sections: &[Section]) -> impl Iterator<Item = &[Section]> {
     let unnumbered_count = sections.partition_point(|section| section.number.is_none());
     // Some programs write `name*` for `name*0*`, so the last section without a number can also
     // begin the numbered ones.
@@ -132,7 +146,7 @@ fn section_values(sections: &[Section]) -> impl Iterator<Item = String> {
         if lacks_section_zero { unnumbered_count.saturating_sub(1) } else { unnumbered_count };
 
     let groups = sections[..unnumbered_count].chunks(1).chain([&sections[start..]]);
-    groups.filter(|group| !group.is_empty()).map(join_sections)
+    groups.filter(|group| !group.is_empty())
 }
 
 /// Joins sections, and only then decodes them, because a character may span two.
@@ -151,6 +165,11 @@ fn join_sections(sections: &[Section]) -> String {
         return text;
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Returns a value for programs that apply a charset only to the section that names it.
+fn decode_each_section(sections: &[Section]) -> String {
+    sections.chunks(1).map(join_sections).collect()
 }
 
 /// Decodes a value if it has the form `charset'language'text`.

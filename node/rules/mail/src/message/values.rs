@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use mail_parser::HeaderForm;
+use memchr::memmem;
 
 use super::{
     flawed_words,
@@ -92,7 +93,9 @@ impl MediaType {
     /// Reads a value as programs do that forgive mistakes.
     pub(super) fn read_leniently(value: &[u8]) -> Option<Self> {
         let mut media_type = Self::read_folded(value)?;
-        let others = with_early_ends(value).filter_map(|other| Self::parse(&other));
+        let unfolded = value.contains(&b'\n').then(|| unfolded(value));
+        let forms = [Some(value), unfolded.as_deref()].into_iter().flatten();
+        let others = forms.flat_map(with_early_ends).filter_map(|other| Self::parse(&other));
         media_type.readings.extend(others.flat_map(|other| other.readings));
         Some(media_type)
     }
@@ -189,25 +192,31 @@ pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
 /// Decodes a text with encoded words (RFC 2047).
 #[must_use]
 pub fn decoded(text: &[u8]) -> String {
-    decoded_with_blanks(text).trim().to_owned()
+    // Each word in ISO 2022 begins in ASCII, even if the one before it has not shifted back.
+    let has_shifts = memmem::find_iter(text, b"=?").any(|at| {
+        text.get(at + 2..at + 10).is_some_and(|charset| charset.eq_ignore_ascii_case(b"iso-2022"))
+    });
+    let text = if has_shifts { decoded_word_by_word(text) } else { decoded_together(text) };
+    text.trim().to_owned()
 }
 
-/// Like [`decoded`], for programs that convert each encoded word by itself. The parser joins their
-/// bytes first, which gives another text if a word ends within a character or a shift.
-pub(super) fn decoded_word_by_word(text: &str) -> String {
-    let starts = text.match_indices("=?").map(|(at, _)| at);
-    let cuts = starts.filter(|at| text[..*at].trim_ascii_end().ends_with("?="));
+/// Converts each encoded word by itself. That gives another text than [`decoded_together`] if a word
+/// ends within a character or a shift.
+pub(super) fn decoded_word_by_word(text: &[u8]) -> String {
+    let starts = memmem::find_iter(text, b"=?");
+    let cuts = starts.filter(|at| text[..*at].trim_ascii_end().ends_with(b"?="));
     let mut decoded = String::new();
     let mut start = 0;
     for end in cuts.chain([text.len()]) {
-        decoded += &decoded_with_blanks(&text.as_bytes()[start..end]);
+        decoded += &decoded_together(&text[start..end]);
         start = end;
     }
     decoded
 }
 
-/// Keeps any white space that is encoded at the ends of the text.
-fn decoded_with_blanks(text: &[u8]) -> String {
+/// Joins the bytes of adjacent words before it converts them. Keeps any white space that is encoded at
+/// the ends of the text.
+pub(super) fn decoded_together(text: &[u8]) -> String {
     let input = parser_input(text.trim_ascii());
     let mut text = HeaderForm::Text.parse(&input).value().as_text().unwrap_or_default().to_owned();
     // The parser joins the bytes of adjacent words, each of which may have a byte order mark.
@@ -265,6 +274,13 @@ mod tests {
     }
 
     #[test]
+    fn shift_ends_with_its_word_but_a_character_need_not() {
+        let open_shift = b"=?ISO-2022-JP?B?GyRCJDMkcw==?= =?ISO-2022-JP?Q?_offer?=";
+        assert_eq!(decoded(open_shift), "こん offer");
+        assert_eq!(decoded(b"=?utf-8?Q?B=C3?= =?utf-8?Q?=A4r_2022-01?="), "Bär 2022-01");
+    }
+
+    #[test]
     fn stray_quote_or_fold_can_end_a_value() {
         let names = |value: &str| {
             let media_type = MediaType::read_leniently(value.as_bytes()).unwrap();
@@ -290,7 +306,7 @@ mod tests {
     fn words_without_an_end_take_linear_time() {
         let open = "=?aa?q?x\r\n ".repeat(90_000);
         let safe = without_open_words(open.as_bytes());
-        assert_eq!(memchr::memmem::find_iter(&safe, b"=?").count(), OPEN_WORDS_MAX);
+        assert_eq!(memmem::find_iter(&safe, b"=?").count(), OPEN_WORDS_MAX);
         assert!(decoded(format!("{open}=ZZ =?utf-8?q?=C3=A4?=").as_bytes()).ends_with(" ä"));
         let found = mailboxes(format!("{open}<a@x.example>").as_bytes());
         assert_eq!(found[0].address.as_deref(), Some("a@x.example"));
