@@ -122,7 +122,9 @@ pub fn reported_failure(content: &[u8]) -> Option<ReportedFailure> {
     if field_texts(header, "X-Failed-Recipients").is_empty() && !is_failure_notice(header, &lines) {
         return None;
     }
-    let reply = quoted_reply(&lines).unwrap_or_default();
+    // qmail gives its own reasons without a reply code, as in `No mailbox here. (#5.1.1)`.
+    let own_reason = || lines.iter().find(|line| line.contains("(#")).map(|it| (*it).to_owned());
+    let reply = quoted_reply(&lines).or_else(own_reason).unwrap_or_default();
     Some(ReportedFailure { status: Status::find(&reply), reply })
 }
 
@@ -294,6 +296,17 @@ mod tests {
         assert_eq!(failed_members("", qmail), ["ben@y.example"]);
         assert!(is_from_mail_system("") && is_from_mail_system("MAILER-DAEMON@x.example"));
         assert!(!is_from_mail_system("anna@x.example"));
+    }
+
+    #[test]
+    fn qmail_reports_its_own_reason_or_that_of_a_server() {
+        let status = |text: &str| {
+            let content = format!("Subject: failure notice\r\n\r\n<b@y.example>:\r\n{text}\r\n");
+            reported_failure(content.as_bytes()).unwrap().status.map(|it| it.to_string())
+        };
+        assert_eq!(status("Sorry, no mailbox here by that name. (#5.1.1)").unwrap(), "5.1.1");
+        assert_eq!(status("Remote host said: 552 5.2.2 Full (#5.1.1)").unwrap(), "5.2.2");
+        assert_eq!(status("Sorry.\r\n\r\nReturn-Path: <>\r\n\r\nNo such user. (#5.1.1)"), None);
     }
 
     #[test]
