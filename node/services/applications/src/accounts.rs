@@ -12,7 +12,7 @@ use ppsw_control::{PlaneError, parts::ApplicationAccounts};
 use ppsw_interface::{Cluster as _, parts::HookError};
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 use ppsw_policy::accounts::{
-    APPLICATIONS, Application, ApplicationPassword, Expiry, Suppression, secret_hash,
+    APPLICATIONS, Account, Application, ApplicationPassword, Expiry, Suppression, secret_hash,
 };
 use ppsw_proto::control::{self as pb, change_application_request::Verb, command::Change};
 
@@ -145,7 +145,11 @@ impl Applications {
             return Err(HookError::Invalid(text.to_owned()));
         }
         // Locks, rates and the mail log know both by their login alone.
-        if self.configuration().password_hash(name).is_some() {
+        let configuration = self.configuration();
+        let is_listed = |user: Account| configuration.knows_mailbox(user.address());
+        if configuration.password_hash(name).is_some()
+            || configuration.account(name).is_some_and(is_listed)
+        {
             return Err(HookError::Refused(format!("{name} is a user: choose another name")));
         }
         let webhook = self.changed_webhook(request, None)?;
