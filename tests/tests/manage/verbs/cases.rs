@@ -2,8 +2,8 @@
 //! earlier ones.
 
 use super::{
-    balancer, certificates, credentials, nodes, people, queue, rehearsal, stage::Stage, tables,
-    watching,
+    applications, balancer, certificates, credentials, nodes, people, queue, rehearsal,
+    stage::Stage, tables, watching,
 };
 
 /// Name of a verb, such as `queue-hold`, and a function that calls it at least once with output for
@@ -84,6 +84,12 @@ pub(crate) const CASES: &[Case] = &[
     ("user-rename", people::rename),
     ("user-remove", people::remove),
     ("user-restore", people::restore),
+    ("application-add", applications::add),
+    ("application-set", applications::set),
+    ("application-rotate", applications::rotate),
+    ("application-suppressions", applications::suppressions),
+    ("application-list", applications::list),
+    ("application-remove", applications::remove),
     ("dkim-add", credentials::dkim_add),
     ("certificates-set", certificates::set),
     ("certificates-order", certificates::order),

@@ -2,6 +2,7 @@
 //! its errors. The tests fail if a verb has no case in `verbs/cases.rs` or no line in
 //! `verbs/trials.rs`. Other tests check single verbs in depth.
 
+mod applications;
 mod balancer;
 mod cases;
 mod certificates;
@@ -112,6 +113,9 @@ fn viewers_look_only(stage: &Stage) {
         let told = for_operators.contains(&name);
         assert_eq!(trial.may == May::Operator, told, "docs/security.md: {name} for operators");
     }
+    let suppress = ["application", "suppressions", "shop", "--add", "a@example.org"];
+    let refusal = said(&stage.run(&[&["--viewer"], &suppress[..]].concat()));
+    assert!(refusal.contains("needs operator or admin credentials"), "{refusal}");
     let after = status();
     assert_eq!(after["nodes"], before["nodes"], "a viewer has changed something");
     assert_eq!(after["placement"], before["placement"]);

@@ -3,7 +3,7 @@
 
 use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
 
-use super::{balancer, certificates, rehearsal, stage::Stage};
+use super::{applications, balancer, certificates, rehearsal, stage::Stage};
 
 /// The role that a verb requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,6 +127,12 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("user rename", "spqr7 spqr8 --dry-run", Administrator, Shows("would be done")),
         trial("user remove", "spqr7", Administrator, NO_MAJORITY),
         trial("user restore", "spqr7", Administrator, Fails(1, "no earlier choices")),
+        trial("application add", "tickets --senders @cam.ac.uk", Administrator, NO_MAJORITY),
+        trial("application set", "shop --recipients-per-hour 5", Administrator, NO_MAJORITY),
+        trial("application rotate", "shop", Administrator, NO_MAJORITY),
+        trial("application remove", "shop", Administrator, NO_MAJORITY),
+        trial("application list", "", Viewer, Shows("shop@cam.ac.uk")),
+        trial("application suppressions", "shop", Viewer, Shows("address")),
         trial("dkim add", "example.org", Administrator, NO_MAJORITY),
         trial(
             "certificates set",
@@ -244,6 +250,7 @@ pub(crate) fn prepare(stage: &mut Stage) {
         (code == 0).then_some(())
     });
     stage.cluster.ctl_json(&balancer::SET);
+    stage.cluster.ctl_json(&applications::ADD);
     let token = stage.cluster.ctl_json(&["token", "create"])["id"].as_str().unwrap().to_owned();
     let password = stage.file("password", "secret\n");
     // No server listens at this address.
