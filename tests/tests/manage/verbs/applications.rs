@@ -23,7 +23,7 @@ pub(crate) fn add(stage: &mut Stage) {
     assert!(added["signing_secret"].as_str().unwrap().starts_with("whsec_"), "{added}");
     // This user has a mailbox, but no password.
     stage.failure(1, &add("spqr5"), "spqr5 is a user");
-    stage.failure(2, &add("Tickets"), "lower-case letters");
+    stage.failure(1, &add("Tickets"), "lower-case letters");
 }
 
 pub(crate) fn set(stage: &mut Stage) {
