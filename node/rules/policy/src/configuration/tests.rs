@@ -542,3 +542,22 @@ fn milters_join_the_session_unless_rules_make_exceptions() {
         assert_eq!(chain(rules, Stage::Mail), at_mail, "{rules}");
     }
 }
+
+#[test]
+fn domain_is_known_by_any_list_that_excludes_foreign_ones() {
+    let policy = r#"domains "local" "a.example"
+        domains "all" "*"
+        domains "foreign" "!*.example"
+        domains "joined" { list "local"; list "all"; }
+        domains "extended" { list "local"; item "b.example"; }
+        own_domains "!+foreign"
+        qualify_domain "a.test""#;
+    let knows = |policy: &str, domain| {
+        let files = BTreeMap::from([(POLICY.to_owned(), policy.as_bytes().to_vec())]);
+        Configuration::from_files(&files).unwrap().knows_domain(domain)
+    };
+    assert!(knows(policy, "c.example") && !knows(policy, "c.test"));
+    let policy = policy.replace("!+foreign", "+joined");
+    assert!(knows(&policy, "a.example") && knows(&policy, "b.example"));
+    assert!(!knows(&policy, "c.example"));
+}

@@ -167,7 +167,9 @@ impl Definitions {
 
     /// Whether a domain is hosted, or is in a list that does not match foreign domains too.
     pub(crate) fn knows_domain(&self, domain: &str) -> bool {
-        let mut lists = self.lists.iter().chain([&self.option_lists.own_domains]);
+        let lists = self.lists.iter().chain([&self.option_lists.own_domains]);
+        // The parts of a union are among these lists, and would otherwise be searched again.
+        let mut lists = lists.filter(|list| !list.is_union_of_named());
         // A list that also contains a reserved domain matches too much to say anything.
         let is_listed = lists.any(|list| {
             self.holds(list, Subject::Domain(domain))

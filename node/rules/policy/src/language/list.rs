@@ -127,6 +127,11 @@ impl List {
             && !self.all_items(named).into_iter().any(is_dependent)
     }
 
+    /// Whether the list only joins named lists, so that it contains exactly what any of them does.
+    pub(crate) fn is_union_of_named(&self) -> bool {
+        self.items.iter().all(|item| !item.negated && matches!(item.matcher, Matcher::Named(_)))
+    }
+
     /// Like [`Self::holds`], but passes on only the misses that could change the result. A subject
     /// that a later item contains is in the list, whether an earlier table has it or not.
     fn holds_with_sources(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
