@@ -101,24 +101,6 @@ impl Envelope {
             }
         }
     }
-
-    /// Returns the account ids of `recipients` and `replaced` for the log. The list is empty if any
-    /// of them is unknown.
-    #[must_use]
-    pub fn logged_accounts(&self) -> Vec<String> {
-        let all = self.recipients.iter().chain(&self.replaced);
-        all.map(|recipient| recipient.owner.logged()).collect::<Option<_>>().unwrap_or_default()
-    }
-
-    /// Returns for each recipient the address that the sender has used, or none if all are
-    /// unchanged.
-    #[must_use]
-    pub fn given_addresses(&self) -> Vec<&str> {
-        if self.recipients.iter().all(|recipient| recipient.given.is_empty()) {
-            return Vec::new();
-        }
-        self.recipients.iter().map(Recipient::as_given).collect()
-    }
 }
 
 /// The part of a message that its sender wants to get back if it fails (RFC 3461 §4.3).

@@ -15,7 +15,9 @@
 //! and finally [`required_version`]. The effect of each entry is defined in `index/apply.rs`.
 
 mod convert;
+pub(super) mod envelope;
 mod error;
+pub(super) mod fields;
 pub(super) mod reason;
 
 use bytes::Bytes;
@@ -27,7 +29,9 @@ use convert::{
     read_expand, read_final_address, read_outcome, read_quarantine, write_created, write_delivered,
     write_expand, write_final_address, write_quarantine,
 };
+use envelope::{EncodedEnvelope, prepend_of};
 pub(super) use error::FormatError;
+use fields::fields;
 use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, RequestKey, UnixMs};
 use ppsw_proto::queue::{self as pb, spool_entry::Kind};
 use prost::Message as _;
@@ -80,6 +84,12 @@ const IMPORTS_CHECKPOINT_VERSION: u32 = 2;
 /// Version of a checkpoint's state with idempotency keys, which is the highest.
 const CHECKPOINT_VERSION: u32 = 3;
 
+/// Tag of `accept` in a `SpoolEntry`.
+const ENTRY_ACCEPT: u32 = 3;
+
+/// Tag of `envelope` in an `Accept`.
+const ACCEPT_ENVELOPE: u32 = 2;
+
 /// A decoded entry. It contains only the length of a body: the bytes stay in the log.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
@@ -88,7 +98,12 @@ pub(super) enum Change {
     /// A part of the recipients of a `Carry` that is too long for one entry.
     RecordChunk { id: MessageId, number: u32, data: Bytes },
     /// Adds a message to the queue, unless it has a key that is known at that time.
-    Accept { id: MessageId, envelope: Envelope, body: NewBody, key: Option<(RequestKey, UnixMs)> },
+    Accept {
+        id: MessageId,
+        envelope: EncodedEnvelope,
+        body: NewBody,
+        key: Option<(RequestKey, UnixMs)>,
+    },
     /// Refuses all further messages with a key.
     CloseKeys,
     /// Discards the pending chunks of a message and, unless `upload_only`, the untried message.
@@ -194,6 +209,10 @@ impl From<FormatError> for EntryError {
 
 /// Decodes an entry.
 pub(super) fn decode(payload: &Bytes) -> Result<Change, EntryError> {
+    if let Some((accept, envelope)) = split_accept(payload) {
+        return Ok(read_accept(accept, EncodedEnvelope::read(envelope)?)?);
+    }
+
     let entry = pb::SpoolEntry::decode(payload.clone())
         .map_err(|error| EntryError::Bad(format!("the entry cannot be decoded: {error}")))?;
     if entry.version > VERSION {
@@ -216,6 +235,41 @@ pub(super) fn decode(payload: &Bytes) -> Result<Change, EntryError> {
     read_kind(kind).map_err(EntryError::from)
 }
 
+/// Decodes an `Accept` without its envelope, and returns the bytes of that beside it. Returns `None`
+/// for any other entry, and for one that is not in the form in which this program writes it.
+fn split_accept(payload: &Bytes) -> Option<(pb::Accept, Bytes)> {
+    let mut parts = fields(payload);
+    let (first, kind) = (parts.next()?.ok()?, parts.next()?.ok()?);
+    if kind.tag != ENTRY_ACCEPT || parts.next().is_some() {
+        return None;
+    }
+    let version = pb::SpoolEntry::decode(first.encoded).ok()?.version;
+    if !(FIRST_VERSION..=VERSION).contains(&version) {
+        return None;
+    }
+
+    let mut accept = pb::Accept::default();
+    let mut envelope = None;
+    for field in fields(kind.content().ok()?) {
+        let field = field.ok()?;
+        if field.tag != ACCEPT_ENVELOPE {
+            accept.merge(payload.slice_ref(field.encoded)).ok()?;
+        } else if envelope.replace(field.content().ok()?).is_some() {
+            return None;
+        }
+    }
+    Some((accept, payload.slice_ref(envelope?)))
+}
+
+fn read_accept(accept: pb::Accept, envelope: EncodedEnvelope) -> Result<Change, FormatError> {
+    let body = match accept.body.ok_or(FormatError::Invalid("Accept without a body"))? {
+        pb::accept::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
+        pb::accept::Body::Chunks(count) => NewBody::Chunks { count, bytes: accept.body_bytes },
+    };
+    let id = read_id(accept.message)?;
+    Ok(Change::Accept { id, envelope, body, key: accept.key.map(read_key) })
+}
+
 fn read_kind(kind: Kind) -> Result<Change, FormatError> {
     Ok(match kind {
         Kind::Chunk(e) if e.of_record => {
@@ -224,13 +278,9 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
         Kind::Chunk(e) => {
             Change::Chunk { id: read_id(e.message)?, number: e.number, bytes: e.data.len() as u64 }
         }
-        Kind::Accept(e) => {
-            let body = match e.body.ok_or(FormatError::Invalid("Accept without a body"))? {
-                pb::accept::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
-                pb::accept::Body::Chunks(count) => NewBody::Chunks { count, bytes: e.body_bytes },
-            };
-            let envelope = read_envelope(e.envelope)?;
-            Change::Accept { id: read_id(e.message)?, envelope, body, key: e.key.map(read_key) }
+        Kind::Accept(mut e) => {
+            let envelope = EncodedEnvelope::new(read_envelope(e.envelope.take())?);
+            read_accept(e, envelope)?
         }
         Kind::CloseKeys(_) => Change::CloseKeys,
         Kind::Abort(e) => Change::Abort { id: read_id(e.message)?, upload_only: e.upload_only },
@@ -342,12 +392,19 @@ pub(super) fn contents_of(
     payload: Bytes,
     id: MessageId,
 ) -> Result<(Bytes, Option<Bytes>), FormatError> {
+    let inline_body = |body| match body {
+        Some(pb::accept::Body::Inline(data)) => Some(data),
+        _ => None,
+    };
+    if let Some((accept, envelope)) = split_accept(&payload)
+        && matches_id(accept.message, id)
+    {
+        return Ok((prepend_of(&envelope)?, inline_body(accept.body)));
+    }
+
     let entry = pb::SpoolEntry::decode(payload)?;
     let (envelope, body) = match entry.kind {
-        Some(Kind::Accept(e)) if matches_id(e.message, id) => match e.body {
-            Some(pb::accept::Body::Inline(data)) => (e.envelope, Some(data)),
-            _ => (e.envelope, None),
-        },
+        Some(Kind::Accept(e)) if matches_id(e.message, id) => (e.envelope, inline_body(e.body)),
         Some(Kind::Carry(e)) if matches_id(e.message, id) => {
             let envelope = e.record.and_then(|record| record.envelope);
             match e.body {

@@ -47,6 +47,7 @@ mod writer;
 pub use carry::CarryError;
 pub use checkpoint::Checkpoints;
 pub use derive::Draft;
+pub use entry::envelope::{EnvelopeView, RecipientView};
 pub use entry::reason::{read_reason, take_obstacle, write_reason, write_reason_at};
 pub use entry::{DERIVE_VERSION, MEMBERS_VERSION, WAITS_VERSION, decode_envelope, encode_envelope};
 pub use import::Import;

@@ -1,20 +1,20 @@
 //! Interface for a record of what happens to messages. The queue itself forgets a message when it
 //! is finished.
 
-use ppsw_base::{Envelope, MessageId, PartitionId};
+use ppsw_base::{MessageId, PartitionId};
 
 use super::{
-    entry::Change,
+    entry::{Change, envelope::EnvelopeView},
     members::MemberChange,
     message::{AttemptOutcome, Expand},
 };
 
 /// A change of a message in the log of a partition.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub enum MessageChange<'a> {
     Accepted {
         id: MessageId,
-        envelope: &'a Envelope,
+        envelope: EnvelopeView<'a>,
     },
     /// The message was withdrawn, because its client got an error instead of `250`.
     Aborted {
@@ -55,9 +55,11 @@ impl<'a> MessageChange<'a> {
     /// coordination between nodes.
     pub(super) fn of(change: &'a Change) -> Option<Self> {
         Some(match change {
-            Change::Accept { id, envelope, .. } => Self::Accepted { id: *id, envelope },
+            Change::Accept { id, envelope, .. } => {
+                Self::Accepted { id: *id, envelope: envelope.view().ok()? }
+            }
             Change::Import { id, record, .. } => {
-                Self::Accepted { id: *id, envelope: &record.envelope }
+                Self::Accepted { id: *id, envelope: (&record.envelope).into() }
             }
             Change::Abort { id, upload_only: false } => Self::Aborted { id: *id },
             Change::Outcome(outcome) => Self::Tried(outcome),

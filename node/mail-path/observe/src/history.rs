@@ -8,11 +8,11 @@
 
 use std::sync::{Arc, Mutex};
 
-use ppsw_base::{Clock, Envelope, MessageId, MutexExt as _, PartitionId, UnixMs};
+use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, UnixMs};
 use ppsw_log_search::{History, Kind, Line};
 use ppsw_mail::{AddrSpec, message::date::Stamps};
 use ppsw_spool::queue::{
-    AddressOutcome, AddressStatus, AttemptOutcome, Expand, MessageChange, Observer,
+    AddressOutcome, AddressStatus, AttemptOutcome, EnvelopeView, Expand, MessageChange, Observer,
 };
 
 /// The initial size of the buffer for a change, which is enough for most.
@@ -60,20 +60,20 @@ impl HistoryWriter {
         lines: &mut Vec<u8>,
         position: LogPosition,
         id: MessageId,
-        envelope: &Envelope,
+        envelope: &EnvelopeView<'_>,
         about: Option<MessageId>,
     ) {
         let timestamp = self.timestamp(envelope.received);
         let mut line = Line::begin(lines, &timestamp, Kind::Arrival, &id.to_string(), position);
-        line.even_empty("sender", &envelope.sender)
-            .texts("recipients", envelope.recipients.iter().map(|to| &*to.address))
-            .texts("given", envelope.given_addresses().into_iter())
-            .texts("replaced", envelope.replaced.iter().map(|to| &*to.address))
+        line.even_empty("sender", envelope.sender)
+            .texts("recipients", envelope.recipients.iter().map(|to| to.address))
+            .texts("given", envelope.given_addresses())
+            .texts("replaced", envelope.replaced.iter().map(|to| to.address))
             .texts("accounts", envelope.logged_accounts().iter().map(String::as_str))
-            .text("client", &envelope.origin.client)
-            .text("client_name", &envelope.origin.client_name)
-            .text("authenticated", &envelope.origin.authenticated)
-            .text("message_id", &envelope.message_id_field)
+            .text("client", envelope.client)
+            .text("client_name", envelope.client_name)
+            .text("authenticated", envelope.authenticated)
+            .text("message_id", envelope.message_id_field)
             .text("about", &about.map(|id| id.to_string()).unwrap_or_default());
 
         let senders =
@@ -133,7 +133,7 @@ impl HistoryWriter {
                 lines,
                 position,
                 created.id,
-                &created.envelope,
+                &(&created.envelope).into(),
                 Some(outcome.message),
             );
         }
@@ -150,7 +150,7 @@ impl Observer for HistoryWriter {
         let mut lines = Vec::with_capacity(LINE_BYTES);
         match change {
             MessageChange::Accepted { id, envelope } => {
-                self.describe_arrival(&mut lines, position, id, envelope, None);
+                self.describe_arrival(&mut lines, position, id, &envelope, None);
             }
             MessageChange::Tried(outcome) => {
                 self.describe_attempt(&mut lines, position, &self.now(), outcome);

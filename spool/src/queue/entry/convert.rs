@@ -119,7 +119,9 @@ fn write_application(mail: ApplicationMail) -> pb::ApplicationMail {
     }
 }
 
-fn read_application(stored: pb::ApplicationMail) -> Result<Box<ApplicationMail>, FormatError> {
+pub(super) fn read_application(
+    stored: pb::ApplicationMail,
+) -> Result<Box<ApplicationMail>, FormatError> {
     if stored.email_id.is_none() {
         return Ok(Box::new(ApplicationMail::Event(stored.application)));
     }

@@ -19,12 +19,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use ppsw_base::{Envelope, Expansion, MessageId, Owner, RequestKey, UnixMs};
 
-use super::{Effects, Handover, Index, Key, PendingUpload, Refusal};
+use super::{Effects, Handover, Head, Index, Key, PendingUpload, Refusal, Slot};
 use crate::{
     group::Position,
     limits::CHUNKS_PER_MESSAGE_MAX,
     queue::{
-        entry::{AttemptFlags, Change, NewBody, Record, RecordChunks},
+        entry::{AttemptFlags, Change, NewBody, Record, RecordChunks, envelope::EncodedEnvelope},
         message::{
             AttemptOutcome, Body, Expand, FormerId, MessageState, QueuedMessage, RecipientEntry,
             RecipientState,
@@ -55,7 +55,7 @@ impl Index {
                 result.map(|()| Effects::default())
             }
             Change::Accept { id, envelope, body, key } => {
-                let result = self.apply_accept(at.index, id, envelope, body, key);
+                let result = self.apply_accept(at.index, id, &envelope, body, key);
                 self.touch(at.index, id);
                 result.map(|()| Effects { accepted: 1, ..Effects::default() })
             }
@@ -166,7 +166,7 @@ impl Index {
         &mut self,
         index: u64,
         id: MessageId,
-        envelope: Envelope,
+        envelope: &EncodedEnvelope,
         body: NewBody,
         key: Option<(RequestKey, UnixMs)>,
     ) -> Result<(), Refusal> {
@@ -177,7 +177,7 @@ impl Index {
             self.check_key(index, id, key, at)?;
         }
         self.check_new(index, id)?;
-        if envelope.recipients.is_empty() {
+        if envelope.recipient_count == 0 {
             return Err(format!("{id} has no recipient"));
         }
 
@@ -186,12 +186,11 @@ impl Index {
             self.keep_with_chunks(index, pin);
             self.keys.note(index, key, id, at);
         }
-        self.insert(
-            untried_message(id, envelope, body, bytes),
-            pin,
-            index,
-            AttemptFlags::default(),
-        );
+        // Entries with invalid ids were refused before.
+        if let Some(key) = Key::of(id) {
+            let head = Head::untried(envelope, &body, bytes, pin, index);
+            self.add(key, &head, Slot::untried(&head, envelope, &body));
+        }
         Ok(())
     }
 

@@ -17,13 +17,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use ppsw_base::{MessageId, UnixMs};
+use ppsw_base::{MessageId, Recipient, UnixMs};
 use ppsw_proto::queue as pb;
 use prost::{
     Message as _,
     encoding::{
-        DecodeContext, WireType, decode_key, decode_varint, encode_varint, encoded_len_varint,
-        skip_field,
+        WireType, decode_varint, encode_key, encode_varint, encoded_len_varint, key_len, message,
     },
 };
 
@@ -32,8 +31,8 @@ use crate::{
     limits::ENTRY_OVERHEAD_BYTES,
     queue::{
         entry::{
-            AttemptFlags, read_attempts, read_envelope, read_expansion, write_envelope,
-            write_expansion, write_progress, write_recipient,
+            AttemptFlags, envelope::EncodedEnvelope, fields::fields, read_attempts, read_envelope,
+            read_expansion, write_envelope, write_expansion, write_progress, write_recipient,
         },
         message::{AttemptOutcome, Body, MessageState, QueuedMessage, RecipientEntry, Turn},
     },
@@ -50,7 +49,8 @@ const BEGUN: u64 = 16;
 const EXPANDED: u64 = 32;
 const KNOWN_FLAGS: u64 = HELD | TRIED | WARNED | CHUNKED | BEGUN | EXPANDED;
 
-/// Tag of `recipients` in a `Kept`.
+/// Tags of the fields of a `Kept`.
+const KEPT_ENVELOPE: u32 = 1;
 const KEPT_RECIPIENTS: u32 = 2;
 
 /// An encoded message.
@@ -108,6 +108,49 @@ impl Head {
             size: message.size,
             pin,
             record,
+        }
+    }
+
+    /// Like [`Self::new`], for a message with recipients that has just been accepted.
+    pub(super) fn untried(
+        envelope: &EncodedEnvelope,
+        body: &Body,
+        body_bytes: u64,
+        pin: u64,
+        record: u64,
+    ) -> Self {
+        Self {
+            held: envelope.is_held,
+            tried: AttemptFlags::default(),
+            warned: false,
+            chunked: matches!(body, Body::Chunks { .. }),
+            expanded: false,
+            next_due: Some(envelope.received),
+            size: body_bytes.saturating_add(envelope.prepend_bytes as u64),
+            pin,
+            record,
+        }
+    }
+
+    /// Begins the bytes of a slot. The buffer has room for exactly `rest` further bytes, so that
+    /// boxing it copies nothing.
+    fn begin_slot(&self, rest: usize) -> Vec<u8> {
+        let fields = self.fields();
+        let head_len: usize = fields.iter().map(|field| encoded_len_varint(*field)).sum();
+        let mut bytes = Vec::with_capacity(head_len + rest);
+        for field in fields {
+            encode_varint(field, &mut bytes);
+        }
+        bytes
+    }
+
+    /// Returns the indexes of the chunks relative to the pin, which keeps their varints short.
+    fn stored_chunks(&self, body: &Body) -> Vec<u64> {
+        match body {
+            Body::Inline { .. } => Vec::new(),
+            Body::Chunks { indexes } => {
+                indexes.iter().map(|index| index.wrapping_sub(self.pin)).collect()
+            }
         }
     }
 
@@ -173,13 +216,7 @@ impl Progress {
 impl Slot {
     /// Encodes a message without its added header fields.
     pub(super) fn new(head: &Head, mut message: QueuedMessage) -> Self {
-        // Chunk indexes are stored relative to the pin, which keeps their varints short.
-        let chunks = match &message.body {
-            Body::Inline { .. } => Vec::new(),
-            Body::Chunks { indexes } => {
-                indexes.iter().map(|index| index.wrapping_sub(head.pin)).collect()
-            }
-        };
+        let chunks = head.stored_chunks(&message.body);
 
         // A recipient that is unchanged since the acceptance is stored only in the envelope.
         let accepted = &message.envelope.recipients;
@@ -200,15 +237,36 @@ impl Slot {
             expansions: message.expansions.iter().map(write_expansion).collect(),
         };
 
-        let fields = head.fields();
-        let head_len: usize = fields.iter().map(|field| encoded_len_varint(*field)).sum();
-        // Reserve the exact length, so that boxing does not copy the bytes.
-        let mut bytes = Vec::with_capacity(head_len + stored.encoded_len());
-        for field in fields {
-            encode_varint(field, &mut bytes);
-        }
+        let mut bytes = head.begin_slot(stored.encoded_len());
         // `encode` would compute the length again.
         stored.encode_raw(&mut bytes);
+        Self { bytes: bytes.into_boxed_slice() }
+    }
+
+    /// Like [`Self::new`], for a message that has just been accepted. Its envelope is only copied.
+    pub(super) fn untried(head: &Head, envelope: &EncodedEnvelope, body: &Body) -> Self {
+        let envelope_len: usize = envelope.without_prepend().map(<[u8]>::len).sum();
+        let attempt =
+            write_progress(&RecipientEntry::untried(Recipient::default(), envelope.received));
+        let rest = pb::Kept { chunks: head.stored_chunks(body), ..pb::Kept::default() };
+
+        let mut bytes = head.begin_slot(
+            key_len(KEPT_ENVELOPE)
+                + encoded_len_varint(envelope_len as u64)
+                + envelope_len
+                + envelope.recipient_count * message::encoded_len(KEPT_RECIPIENTS, &attempt)
+                + rest.encoded_len(),
+        );
+        encode_key(KEPT_ENVELOPE, WireType::LengthDelimited, &mut bytes);
+        encode_varint(envelope_len as u64, &mut bytes);
+        envelope.without_prepend().for_each(|field| bytes.extend_from_slice(field));
+        let first_attempt = bytes.len();
+        message::encode(KEPT_RECIPIENTS, &attempt, &mut bytes);
+        let first_attempt = first_attempt..bytes.len();
+        for _ in 1..envelope.recipient_count {
+            bytes.extend_from_within(first_attempt.clone());
+        }
+        rest.encode_raw(&mut bytes);
         Self { bytes: bytes.into_boxed_slice() }
     }
 
@@ -295,26 +353,14 @@ impl Slot {
             && outcome.results.iter().all(|result| result.recipient < count)
     }
 
-    /// Returns the encoded state of each recipient, in order.
-    ///
-    /// This walks the Protobuf fields by hand, so that the envelope is skipped without being
-    /// decoded. Each element of a repeated field appears as a key, a length and that many bytes.
+    /// Returns the encoded state of each recipient, in order, without decoding the envelope.
     fn encoded_attempts(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &*self.bytes;
         if Head::read(&mut rest).is_none() {
             rest = &[];
         }
-        std::iter::from_fn(move || {
-            while !rest.is_empty() {
-                let (tag, wire) = decode_key(&mut rest).ok()?;
-                if tag == KEPT_RECIPIENTS && wire == WireType::LengthDelimited {
-                    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-                    return rest.split_off(..length);
-                }
-                skip_field(wire, tag, &mut rest, DecodeContext::default()).ok()?;
-            }
-            None
-        })
+        let attempts = fields(rest).flatten().filter(|field| field.tag == KEPT_RECIPIENTS);
+        attempts.filter_map(|field| field.content().ok())
     }
 
     /// Decodes the whole message. This never returns `None`, because a slot holds valid bytes.
@@ -349,5 +395,33 @@ impl Slot {
             not_before: UnixMs(0),
         };
         Some((head, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::Envelope;
+
+    use super::*;
+    use crate::queue::{entry::envelope::tests::full_envelope, index::apply::untried_message};
+
+    #[test]
+    fn copied_envelope_gives_the_same_slot_as_a_decoded_one() {
+        let id = MessageId { second: 1, counter: 2, node: 3 };
+        let plain = Envelope { recipients: vec![Recipient::default()], ..Envelope::default() };
+        for envelope in [full_envelope(), plain] {
+            for (body, pin) in [
+                (Body::Inline { index: 107 }, 107),
+                (Body::Chunks { indexes: vec![100, 103] }, 100),
+            ] {
+                let encoded = EncodedEnvelope::new(envelope.clone());
+                let head = Head::untried(&encoded, &body, 5_000, pin, 107);
+                let copied = Slot::untried(&head, &encoded, &body);
+
+                let message = untried_message(id, envelope.clone(), body, 5_000);
+                assert_eq!(head, Head::new(&message, pin, 107, AttemptFlags::default()));
+                assert_eq!(copied, Slot::new(&head, message));
+            }
+        }
     }
 }

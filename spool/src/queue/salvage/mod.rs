@@ -22,7 +22,7 @@ use prost::Message as _;
 
 use self::merged::Merged;
 use super::{
-    entry::{self, Change, EntryError, NewBody, Part},
+    entry::{self, Change, EntryError, NewBody, Part, envelope::EncodedEnvelope},
     index::Index,
     message::{Body, QueuedMessage, RecipientEntry},
 };
@@ -391,7 +391,7 @@ fn apply_after_gap(
             // list copies that it created may be whole, so each is queued by a made-up `Accept`.
             // That has the outcome's position, which is where their content will be read from.
             for created in &outcome.creates {
-                let envelope = created.envelope.clone();
+                let envelope = EncodedEnvelope::new(created.envelope.clone());
                 let accept =
                     Change::Accept { id: created.id, envelope, body: created.into(), key: None };
                 apply_after_gap(index, entry_position, accept, losses);

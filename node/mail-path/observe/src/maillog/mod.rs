@@ -33,7 +33,7 @@ use ppsw_base::{Clock, Envelope, MessageId, UnixMs};
 use ppsw_interface::traffic::TrafficCounters;
 use ppsw_mail::message::date::{self, Stamps};
 use ppsw_policy::{ClientCertificate, Rewriting};
-use ppsw_spool::queue::Import;
+use ppsw_spool::queue::{EnvelopeView, Import};
 use tokio::sync::mpsc;
 
 use event::{AddressAttempt, Arrival, Delivery, Event, Operator, Record, Rejection};
@@ -470,14 +470,15 @@ impl LogThread {
 /// Copies an arrival for the writer thread.
 fn owned_arrival(arrival: &ArrivalEvent<'_>) -> Arrival {
     let envelope = arrival.envelope;
+    let view = EnvelopeView::from(envelope);
     Arrival {
         id: arrival.id.to_string(),
         sender: envelope.sender.clone(),
         recipients: envelope.recipients.iter().map(|r| r.address.clone()).collect(),
-        given: envelope.given_addresses().into_iter().map(str::to_owned).collect(),
+        given: view.given_addresses().map(str::to_owned).collect(),
         replaced: envelope.replaced.iter().map(|r| r.address.clone()).collect(),
         accounts: Accounts::new(
-            envelope.logged_accounts(),
+            view.logged_accounts(),
             &envelope.sender_owner,
             &envelope.user_owner,
         ),

@@ -161,7 +161,8 @@ async fn message_history_can_be_searched() {
         partial: false,
         obsolete: Vec::new(),
     };
-    let accepted = MessageChange::Accepted { id: id(1), envelope: &envelope() };
+    let envelope = envelope();
+    let accepted = MessageChange::Accepted { id: id(1), envelope: (&envelope).into() };
     for (index, change) in [(5, accepted), (6, MessageChange::Tried(&outcome))] {
         history_writer.record(history_writer.describe(2, index, change));
     }
