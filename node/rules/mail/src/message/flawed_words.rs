@@ -11,7 +11,7 @@ const DATA_BYTES_MAX: usize = 900;
 const CHARSET_BYTES_MAX: usize = 64;
 
 /// Returns a value whose words have no white space in their charset, do not end within an escape,
-/// and are not too long. This takes linear time only for a value
+/// are not too long, and do not pass on a shift. This takes linear time only for a value
 /// [without open words](super::without_open_words).
 pub(super) fn repaired(value: &[u8]) -> Vec<u8> {
     // The caller adds a line end.
@@ -48,6 +48,10 @@ impl Word {
             return None;
         };
         let (data, rest) = rest.split_at(memmem::find(rest, b"?=")?);
+        // This end belongs to a later word.
+        if memmem::find(data, b"=?").is_some() {
+            return None;
+        }
 
         let charset = charset.iter().copied().filter(u8::is_ascii_graphic).take(CHARSET_BYTES_MAX);
         let mut word = Self { charset: charset.collect(), encoding: *encoding, data: Vec::new() };
@@ -83,8 +87,13 @@ impl Word {
             }
             rest = &rest[piece.len()..];
             if rest.is_empty() {
-                return;
+                break;
             }
+        }
+        // Each word in ISO 2022 begins in ASCII, even if the one before it has not shifted back. The
+        // parser joins only words of the same charset.
+        if self.charset.get(..8).is_some_and(|start| start.eq_ignore_ascii_case(b"iso-2022")) {
+            out.extend_from_slice(b"=?us-ascii?Q??=");
         }
     }
 }
@@ -138,6 +147,7 @@ mod tests {
             "a? =?utf-8*de?Q?B=C3=A4r_?=\r\n =?utf-8?b?w6Q=?==?utf-8?B??= b",
             "x=? y ?z? ?= =?utf-8?q?open",
             "=?=?utf-8?q?=41?=",
+            "is x=? or?q? no =?utf-8?B?b2ZmZXI=?=",
         ] {
             assert_eq!(repaired(text.as_bytes()), text.as_bytes());
         }

@@ -192,16 +192,11 @@ pub fn mailboxes(value: &[u8]) -> Vec<Mailbox> {
 /// Decodes a text with encoded words (RFC 2047).
 #[must_use]
 pub fn decoded(text: &[u8]) -> String {
-    // Each word in ISO 2022 begins in ASCII, even if the one before it has not shifted back.
-    let has_shifts = memmem::find_iter(text, b"=?").any(|at| {
-        text.get(at + 2..at + 10).is_some_and(|charset| charset.eq_ignore_ascii_case(b"iso-2022"))
-    });
-    let text = if has_shifts { decoded_word_by_word(text) } else { decoded_together(text) };
-    text.trim().to_owned()
+    decoded_together(text).trim().to_owned()
 }
 
 /// Converts each encoded word by itself. That gives another text than [`decoded_together`] if a word
-/// ends within a character or a shift.
+/// ends within a character.
 pub(super) fn decoded_word_by_word(text: &[u8]) -> String {
     let starts = memmem::find_iter(text, b"=?");
     let cuts = starts.filter(|at| text[..*at].trim_ascii_end().ends_with(b"?="));
@@ -277,6 +272,8 @@ mod tests {
     fn shift_ends_with_its_word_but_a_character_need_not() {
         let open_shift = b"=?ISO-2022-JP?B?GyRCJDMkcw==?= =?ISO-2022-JP?Q?_offer?=";
         assert_eq!(decoded(open_shift), "こん offer");
+        let text_after = b"=?ISO-2022-JP?B?GyRCRnxLXBsoQg==?= really?= =?no offer";
+        assert_eq!(decoded(text_after), "日本 really?= =?no offer");
         assert_eq!(decoded(b"=?utf-8?Q?B=C3?= =?utf-8?Q?=A4r_2022-01?="), "Bär 2022-01");
     }
 
