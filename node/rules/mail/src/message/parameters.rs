@@ -23,6 +23,7 @@ enum Token<'a> {
 }
 
 /// A part of a continued value (RFC 2231 §3).
+#[derive(Clone)]
 struct Section {
     /// `None` for `name*=`, which is a whole value.
     number: Option<u32>,
@@ -55,8 +56,8 @@ pub(super) fn without_comments(value: &[u8]) -> Vec<u8> {
 /// 1. The plain parameters, such as `name=a`.
 /// 2. The parameters in the form of RFC 2231, with their sections joined. A name can be in both of
 ///    these lists, and programs then disagree about which value counts.
-/// 3. The other readings of malformed parameters (see [`python_reading`], [`up_to_closing_quote`] and
-///    [`decode_each_section`]).
+/// 3. The other readings of malformed parameters (see [`python_reading`], [`up_to_closing_quote`],
+///    [`decode_each_section`] and [`readings_of_repeated_sections`]).
 pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     let value = unfolded(value);
     let mut plain = Vec::new();
@@ -88,8 +89,10 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
         sections.sort_by_key(|section| section.number);
         for sections in values_among(&sections) {
             let value = join_sections(sections);
-            let variant = decode_each_section(sections);
-            variants.extend((variant != value).then(|| (name.clone(), variant)));
+            let mut others = readings_of_repeated_sections(sections);
+            others.push(decode_each_section(sections));
+            others.retain(|other| *other != value);
+            variants.extend(others.into_iter().map(|other| (name.clone(), other)));
             joined.push((name.clone(), value));
         }
     }
@@ -122,14 +125,18 @@ fn python_reading(name: &str, tokens: &[Token<'_>], standard: &[u8]) -> Option<V
     if let Some(inner) = standard.strip_prefix(b"<").and_then(|rest| rest.strip_suffix(b">")) {
         return Some(inner.to_vec());
     }
-    if tokens.iter().any(|token| matches!(token, Token::Quoted(_))) {
-        return None;
-    }
     let variant = if name == "boundary" {
+        if tokens.iter().any(|token| matches!(token, Token::Quoted(_))) {
+            return None;
+        }
         // A comment at the end counts as text. The empty token keeps it from being trimmed.
         unquoted_text(&[tokens, &[Token::Quoted(b"")]].concat()).trim_ascii_end().to_vec()
     } else {
-        standard.iter().copied().take_while(|byte| !b" \t()<>@,:\\/[]?=".contains(byte)).collect()
+        let first_word = trim_gaps(tokens).iter().map_while(|token| match token {
+            Token::Byte(byte) if !b"()<>@,:\\/[]?=".contains(byte) => Some(*byte),
+            _ => None,
+        });
+        first_word.collect()
     };
     if variant.is_empty() || variant == standard { None } else { Some(variant) }
 }
@@ -170,6 +177,20 @@ fn join_sections(sections: &[Section]) -> String {
 /// Returns a value for programs that apply a charset only to the section that names it.
 fn decode_each_section(sections: &[Section]) -> String {
     sections.chunks(1).map(join_sections).collect()
+}
+
+/// Returns further values if sections share a number. Programs keep the first of them, or the last,
+/// and Python's older parser joins them in the order of their texts.
+fn readings_of_repeated_sections(sections: &[Section]) -> Vec<String> {
+    let groups = || sections.chunk_by(|one, next| one.number == next.number);
+    if groups().count() == sections.len() {
+        return Vec::new();
+    }
+    let firsts = Vec::from_iter(groups().filter_map(<[_]>::first).cloned());
+    let lasts = Vec::from_iter(groups().filter_map(<[_]>::last).cloned());
+    let mut sorted = sections.to_vec();
+    sorted.sort_by(|one, other| (one.number, &one.text).cmp(&(other.number, &other.text)));
+    Vec::from([firsts, lasts, sorted].map(|sections| join_sections(&sections)))
 }
 
 /// Decodes a value if it has the form `charset'language'text`.
@@ -311,6 +332,23 @@ mod tests {
         ] {
             let found = read(format!("a; {text}").as_bytes())[..2].concat();
             assert_eq!(found, [("n".to_owned(), expected.to_owned())], "{text}");
+        }
+    }
+
+    #[test]
+    fn malformed_values_also_have_the_readings_of_other_programs() {
+        for (text, expected) in [
+            ("n*1*=a.exe\\\")n*0*=;b", "a.exe"),
+            ("n=a.exe\"b.pdf\"", "a.exe"),
+            ("n*0=a; n*1=.exe; n*1=.pdf", "a.exe"),
+            ("n*0=a; n*1=.pdf; n*1=.exe", "a.exe"),
+            ("n*1=x.exe; n*1=z; n*1=a; n*2=", "ax.exez"),
+        ] {
+            let [_, _, variants] = read(format!("a; {text}").as_bytes());
+            assert!(variants.iter().any(|(_, value)| value == expected), "{text}: {variants:?}");
+        }
+        for text in ["n=\"a.exe b.pdf\"", "n*0=a.exe; n*1=.pdf"] {
+            assert_eq!(read(format!("a; {text}").as_bytes())[2], [], "{text}");
         }
     }
 
