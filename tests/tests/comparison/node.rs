@@ -6,7 +6,7 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Output},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use ppsw_tests::{
@@ -26,6 +26,9 @@ pub(crate) const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHO
 
 /// A node looks for the ends of locks and suspensions each second.
 const WAKE_UP_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A node also looks for changed routes each second, and nothing shows when it has done so.
+const WAKE_UP_SILENCE: Duration = Duration::from_secs(3);
 
 const SETTINGS: &str = r#"
 name = "node.ppswitch.example"
@@ -150,11 +153,20 @@ impl Node {
         rules.len()
     }
 
-    /// Waits until no mail waits for a lock or a suspension. If some still does, the next look shows it.
+    /// Waits until no mail waits for a lock or a suspension, and a push has had time to wake mail.
+    /// If some still waits, the next look shows it.
     pub(crate) fn await_wake_ups(&self) {
+        let mut previous = Vec::new();
+        let mut changed_at = Instant::now();
         poll(WAKE_UP_PATIENCE, || {
+            let asked_at = Instant::now();
             let waiting = self.settle(Duration::ZERO);
-            (!waiting.iter().any(Waiting::is_paused)).then_some(())
+            if waiting != previous {
+                previous = waiting;
+                changed_at = Instant::now();
+            }
+            let is_silent = asked_at >= changed_at + WAKE_UP_SILENCE;
+            (is_silent && !previous.iter().any(Waiting::is_paused)).then_some(())
         });
     }
 

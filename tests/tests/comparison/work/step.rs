@@ -32,7 +32,7 @@ pub(crate) enum Step {
     /// From now on, a look records roughly when a recipient will be tried again, but does
     /// not repeat what an earlier look has recorded.
     ShowRetryTimes,
-    /// Gives the node time to notice that all locks and suspensions have ended.
+    /// Gives the node time to notice changed routes, and the ends of locks and suspensions.
     AwaitWakeUps,
     /// Waits for the queue to rest, and records what has happened. The text names this moment.
     Look(&'static str),
