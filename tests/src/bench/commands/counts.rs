@@ -31,9 +31,9 @@ const SESSIONS: usize = 50;
 const MESSAGES: usize = 1_200;
 
 const LEGEND: &str = "\
-Each message has one recipient, and 50 clients reuse their connections. Instructions do not include
-the kernel's. Allocations include reallocations. Bytes copied are those of memcpy and memmove,
-whether they are mail or not. Page faults come from a run without callgrind.";
+Each message has one recipient, and comes from one of 50 clients. Instructions do not include the
+kernel's. Allocations include reallocations. Bytes copied are those of memcpy and memmove, whether
+they are mail or not. Page faults come from a run without callgrind.";
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -42,6 +42,9 @@ pub struct Arguments {
     /// The size of each message
     #[arg(long, default_value_t = 4_096, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
     bytes: u32,
+    /// Opens a connection for each message
+    #[arg(long)]
+    reconnect: bool,
     /// Keeps the profiles in this folder, for callgrind_annotate
     #[arg(long, value_name = "DIR")]
     profiles: Option<PathBuf>,
@@ -70,7 +73,7 @@ fn count_all(ppswd: &Path, arguments: &Arguments) {
     cluster.kill_sink();
     let next_hop = cluster.file.sink.smtp;
     let (sink, _process) = CountingSink::start(next_hop, dir.path());
-    let counter = Counter { dir: dir.path(), profiles, sink, bytes: arguments.bytes as usize };
+    let counter = Counter { dir: dir.path(), profiles, sink, arguments };
     let (stages, faults) = counter.count_cluster(cluster, ppswd);
     let (bare, bare_faults) = counter.count_bare_nodes(next_hop);
 
@@ -121,7 +124,7 @@ struct Counter<'a> {
     dir: &'a Path,
     profiles: &'a Path,
     sink: CountingSink,
-    bytes: usize,
+    arguments: &'a Arguments,
 }
 
 impl Counter<'_> {
@@ -219,12 +222,13 @@ impl Counter<'_> {
     /// Sends messages, and waits until the next hop has them.
     fn relay(&self, addresses: &[SocketAddr], messages: usize) {
         let expected = self.sink.messages() + messages;
-        let content = Content { bytes: self.bytes, recipients: 1, domain: DOMAIN, file: None };
+        let bytes = self.arguments.bytes as usize;
+        let content = Content { bytes, recipients: 1, domain: DOMAIN, file: None };
         let load = Load {
             sender: Sender::Source,
             sessions: SESSIONS,
             messages,
-            many: true,
+            many: !self.arguments.reconnect,
             content,
             beside: None,
         };
