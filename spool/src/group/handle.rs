@@ -148,17 +148,26 @@ impl Group {
         max_delay: Duration,
         deadline: Duration,
     ) -> Result<Reply, ProposeError> {
-        if payload.len() > limits::PROPOSAL_BYTES_MAX {
+        self.submit(Proposal::new(&payload), max_delay, deadline).await
+    }
+
+    /// Like `propose_within`, for an entry that is in the form of the log already.
+    pub(crate) async fn submit(
+        &self,
+        proposal: Proposal,
+        max_delay: Duration,
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        if proposal.payload_len() > limits::PROPOSAL_BYTES_MAX {
             return Ok(Reply::Refused(format!(
                 "an entry of {} bytes; at most {} are taken",
-                payload.len(),
+                proposal.payload_len(),
                 limits::PROPOSAL_BYTES_MAX
             )));
         }
 
         let clock = &self.inner.deps.clock;
         let began = clock.instant();
-        let proposal = Proposal::new(&payload);
         match timeout(deadline, self.inner.batches.propose(proposal, max_delay)).await {
             Ok(Ok(reply)) => {
                 let took = clock.instant().saturating_duration_since(began);

@@ -52,7 +52,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::NodeId;
 
-pub(crate) use self::types::proposal_of;
+pub(crate) use self::types::{Proposal, proposal_of};
 pub use self::{
     damage::{Damage, Stage, Stake},
     groups::Groups,

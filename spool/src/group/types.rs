@@ -45,6 +45,20 @@ impl Proposal {
         Self(framed.freeze())
     }
 
+    /// Like [`Self::new`], without a copy of the encoded message.
+    pub(crate) fn of_message(message: &impl Message) -> Self {
+        let mut framed = Vec::with_capacity(message.encoded_len() + 1);
+        framed.push(NORMAL);
+        // `encode` would compute the length again.
+        message.encode_raw(&mut framed);
+        Self(framed.into())
+    }
+
+    /// Length of the proposed bytes.
+    pub(crate) fn payload_len(&self) -> usize {
+        self.0.len().saturating_sub(1)
+    }
+
     /// Length in the log.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()

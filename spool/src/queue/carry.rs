@@ -247,7 +247,8 @@ impl Replica {
             if matches!(message.body, Body::Inline { .. }) {
                 inline_body = piece;
             } else {
-                let reply = self.propose(entry::chunk(id, count, piece), deadline).await?;
+                let reply =
+                    self.propose(entry::chunk(id, count, piece).payload(), deadline).await?;
                 if let Reply::Refused(_) = reply {
                     return Ok(reply);
                 }

@@ -14,12 +14,14 @@
 //! The file has the format versions and decoded types first, then the decoders, then the encoders,
 //! and finally [`required_version`]. The effect of each entry is defined in `index/apply.rs`.
 
+mod accept;
 mod convert;
 pub(super) mod envelope;
 mod error;
 pub(super) mod fields;
 pub(super) mod reason;
 
+use accept::{read_accept, split_accept};
 use bytes::Bytes;
 pub(super) use convert::{
     read_attempts, read_envelope, read_expansion, read_id, read_record, write_attempt,
@@ -31,14 +33,13 @@ use convert::{
 };
 use envelope::{EncodedEnvelope, prepend_of};
 pub(super) use error::FormatError;
-use fields::fields;
 use ppsw_base::{Envelope, Expansion, MessageId, NodeId, Quarantine, RequestKey, UnixMs};
 use ppsw_proto::queue::{self as pb, spool_entry::Kind};
 use prost::Message as _;
 
 use super::{
     imports::Imports,
-    keys::{Keys, join_hash, split_hash},
+    keys::{Keys, split_hash},
     members::{MemberChange, Selected},
     message::{
         AttemptOutcome, Created, CreatedBody, Expand, FormerId, MessageState, QueuedMessage,
@@ -46,6 +47,7 @@ use super::{
     },
     waits::FinalAddress,
 };
+use crate::group::Proposal;
 
 /// Highest version of the entry format that this program reads and writes.
 pub(super) const VERSION: u32 = 7;
@@ -83,12 +85,6 @@ const IMPORTS_CHECKPOINT_VERSION: u32 = 2;
 
 /// Version of a checkpoint's state with idempotency keys, which is the highest.
 const CHECKPOINT_VERSION: u32 = 3;
-
-/// Tag of `accept` in a `SpoolEntry`.
-const ENTRY_ACCEPT: u32 = 3;
-
-/// Tag of `envelope` in an `Accept`.
-const ACCEPT_ENVELOPE: u32 = 2;
 
 /// A decoded entry. It contains only the length of a body: the bytes stay in the log.
 #[derive(Clone, Debug)]
@@ -235,41 +231,6 @@ pub(super) fn decode(payload: &Bytes) -> Result<Change, EntryError> {
     read_kind(kind).map_err(EntryError::from)
 }
 
-/// Decodes an `Accept` without its envelope, and returns the bytes of that beside it. Returns `None`
-/// for any other entry, and for one that is not in the form in which this program writes it.
-fn split_accept(payload: &Bytes) -> Option<(pb::Accept, Bytes)> {
-    let mut parts = fields(payload);
-    let (first, kind) = (parts.next()?.ok()?, parts.next()?.ok()?);
-    if kind.tag != ENTRY_ACCEPT || parts.next().is_some() {
-        return None;
-    }
-    let version = pb::SpoolEntry::decode(first.encoded).ok()?.version;
-    if !(FIRST_VERSION..=VERSION).contains(&version) {
-        return None;
-    }
-
-    let mut accept = pb::Accept::default();
-    let mut envelope = None;
-    for field in fields(kind.content().ok()?) {
-        let field = field.ok()?;
-        if field.tag != ACCEPT_ENVELOPE {
-            accept.merge(payload.slice_ref(field.encoded)).ok()?;
-        } else if envelope.replace(field.content().ok()?).is_some() {
-            return None;
-        }
-    }
-    Some((accept, payload.slice_ref(envelope?)))
-}
-
-fn read_accept(accept: pb::Accept, envelope: EncodedEnvelope) -> Result<Change, FormatError> {
-    let body = match accept.body.ok_or(FormatError::Invalid("Accept without a body"))? {
-        pb::accept::Body::Inline(data) => NewBody::Inline { bytes: data.len() as u64 },
-        pb::accept::Body::Chunks(count) => NewBody::Chunks { count, bytes: accept.body_bytes },
-    };
-    let id = read_id(accept.message)?;
-    Ok(Change::Accept { id, envelope, body, key: accept.key.map(read_key) })
-}
-
 fn read_kind(kind: Kind) -> Result<Change, FormatError> {
     Ok(match kind {
         Kind::Chunk(e) if e.of_record => {
@@ -311,11 +272,6 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
             Change::Begin { ids: ids.collect::<Result<_, _>>()? }
         }
     })
-}
-
-fn read_key(key: pb::RequestKey) -> (RequestKey, UnixMs) {
-    let hash = join_hash(key.hash_high, key.hash_low);
-    (RequestKey { hash, digest: key.digest }, UnixMs(key.at_seconds.saturating_mul(1000)))
 }
 
 fn read_members(members: pb::Members) -> Result<Change, FormatError> {
@@ -446,9 +402,9 @@ pub(super) enum Part {
     Whole,
 }
 
-pub(super) fn chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
+pub(super) fn chunk(id: MessageId, number: u32, data: Bytes) -> Proposal {
     let message = Some(write_id(id));
-    encode(Kind::Chunk(pb::Chunk { message, number, data, of_record: false }))
+    encode_with_body(Kind::Chunk(pb::Chunk { message, number, data, of_record: false }))
 }
 
 /// Encodes a chunk with a part of the recipients and expansions from [`carried_rest`].
@@ -457,7 +413,7 @@ pub(super) fn record_chunk(id: MessageId, number: u32, data: Bytes) -> Bytes {
     encode(Kind::Chunk(pb::Chunk { message, number, data, of_record: true }))
 }
 
-pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Bytes {
+pub(super) fn accept(id: MessageId, envelope: Envelope, body: BodyBytes) -> Proposal {
     accept_with_key(id, envelope, body, None)
 }
 
@@ -467,7 +423,7 @@ pub(super) fn accept_with_key(
     envelope: Envelope,
     body: BodyBytes,
     key: Option<(RequestKey, UnixMs)>,
-) -> Bytes {
+) -> Proposal {
     let key = key.map(|(RequestKey { hash, digest }, at)| {
         let (hash_high, hash_low) = split_hash(hash);
         pb::RequestKey { hash_high, hash_low, digest, at_seconds: at.0 / 1000 }
@@ -476,7 +432,7 @@ pub(super) fn accept_with_key(
         BodyBytes::Inline(data) => (data.len() as u64, pb::accept::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::accept::Body::Chunks(count)),
     };
-    encode(Kind::Accept(pb::Accept {
+    encode_with_body(Kind::Accept(pb::Accept {
         message: Some(write_id(id)),
         envelope: Some(write_envelope(envelope)),
         body: Some(body),
@@ -671,12 +627,12 @@ pub(super) fn import(
     at: UnixMs,
     record: pb::Record,
     body: BodyBytes,
-) -> Bytes {
+) -> Proposal {
     let (body_bytes, body) = match body {
         BodyBytes::Inline(data) => (data.len() as u64, pb::import::Body::Inline(data)),
         BodyBytes::Chunks { count, bytes } => (bytes, pb::import::Body::Chunks(count)),
     };
-    encode(Kind::Import(pb::Import {
+    encode_with_body(Kind::Import(pb::Import {
         message: Some(write_id(id)),
         record: Some(pb::Record { body_bytes, ..record }),
         body: Some(body),
@@ -758,6 +714,11 @@ fn is_held(created: &pb::Created) -> bool {
 
 fn encode(kind: Kind) -> Bytes {
     pb::SpoolEntry { version: required_version(&kind), kind: Some(kind) }.encode_to_vec().into()
+}
+
+/// Like [`encode`], straight into the buffer that the log and the network share.
+fn encode_with_body(kind: Kind) -> Proposal {
+    Proposal::of_message(&pb::SpoolEntry { version: required_version(&kind), kind: Some(kind) })
 }
 
 /// The lowest format version whose readers apply this entry correctly.

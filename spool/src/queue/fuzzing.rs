@@ -98,7 +98,7 @@ mod tests {
                 0 => BodyBytes::Inline(Bytes::from_static(b"body")),
                 count => BodyBytes::Chunks { count, bytes: u64::from(count) * 4 },
             };
-            accept(id(number), envelope, body)
+            accept(id(number), envelope, body).payload()
         });
         let outcomes = (0..4_u64, 0..4_u32, 0..3_u8, any::<bool>()).prop_map(
             |(number, recipient, verdict, finished)| {
@@ -138,7 +138,7 @@ mod tests {
         prop_oneof![
             4 => accepts,
             2 => (0..4_u64, 0..4_u32)
-                .prop_map(|(n, c)| chunk(id(n), c, Bytes::from_static(b"data"))),
+                .prop_map(|(n, c)| chunk(id(n), c, Bytes::from_static(b"data")).payload()),
             2 => outcomes,
             1 => (0..4_u64, any::<bool>()).prop_map(|(n, upload)| abort(id(n), upload)),
             1 => (0..4_u64).prop_map(|n| hold(id(n))),

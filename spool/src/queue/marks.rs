@@ -15,7 +15,10 @@ use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::{entry, replica::Replica};
-use crate::limits::{MARK_COMMIT_MAX, MARKS_GATHER, MARKS_MAX_DELAY, MARKS_PER_ENTRY_MAX};
+use crate::{
+    group::Proposal,
+    limits::{MARK_COMMIT_MAX, MARKS_GATHER, MARKS_MAX_DELAY, MARKS_PER_ENTRY_MAX},
+};
 
 /// Marks that wait to be written.
 #[derive(Debug, Default)]
@@ -104,7 +107,10 @@ async fn write_marks(replica: Arc<Replica>) {
         }
         let ids: Vec<MessageId> = marks.iter().map(|(id, _)| *id).collect();
         let entry = entry::begin(&ids);
-        let proposed = replica.raft.propose_within(entry, MARKS_MAX_DELAY, MARK_COMMIT_MAX).await;
+        let proposed = replica
+            .raft
+            .propose_within(Proposal::new(&entry), MARKS_MAX_DELAY, MARK_COMMIT_MAX)
+            .await;
         if let Err(error) = proposed {
             debug!(
                 partition = replica.machine.partition(),

@@ -35,7 +35,7 @@ use super::{
     replica::Replica,
 };
 use crate::{
-    group::{ChangeError, Leadership, Machine, Position, ProposeError, Reply},
+    group::{ChangeError, Leadership, Machine, Position, Proposal, ProposeError, Reply},
     log::LogError,
 };
 
@@ -101,10 +101,11 @@ pub struct MemoryGroup {
 impl Proposals for MemoryGroup {
     async fn propose_within(
         &self,
-        payload: Bytes,
+        proposal: Proposal,
         _: Duration,
         deadline: Duration,
     ) -> Result<Reply, ProposeError> {
+        let payload = proposal.payload();
         if let Ok(Change::Begin { .. }) = entry::decode(&payload) {
             take_permit(&self.marks, deadline).await?;
         } else if let Some(error) = self.errors.locked().pop_front() {
@@ -224,7 +225,7 @@ impl MemoryGroup {
 
     /// Commits a new message.
     pub fn accept(&self, id: MessageId, envelope: Envelope, body: Bytes) -> Reply {
-        self.append(entry::accept(id, envelope, BodyBytes::Inline(body)))
+        self.append(entry::accept(id, envelope, BodyBytes::Inline(body)).payload())
     }
 
     /// Commits an outcome as if another node had recorded it.

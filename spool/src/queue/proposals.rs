@@ -9,7 +9,7 @@ use ppsw_base::NodeId;
 use tokio::sync::watch;
 
 use crate::{
-    group::{ChangeError, Group, ProposeError, Reply},
+    group::{ChangeError, Group, Proposal, ProposeError, Reply},
     log::LogError,
 };
 
@@ -23,12 +23,12 @@ pub(super) trait Proposals: Send + Sync + 'static {
         payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Reply, ProposeError>> {
-        self.propose_within(payload, Duration::ZERO, deadline)
+        self.propose_within(Proposal::new(&payload), Duration::ZERO, deadline)
     }
     /// As `propose`, but the proposal may wait up to `max_delay` to be batched.
     async fn propose_within(
         &self,
-        payload: Bytes,
+        proposal: Proposal,
         max_delay: Duration,
         deadline: Duration,
     ) -> Result<Reply, ProposeError>;
@@ -58,11 +58,11 @@ pub(super) trait Proposals: Send + Sync + 'static {
 impl Proposals for Group {
     async fn propose_within(
         &self,
-        payload: Bytes,
+        proposal: Proposal,
         max_delay: Duration,
         deadline: Duration,
     ) -> Result<Reply, ProposeError> {
-        Self::propose_within(self, payload, max_delay, deadline).await
+        self.submit(proposal, max_delay, deadline).await
     }
 
     async fn forward(&self, payload: Bytes, deadline: Duration) -> Result<Reply, ProposeError> {

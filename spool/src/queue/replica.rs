@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     faults::{self, Fault},
-    group::{ChangeError, ProposeError, Reply},
+    group::{ChangeError, Proposal, ProposeError, Reply},
     limits::{ENTRY_BYTES_MAX, LIST_PAGE_MESSAGES, PENDING_ABORTS_MAX},
 };
 
@@ -394,7 +394,7 @@ impl Replica {
             let why = format!("an entry of {bytes} bytes; at most {ENTRY_BYTES_MAX} are possible");
             return Ok(Reply::Refused(why));
         }
-        self.raft.propose_within(payload, max_delay, deadline).await
+        self.raft.propose_within(Proposal::new(&payload), max_delay, deadline).await
     }
 
     /// Sets whether new messages are refused here.

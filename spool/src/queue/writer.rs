@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     faults::{self, Fault},
-    group::{ProposeError, Reply},
+    group::{Proposal, ProposeError, Reply},
     limits::{
         CHUNK_BESIDE_SHORT_BYTES, CHUNK_BYTES_MAX, CHUNK_COMMIT_MAX, CHUNKS_IN_FLIGHT_MAX,
         CHUNKS_PER_MESSAGE_MAX, ENTRY_BYTES_MAX, INLINE_BODY_BYTES_MAX, LONG_UPLOAD_BYTES,
@@ -235,7 +235,7 @@ impl MessageWriter {
     async fn finish(
         &mut self,
         deadline: Duration,
-        encode_entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
+        encode_entry: impl FnOnce(MessageId, BodyBytes) -> Proposal,
     ) -> Result<Reply, AcceptError> {
         self.check_usable()?;
         let finished =
@@ -246,7 +246,7 @@ impl MessageWriter {
     async fn propose_last(
         &mut self,
         deadline: Duration,
-        encode_entry: impl FnOnce(MessageId, BodyBytes) -> Bytes,
+        encode_entry: impl FnOnce(MessageId, BodyBytes) -> Proposal,
     ) -> Result<Reply, AcceptError> {
         let fits_inline = self.chunk_count == 0 && self.buffer.len() <= INLINE_BODY_BYTES_MAX;
         let body = if fits_inline {
@@ -258,9 +258,9 @@ impl MessageWriter {
             Box::pin(self.flush_all()).await?;
             BodyBytes::Chunks { count: self.chunk_count, bytes: self.chunked_bytes }
         };
-        let payload = encode_entry(self.id, body);
-        if payload.len() > ENTRY_BYTES_MAX {
-            let bytes = payload.len();
+        let entry = encode_entry(self.id, body);
+        let bytes = entry.payload_len();
+        if bytes > ENTRY_BYTES_MAX {
             return Err(self.fail(AcceptError::TooLarge { bytes, limit: ENTRY_BYTES_MAX }));
         }
 
@@ -272,10 +272,10 @@ impl MessageWriter {
         if faults::active(Fault::AckBeforeCommit) {
             // A deliberate bug, with which tests prove that they would notice lost mail.
             let raft = Arc::clone(&self.replica.raft);
-            tokio::spawn(async move { raft.propose(payload, deadline).await });
+            tokio::spawn(async move { raft.propose_within(entry, Duration::ZERO, deadline).await });
             return Ok(Reply::Done);
         }
-        let result = self.replica.raft.propose(payload, deadline).await;
+        let result = self.replica.raft.propose_within(entry, Duration::ZERO, deadline).await;
         result.map_err(|error| self.fail_proposal(&error))
     }
 
@@ -325,14 +325,14 @@ impl MessageWriter {
             self.long_upload.get_or_insert_with(|| self.replica.permits.long_upload());
         }
         // The entry is a copy, so the next chunk can use the same buffer.
-        let payload = entry::chunk(self.id, self.chunk_count, data);
+        let chunk = entry::chunk(self.id, self.chunk_count, data);
         self.chunk_count += 1;
         self.needs_abort = true;
 
         // Runs as a task, so that the chunk proceeds while the client is slow to send more.
         let replica = Arc::clone(&self.replica);
         self.in_flight.spawn(async move {
-            let result = replica.raft.propose(payload, CHUNK_COMMIT_MAX).await;
+            let result = replica.raft.propose_within(chunk, Duration::ZERO, CHUNK_COMMIT_MAX).await;
             // Releasing the permit may include a pause, which must not delay the result.
             tokio::spawn(async move { replica.permits.give_back(permit).await });
             result

@@ -51,7 +51,7 @@ impl Leader {
         commit: wire::LogId,
     ) {
         let entries = texts.iter().zip(previous.index + 1..).map(|(text, index)| {
-            let proposal = openraft::EntryPayload::Normal(types::Proposal::new(text.as_bytes()));
+            let proposal = openraft::EntryPayload::Normal(Proposal::new(text.as_bytes()));
             wire::Entry { log_id: Some(id(term, index)), payload: types::encode_payload(&proposal) }
         });
         self.send(wire::AppendRequest {

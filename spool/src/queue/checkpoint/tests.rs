@@ -67,7 +67,7 @@ impl World {
             ..Envelope::default()
         };
         let body = BodyBytes::Inline(Bytes::from_static(b"body"));
-        self.apply(&entry::accept(id(counter), envelope, body));
+        self.apply(&entry::accept(id(counter), envelope, body).payload());
     }
 
     fn round(&mut self) {

@@ -34,10 +34,24 @@ pub(in crate::queue) fn fields(
         if rest.is_empty() {
             return None;
         }
-        let field = first_field(rest);
+        let field = first_short_field(rest).map_or_else(|| first_field(rest), Ok);
         rest = field.as_ref().map_or(&[], |field| &rest[field.encoded.len()..]);
         Some(field)
     })
+}
+
+/// A fast path for most fields: those whose key and whose number or length have one byte each.
+#[inline]
+fn first_short_field(message: &[u8]) -> Option<Field<'_>> {
+    // No field has the tag 0, and a byte from 0x80 on is continued by the next one.
+    let &[key @ 0x08..0x80, value @ ..0x80, ref rest @ ..] = message else { return None };
+    let content = match key & 7 {
+        wire if wire == WireType::Varint as u8 => None,
+        wire if wire == WireType::LengthDelimited as u8 => Some(rest.get(..usize::from(value))?),
+        _ => return None,
+    };
+    let encoded = &message[..2 + content.map_or(0, <[u8]>::len)];
+    Some(Field { tag: u32::from(key >> 3), encoded, content })
 }
 
 fn first_field(message: &[u8]) -> Result<Field<'_>, FormatError> {
@@ -51,4 +65,25 @@ fn first_field(message: &[u8]) -> Result<Field<'_>, FormatError> {
         skip_field(wire, tag, &mut rest, DecodeContext::default())?;
     }
     Ok(Field { tag, encoded: &message[..message.len() - rest.len()], content })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fast_path_agrees_with_the_general_one() {
+        let mut short_count = 0;
+        for start in 0..=u16::MAX {
+            let message = [&start.to_be_bytes()[..], &[7; 100]].concat();
+            let Some(short) = first_short_field(&message) else { continue };
+            let general = first_field(&message).unwrap();
+            assert_eq!(
+                (short.tag, short.encoded, short.content),
+                (general.tag, general.encoded, general.content)
+            );
+            short_count += 1;
+        }
+        assert_eq!(short_count, 15 * (128 + 101));
+    }
 }

@@ -104,9 +104,9 @@ fn entries() -> Vec<Bytes> {
     let tried = AttemptFlags { recorded: true, begun: true };
     let chunks = BodyBytes::Chunks { count: 2, bytes: 20 };
     vec![
-        entry::chunk(id(9), 1, Bytes::from_static(b"ten bytes.")),
-        entry::accept(id(9), envelope.clone(), small()),
-        entry::accept(id(9), envelope.clone(), chunks.clone()),
+        entry::chunk(id(9), 1, Bytes::from_static(b"ten bytes.")).payload(),
+        entry::accept(id(9), envelope.clone(), small()).payload(),
+        entry::accept(id(9), envelope.clone(), chunks.clone()).payload(),
         entry::abort(id(9), true),
         entry::outcome(&full),
         entry::expand(&Expand {
@@ -178,8 +178,8 @@ fn entries_of_version_2() -> Vec<Bytes> {
         entry::expand(&expand),
         entry::expand(&last),
         entry::carry(&expanded, AttemptFlags::default(), 77, small.clone()),
-        import(small),
-        import(chunks),
+        import(small).payload(),
+        import(chunks).payload(),
     ]
 }
 
@@ -195,10 +195,10 @@ fn entries_of_version_3() -> Vec<Bytes> {
     let former = FormerId { cluster: "c0ffee".to_owned(), id: id(8) };
     let small = || BodyBytes::Inline(Bytes::from_static(b"small"));
     vec![
-        entry::accept(id(9), envelope, small()),
+        entry::accept(id(9), envelope, small()).payload(),
         entry::carry(&message, AttemptFlags::default(), 77, small()),
-        entry::import(id(9), &former, UnixMs(1_700_000_060_000), record, small()),
-        entry::accept(id(9), later, small()),
+        entry::import(id(9), &former, UnixMs(1_700_000_060_000), record, small()).payload(),
+        entry::accept(id(9), later, small()).payload(),
         entry::judge(id(9), &quarantine),
     ]
 }
@@ -209,7 +209,7 @@ fn entries_of_version_4() -> Vec<Bytes> {
     let message = QueuedMessage { envelope: envelope.clone(), ..message() };
     let small = || BodyBytes::Inline(Bytes::from_static(b"small"));
     vec![
-        entry::accept(id(9), envelope, small()),
+        entry::accept(id(9), envelope, small()).payload(),
         entry::carry(&message, AttemptFlags::default(), 77, small()),
     ]
 }
@@ -277,7 +277,10 @@ fn entries_of_version_7() -> Vec<Bytes> {
     let key = (ppsw_base::RequestKey { hash: 1 << 64 | 2, digest: 3 }, UnixMs(1_700_000_000_000));
     let body = BodyBytes::Inline(Bytes::from_static(b"small"));
     let sent = with(ppsw_base::ApplicationMail::Sent(sent));
-    entries.extend([entry::accept_with_key(id(9), sent, body, Some(key)), entry::close_keys()]);
+    entries.extend([
+        entry::accept_with_key(id(9), sent, body, Some(key)).payload(),
+        entry::close_keys(),
+    ]);
 
     let envelope = with(ppsw_base::ApplicationMail::Event("shop".to_owned()));
     let mut event = Created::new(id(10), envelope, Bytes::from_static(b"{}"));

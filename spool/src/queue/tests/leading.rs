@@ -22,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn accept(world: &World, n: u64, received: u64) -> MessageId {
     let body = BodyBytes::Inline(bytes::Bytes::from_static(b"hello"));
     let envelope = Envelope { received: UnixMs(received), ..envelope(1) };
-    assert_eq!(world.fake.append(entry::accept(id(n), envelope, body)), Reply::Done);
+    assert_eq!(world.fake.append(entry::accept(id(n), envelope, body).payload()), Reply::Done);
     id(n)
 }
 
@@ -100,7 +100,7 @@ async fn outcome_of_the_former_leader_ends_the_wait() {
 async fn partial_outcome_keeps_mark_and_wait() {
     let world = world();
     let (message, body) = (id(1), BodyBytes::Inline(bytes::Bytes::from_static(b"hello")));
-    world.fake.append(entry::accept(message, envelope(2), body));
+    world.fake.append(entry::accept(message, envelope(2), body).payload());
     begin(&world, &[message]);
     let early = |recipient| AttemptOutcome {
         partial: true,

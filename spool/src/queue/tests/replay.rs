@@ -149,14 +149,16 @@ impl Full {
         let due = UnixMs(self.log.len() as u64);
         let payload = match step {
             Step::Blank => None,
-            Step::Chunk(n, number) => Some(entry::chunk(id(n), number, Bytes::from_static(CHUNK))),
+            Step::Chunk(n, number) => {
+                Some(entry::chunk(id(n), number, Bytes::from_static(CHUNK)).payload())
+            }
             Step::AcceptInline(n) => {
                 let body = BodyBytes::Inline(Bytes::from_static(b"small"));
-                Some(entry::accept(id(n), envelope(2), body))
+                Some(entry::accept(id(n), envelope(2), body).payload())
             }
             Step::AcceptChunks(n, count) => {
                 let body = BodyBytes::Chunks { count, bytes: u64::from(count) * 10 };
-                Some(entry::accept(id(n), envelope(2), body))
+                Some(entry::accept(id(n), envelope(2), body).payload())
             }
             Step::Abort(n, only) => Some(entry::abort(id(n), only)),
             Step::Keyed { id: n, key, chunks, day } => {
@@ -166,19 +168,22 @@ impl Full {
                 };
                 let key = ppsw_base::RequestKey { hash: key, digest: n };
                 let at = due.plus(crate::limits::KEY_LIFETIME * day);
-                Some(entry::accept_with_key(id(n), envelope(2), body, Some((key, at))))
+                Some(entry::accept_with_key(id(n), envelope(2), body, Some((key, at))).payload())
             }
             Step::CloseKeys => Some(entry::close_keys()),
             Step::Import(n, former) => {
                 let former = FormerId { cluster: "c0ffee".to_owned(), id: id(former) };
                 let body = BodyBytes::Inline(Bytes::from_static(b"small"));
-                Some(entry::import(
-                    id(n),
-                    &former,
-                    due,
-                    entry::record(&tried(), Default::default(), 0),
-                    body,
-                ))
+                Some(
+                    entry::import(
+                        id(n),
+                        &former,
+                        due,
+                        entry::record(&tried(), Default::default(), 0),
+                        body,
+                    )
+                    .payload(),
+                )
             }
             Step::Outcome { id: n, recipient, verdict: verdict_number, finish, creates } => {
                 let verdict = match verdict_number {
@@ -261,7 +266,7 @@ impl Full {
             Body::Chunks { indexes } => {
                 let count = indexes.len() as u32;
                 for number in 0..count {
-                    self.push(Some(entry::chunk(id, number, Bytes::from_static(CHUNK))));
+                    self.push(Some(entry::chunk(id, number, Bytes::from_static(CHUNK)).payload()));
                 }
                 BodyBytes::Chunks { count, bytes: u64::from(count) * 10 }
             }

@@ -18,7 +18,7 @@ fn refused(reply: &Reply) -> bool {
 fn accept(world: &World, n: u64, recipients: usize) -> MessageId {
     let body = BodyBytes::Inline(Bytes::from_static(b"hello"));
     let entry = entry::accept(id(n), envelope(recipients), body);
-    assert_eq!(world.fake.append(entry), Reply::Done);
+    assert_eq!(world.fake.append(entry.payload()), Reply::Done);
     id(n)
 }
 
@@ -111,9 +111,9 @@ async fn abort_of_a_tried_message_is_refused() {
     assert_eq!(world.fake.append(entry::abort(fresh, false)), Reply::Done);
     assert!(world.get(fresh).is_none() && world.get(tried).is_some());
     let late = BodyBytes::Inline(Bytes::new());
-    assert!(refused(&world.fake.append(entry::accept(fresh, envelope(1), late.clone()))));
-    assert!(refused(&world.fake.append(entry::accept(tried, envelope(1), late))));
-    assert!(refused(&world.fake.append(entry::chunk(fresh, 0, Bytes::new()))));
+    assert!(refused(&world.fake.append(entry::accept(fresh, envelope(1), late.clone()).payload())));
+    assert!(refused(&world.fake.append(entry::accept(tried, envelope(1), late).payload())));
+    assert!(refused(&world.fake.append(entry::chunk(fresh, 0, Bytes::new()).payload())));
 }
 
 #[tokio::test]
@@ -122,17 +122,17 @@ async fn acceptance_needs_all_chunks() {
     let chunk = |n, number| entry::chunk(id(n), number, Bytes::from_static(b"12345"));
     let accept =
         |n, count, bytes| entry::accept(id(n), envelope(1), BodyBytes::Chunks { count, bytes });
-    world.fake.append(chunk(1, 1));
-    assert!(refused(&world.fake.append(accept(1, 2, 10))), "chunk 0 is missing");
+    world.fake.append(chunk(1, 1).payload());
+    assert!(refused(&world.fake.append(accept(1, 2, 10).payload())), "chunk 0 is missing");
     assert_eq!(world.summary().uploads, 0, "and nobody waits for it");
-    world.fake.append(chunk(2, 0));
-    assert!(refused(&world.fake.append(accept(2, 1, 6))), "a byte is missing");
-    world.fake.append(chunk(3, 1));
-    world.fake.append(chunk(3, 0));
-    assert_eq!(world.fake.append(accept(3, 2, 10)), Reply::Done);
+    world.fake.append(chunk(2, 0).payload());
+    assert!(refused(&world.fake.append(accept(2, 1, 6).payload())), "a byte is missing");
+    world.fake.append(chunk(3, 1).payload());
+    world.fake.append(chunk(3, 0).payload());
+    assert_eq!(world.fake.append(accept(3, 2, 10).payload()), Reply::Done);
     assert_eq!(world.get(id(3)).unwrap().body, Body::Chunks { indexes: vec![5, 4] });
     let nobody = entry::accept(id(4), envelope(0), BodyBytes::Inline(Bytes::new()));
-    assert!(refused(&world.fake.append(nobody)));
+    assert!(refused(&world.fake.append(nobody.payload())));
 }
 
 #[tokio::test]
