@@ -24,6 +24,7 @@ mod golden;
 mod language;
 pub mod limits;
 pub mod lists;
+mod memo;
 pub mod offline;
 pub mod passwords;
 pub mod public;

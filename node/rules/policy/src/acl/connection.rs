@@ -59,7 +59,7 @@ pub enum DkimSwitch {
 }
 
 /// Facts and variables of one connection. Rules may set variables.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Connection {
     pub client: SocketAddr,
     pub server: SocketAddr,

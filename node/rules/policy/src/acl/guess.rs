@@ -77,6 +77,13 @@ impl Unknowns {
 #[derive(Debug, Default)]
 pub struct Guesses(Mutex<Search>);
 
+/// A search changes while it runs, so it equals no other.
+impl PartialEq for Guesses {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
 #[derive(Debug, Default)]
 struct Search {
     /// The facts that may be guessed. All others keep their defaults.

@@ -26,7 +26,7 @@ impl Tolerance {
 }
 
 /// The allowances that rules have withdrawn from a connection.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Strictness([bool; Tolerance::WORDS.len()]);
 
 impl Strictness {

@@ -55,6 +55,24 @@ struct ClientState {
     pending_resets: Vec<Reset>,
 }
 
+impl ClientState {
+    /// Returns the reputation of a client, and the record that it comes from, unless it is unknown.
+    fn reputation(
+        &self,
+        client: IpAddr,
+        domain: &str,
+        now: UnixMs,
+    ) -> Option<(Reputation, ReputationKey, &History)> {
+        let subjects =
+            [ReputationKey::domain(client, domain), Some(ReputationKey::network(client))];
+        subjects.into_iter().flatten().find_map(|subject| {
+            let history = self.reputations.records.get(&subject)?;
+            let reputation = Reputation::of(history, now);
+            (reputation != Reputation::Unknown).then_some((reputation, subject, history))
+        })
+    }
+}
+
 /// The changes to broadcast to the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateUpdate {
@@ -118,20 +136,26 @@ impl Clients {
     /// the client's network has not sent enough for the domain, all of its mail counts.
     pub fn reputation(&self, client: IpAddr, domain: &str, now: UnixMs) -> (Reputation, String) {
         self.with_state(|state| {
-            let subjects =
-                [ReputationKey::domain(client, domain), Some(ReputationKey::network(client))];
-            for subject in subjects.into_iter().flatten() {
-                let Some(history) = state.reputations.records.get(&subject) else { continue };
-                let reputation = Reputation::of(history, now);
-                if reputation != Reputation::Unknown {
-                    return (reputation, explain_reputation(&subject, history, reputation, now));
-                }
+            if let Some((reputation, subject, history)) = state.reputation(client, domain, now) {
+                return (reputation, explain_reputation(&subject, history, reputation, now));
             }
             let network = reputation::network_of(client);
             (
                 Reputation::Unknown,
                 format!("{network} has sent too little mail to have a reputation"),
             )
+        })
+    }
+
+    /// Like [`Self::reputation`], without the reason.
+    pub(crate) fn unexplained_reputation(
+        &self,
+        client: IpAddr,
+        domain: &str,
+        now: UnixMs,
+    ) -> Reputation {
+        self.with_state(|state| {
+            state.reputation(client, domain, now).map_or(Reputation::Unknown, |(known, ..)| known)
         })
     }
 

@@ -19,6 +19,7 @@ mod guard;
 pub(crate) mod outgoing;
 mod published;
 mod recipient;
+mod relay_hosts;
 mod senders;
 mod service;
 pub(crate) mod signing;
@@ -59,6 +60,7 @@ use crate::{
         dead_keys::TableUses,
         definitions::Definitions,
         diagnostic::{PlainError, PolicyError, Problem},
+        domain_answers::DomainAnswers,
         guard::GuardState,
         list::Subject,
         listing::{Listing, has_route},
@@ -74,6 +76,7 @@ use crate::{
 };
 use callouts::Callouts;
 use compile::Compiled;
+use relay_hosts::RelayHosts;
 use simulated::Permissive;
 use verifier::RouteVerifier;
 
@@ -102,6 +105,7 @@ pub struct Configuration {
     warnings: Arc<[TableError]>,
     notes: Arc<[TableError]>,
     table_uses: Arc<TableUses>,
+    relay_hosts: RelayHosts,
 }
 
 /// The facts that the rules of an ACL need from a session.
@@ -226,6 +230,7 @@ impl Configuration {
             options: options.into(),
             option_lists: option_lists.into(),
             lists: lists.into(),
+            domain_answers: DomainAnswers::default(),
             relay_lists: check::relay_lists::relay_lists(&acls),
             guard: GuardState::default(),
             return_paths,
@@ -252,6 +257,7 @@ impl Configuration {
             warnings: warnings.into(),
             notes: notes.into(),
             table_uses: table_uses.into(),
+            relay_hosts: RelayHosts::default(),
         };
         let missing = configuration.missing_acls();
         if missing.is_empty() { Ok(Arc::new(configuration)) } else { Err(missing) }

@@ -16,6 +16,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     Configuration, EvaluationContext,
+    relay_hosts::Question,
     simulated::{NAME, Permissive},
     verifier::RouteVerifier,
 };
@@ -129,6 +130,13 @@ impl Configuration {
         sender: &str,
         eval_context: &EvaluationContext,
     ) -> bool {
+        let question = || Question::new(self, connection, sender, eval_context);
+        if self.relay_hosts.may_contain(connection, sender)
+            && self.relay_hosts.contains(&question())
+        {
+            return true;
+        }
+
         let client = connection.client.ip().to_canonical();
         if !self.relays_for(connection, sender, eval_context).await {
             return false;
@@ -137,6 +145,7 @@ impl Configuration {
             || self.is_reserve_host(client)
             || self.refuses_strangers(connection, sender, FOREIGN_ADDRESS, eval_context).await
         {
+            self.relay_hosts.insert(question());
             return true;
         }
         // Everybody may relay with this sender, but perhaps only this client may with others.

@@ -31,7 +31,8 @@ impl Conventions for PolicyConventions {
     fn is_local(&self, domain: &str, tables: &Tables) -> bool {
         let lists = &*self.lists;
         let personalities = &*self.personalities;
-        let world = World { lists, tables, personalities, facts: &NoFacts(&self.no_tables) };
+        let facts = &NoFacts(&self.no_tables);
+        let world = World { lists, tables, personalities, facts, domain_answers: None };
         canonical(domain) == self.options.qualify_domain
             || domain_literal(domain).is_some_and(|address| personalities.is_own(address))
             || self.option_lists.local_domains.holds(Subject::Domain(domain), &world)

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::{
+    domain_answers::DomainAnswers,
     endpoints::Endpoints,
     extensions::Extensions,
     guard::GuardState,
@@ -31,6 +32,7 @@ pub(crate) struct Definitions {
     pub(crate) options: Arc<Options>,
     pub(crate) option_lists: Arc<OptionLists>,
     pub(crate) lists: Arc<[List]>,
+    pub(crate) domain_answers: DomainAnswers,
     pub(crate) relay_lists: Arc<[RelayList]>,
     pub(crate) guard: GuardState,
     /// Set before the configuration is used for mail.
@@ -60,6 +62,7 @@ impl Definitions {
             options: Arc::clone(&self.options),
             option_lists: Arc::clone(&self.option_lists),
             lists: Arc::clone(&self.lists),
+            domain_answers: DomainAnswers::default(),
             relay_lists: Arc::clone(&self.relay_lists),
             guard: self.guard.without_violations(),
             return_paths: self.return_paths.clone(),
@@ -167,15 +170,20 @@ impl Definitions {
 
     /// Whether a domain is hosted, or is in a list that does not match foreign domains too.
     pub(crate) fn knows_domain(&self, domain: &str) -> bool {
-        let lists = self.lists.iter().chain([&self.option_lists.own_domains]);
-        // The parts of a union are among these lists, and would otherwise be searched again.
-        let mut lists = lists.filter(|list| !list.is_union_of_named());
-        // A list that also contains a reserved domain matches too much to say anything.
-        let is_listed = lists.any(|list| {
-            self.holds(list, Subject::Domain(domain))
-                && !self.holds(list, Subject::Domain("foreign.invalid"))
-        });
-        is_listed || self.is_hosted(domain)
+        let facts = NoFacts(&self.tables);
+        let world = self.world(&facts);
+        let is_listed = |list: &List, contains: &dyn Fn(Subject<'_>) -> bool| {
+            // The parts of a union are asked anyway. A list that also contains a reserved domain
+            // matches too much to say anything.
+            !list.is_union_of_named()
+                && contains(Subject::Domain(domain))
+                && !contains(Subject::Domain("foreign.invalid"))
+        };
+        let own = &self.option_lists.own_domains;
+        let mut named = self.lists.iter().enumerate();
+        named.any(|(index, list)| is_listed(list, &|subject| world.is_in_named(index, subject)))
+            || is_listed(own, &|subject| own.holds(subject, &world))
+            || self.is_hosted(domain)
     }
 
     /// Returns the address for which a tagged return path stands.
@@ -195,6 +203,7 @@ impl Definitions {
             tables: &self.tables,
             personalities: &self.personalities,
             facts,
+            domain_answers: Some(&self.domain_answers),
         }
     }
 

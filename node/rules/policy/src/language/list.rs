@@ -15,6 +15,7 @@ use ppsw_base::Glob;
 use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted};
 
 use super::{
+    domain_answers::DomainAnswers,
     personality::Personalities,
     template::{Facts, Placeholder, Template, lookup_reporter},
 };
@@ -100,6 +101,22 @@ pub(crate) struct World<'a> {
     pub(crate) tables: &'a Tables,
     pub(crate) personalities: &'a Personalities,
     pub(crate) facts: &'a dyn Facts,
+    /// The earlier answers of these lists with these tables.
+    pub(crate) domain_answers: Option<&'a DomainAnswers>,
+}
+
+impl World<'_> {
+    /// Whether the named list with this index contains the subject.
+    pub(super) fn is_in_named(&self, index: usize, subject: Subject<'_>) -> bool {
+        match (subject, self.domain_answers) {
+            (Subject::Domain(domain), Some(answers)) => answers.contains(index, domain, self),
+            _ => self.search_named(index, subject),
+        }
+    }
+
+    pub(super) fn search_named(&self, index: usize, subject: Subject<'_>) -> bool {
+        self.lists.get(index).is_some_and(|list| list.holds(subject, self))
+    }
 }
 
 impl List {
@@ -349,9 +366,7 @@ impl Matcher {
                 _ => false,
             },
             // The recursion ends: lists that contain themselves do not compile.
-            Self::Named(index) => {
-                world.lists.get(*index).is_some_and(|list| list.holds(subject, world))
-            }
+            Self::Named(index) => world.is_in_named(*index, subject),
             Self::Table { name, partial } => in_table(name, *partial, subject, world.tables),
             Self::Search(search) => search_matches(search, subject, world),
             Self::Expression(expression) => expression_matches(expression, subject),
@@ -551,6 +566,7 @@ mod tests {
             tables: &tables,
             personalities: &Personalities::default(),
             facts: &NoFacts(&tables),
+            domain_answers: None,
         };
         list.holds(Subject::Domain(domain), &world)
     }

@@ -7,6 +7,7 @@ mod dead_items;
 pub(crate) mod dead_keys;
 pub(crate) mod definitions;
 pub(crate) mod diagnostic;
+pub(crate) mod domain_answers;
 pub(crate) mod endpoints;
 pub(crate) mod escapes;
 pub(crate) mod example;

@@ -180,6 +180,11 @@ impl Tables {
         self.sources.get().is_some()
     }
 
+    /// Whether a lookup in this table can record a miss.
+    pub(crate) fn has_source(&self, table: &str) -> bool {
+        self.source(table).is_some()
+    }
+
     /// Whether any table is awaited.
     pub(crate) fn awaits_any(&self) -> bool {
         self.sources.get().is_some_and(|sources| sources.awaits_any)

@@ -15,7 +15,7 @@ use crate::{
 const EDITS_MAX: usize = 1_000;
 
 /// The actions that wait for the recipients or the content of a message.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Pending {
     /// The actions from before `MAIL`, which concern every message of the connection.
     for_connection: Option<Box<Actions>>,
@@ -26,7 +26,7 @@ pub struct Pending {
 }
 
 /// The postponed actions of one connection or one message.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Actions {
     pub(crate) edits: Vec<Edit>,
     /// See [`Decision::made_recipients`].

@@ -71,6 +71,7 @@ impl Configuration {
             warnings: Arc::clone(&self.warnings),
             notes: Arc::clone(&self.notes),
             table_uses: Arc::clone(&self.table_uses),
+            relay_hosts: <_>::default(),
         }
     }
 }
