@@ -8,6 +8,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use compact_str::ToCompactString as _;
 use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, UnixMs};
 use ppsw_log_search::{History, Kind, Line};
 use ppsw_mail::{AddrSpec, message::date::Stamps};
@@ -51,7 +52,7 @@ impl HistoryWriter {
         kind: Kind,
         id: MessageId,
     ) -> Line<'a> {
-        Line::begin(lines, &self.now(), kind, &id.to_string(), position)
+        Line::begin(lines, &self.now(), kind, &id.to_compact_string(), position)
     }
 
     /// Describes a new message. `about` is the message from which it was made, if any.
@@ -64,7 +65,8 @@ impl HistoryWriter {
         about: Option<MessageId>,
     ) {
         let timestamp = self.timestamp(envelope.received);
-        let mut line = Line::begin(lines, &timestamp, Kind::Arrival, &id.to_string(), position);
+        let mut line =
+            Line::begin(lines, &timestamp, Kind::Arrival, &id.to_compact_string(), position);
         line.even_empty("sender", envelope.sender)
             .texts("recipients", envelope.recipients.iter().map(|to| to.address))
             .texts("given", envelope.given_addresses())
@@ -93,7 +95,7 @@ impl HistoryWriter {
         now: &str,
         outcome: &AttemptOutcome,
     ) {
-        let id = outcome.message.to_string();
+        let id = outcome.message.to_compact_string();
         // Next hops mostly give all recipients the same answer, which fits on one line.
         for results in outcome.results.chunk_by(has_same_answer) {
             let [first, others @ ..] = results else { continue };

@@ -83,13 +83,13 @@ impl Events for MailLog {
 fn client(peer: &Peer<'_>) -> Client {
     let connection = peer.connection;
     Client {
-        client: connection.client.to_string(),
-        client_name: connection.client_name.clone().unwrap_or_default(),
-        helo: connection.helo.clone().unwrap_or_default(),
-        server: connection.server.to_string(),
-        personality: peer.personality.to_owned(),
-        protocol: String::new(),
-        tls: connection.tls.clone().unwrap_or_default(),
-        authenticated: connection.authenticated.clone().unwrap_or_default(),
+        client: connection.client.to_string().into(),
+        client_name: connection.client_name.as_deref().unwrap_or_default().into(),
+        helo: connection.helo.as_deref().unwrap_or_default().into(),
+        server: connection.server.to_string().into(),
+        personality: peer.personality.into(),
+        protocol: "".into(),
+        tls: connection.tls.as_deref().unwrap_or_default().into(),
+        authenticated: connection.authenticated.as_deref().unwrap_or_default().into(),
     }
 }

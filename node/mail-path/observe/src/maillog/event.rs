@@ -1,6 +1,7 @@
 //! All events that the mail log can contain. `docs/reference/logs.md` explains each event and
 //! field.
 
+use compact_str::CompactString;
 use ppsw_base::{Envelope, Owner, UnixMs};
 use serde::Serialize;
 
@@ -39,7 +40,7 @@ pub(super) enum Event {
     /// The answer of a host that was tried, when another host has decided the result.
     HostAnswer(AddressAttempt),
     /// All recipients are finished (`Completed`).
-    Completion { id: String, queue_seconds: f64 },
+    Completion { id: CompactString, queue_seconds: f64 },
     /// A bounce could not be delivered, and was dropped.
     BounceDropped { id: String, age_seconds: f64 },
     /// An operator changed a message in the queue.
@@ -81,24 +82,24 @@ impl Event {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Client {
     /// Address and port.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub client: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub client: CompactString,
     /// Verified reverse name.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub client_name: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub helo: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub client_name: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub helo: CompactString,
     /// Our address and port.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub server: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub personality: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub protocol: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub tls: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub authenticated: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub server: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub personality: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub protocol: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub tls: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub authenticated: CompactString,
 }
 
 /// The account ids of the people whom a message or a refusal concerns. An empty id means nobody.
@@ -124,8 +125,8 @@ impl Accounts {
 
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Arrival {
-    pub(super) id: String,
-    pub(super) sender: String,
+    pub(super) id: CompactString,
+    pub(super) sender: CompactString,
     pub(super) recipients: Vec<String>,
     /// For each recipient, the address that the client has given, unless all are unchanged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -174,27 +175,27 @@ pub(super) struct Delivery {
 /// The fields that deliveries, failures and deferrals of one address have in common.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct AddressAttempt {
-    pub(super) id: String,
-    pub(super) address: String,
+    pub(super) id: CompactString,
+    pub(super) address: CompactString,
     /// Addresses that led to this one, beginning with the recipient.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) parents: Vec<String>,
-    pub(super) sender: String,
-    pub(super) return_path: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) router: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) transport: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) host: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) host_address: String,
+    pub(super) sender: CompactString,
+    pub(super) return_path: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) router: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) transport: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) host: CompactString,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) host_address: CompactString,
     /// TLS version and cipher suite.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) tls: String,
     /// How the host's certificate was verified: `no`, `yes` or `dane`.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) tls_verified: String,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) tls_verified: CompactString,
     /// Reply of the host, or our own reason.
     pub(super) text: String,
     /// For a deferral, the time of the next attempt in the format of RFC 3339.
@@ -256,14 +257,14 @@ impl Client {
     pub(super) fn from_envelope(envelope: &Envelope) -> Self {
         let origin = &envelope.origin;
         Self {
-            client: origin.client.clone(),
-            client_name: origin.client_name.clone(),
-            helo: origin.helo.clone(),
-            server: origin.server.clone(),
-            personality: origin.personality.clone(),
-            protocol: origin.protocol.clone(),
-            tls: origin.tls.clone(),
-            authenticated: origin.authenticated.clone(),
+            client: origin.client.as_str().into(),
+            client_name: origin.client_name.as_str().into(),
+            helo: origin.helo.as_str().into(),
+            server: origin.server.as_str().into(),
+            personality: origin.personality.as_str().into(),
+            protocol: origin.protocol.as_str().into(),
+            tls: origin.tls.as_str().into(),
+            authenticated: origin.authenticated.as_str().into(),
         }
     }
 }

@@ -383,7 +383,7 @@ mod tests {
             host: "cyrus-1".into(),
             host_address: "192.0.2.1:24".into(),
             tls: String::new(),
-            tls_verified: "no".to_owned(),
+            tls_verified: "no".into(),
             text: "250 \"ok\"".into(),
             next_due: None,
             discarded: false,
@@ -415,8 +415,7 @@ mod tests {
         );
         let failed = AddressAttempt { text: "550 no".into(), ..attempt() };
         assert_eq!(line(Event::Failure(failed)), format!("{start} ** {middle} {host}: 550 no"));
-        let local =
-            AddressAttempt { text: "no such domain".into(), host: String::new(), ..attempt() };
+        let local = AddressAttempt { text: "no such domain".into(), host: "".into(), ..attempt() };
         assert_eq!(line(Event::Failure(local)), format!("{start} ** {middle}: no such domain"));
         let deferred = AddressAttempt { text: "450 later".into(), ..attempt() };
         assert_eq!(
@@ -438,7 +437,7 @@ mod tests {
         };
         let arrival = Arrival {
             id: "1abcDE-000001-02".into(),
-            sender: String::new(),
+            sender: "".into(),
             recipients: vec!["x@y".into(), "z@y".into()],
             given: Vec::new(),
             replaced: Vec::new(),
@@ -517,7 +516,7 @@ mod tests {
     proptest! {
         #[test]
         fn text_cannot_break_a_line(text in any::<String>(), address in any::<String>()) {
-            let attempt = AddressAttempt { text, address, ..attempt() };
+            let attempt = AddressAttempt { text, address: address.into(), ..attempt() };
             let line = line(Event::Failure(attempt));
             let broken = line.chars().any(|c| c.is_control() || c == '\u{2028}');
             prop_assert!(!broken);

@@ -28,6 +28,7 @@ use std::{
     time::Duration,
 };
 
+use compact_str::ToCompactString as _;
 use metrics::counter;
 use ppsw_base::{Clock, Envelope, MessageId, UnixMs};
 use ppsw_interface::traffic::TrafficCounters;
@@ -330,7 +331,7 @@ impl MailLog {
 
     /// Logs that all recipients of a message are finished (`Completed`).
     pub fn completed(&self, id: MessageId, queue_time: Duration) {
-        let id = id.to_string();
+        let id = id.to_compact_string();
         self.enqueue(Event::Completion { id, queue_seconds: queue_time.as_secs_f64() });
     }
 
@@ -472,8 +473,8 @@ fn owned_arrival(arrival: &ArrivalEvent<'_>) -> Arrival {
     let envelope = arrival.envelope;
     let view = EnvelopeView::from(envelope);
     Arrival {
-        id: arrival.id.to_string(),
-        sender: envelope.sender.clone(),
+        id: arrival.id.to_compact_string(),
+        sender: envelope.sender.as_str().into(),
         recipients: envelope.recipients.iter().map(|r| r.address.clone()).collect(),
         given: view.given_addresses().map(str::to_owned).collect(),
         replaced: envelope.replaced.iter().map(|r| r.address.clone()).collect(),
@@ -502,17 +503,17 @@ fn owned_arrival(arrival: &ArrivalEvent<'_>) -> Arrival {
 fn owned_attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressAttempt {
     let (host, host_address) = event.host.unwrap_or_default();
     AddressAttempt {
-        id: event.id.to_string(),
-        address: event.address.to_owned(),
+        id: event.id.to_compact_string(),
+        address: event.address.into(),
         parents: event.parents.to_vec(),
-        sender: event.sender.to_owned(),
-        return_path: event.return_path.to_owned(),
-        router: event.router.to_owned(),
-        transport: event.transport.to_owned(),
-        host: host.to_owned(),
-        host_address: host_address.to_owned(),
+        sender: event.sender.into(),
+        return_path: event.return_path.into(),
+        router: event.router.into(),
+        transport: event.transport.into(),
+        host: host.into(),
+        host_address: host_address.into(),
         tls: event.cipher.to_owned(),
-        tls_verified: event.verified.to_owned(),
+        tls_verified: event.verified.into(),
         text: event.text.to_owned(),
         next_due: next_due.map(date::rfc3339),
         discarded: event.discarded,

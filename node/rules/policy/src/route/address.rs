@@ -8,6 +8,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use compact_str::CompactString;
 use ppsw_mail::{
     AddrSpec, canonical, canonical_address,
     local_part::{unquoted, without_needless_quotes},
@@ -33,11 +34,11 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct Address {
     /// Local part as given.
-    pub(crate) local: String,
+    pub(crate) local: CompactString,
     /// Domain in its canonical form, which every host understands.
-    pub(super) domain: String,
+    pub(super) domain: CompactString,
     /// Local part in lower case, without unnecessary quotes.
-    pub(super) folded: String,
+    pub(super) folded: CompactString,
     /// The address that was redirected to this one.
     pub(super) from: Option<Arc<Ancestor>>,
     /// The envelope sender that an earlier router has set with `errors-to`.
@@ -90,10 +91,12 @@ impl Address {
     }
 
     fn from_parts(local: &str, domain: &str) -> Self {
+        let mut folded = CompactString::from(unquoted(local));
+        folded.make_ascii_lowercase();
         Self {
-            local: local.to_owned(),
-            domain: canonical(domain).into_owned(),
-            folded: unquoted(local).to_ascii_lowercase(),
+            local: local.into(),
+            domain: canonical(domain).into(),
+            folded,
             from: None,
             errors_to: None,
             skip: Vec::new(),

@@ -726,7 +726,7 @@ fn program_of(command: &Command, words: Vec<String>, view: &View<'_>) -> Program
             ("LOCAL_PART", view.local.to_owned()),
             ("LOCAL_PART_PREFIX", view.prefix.to_owned()),
             ("LOCAL_PART_SUFFIX", view.suffix.to_owned()),
-            ("DOMAIN", address.domain.clone()),
+            ("DOMAIN", address.domain.to_string()),
             ("RECIPIENT", address.text()),
             ("QUALIFY_DOMAIN", view.definitions.options.qualify_domain.clone()),
         ],

@@ -308,7 +308,7 @@ impl AddressResolver<'_> {
                     if view.definitions.naming_in(list, &view.address.domain)
                         == Some(Naming::Exact) =>
                 {
-                    evidence.keys.push(view.address.domain.clone());
+                    evidence.keys.push(view.address.domain.to_string());
                 }
                 Precondition::Senders(list) => evidence.lists.push(list),
                 _ => {}
