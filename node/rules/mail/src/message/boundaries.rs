@@ -6,6 +6,9 @@ use super::values::MediaType;
 /// Longest boundary: 70 characters (RFC 2046 §5.1.1), and more for programs that use longer ones.
 const BOUNDARY_BYTES_MAX: usize = 240;
 
+/// The most boundaries of one multipart. Only repeated parameters can reach this number.
+const BOUNDARIES_MAX: usize = 64;
+
 /// The boundaries that have not been closed yet.
 #[derive(Debug, Default)]
 pub(super) struct Boundaries {
@@ -25,13 +28,16 @@ pub(super) struct Delimiter {
 
 impl Boundaries {
     /// Collects the boundaries of a part's media types. Also returns whether they are usable, which
-    /// means that there is at least one, and that none is too long.
-    pub(super) fn of<'a>(media_types: impl Iterator<Item = &'a MediaType>) -> (Self, bool) {
+    /// means that there is at least one, that none is too long, and that there are not too many.
+    pub(super) fn of<'a>(media_types: impl Iterator<Item = &'a MediaType> + Clone) -> (Self, bool) {
+        // Repetitions come last, so that they cannot crowd out the boundary that most programs use.
+        let repetitions = media_types.clone().flat_map(|it| it.repetitions_of("boundary"));
+        let repetitions = repetitions.filter(|text| !text.is_empty()).map(str::as_bytes);
         let mut open = Vec::new();
         let mut are_all_kept = true;
-        for boundary in media_types.flat_map(spellings) {
+        for boundary in media_types.flat_map(spellings).chain(repetitions) {
             let bytes = boundary.trim_ascii_end().to_vec();
-            if boundary.len() > BOUNDARY_BYTES_MAX {
+            if boundary.len() > BOUNDARY_BYTES_MAX || open.len() == BOUNDARIES_MAX {
                 are_all_kept = false;
             } else if !open.contains(&bytes) {
                 open.push(bytes);

@@ -198,6 +198,27 @@ fn second_type_hides_no_file() {
 }
 
 #[test]
+fn repeated_boundary_hides_no_file() {
+    let read = |parameters: &str, used: &str| {
+        let file = "Content-Type: a/b; name=a.exe\n\n";
+        parts(&format!("Content-Type: multipart/mixed; {parameters}\n\n--{used}\n{file}"), 1_000)
+    };
+    for (parameters, used) in [
+        ("boundary=a; boundary=b", "a"),
+        ("boundary=a; boundary=b", "b"),
+        ("boundary*0=a; boundary*1=b; boundary*1=c", "ab"),
+        ("boundary*0=a; boundary*1=b; boundary*1=c", "ac"),
+    ] {
+        let parts = read(parameters, used);
+        assert_eq!((&*summary(&parts), parts.fault), ("a/b a.exe", None), "{parameters}: {used}");
+    }
+    let many = String::from_iter((0..100).map(|number| format!("boundary=b{number}; ")));
+    let parts = read(&many, "b0");
+    assert_eq!(summary(&parts), "a/b a.exe");
+    assert_eq!(parts.fault, Some("a multipart without a usable boundary"));
+}
+
+#[test]
 fn one_reading_of_a_boundary_does_not_close_the_other() {
     for (closed, open) in [("b c", "b"), ("b", "b c")] {
         let text = format!(

@@ -66,6 +66,14 @@ impl MediaType {
             .map(|(_, value)| value.as_str())
     }
 
+    /// Returns the values that [`Self::readings_of`] leaves out, because they follow another one.
+    pub(super) fn repetitions_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.readings
+            .iter()
+            .flat_map(move |reading| reading.iter().filter(move |(key, _)| key == name).skip(1))
+            .map(|(_, value)| value.as_str())
+    }
+
     /// Returns the parameters of all readings, including repeated ones.
     pub(super) fn into_parameters(self) -> impl Iterator<Item = Parameter> {
         self.readings.into_iter().flatten()
