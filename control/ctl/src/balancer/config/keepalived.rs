@@ -93,6 +93,7 @@ impl<'a> Keepalived<'a> {
             f,
             "
 global_defs {{
+    enable_script_security
     # The other director learns the sessions, so that they survive a takeover.
     lvs_sync_daemon {interface} mail
 }}
@@ -102,6 +103,8 @@ vrrp_instance mail {{
     virtual_router_id {virtual_router_id}
     priority {priority}
     advert_int 1
+    # Otherwise a client that reuses a port within two minutes gets the same node, even a drained one.
+    notify_master \"/bin/sh -c 'echo 1 > /proc/sys/net/ipv4/vs/expire_nodest_conn'\" root
 "
         )?;
         // An advertisement has only one IP version. Excluded addresses move with the others.

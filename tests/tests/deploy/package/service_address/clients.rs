@@ -26,7 +26,22 @@ const LAST_LINE: &str = "The end.";
 
 /// Opens a session, whose every step may take as long as `limit`.
 pub(super) fn connect(address: SocketAddr, limit: Duration) -> io::Result<Client> {
-    let stream = TcpStream::connect_timeout(&address, patient(limit))?;
+    greet(TcpStream::connect_timeout(&address, patient(limit))?, limit)
+}
+
+/// Like [`connect`], from a port that may have been used a moment ago.
+#[cfg(target_arch = "x86_64")]
+pub(super) fn connect_from(source: SocketAddr, address: SocketAddr) -> io::Result<Client> {
+    use rustix::net::{self, AddressFamily, SocketType};
+
+    let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &source)?;
+    net::connect(&socket, &address)?;
+    greet(socket.into(), PATIENCE / 4)
+}
+
+fn greet(stream: TcpStream, limit: Duration) -> io::Result<Client> {
     stream.set_read_timeout(Some(patient(limit)))?;
     stream.set_nodelay(true)?;
     let mut client = Client::over(stream)?;

@@ -17,6 +17,7 @@ const INIT: &str = "#!/bin/busybox sh
 set -e
 /bin/busybox --install -s /bin
 mkdir -p /proc /sys /run /tmp
+echo root:x:0:0::/:/bin/sh > /etc/passwd
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 depmod
 modprobe -a virtio_pci virtio_net ip_vs ip_vs_wrr

@@ -47,6 +47,8 @@ fn keepalived_hides_drains() {
     assert_eq!(remote.command, "systemctl reload-or-restart keepalived");
     let _director =
         director::Director::boot(&site.network, site.dir.path(), &remote.path, &remote.content);
+    (0..3).for_each(|index| site.session_at(index).quit());
+    site.return_from_the_same_port_after_a_drain();
     site.exercise();
 
     let neighbour = router::run(&site.network, "ip neighbour show 192.0.2.25");

@@ -5,7 +5,7 @@ use std::{
 };
 
 use ppsw_tests::{
-    client::Client,
+    client::{Client, Reply},
     cluster::PATIENCE,
     process::{Guard, program},
     wait_for,
@@ -153,8 +153,7 @@ impl Site {
         wait_for(&format!("a session with node {}", index + 1), PATIENCE, || {
             let mut client = clients::connect(self.address, PATIENCE / 30).ok()?;
             let reply = clients::send(&mut client, "probe").ok()?;
-            let id = reply.text.split_once("id=").unwrap().1.trim();
-            if self.receiver_of(id) == index {
+            if self.receiver_of(&reply) == index {
                 return Some(client);
             }
             client.quit();
@@ -162,7 +161,35 @@ impl Site {
         })
     }
 
-    fn receiver_of(&self, id: &str) -> usize {
+    /// IPVS remembers the node of a closed connection for two minutes. A client that gets the same
+    /// port again must not be sent there if that node has been drained since.
+    #[cfg(target_arch = "x86_64")]
+    pub(super) fn return_from_the_same_port_after_a_drain(&self) {
+        let source = SocketAddr::new(CLIENT.into(), 20_025);
+        let send = || {
+            let mut client = clients::connect_from(source, self.address).unwrap();
+            let reply = clients::send(&mut client, "same-port").unwrap();
+            client.quit();
+            self.receiver_of(&reply)
+        };
+        let index = send();
+        let other = &self.nodes[(index + 1) % 3];
+        other.run(&format!("ppswctl drain {}", index + 1));
+        self.wait_for_refusals(index);
+        assert_ne!(send(), index);
+        other.run(&format!("ppswctl undrain {}", index + 1));
+        self.wait_until_whole();
+    }
+
+    fn wait_for_refusals(&self, index: usize) {
+        let node = SocketAddr::new(self.nodes[index].address.parse().unwrap(), 25);
+        wait_for("the node to refuse sessions", PATIENCE, || {
+            Client::connect_from(CLIENT.into(), node).map(Client::quit).err()
+        });
+    }
+
+    fn receiver_of(&self, acceptance: &Reply) -> usize {
+        let id = acceptance.text.split_once("id=").unwrap().1.trim();
         let arrival = format!("{id} <= ");
         wait_for(&format!("{arrival} in a mail log"), PATIENCE, || {
             self.nodes.iter().position(|node| mail_log(node).contains(&arrival))
@@ -190,12 +217,9 @@ impl Site {
         let mut client = self.session_at(index);
         let id = format!("open-{}", self.begun.elapsed().as_millis());
         clients::begin(&mut client, &id).unwrap();
-        let node = SocketAddr::new(self.nodes[index].address.parse().unwrap(), 25);
         thread::scope(|scope| {
             scope.spawn(|| machine.run(command));
-            wait_for("the node to refuse sessions", PATIENCE, || {
-                Client::connect_from(CLIENT.into(), node).map(Client::quit).err()
-            });
+            self.wait_for_refusals(index);
             clients::finish(&mut client).unwrap_or_else(|error| panic!("{command}: {error}"));
             client.quit();
         });
