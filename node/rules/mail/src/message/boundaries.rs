@@ -31,8 +31,7 @@ impl Boundaries {
     /// means that there is at least one, that none is too long, and that there are not too many.
     pub(super) fn of<'a>(media_types: impl Iterator<Item = &'a MediaType> + Clone) -> (Self, bool) {
         // Repetitions come last, so that they cannot crowd out the boundary that most programs use.
-        let repetitions = media_types.clone().flat_map(|it| it.repetitions_of("boundary"));
-        let repetitions = repetitions.filter(|text| !text.is_empty()).map(str::as_bytes);
+        let repetitions = media_types.clone().flat_map(repetitions);
         let mut open = Vec::new();
         let mut are_all_kept = true;
         for boundary in media_types.flat_map(spellings).chain(repetitions) {
@@ -78,6 +77,13 @@ impl Boundaries {
         }
         is_consistent
     }
+}
+
+/// Returns the further values of a media type whose boundary is given more than once.
+fn repetitions(media_type: &MediaType) -> impl Iterator<Item = &[u8]> {
+    let texts = media_type.repetitions_of("boundary").map(str::as_bytes);
+    let raw = media_type.raw_repetitions.iter().map(Vec::as_slice);
+    texts.chain(raw).filter(|bytes| !bytes.is_empty())
 }
 
 /// Returns the bytes that programs may take for the boundary of a media type.

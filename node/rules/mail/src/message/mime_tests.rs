@@ -180,6 +180,13 @@ fn boundary_outside_ascii_hides_no_file() {
 }
 
 #[test]
+fn repeated_boundary_that_is_no_utf8_hides_no_file() {
+    let mut scan = MimeScan::new(b"Content-Type: multipart/mixed; boundary=a; boundary=b\xe9\n");
+    scan.add(b"--b\xe9\nContent-Type: a/b; name=a.exe\n\n");
+    assert_eq!(summary(&scan.finish()), "a/b a.exe");
+}
+
+#[test]
 fn second_type_hides_no_file() {
     let file = "Content-Type: a/b; name=a.exe\n\n";
     for (first, body) in [("multipart/mixed; boundary=b", "--b\n"), ("message/rfc822", "")] {

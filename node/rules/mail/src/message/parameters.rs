@@ -99,17 +99,21 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     [plain, joined, variants]
 }
 
-/// Returns the readings of one parameter with the bytes that the sender has written.
-pub(super) fn raw_values(value: &[u8], name: &str) -> Vec<Vec<u8>> {
+/// Returns the readings of one parameter with the bytes that the sender has written: the first value
+/// of each reading, and their repetitions.
+pub(super) fn raw_values(value: &[u8], name: &str) -> [Vec<Vec<u8>>; 2] {
     // In Latin-1, each byte is a character, so none is lost on the way through `read`.
     let text: String = value.iter().copied().map(char::from).collect();
-    let mut values = Vec::new();
+    let (mut firsts, mut repetitions) = (Vec::new(), Vec::new());
     for reading in read(text.as_bytes()) {
-        let Some((_, value)) = reading.iter().find(|(key, _)| key == name) else { continue };
-        let bytes: Result<Vec<u8>, _> = value.chars().map(u8::try_from).collect();
-        values.extend(bytes);
+        let mut values = reading
+            .iter()
+            .filter(|(key, _)| key == name)
+            .map(|(_, value)| value.chars().map(u8::try_from).collect::<Result<Vec<u8>, _>>().ok());
+        firsts.extend(values.next().flatten());
+        repetitions.extend(values.flatten());
     }
-    values
+    [firsts, repetitions]
 }
 
 /// Returns a value for programs that ignore what follows its first quoted string, if anything does.

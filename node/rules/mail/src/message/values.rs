@@ -42,6 +42,8 @@ pub struct MediaType {
     /// The readings of the boundary as bytes, if the value is not UTF-8. Decoding replaces such
     /// bytes, and the boundary would then match no line of the body.
     pub(super) raw_boundaries: Vec<Vec<u8>>,
+    /// The same for the repetitions of that parameter.
+    pub(super) raw_repetitions: Vec<Vec<u8>>,
 }
 
 impl MediaType {
@@ -93,7 +95,8 @@ impl MediaType {
         let mut media_type = Self::read_leniently(value)?;
         media_type.readings.extend(parameters::read(value));
         if str::from_utf8(value).is_err() {
-            media_type.raw_boundaries = parameters::raw_values(value, "boundary");
+            [media_type.raw_boundaries, media_type.raw_repetitions] =
+                parameters::raw_values(value, "boundary");
         }
         Some(media_type)
     }
@@ -133,7 +136,7 @@ impl MediaType {
             main: parsed.ctype().to_ascii_lowercase(),
             sub: parsed.subtype().unwrap_or_default().to_ascii_lowercase(),
             readings: vec![parameters.collect()],
-            raw_boundaries: Vec::new(),
+            ..Self::default()
         })
     }
 }
