@@ -35,7 +35,7 @@ jobs:
       - name: Install the tools
         run: |
           tests/install
-          apt-get install --yes --no-install-recommends buildah rpm
+          apt-get install --yes --no-install-recommends buildah python3-dkim rpm
           rustup component add llvm-tools
       - run: deploy/release --pgo --out target/files
       - uses: actions/upload-artifact@v4
