@@ -73,7 +73,8 @@ fn message_id(weight: Weight, sender: &str, recipient: Option<&str>) -> u32 {
 
 impl Session {
     const fn is_own_client(&self) -> bool {
-        self.dialogue.connection.authenticated.is_some() || self.dialogue.connection.is_relay_host
+        let connection = &self.dialogue.connection;
+        connection.authenticated.is_some() || connection.is_relay_host || connection.was_relay_host
     }
 
     /// Counts a message that has got its `250`.

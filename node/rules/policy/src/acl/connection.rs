@@ -102,8 +102,11 @@ pub struct Connection {
     pub variables: Variables,
     /// Length of the queue when a rule first asked for it. It is read once for each connection.
     pub queue_length: Option<u64>,
-    /// The client has turned out to be a relay host, so the rules need not be asked again.
+    /// The client has turned out to be a relay host for the current message. The next one may have
+    /// another sender, or meet another policy.
     pub is_relay_host: bool,
+    /// The client was a relay host for an earlier message. This grants no trust.
+    pub was_relay_host: bool,
     /// Whether a rule has switched DKIM signing on or off for the current message.
     pub dkim_signing: Option<DkimSwitch>,
     /// Set if `on-behalf` has allowed another author for the current message.
@@ -167,6 +170,7 @@ impl Connection {
             variables: Variables::default(),
             queue_length: None,
             is_relay_host: false,
+            was_relay_host: false,
             dkim_signing: None,
             passes_on: None,
             is_external: false,
@@ -187,6 +191,7 @@ impl Connection {
             variables_without_name: Vec::new(),
             variables: Variables::default(),
             is_relay_host: false,
+            was_relay_host: false,
             dkim_signing: None,
             passes_on: None,
             is_external: false,
@@ -211,6 +216,7 @@ impl Connection {
 
     /// Removes the variables and controls of the current message.
     pub fn forget_message(&mut self) {
+        self.was_relay_host |= std::mem::take(&mut self.is_relay_host);
         self.dkim_signing = None;
         self.passes_on = None;
         self.is_external = false;

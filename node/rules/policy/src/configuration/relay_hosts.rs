@@ -41,6 +41,7 @@ impl Question {
             connection: Connection {
                 client: SocketAddr::new(client, 0),
                 queue_length: None,
+                was_relay_host: false,
                 ..connection.clone()
             },
             sender: sender.to_owned(),

@@ -64,6 +64,26 @@ async fn host_that_leaves_its_table_is_a_stranger() {
 }
 
 #[tokio::test]
+async fn trust_ends_with_the_message() {
+    let old = site(r#"accept hosts="+inside" senders="*@a.example""#);
+    let new = old.with_table("tables/inside", b"", &Review::Stored).unwrap();
+    let context = &example::eval_context(0);
+    let session = &mut connection(4_000);
+    for (policy, sender, expected) in [
+        (&old, SENDER, SenderKind::RelayHost),
+        (&old, "printer@b.example", SenderKind::Stranger),
+        (&old, SENDER, SenderKind::RelayHost),
+        (&new, SENDER, SenderKind::Stranger),
+    ] {
+        assert_eq!(policy.sender_kind(session, sender, "", context).await, expected, "{sender}");
+        assert_eq!(policy.guards(session), expected == SenderKind::Stranger);
+        session.forget_message();
+        // The verdict on the flow of mail still counts this client's refusals as our own.
+        assert!(session.was_relay_host);
+    }
+}
+
+#[tokio::test]
 async fn host_that_loses_its_reputation_is_asked_about_again() {
     let policy = site(r#"deny reputation="bad"; accept hosts="+inside""#);
     let context = &example::eval_context(0);
