@@ -225,6 +225,14 @@ fn report(results: &[(String, Measured)]) {
             );
         }
     }
+    println!(
+        "\n| server | size from | accepted on the bad day | connection to 250 |\n|---|---|---|---|"
+    );
+    for (name, measured) in results {
+        for (kb, replies) in &measured.bad.replies_by_size {
+            println!("| {name} | {kb} KB | {} | {} |", replies.count(), percentiles(replies));
+        }
+    }
     println!("\nAll accepted mail of the day arrived once. The rest arrived or is still queued.");
     let ratio = |one: &Paced, other: &Paced| {
         one.transits.per_mille(990).div_duration_f64(other.transits.per_mille(990))

@@ -21,6 +21,9 @@ use crate::bench::Latencies;
 
 /// Numbers the messages of a run, in which those of the day repeat.
 const SERIAL_FIELD: &str = "X-Serial";
+/// The smallest size in each class of messages, in KB. One message in a hundred has about 1 MB or
+/// more, so the 99th percentile of all replies says little about the others.
+const SIZE_CLASSES: [usize; 4] = [0, 100, 1_000, 5_000];
 
 pub(super) struct Paced {
     pub(super) accepted: usize,
@@ -28,12 +31,15 @@ pub(super) struct Paced {
     pub(super) refused: Vec<String>,
     /// For each message, the time from when its connection was due until the `250`.
     pub(super) replies: Latencies,
+    /// The same times for each of the [`SIZE_CLASSES`] that has occurred.
+    pub(super) replies_by_size: BTreeMap<usize, Latencies>,
     /// For each message, the time from the `250` until its last recipient had it.
     pub(super) transits: Latencies,
 }
 
 struct Offer {
     serial: usize,
+    bytes: usize,
     due: Instant,
     accepted: Result<Instant, String>,
 }
@@ -45,18 +51,25 @@ impl Day {
         let offers = clients::runtime().block_on(self.offer(addresses, rate, time));
         let mut accepted = BTreeMap::new();
         let mut refused = Vec::new();
-        let mut replies = Vec::new();
+        let mut replies = BTreeMap::<usize, Vec<Duration>>::new();
         for offer in offers {
             match offer.accepted {
                 Ok(at) => {
                     accepted.insert(offer.serial, at);
-                    replies.push(at - offer.due);
+                    let class = SIZE_CLASSES.into_iter().rfind(|kb| kb * 1_000 <= offer.bytes);
+                    replies.entry(class.unwrap()).or_default().push(at - offer.due);
                 }
                 Err(error) => refused.push(error),
             }
         }
         let transits = self.transits(&accepted);
-        Paced { accepted: accepted.len(), refused, replies: Latencies::of(replies), transits }
+        Paced {
+            accepted: accepted.len(),
+            refused,
+            replies: Latencies::of(replies.values().flatten().copied().collect()),
+            replies_by_size: replies.into_iter().map(|(kb, it)| (kb, Latencies::of(it))).collect(),
+            transits,
+        }
     }
 
     async fn offer(&self, addresses: &[SocketAddr], rate: f64, time: Duration) -> Vec<Offer> {
@@ -140,5 +153,7 @@ async fn session(
     if let Err(error) = ended {
         answers.resize(connection.messages.len(), Err(error.to_string()));
     }
-    (first..).zip(answers).map(|(serial, accepted)| Offer { serial, due, accepted }).collect()
+    let sizes = connection.messages.iter().map(|message| message.content.len());
+    let offers = (first..).zip(sizes).zip(answers);
+    offers.map(|((serial, bytes), accepted)| Offer { serial, bytes, due, accepted }).collect()
 }
