@@ -1,4 +1,4 @@
-//! Reads `docs/guides/recipes.md`, and makes the changes that it describes.
+//! Reads the recipes of the manual, and makes the changes that they describe.
 
 use std::{fs, path::Path};
 
@@ -9,6 +9,19 @@ pub struct Block<'a> {
     pub prose: &'a str,
     pub language: &'a str,
     pub code: &'a str,
+}
+
+/// Returns `recipes.md` of a source tree, followed by the sections of the pages that it lists. Up to
+/// 0.6.0, that page had all sections itself, and the first releases have none.
+pub fn read(root: &Path) -> Option<String> {
+    let guides = root.join("docs/guides");
+    let index = fs::read_to_string(guides.join("recipes.md")).ok()?;
+    let mut all = index.clone();
+    for link in Regex::new(r"\]\((recipes-\w+\.md)\)").unwrap().captures_iter(&index) {
+        let page = fs::read_to_string(guides.join(&link[1])).unwrap();
+        all.push_str(&page[page.find("\n## ").unwrap()..]);
+    }
+    Some(all)
 }
 
 /// Returns the code blocks of a section.

@@ -1,4 +1,4 @@
-//! Carries out `docs/guides/recipes.md` on the demo, from top to bottom.
+//! Carries out the recipes on the demo, in the order of `docs/guides/recipes.md`.
 //!
 //! An `sh` block is run. A `console` block is run after a push, and must print the lines that it
 //! shows, in which `…` stands for any text. Any other block goes where the sentence before it says.
@@ -13,7 +13,7 @@ use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
     poll,
-    recipes::{Block, blocks, edit},
+    recipes::{self, Block, blocks, edit},
     sink::ID_FIELD,
     wait_for,
 };
@@ -199,7 +199,7 @@ const EFFECTS: &[(&str, Effect)] = &[
 
 #[test]
 fn every_recipe_works_on_the_demo() {
-    let page = fs::read_to_string(root().join("docs/guides/recipes.md")).unwrap();
+    let page = recipes::read(&root()).unwrap();
     let page = page.replace("openssl passwd -6", &format!("openssl passwd -6 {PASSWORD}"));
     let starter = root().join("deploy/starter");
     let demo = Cluster::start_with(&["--nodes", "1", "--policy", starter.to_str().unwrap()]);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
-use ppsw_tests::{folders::files_below, golden::with_list_program_of};
+use ppsw_tests::{folders::files_below, golden::with_list_program_of, recipes};
 
 use crate::{
     release::Release,
@@ -36,7 +36,7 @@ error unix - - y - - error
 pub(crate) struct Policy {
     /// The content of each file, by its path in the policy directory.
     pub(crate) files: BTreeMap<String, String>,
-    /// The sections of the page of recipes, each with its heading in the first line.
+    /// The recipes of the manual, each with its heading in the first line.
     pub(crate) recipes: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ impl Policy {
         let files = match &site.source {
             Source::Shipped(folder) => read(&deploy.join(folder)),
             Source::Recipes => {
-                let page = fs::read_to_string(release.files.join("docs/guides/recipes.md")).ok()?;
+                let page = recipes::read(&release.files)?;
                 recipes.extend(page.split("\n## ").skip(1).map(str::to_owned));
                 read(&deploy.join("starter"))
             }

@@ -123,10 +123,7 @@ fn search_index_leads_from_a_term_to_its_guide() {
 fn guides_are_short() {
     let mut faults = Vec::new();
     for page in pages().iter().filter(|page| page.name.starts_with("docs/guides/")) {
-        // Nobody reads the recipes from end to end, so each counts as a guide.
-        let separator = if page.name.ends_with("/recipes.md") { "\n## " } else { "\0" };
-        let guides = page.text.split(separator);
-        let words = guides.map(|guide| guide.split_whitespace().count()).max().unwrap_or(0);
+        let words = page.text.split_whitespace().count();
         if words > GUIDE_WORDS_MAX {
             faults
                 .push(format!("{}: {words} words, but the limit is {GUIDE_WORDS_MAX}", page.name));
