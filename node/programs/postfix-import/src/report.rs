@@ -34,7 +34,7 @@ impl fmt::Display for Origin {
 pub enum Severity {
     /// Mail is treated differently until somebody acts.
     Attention,
-    /// The setting does not decide which mail is accepted or where it goes.
+    /// The same mail is accepted as before, and it goes to the same places.
     Note,
 }
 

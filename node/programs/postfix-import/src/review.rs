@@ -3,9 +3,17 @@
 //! Each round translates the whole configuration. The table entries that fail the check, and any
 //! open relay that it finds, are recorded in [`Corrections`] for the next round to avoid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ppsw_policy::{Configuration, POLICY, faults_of, tables::Parsed};
+use ppsw_mail::smtp::address::is_domain;
+use ppsw_policy::{
+    Configuration, POLICY,
+    dns::FixedDns,
+    faults_of,
+    offline::is_discarded,
+    route::{MessageContext, route},
+    tables::Parsed,
+};
 
 use crate::{
     choices::Choices,
@@ -82,6 +90,7 @@ pub(crate) async fn translate(
             open_relay.is_some() && !matches!(corrections.relaying, Relaying::Stopped(_));
         if !can_correct_entries && !can_restrict_relaying {
             let files = if errors.is_empty() {
+                report_discarded_postmasters(&files, &output.mydestination, &report).await;
                 files
             } else {
                 replace_with_deferring_policy(files, errors, &report)
@@ -95,6 +104,30 @@ pub(crate) async fn translate(
         if let Some(example) = open_relay {
             corrections.relaying = stricter_than(&corrections.relaying, example);
         }
+    }
+}
+
+/// Reports the local domains whose mail for `postmaster` nobody gets. Several kinds of alias can give
+/// that address a recipient, so only routing it tells.
+async fn report_discarded_postmasters(files: &Files, mydestination: &[String], report: &Report) {
+    let Ok(configuration) = Configuration::from_files(files) else { return };
+    let (dns, context) = (FixedDns::default(), MessageContext::default());
+    let mut domains = BTreeSet::from_iter(mydestination.iter().filter(|word| is_domain(word)));
+    domains.insert(&configuration.options().qualify_domain);
+
+    let mut discarded = Vec::new();
+    for domain in domains {
+        let address = format!("postmaster@{domain}");
+        let targets = route(configuration.routes(), &dns, &context, &address).await;
+        // A blind copy, as for an archive, does not reach the postmaster.
+        if targets.iter().filter(|target| target.copy.is_none()).all(is_discarded) {
+            discarded.push(address);
+        }
+    }
+    if !discarded.is_empty() {
+        let what = format!("mail for {} is discarded, as it was by Postfix", discarded.join(", "));
+        let advice = "Give postmaster an alias, and import again.";
+        report.note(&Origin::new("main.cf", 0), &what, advice);
     }
 }
 

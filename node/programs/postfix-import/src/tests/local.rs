@@ -7,7 +7,7 @@ use ppsw_policy::{
     route::{MessageContext, RouteResult, route},
 };
 
-use super::{Imported, REPORT, complete, imported, imported_with, open, text};
+use super::{Imported, REPORT, complete, imported, imported_with, mentions, open, text};
 
 const LOCAL: &str = "mydestination = $myhostname\nrecipient_delimiter = +\nrelayhost = [192.0.2.1]";
 const STOCK: (&str, &str) = ("aliases", "# See man 5 aliases for format\npostmaster:    root\n");
@@ -37,6 +37,19 @@ fn stock_aliases_need_no_attention_without_mailboxes() {
     // Here, the mailbox of root gets the mail of a whole domain.
     let lines = format!("{LOCAL}\nvirtual_alias_maps = inline:{{@b.example=root}}");
     assert_eq!(open(&imported_with(&lines, &[STOCK], true)), ["main.cf:8"]);
+}
+
+#[test]
+fn discarded_postmaster_is_reported() {
+    let root = ("aliases", "root: anna@b.example\n");
+    let is_reported = |lines: &str, aliases| {
+        let result = complete(&format!("{LOCAL}\n{lines}"), &[aliases]);
+        mentions(&result, "main.cf", "postmaster@mx.a.example is discarded")
+    };
+    assert!(is_reported("", root));
+    assert!(is_reported("always_bcc = archive@b.example", root));
+    assert!(!is_reported("", ("aliases", "postmaster: anna@b.example\n")));
+    assert!(!is_reported("virtual_alias_maps = inline:{postmaster=anna@b.example}", root));
 }
 
 #[test]

@@ -89,5 +89,6 @@ pub(crate) fn translate(
     site.write_key_tables();
     site.report_leftovers(&settings);
     site.review_mailboxes();
+    site.out.mydestination = site.mydestination;
     Ok(site.out)
 }

@@ -84,6 +84,8 @@ pub(crate) struct Output {
     pub(crate) node_files: BTreeMap<String, Vec<u8>>,
     /// The tables, by their paths.
     pub(super) tables: BTreeMap<String, TableLines>,
+    /// The words of `mydestination`, which may also be tables or patterns.
+    pub(crate) mydestination: Vec<String>,
 }
 
 impl Output {
