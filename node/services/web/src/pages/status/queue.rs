@@ -80,7 +80,7 @@ pub(super) fn tiles(view: &ClusterView) -> Html {
             }
         }
         @if let Some(text) = backlog_warning(queue) { p.note #backlog { (text) "." } }
-        @for node in &queue.silent { p.note { "Node " (node) " did not report its queue in time, so the totals exclude it." } }
+        @for node in silent_leaders(view) { p.note { "Node " (node) " did not report its queue in time, so the totals exclude it." } }
         @if is_incomplete(view) {
             p.note {
                 "Some partitions are unknown. " (words::count(queue.unconfirmed))
@@ -88,6 +88,13 @@ pub(super) fn tiles(view: &ClusterView) -> Html {
             }
         }
     }
+}
+
+/// Returns the nodes whose messages are missing from the totals. Those of a node that has lost its
+/// partition are reported by the new leader.
+fn silent_leaders(view: &ClusterView) -> impl Iterator<Item = u64> {
+    let leads = |node: &u64| view.status.partitions.iter().any(|group| group.leader == *node);
+    view.queue.silent.iter().copied().filter(leads)
 }
 
 /// Whether there may be messages that no node reports.

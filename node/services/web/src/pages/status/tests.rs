@@ -147,6 +147,15 @@ fn problems_are_sorted_by_severity() {
 }
 
 #[test]
+fn totals_are_complete_once_a_silent_node_has_lost_its_partition() {
+    let mut view = view();
+    view.queue.silent = vec![3];
+    assert!(render(&[], &view, true).contains("the totals exclude it"));
+    view.status.partitions[2].leader = 1;
+    assert!(!render(&[], &view, true).contains("the totals exclude it"));
+}
+
+#[test]
 fn destinations_say_why_mail_waits() {
     let mut view = view();
     // Older nodes do not report these.
