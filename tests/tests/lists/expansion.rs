@@ -220,9 +220,7 @@ fn long_list_stores_one_body() {
         Some(live() - before).filter(|grown| *grown > 900_000.0)
     });
     println!("1 MB to {size} members that wait: {grown} bytes of the log, which had {before}");
-    // A member needs 80 bytes, and 320 once its deferral is recorded, which may be before or after
-    // the metric was updated.
-    assert!(grown < 4.5e6, "{grown}");
+    assert!(grown < 4e6, "{grown}");
 }
 
 /// Number of members and domains of the list whose deliverer is killed.
