@@ -38,8 +38,10 @@ pub struct Dialogue {
     pub is_relay_host: bool,
     /// The rules have shown that the client is one of the site's own.
     pub(super) is_own_by_rules: bool,
-    /// The client has greeted with a name that strangers may not use.
+    /// The greeting that is in force has a name that strangers may not use.
     pub(super) has_invalid_helo: bool,
+    /// The current command is a greeting with such a name. The rules may still refuse it.
+    pub(super) is_at_invalid_helo: bool,
     /// The addresses of client and server, as each envelope contains them.
     pub(super) ends: [String; 2],
     pub(super) refused_recipients: u32,
@@ -59,6 +61,7 @@ impl Dialogue {
             is_relay_host: false,
             is_own_by_rules: false,
             has_invalid_helo: false,
+            is_at_invalid_helo: false,
             refused_recipients: 0,
             messages: 0,
             protocol_errors: 0,
@@ -90,6 +93,7 @@ impl Dialogue {
         line: &'a [u8],
     ) -> Result<Command<'a>, Refusal> {
         let dialogue = driver.dialogue();
+        dialogue.is_at_invalid_helo = false;
         dialogue.idle_commands += 1;
         if dialogue.idle_commands > SESSION_IDLE_COMMANDS_MAX {
             return Err(Refusal::Policy(closing("Too many commands without a message")));
@@ -125,8 +129,8 @@ impl Dialogue {
     /// Decides about HELO or EHLO. Either way, the transaction ends (RFC 5321 §4.1.4).
     pub async fn hello(driver: &mut impl Driver, name: &str, is_esmtp: bool) -> Result<(), Reply> {
         Self::look_up_ends(driver);
-        let has_invalid_helo = driver.dialogue().has_invalid_helo;
-        let name = if has_invalid_helo { command::defused_name(name) } else { name.to_owned() };
+        let is_invalid = driver.dialogue().is_at_invalid_helo;
+        let name = if is_invalid { command::defused_name(name) } else { name.to_owned() };
 
         // The rules must see the new greeting. If they refuse it, the former one is restored.
         let connection = &mut driver.dialogue().connection;
@@ -138,7 +142,9 @@ impl Dialogue {
             let connection = &mut driver.dialogue().connection;
             connection.helo = former_name;
             connection.is_esmtp = was_esmtp;
-        })
+        })?;
+        driver.dialogue().has_invalid_helo = is_invalid;
+        Ok(())
     }
 
     /// Checks that STARTTLS is possible now (RFC 3207), and returns the driver's `acceptor`.

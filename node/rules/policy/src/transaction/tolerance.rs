@@ -67,7 +67,7 @@ impl Dialogue {
         if !may_log_in && !Self::is_own_client(driver, None).await {
             return None;
         }
-        driver.dialogue().has_invalid_helo = true;
+        driver.dialogue().is_at_invalid_helo = true;
         Some(command)
     }
 

@@ -85,6 +85,33 @@ async fn odd_names_cannot_change_the_syntax_of_received() {
 }
 
 #[tokio::test]
+async fn only_the_greeting_in_force_decides_whether_a_stranger_must_log_in() {
+    let mut bench = Bench::configured(
+        r#"personality "submit" name="mx.y.org" service="submission" role="submission"
+        acl "submit" {
+            helo { deny helo-matches="refused"; accept }
+            rcpt { accept domains="y.org" }
+        }"#,
+    );
+    bench.client = STRANGER.parse().unwrap();
+    bench.service = Service::Submission;
+    for (greetings, reply) in [
+        (&[("a(b", "250")][..], "503"),
+        (&[("a(b", "250"), ("a.org", "250")], "250"),
+        (&[("a.org", "250"), ("a(b", "250")], "503"),
+        (&[("a(b", "250"), ("refused.org", "550")], "503"),
+        (&[("a.org", "250"), ("refused(b", "550")], "250"),
+    ] {
+        let mut client = bench.connect();
+        client.expect("220").await;
+        for (name, code) in greetings {
+            client.ask(&format!("EHLO {name}"), code).await;
+        }
+        client.ask("MAIL FROM:<a@x.org>", reply).await;
+    }
+}
+
+#[tokio::test]
 async fn dot_after_a_bare_lf_ends_the_message_only_if_no_command_had_crlf() {
     let script = "MAIL FROM:<a@x.org>\nRCPT TO:<b@y.org>\nDATA\na: b\n\n..\n.\nQUIT\n";
     let bench = site(OWN, "");
