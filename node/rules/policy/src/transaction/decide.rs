@@ -122,13 +122,15 @@ impl MailTransaction {
         let choices_differ = self.groups.differ_by_choices();
         if choices_differ {
             self.join_groups_by_senders();
+        }
+        let may_repeat = self.groups.count() > 1 || filters.is_some();
+        if choices_differ || may_repeat {
             // The runs share this record, so that the message counts only once towards each rate,
             // and their delays do not add up until the client times out.
             self.facts.earlier_acl_runs = Some(Arc::default());
         }
 
         let mut refused_groups = Vec::new();
-        let may_repeat = self.groups.count() > 1 || filters.is_some();
         let initial_variables =
             if may_repeat { Some(driver.dialogue().connection.variables.clone()) } else { None };
         let mut parts: Vec<Part> = Vec::new();

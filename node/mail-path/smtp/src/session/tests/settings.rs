@@ -110,3 +110,39 @@ async fn user_hears_later_who_refuses_a_message() {
     let mut client = begin(&bench, "", &[("strict", "250")]).await;
     client.expect("550 5.7.1 No spam, please").await;
 }
+
+/// Sends a message with PRDR to three recipients who all have different settings.
+async fn send_to_three_groups(bench: &Bench, reply: &str) {
+    let all = ["a", "b", "c"].map(|to| (to, "250"));
+    begin(bench, " PRDR", &all).await.expect(reply).await;
+}
+
+fn site_with_data_rule(rule: &str) -> Bench {
+    Bench::configured(&format!(
+        r#"acl "local" {{
+            rcpt {{ accept settings="name={{local_part}}" }}
+            data {{ {rule}; accept }}
+        }}"#
+    ))
+}
+
+#[tokio::test]
+async fn message_counts_once_for_a_rate_although_its_rules_run_for_each_group() {
+    let bench = site_with_data_rule(r#"defer rate-over="2/1h""#);
+    for reply in ["250", "250", "451"] {
+        send_to_three_groups(&bench, reply).await;
+    }
+
+    // A rate for each group still counts the message for each of them.
+    let bench = site_with_data_rule(r#"defer rate-over="1/1h" per="{setting:name}""#);
+    send_to_three_groups(&bench, "250").await;
+    begin(&bench, "", &[("c", "250")]).await.expect("451").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn delays_of_the_groups_do_not_add_up() {
+    let bench = site_with_data_rule(r#"warn delay="2s""#);
+    let start = tokio::time::Instant::now();
+    send_to_three_groups(&bench, "250").await;
+    assert_eq!(start.elapsed().as_secs(), 2);
+}
