@@ -122,6 +122,24 @@ async fn empty_local_part_in_quotes_is_passed_on() {
 }
 
 #[tokio::test]
+async fn suffix_goes_inside_the_quotes_of_a_value_from_a_table() {
+    let router = r#"redirect "r" local-part-suffix="+*" affix-optional=#true \
+        to="{table:patterns/p:{local_part}}{suffix}@new.example""#;
+    for (value, local, expected) in [
+        (r#""anna berg""#, "anna+news", r#""anna berg+news""#),
+        (r#""anna berg""#, "anna", r#""anna berg""#),
+        (r#""anna \"b\"""#, "anna+news", r#""anna \"b\"+news""#),
+        ("berg", "anna+news", "berg+news"),
+        // The client's own quotation marks are text.
+        ("berg", r#""anna+\"x\"""#, r#""berg+\"x\"""#),
+    ] {
+        let site = Site { router, pattern: &format!("/^anna$/ {value}"), ..Site::default() };
+        let found = site.routed(SENDER, &format!("{local}@old.example")).await;
+        assert_eq!(found, [format!("{expected}@new.example at hop:25")], "{value} {local}");
+    }
+}
+
+#[tokio::test]
 async fn list_in_a_table_stays_a_list() {
     let site =
         Site { router: r#"redirect "r" to="{table:lists:{local_part}}""#, ..Site::default() };

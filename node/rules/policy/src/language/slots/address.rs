@@ -2,7 +2,7 @@
 
 use ppsw_mail::{
     AddrSpec,
-    local_part::{has_specials, quoted, unquoted},
+    local_part::{has_specials, quoted},
     smtp::{
         address::{ADDRESS_BYTES_MAX, DOMAIN_BYTES_MAX},
         mailbox_fault,
@@ -228,12 +228,11 @@ fn local_part(text: Span<'_>) -> Result<String, Misfit> {
         return Ok(text.shown().to_owned());
     }
 
-    let inside_quotes = text.strip_prefix("\"").and_then(|rest| rest.strip_suffix("\""));
     let mut unquoted_local = String::new();
-    for run in inside_quotes.unwrap_or(text).runs().filter(|run| !run.is(Role::Quoting)) {
-        // Written text between quotes may contain backslash escapes, which `unquoted` resolves.
-        if run.origin.is_none() && inside_quotes.is_some() {
-            unquoted_local.push_str(&unquoted(&format!("\"{}\"", run.text)));
+    let mut is_quoted = false;
+    for run in text.runs().filter(|run| !run.is(Role::Quoting)) {
+        if run.origin.is_none() {
+            push_written(run.text, &mut is_quoted, &mut unquoted_local);
         } else {
             unquoted_local.push_str(run.text);
         }
@@ -243,13 +242,29 @@ fn local_part(text: Span<'_>) -> Result<String, Misfit> {
     }
 
     // An address like `a..b@docomo.ne.jp` keeps its spelling, although the standard would quote it.
-    let had_quotes = inside_quotes.is_some() || text.values().any(|value| value.is(Role::Quoting));
+    let had_quotes = text.written_chars().any(|(_, c)| c == '"')
+        || text.values().any(|value| value.is(Role::Quoting));
     let is_bare = !had_quotes && !has_specials(&unquoted_local);
     Ok(if is_bare || unquoted_local.is_empty() {
         unquoted_local
     } else {
         quoted(&unquoted_local).into_owned()
     })
+}
+
+/// Appends the meaning of a written piece of a local part. Its quotes need not enclose the whole local
+/// part, because a table may supply `"anna berg"`, to which the policy appends a suffix.
+fn push_written(written: &str, is_quoted: &mut bool, out: &mut String) {
+    let mut chars = written.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            '"' => *is_quoted = !*is_quoted,
+            '\\' if *is_quoted => out.push(chars.next().unwrap_or(c)),
+            // Outside quotes, a backslash stays, and the quotation mark after it begins nothing.
+            '\\' => out.extend(std::iter::once(c).chain(chars.next())),
+            _ => out.push(c),
+        }
+    }
 }
 
 /// Returns the domain to which a written `%` or `!` in a local part leads.
