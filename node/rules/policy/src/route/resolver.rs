@@ -281,6 +281,12 @@ impl<'a> AddressResolver<'a> {
                         errors_to: errors_to.map(|text| text.to_string()),
                     }));
                 }
+                // Without its code, a value that does not fit would be refused as an unknown address.
+                RouterOutput::Final(RouteResult::Fail(why))
+                    if status == Status::BAD_SYNTAX && Status::split(&why).0.is_none() =>
+                {
+                    return Verified::No(format!("{status} {why}"));
+                }
                 RouterOutput::Final(RouteResult::Fail(why)) => return Verified::No(why),
                 RouterOutput::Final(RouteResult::Defer(why)) if is_unresolved => {
                     return Verified::Unresolved(why);

@@ -14,9 +14,12 @@ const ROUTES: &str = r#"
         accept "known" domains="+here" local-parts="known" transport="smtp"
         manualroute "broken" domains="+here" local-parts="later" route="broken.example.org" \
             transport="smtp"
+        manualroute "apps" domains="apps.example" route="{local_part}.example.org" transport="smtp"
+        accept "program" domains="run.example" transport="program"
         dnslookup "remote" domains="!+here" transport="smtp" ignore-hosts="10.0.0.0/8"
     }
-    transports { smtp "smtp" hosts="127.10.0.1"; smtp "mx" }
+    transports { smtp "smtp" hosts="127.10.0.1"; smtp "mx"
+        pipe "program" command="/bin/true {local_part}" }
 "#;
 
 /// Returns the reply to RCPT in a session with these rules for `rcpt`.
@@ -45,6 +48,12 @@ async fn recipient_that_cannot_be_verified_gets_the_code_of_its_fault() {
         ("x@nomx.example.org", "550 5.1.2 Unrouteable address"),
         ("x@null.example.org", "550 5.1.10 null.example.org does not accept mail (null MX)"),
         ("x@bogus.example.org", "550 5.1.2 all relevant MX records point to non-existent hosts"),
+        ("a=b@apps.example", r#"550 5.1.3 "a=b" cannot be used as a part of a host name"#),
+        ("x@run.example", "250 2.1.5 Recipient OK"),
+        (
+            "-x@run.example",
+            r#"550 5.1.3 "-x" cannot be used as an argument, because it would be an option"#,
+        ),
         ("x@broken.example.org", "451 4.4.3 host lookup: SERVFAIL"),
         ("later@here.example", "451 4.3.0 broken.example.org: SERVFAIL"),
     ] {
@@ -65,6 +74,7 @@ async fn sender_that_cannot_be_verified_gets_the_code_of_its_fault() {
         ("x@nosuch.example.org", "550-5.1.8 "),
         ("x@no.tabled.example.org", "550-5.1.8 "),
         ("x@null.example.org", "550-5.7.27 "),
+        ("a=b@apps.example", "550-5.1.7 "),
         ("x@broken.example.org", "451-4.4.3 "),
     ] {
         let said = heard("require verify=\"sender\"", sender, "known@here.example").await;
