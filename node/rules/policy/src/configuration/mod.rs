@@ -297,6 +297,7 @@ impl Configuration {
         warnings.dedup();
         warnings.extend(self.table_uses.wide_wildcards(self.tables()));
         warnings.extend(self.table_uses.unreachable_keys(self.tables()));
+        warnings.extend(check::expressions::optional_repetitions(self.tables()));
         warnings
     }
 

@@ -107,6 +107,8 @@ pub enum BadExpression {
 pub struct Expression {
     regex: Regex,
     guards: Box<[Guard]>,
+    /// It has a POSIX operator such as `+?`, which means something else in PCRE.
+    pub(crate) has_optional_repetition: bool,
     /// Found when first needed, because most expressions never choose a destination.
     spellings: OnceLock<Box<Spellings>>,
 }
@@ -126,8 +128,13 @@ impl Expression {
 
     /// Compiles an expression with the syntax and the settings of `flags`.
     pub(super) fn with(text: &str, flags: Flags) -> Result<Self, BadExpression> {
-        let mut text =
-            Translation { rest: text, out: String::new(), syntax: flags.syntax }.run()?;
+        let Translation { out: mut text, has_optional_repetition, .. } = Translation {
+            rest: text,
+            out: String::new(),
+            syntax: flags.syntax,
+            has_optional_repetition: false,
+        }
+        .run()?;
         let mut guards = Vec::new();
         // An empty group stands in for each group of a guard, so that later ones keep their
         // numbers. For example, `^(?!(a|b)-)(.*)@` leaves `()^(.*)@`, in which `$2` is still the
@@ -154,7 +161,12 @@ impl Expression {
         }
         let text = if flags.anchored { format!("\\A(?:{text})") } else { text };
         let regex = build(&(placeholder_groups + &text), flags)?;
-        Ok(Self { regex, guards: guards.into(), spellings: OnceLock::new() })
+        Ok(Self {
+            regex,
+            guards: guards.into(),
+            has_optional_repetition,
+            spellings: OnceLock::new(),
+        })
     }
 
     /// Whether the expression matches anywhere in the text.
@@ -282,10 +294,11 @@ struct Translation<'t> {
     rest: &'t str,
     out: String,
     syntax: Syntax,
+    has_optional_repetition: bool,
 }
 
 impl Translation<'_> {
-    fn run(mut self) -> Result<String, BadExpression> {
+    fn run(mut self) -> Result<Self, BadExpression> {
         while let Ok(c) = self.next_char() {
             let is_escaped = c == '\\';
             let c = if is_escaped { self.next_char()? } else { c };
@@ -299,7 +312,7 @@ impl Translation<'_> {
                 self.translate_escaped(c)?;
             }
         }
-        Ok(self.out)
+        Ok(self)
     }
 
     fn translate_unescaped(&mut self, c: char) -> Result<(), BadExpression> {
@@ -309,6 +322,11 @@ impl Translation<'_> {
             '}' | ']' => self.push_literal(c),
             // POSIX has no lazy repetition: `.*?` means `(.*)?`.
             '?' if self.syntax != Syntax::Pcre && self.out.ends_with('*') => {}
+            // Likewise, `.+?` means `(.+)?`. Literals are in hexadecimal, so these are operators.
+            '?' if self.syntax != Syntax::Pcre && self.out.ends_with(['+', '?', '}']) => {
+                self.out.push_str("{0,1}");
+                self.has_optional_repetition = true;
+            }
             _ => self.out.push(c),
         }
         Ok(())
@@ -481,11 +499,31 @@ mod tests {
             (Extended, r"^[\w]\w$", r"\d", "a1"),
             (Extended, r"\<cheap\>", "so cheap!", "cheaper"),
             (Extended, r"^[[:digit:]]{,2}\.$", "12.", "123."),
+            (Pcre, "^ab+?c$", "abbc", "ac"),
+            (Extended, "^ab+?c$", "ac", "axc"),
+            (Extended, "^ab{2}?c$", "ac", "abc"),
+            (Extended, r"^a\+?[+]?}?c$", "a++}c", "a+++c"),
+            (Basic, r"^ab\+\?c$", "ac", "axc"),
             (Basic, r"^\(ab\)\{2\}(c)+$", "abab(c)+", "ababc"),
         ] {
             let expression = Expression::with(text, Flags::new(syntax)).unwrap();
             assert!(expression.is_match(yes), "{text} {yes}");
             assert!(!expression.is_match(no), "{text} {no}");
+        }
+    }
+
+    #[test]
+    fn only_pcre_has_lazy_repetitions() {
+        for (text, lazy, greedy) in [
+            ("(a+?)", "a", "aaa"),
+            ("(a*?)", "", "aaa"),
+            ("(a??)", "", "a"),
+            ("(a{1,2}?)", "a", "aa"),
+        ] {
+            for (syntax, expected) in [(Pcre, lazy), (Extended, greedy)] {
+                let expression = Expression::with(text, Flags::new(syntax)).unwrap();
+                assert_eq!(&expression.captures("aaa").unwrap()[1], expected.as_bytes(), "{text}");
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 pub(super) mod actions;
 pub(super) mod bypasses;
 pub(super) mod examples;
+pub(super) mod expressions;
 #[cfg(test)]
 mod label_tests;
 pub(super) mod labels;
