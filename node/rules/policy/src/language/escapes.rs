@@ -9,12 +9,23 @@ use super::{
 const HELP: &str = "write a regular expression as a raw string, as in #\"^mx\\.example$\"#, \
                     or write each backslash twice";
 
-/// Reports each string with a backslash that begins no escape sequence.
+/// Reports each string with a backslash that begins no escape sequence, and the first stray backslash
+/// outside the strings.
 pub(crate) fn check(source: &str, errors: &mut Errors) {
     let mut at = 0;
-    while let Some(next) = source[at..].find(['"', '#', '/']) {
+    while let Some(next) = source[at..].find(['"', '#', '/', '\\']) {
         at += next;
         let rest = &source[at..];
+        // Only white space and a comment may follow the backslash that continues a line.
+        if let Some(after) = rest.strip_prefix('\\')
+            && after.starts_with(|c: char| !c.is_whitespace() && c != '/')
+        {
+            let what = "outside a string, a backslash can only continue a line";
+            let help = "remove it, or check the quotation marks before it";
+            errors.help((at, 1).into(), what, help);
+            // It is unknown whether a quotation mark after it begins a string or ends one.
+            return;
+        }
         let length = token_length(rest);
         if rest.starts_with('"') {
             let scan = scan_string(&rest[..length]);
@@ -28,12 +39,12 @@ pub(crate) fn check(source: &str, errors: &mut Errors) {
     }
 }
 
-/// Returns the number of bytes to skip for the comment, slash or string that begins `rest`.
+/// Returns the number of bytes to skip for the comment, slash, backslash or string that begins `rest`.
 fn token_length(rest: &str) -> usize {
     match rest.as_bytes() {
         [b'/', b'/', ..] => rest.find(LINE_ENDS).unwrap_or(rest.len()),
         [b'/', b'*', ..] => (block_comment_body(&rest[2..]).len() + "/**/".len()).min(rest.len()),
-        [b'/', ..] => 1,
+        [b'/' | b'\\', ..] => 1,
         _ => string_length(rest),
     }
 }
@@ -114,6 +125,16 @@ mod tests {
         assert_eq!(found("a \"x\\.y\\.z\"\nb \"\\\\ \\d\""), [(1, 5), (2, 7)]);
         assert_eq!(found("a \"C:\\\"\nb \"x\" \\\n c"), [(1, 6)]);
         assert_eq!(found("a \"\\bword\\b\" \"\\ü\""), [(1, 4), (1, 15)]);
+    }
+
+    #[test]
+    fn backslash_outside_a_string_is_reported_where_it_is() {
+        for (line, column) in
+            [(r#"b=\"x""#, 3), (r#"b=\"x\""#, 3), (r#"b="x" \""#, 7), (r"b=\d", 3)]
+        {
+            assert_eq!(found(&format!("a \"x\"\n{line}\nc \"x\"\n")), [(2, column)], "{line}");
+        }
+        assert_eq!(found("a \\\n b \\ \r\n c \\// d\n e \\/* f */\n g \\"), []);
     }
 
     #[test]
