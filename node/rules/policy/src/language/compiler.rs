@@ -119,7 +119,7 @@ impl<'t> Compiler<'t> {
         for child in setting.children.into_iter().flat_map(KdlDocument::nodes) {
             self.add_block_items(kind, &Setting::node(child), &mut items);
         }
-        self.finish_list(items, node.span_of_name())
+        self.finish_list(kind, items, node.span_of_name())
     }
 
     /// Compiles one statement in the block of a list.
@@ -165,8 +165,8 @@ impl<'t> Compiler<'t> {
     }
 
     /// Makes a list, and reports its items that can have no effect.
-    fn finish_list(&mut self, items: Vec<Item>, span: SourceSpan) -> List {
-        dead_items::shadowed(&items).for_each(|what| self.errors.doubt(span, what));
+    fn finish_list(&mut self, kind: Kind, items: Vec<Item>, span: SourceSpan) -> List {
+        dead_items::shadowed(kind, &items).for_each(|what| self.errors.doubt(span, what));
         List { items }
     }
 
@@ -309,7 +309,7 @@ impl<'t> Compiler<'t> {
         for entry in &setting.values {
             self.words(kind, entry, &mut items);
         }
-        self.finish_list(items, setting.span)
+        self.finish_list(kind, items, setting.span)
     }
 
     /// Compiles items that are separated by blanks. An empty text is the empty item: `senders=""`

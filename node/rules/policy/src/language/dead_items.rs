@@ -74,14 +74,22 @@ fn is_malformed_network(word: &str) -> bool {
 }
 
 /// Describes the exceptions that have no effect, because an earlier item matches all that they do.
-pub(super) fn shadowed(items: &[Item]) -> impl Iterator<Item = String> {
-    items.iter().enumerate().filter_map(|(at, item)| {
+pub(super) fn shadowed(kind: Kind, items: &[Item]) -> impl Iterator<Item = String> {
+    items.iter().enumerate().filter_map(move |(at, item)| {
         let mut earlier = items[..at].iter().take(COMPARED_MAX);
         let first = earlier.find(|earlier| covers(&earlier.matcher, &item.matcher))?;
         if first.negated == item.negated {
             return None;
         }
-        Some(format!("{:?} never matches: {:?} decides first; swap them", item.text, first.text))
+        // A `!` excludes bounces only at the end of a list, so it must stay there.
+        let excludes_bounces =
+            &*item.text == "!" && kind == Kind::Addresses && at + 1 == items.len();
+        let remedy = if excludes_bounces {
+            "remove that item, because a final \"!\" already matches every sender but the empty one"
+        } else {
+            "swap them"
+        };
+        Some(format!("{:?} never matches: {:?} decides first; {remedy}", item.text, first.text))
     })
 }
 
@@ -97,5 +105,27 @@ fn covers(wide: &Matcher, narrow: &Matcher) -> bool {
         }
         (Matcher::Net(wide), Matcher::Net(narrow)) => wide.contains(narrow),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Configuration, files::POLICY};
+
+    #[tokio::test]
+    async fn advice_for_a_shadowed_exception_gives_a_good_list() {
+        for (list, advice, corrected) in
+            [("* !", "remove that item", "!"), ("* !a@b.example", "swap them", "!a@b.example *")]
+        {
+            let [problems, remaining] = [list, corrected].map(|list| {
+                let policy = format!(
+                    r#"acl "local" {{ mail {{ deny senders="{list}"; accept }}; rcpt {{ deny }} }}"#
+                );
+                Configuration::from_files(&[(POLICY.to_owned(), policy.into_bytes())].into())
+            });
+            let problems = Configuration::problems_of(&problems).await;
+            assert!(matches!(&problems[..], [one] if one.what.contains(advice)), "{problems:?}");
+            assert_eq!(Configuration::problems_of(&remaining).await, []);
+        }
     }
 }
