@@ -63,6 +63,9 @@ const REPETITIONS_MAX: usize = 4;
 /// Maximum number of contradictory paths that are discarded before the next counts as possible.
 const CONFLICTS_MAX: usize = 2_000;
 
+/// Maximum number of paths through shared domains that one search returns, and of the names on each.
+const SHARED_DOMAINS_MAX: usize = 32;
+
 /// A way through the rules.
 #[derive(Debug)]
 pub(crate) struct Path<'a> {
@@ -79,10 +82,14 @@ pub(crate) struct Path<'a> {
     pub(crate) shared_domain: Option<SharedDomain>,
 }
 
-/// A suffix from the private section of the Public Suffix List, on which a path depends.
+/// A test on which a path depends, and which trusts a suffix from the private section of the Public
+/// Suffix List.
 #[derive(Debug)]
 pub(crate) struct SharedDomain {
-    pub(crate) name: String,
+    /// The suffixes. There can be several if the test searches a table.
+    pub(crate) names: BTreeSet<String>,
+    /// The answer that a name below them gives to the test.
+    answer: Assignment,
     /// Whether the name below the suffix is the recipient's domain rather than the client's name.
     pub(crate) is_of_recipient: bool,
 }
@@ -114,6 +121,18 @@ pub(crate) fn find<'a>(
     routes_foreign_domains: bool,
     cache: &mut TableCache<'a>,
 ) -> Option<Path<'a>> {
+    find_each(acls, context, connection, routes_foreign_domains, cache).into_iter().next()
+}
+
+/// Like [`find`], but goes on after a path that depends on a shared domain, so that there is a path
+/// for each test that trusts one.
+pub(crate) fn find_each<'a>(
+    acls: Acls<'a>,
+    context: Context<'a>,
+    connection: &Connection,
+    routes_foreign_domains: bool,
+    cache: &mut TableCache<'a>,
+) -> Vec<Path<'a>> {
     let personality = acls.definitions.personality(connection.ends());
     let connection = connection.clone();
     let stranger =
@@ -127,13 +146,22 @@ pub(crate) fn find<'a>(
         let mut search =
             RelaySearch::new(&stranger, cache, Variables::unknown(), routes_foreign_domains);
         if search.relaying_sessions(0) == SessionSet::NONE {
-            return None;
+            return Vec::new();
         }
     }
 
     let mut search = RelaySearch::new(&stranger, cache, Variables::unset(), routes_foreign_domains);
-    let accepted = search.relaying_sessions(repetitions);
-    search.consistent_path(accepted)
+    let mut accepted = search.relaying_sessions(repetitions);
+    let mut paths = Vec::new();
+    while paths.len() < SHARED_DOMAINS_MAX
+        && let Some(path) = search.consistent_path(accepted)
+    {
+        let answer = path.shared_domain.as_ref().map(|shared| shared.answer);
+        paths.push(path);
+        let Some(answer) = answer else { break };
+        accepted = search.without_conflict(accepted, vec![answer]);
+    }
+    paths
 }
 
 /// Whether the client of a connection may be able to get any address accepted. A bare

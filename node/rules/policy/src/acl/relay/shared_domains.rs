@@ -2,8 +2,16 @@
 //! section of the Public Suffix List, such as `eu.org`. A stranger may be able to get a name below
 //! it, and so match a rule that trusts the whole domain.
 
-use super::{SharedDomain, candidates, sets::Assignment, walk::RelaySearch};
-use crate::language::{example::Suffixes, fact::Fact};
+use std::collections::BTreeSet;
+
+use super::{
+    SHARED_DOMAINS_MAX, SharedDomain, candidates, question::ClientInputId, sets::Assignment,
+    walk::RelaySearch,
+};
+use crate::language::{
+    example::{Example, Suffixes},
+    fact::Fact,
+};
 
 impl RelaySearch<'_, '_> {
     /// Returns a shared domain below which a stranger needs a name to give these answers.
@@ -16,19 +24,41 @@ impl RelaySearch<'_, '_> {
             if !input.is_foreign && input.fact != Fact::Helo {
                 continue;
             }
-            // Stop at the first candidate that is below such a suffix and gets the answer yes.
-            let mut suffix = None;
+            let mut first = None;
+            let mut names = BTreeSet::new();
             candidates::visit(question, *input, self.stranger, &mut |candidate| {
-                let client_input = Some((input.fact, candidate));
-                suffix = candidate
-                    .private_suffix()
-                    .filter(|_| self.stranger.answer(question, client_input));
-                suffix.is_none()
+                if let Some(suffix) = candidate.private_suffix()
+                    && self.stranger.answer(question, Some((input.fact, candidate)))
+                {
+                    // Another rule may refuse some of the domains in a table.
+                    if self.gives_answers(*input, candidate, answers) {
+                        names.insert(suffix);
+                    } else {
+                        first.get_or_insert(suffix);
+                    }
+                }
+                names.len() < SHARED_DOMAINS_MAX
             });
-            if let Some(name) = suffix {
-                return Some(SharedDomain { name, is_of_recipient: input.fact == Fact::Recipient });
+            // If the path needs more of the text, such as a local part, no candidate fits all of it.
+            if names.is_empty() {
+                names.extend(first);
+            }
+            if !names.is_empty() {
+                let is_of_recipient = input.fact == Fact::Recipient;
+                let answer = (*question_number, true);
+                return Some(SharedDomain { names, answer, is_of_recipient });
             }
         }
         None
+    }
+
+    /// Whether a text gives all those answers that concern its input.
+    fn gives_answers(&self, input: ClientInputId, text: &Example, answers: &[Assignment]) -> bool {
+        answers.iter().all(|(number, truth)| {
+            self.questions.get(number).is_none_or(|(asked, question)| {
+                *asked != input
+                    || self.stranger.answer(question, Some((input.fact, text))) == *truth
+            })
+        })
     }
 }

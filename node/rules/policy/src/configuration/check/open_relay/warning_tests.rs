@@ -178,6 +178,22 @@ async fn wildcard_over_a_private_suffix_is_reported() {
 }
 
 #[tokio::test]
+async fn all_wildcards_over_private_suffixes_are_reported_at_once() {
+    let table = "eu.org OK\ngithub.io OK\ncorp.example OK\n";
+    for (rules, expected) in [
+        (r#"accept domains="*.eu.org *.corp.example *.github.io""#, &["eu.org", "github.io"][..]),
+        (r#"accept hosts="*.dyndns.org"; accept domains="*.eu.org""#, &["dyndns.org", "eu.org"]),
+        (r#"check recipient-access="t""#, &["eu.org", "github.io"]),
+        (r#"deny domains="*.eu.org"; check recipient-access="t""#, &["github.io"]),
+        (r#"accept domains="*.eu.org" open=#true; accept domains="*.github.io""#, &["github.io"]),
+    ] {
+        let found = warnings("", rules, table).await;
+        let suffixes = found.lines().filter_map(|line| Some(line.rsplit_once("*.NAME.")?.1));
+        assert_eq!(Vec::from_iter(suffixes), expected, "{rules}: {found}");
+    }
+}
+
+#[tokio::test]
 async fn own_name_below_a_private_suffix_raises_no_alarm() {
     for rules in [
         r#"accept domains="corp.eu.org *.corp.eu.org""#,

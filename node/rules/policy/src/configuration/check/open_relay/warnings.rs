@@ -5,7 +5,7 @@
 //! search runs for the first and last address of each. A second search finds wildcards that cover
 //! a shared domain, below which anybody can get a name.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use super::{
     ROUTING_STRANGER,
@@ -92,18 +92,27 @@ impl Configuration {
         let search = Search { configuration: self, context, personality, routes_foreign_domains };
         let networks = networks_of(self.acls(), personality);
         let mut warnings = Vec::new();
-        let mut wildcard_warning = None;
+        let mut wildcards = Wildcards::new();
         for family in [Family::V4, Family::V6] {
             let classes = classes(&networks, family);
-            if wildcard_warning.is_none() {
-                wildcard_warning = classes.first().and_then(|class| search.wildcard_warning(class));
+            if let Some(class) = classes.first() {
+                search.add_wildcards(class.first, &mut wildcards);
+                if !routes_foreign_domains {
+                    // The routers may take such a name although they take no other foreign domain.
+                    let routing_all = Search { routes_foreign_domains: true, ..search };
+                    routing_all.add_wildcards(class.first, &mut wildcards);
+                }
             }
             warnings.extend(search.relaying(&networks, family, classes).warnings());
         }
-        warnings.extend(wildcard_warning);
+        warnings.extend(wildcards.into_values());
         warnings
     }
 }
+
+/// The warnings about wildcards, by their line, their suffix, and whether they are for recipients.
+/// Several clients and connections lead to the same ones.
+type Wildcards = BTreeMap<(usize, String, bool), TableError>;
 
 /// The search for paths through the rules of one personality.
 #[derive(Clone, Copy)]
@@ -146,31 +155,31 @@ impl<'a> Search<'a> {
         Relaying { personality: self.personality, family, networks, segments, line }
     }
 
-    /// Warns if these clients can relay with a name below a domain that gives names to anybody.
-    fn wildcard_warning(self, clients: &AddressClass) -> Option<TableError> {
+    /// Warns about each domain that gives names to anybody, and below which this client can relay.
+    fn add_wildcards(self, client: IpAddr, warnings: &mut Wildcards) {
+        let Self { configuration, context, personality, routes_foreign_domains } = self;
         let mut cache = TableCache::for_suffixes(Suffixes::All);
-        let mut found = self.relay_path(clients.first, &mut cache);
-        if found.is_none() && !self.routes_foreign_domains {
-            // The routers may take such a name although they take no other foreign domain.
-            let routing_all = Self { routes_foreign_domains: true, ..self };
-            found = routing_all.relay_path(clients.first, &mut cache);
+        let acls = configuration.acls();
+        for connection in configuration.connections_to(personality, client) {
+            let paths =
+                relay::find_each(acls, context, &connection, routes_foreign_domains, &mut cache);
+            for mut path in paths.into_iter().filter(|path| !is_acknowledged(path)) {
+                let Some(shared) = path.shared_domain.take() else { continue };
+                let line = last_line(&path);
+                let whom = if shared.is_of_recipient { "to any domain" } else { "for any client" };
+                let relay = configuration.unconfirmed_relay(personality, &connection, path);
+                let path = relay.path.join(", then ");
+                for suffix in shared.names {
+                    let what = format!(
+                        "the personality {personality:?} relays {whom} below {suffix}, where anybody \
+                         can get a name; the path is {path}; name only the site's own domain, as in \
+                         *.NAME.{suffix}"
+                    );
+                    let warning = TableError { file: POLICY.to_owned(), line, what };
+                    warnings.entry((line, suffix, shared.is_of_recipient)).or_insert(warning);
+                }
+            }
         }
-        let (connection, mut path) = found?;
-        let shared = path.shared_domain.take()?;
-        let line = last_line(&path);
-        let whom = if shared.is_of_recipient { "to any domain" } else { "for any client" };
-        let what = format!(
-            "the personality {personality:?} relays {whom} below {suffix}, where anybody can get a \
-             name; the path is {path}; name only the site's own domain, as in *.NAME.{suffix}",
-            personality = self.personality,
-            suffix = shared.name,
-            path = self
-                .configuration
-                .unconfirmed_relay(self.personality, &connection, path)
-                .path
-                .join(", then "),
-        );
-        Some(TableError { file: POLICY.to_owned(), line, what })
     }
 
     /// Returns a connection and a path through the rules by which this client can relay.
@@ -185,11 +194,14 @@ impl<'a> Search<'a> {
         connections.find_map(|connection| {
             let path =
                 relay::find(acls, self.context, &connection, self.routes_foreign_domains, cache)?;
-            // With `open=#true` on a rule, the operator has acknowledged whom it admits.
-            let is_acknowledged = path.rules.iter().any(|(rule, ..)| rule.is_open);
-            (!is_acknowledged).then_some((connection, path))
+            (!is_acknowledged(&path)).then_some((connection, path))
         })
     }
+}
+
+/// With `open=#true` on a rule, the operator has acknowledged whom it admits.
+fn is_acknowledged(path: &Path<'_>) -> bool {
+    path.rules.iter().any(|(rule, ..)| rule.is_open)
 }
 
 /// Returns the line of the rule that accepts the recipient.
