@@ -32,6 +32,8 @@ pub(super) struct Selection<'a> {
     /// absence of a body, programs show some of the parts that we skip, such as a text with a file
     /// name. They would show a new first part instead, so skipping such a part sets this field.
     fallback_obstacle: Option<AdditionError>,
+    /// The first text with an unknown disposition, which is the body if nothing else is.
+    fallback_text: Option<&'a Part>,
 }
 
 /// A part in the MIME tree.
@@ -59,6 +61,9 @@ impl<'a> Selection<'a> {
         }
         if selection.texts.is_empty() {
             selection.obstacle = selection.obstacle.or(selection.fallback_obstacle);
+            selection
+                .texts
+                .extend(selection.fallback_text.filter(|_| selection.obstacle.is_none()));
         }
         Ok(selection)
     }
@@ -86,9 +91,11 @@ impl<'a> Selection<'a> {
         if is_whole_multipart || !is_file(part) {
             return self.add_body_part(parts, node);
         }
-        // This text counts as a file only because of its name or an unknown disposition. It is not
-        // marked as `attachment`, so programs may show it if there is no other body.
-        if is_text(part) && (!part.body.is_attachment || part.body.has_odd_disposition) {
+        if is_text_with_odd_disposition(part) {
+            self.fallback_text.get_or_insert(part);
+        } else if is_text(part) && (!part.body.is_attachment || part.body.has_odd_disposition) {
+            // This text is not marked as `attachment`, so programs may show it if there is no other
+            // body. It may well be a file, however, which an addition would damage.
             self.fallback_obstacle
                 .get_or_insert(AdditionError::Text("a file name or an unknown disposition"));
         }
@@ -150,7 +157,7 @@ impl<'a> Selection<'a> {
             // The root is the first part, usually HTML. It may have a file name, like the pictures
             // that it refers to, so it bypasses `add_unless_file`.
             ("multipart/related", [root, ..])
-                if is_text(root.part) && !root.part.body.is_attachment =>
+                if is_text(root.part) && !is_attached_alternative(root.part) =>
             {
                 return self.add_body_part(parts, *root);
             }
@@ -234,6 +241,7 @@ impl<'a> Selection<'a> {
         self.claims.extend(later.claims);
         self.obstacle = self.obstacle.or(later.obstacle);
         self.fallback_obstacle = self.fallback_obstacle.or(later.fallback_obstacle);
+        self.fallback_text = self.fallback_text.or(later.fallback_text);
     }
 }
 
@@ -290,13 +298,21 @@ fn is_file(part: &Part) -> bool {
     part.body.is_attachment || part.body.is_named && !is_whole_page
 }
 
-/// Whether a part of a `multipart/alternative` is really an attachment. An invitation never is.
+/// Whether an alternative or the root of a related part is really an attachment. An invitation never is.
 fn is_attached_alternative(part: &Part) -> bool {
     if part.content_type == "text/calendar" {
         is_file(part) && !part.body.is_scheduling
     } else {
-        part.body.is_attachment
+        part.body.is_attachment && !is_text_with_odd_disposition(part)
     }
+}
+
+/// Whether a part is a well-formed text that has nothing of a file but an unknown disposition.
+fn is_text_with_odd_disposition(part: &Part) -> bool {
+    is_text(part)
+        && part.body.has_odd_disposition
+        && !part.body.is_named
+        && part.body.fault.is_none()
 }
 
 fn is_text(part: &Part) -> bool {

@@ -146,7 +146,7 @@ fn unreadable_text_keeps_its_bytes() {
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: 8bit\r\n\r\ngr\xfcn\r\n",
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: base64\r\n\r\naGk=\r\n-- \r\nx\r\n",
         b"Content-Type: text/plain; name=a.csv\r\n\r\nx\r\n",
-        b"Content-Type: text/plain\r\nContent-Disposition: odd\r\n\r\nx\r\n",
+        b"Content-Type: text/plain\r\nContent-Disposition: odd; filename=a\r\n\r\nx\r\n",
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: x-uuencode\r\n\r\nx\r\n",
     ] {
         for purpose in [Purpose::Banner, Purpose::Disclaimer] {
@@ -196,6 +196,29 @@ fn only_the_leading_text_of_a_mixed_part_changes() {
     }
     let unknown = multipart("mixed", &["Content-Disposition: file\r\n\r\ndata", "\r\nletter"]);
     assert!(contains(&changed(&unknown, Purpose::Footer, "bye").unwrap(), b"letter\r\n\r\nbye"));
+}
+
+#[test]
+fn text_with_an_unknown_disposition_is_the_body_unless_there_is_another() {
+    let odd = "Content-Disposition: body\r\n\r\nletter";
+    let odd_page = format!("Content-Type: text/html\r\n{odd}");
+    let file = "Content-Type: application/pdf\r\n\r\ndata";
+    for (message, expected) in [
+        (format!("{odd}\r\n").into_bytes(), &[true][..]),
+        (multipart("mixed", &[odd, file]), &[false, true, false]),
+        (multipart("related", &[&odd_page, file]), &[false, true, false]),
+        (multipart("alternative", &["\r\nletter", &odd_page]), &[false, true, true]),
+        (multipart("mixed", &[odd, "\r\nletter"]), &[false, false, true]),
+        (multipart("mixed", &["\r\nletter", odd]), &[false, true, false]),
+    ] {
+        for purpose in PURPOSES {
+            let copy = String::from_utf8(changed(&message, purpose, "bye").unwrap()).unwrap();
+            let parts = Vec::from_iter(copy.split("--b\r\n").map(|part| part.contains("bye")));
+            assert!(parts == expected && !copy.contains("=_new"), "{copy}");
+        }
+    }
+    let signed = multipart("signed", &[odd, SIGNATURE]);
+    assert_eq!(changed(&signed, Purpose::Disclaimer, "bye"), Err(AdditionError::Protected));
 }
 
 #[test]
