@@ -13,6 +13,8 @@ const BOUNDARIES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Boundaries {
     open: Vec<Vec<u8>>,
+    /// The spellings that end with white space, which `open` has without it.
+    padded: Vec<Vec<u8>>,
     /// The first one that the body has used.
     first_used: Option<Vec<u8>>,
 }
@@ -33,17 +35,23 @@ impl Boundaries {
         // Repetitions come last, so that they cannot crowd out the boundary that most programs use.
         let repetitions = media_types.clone().flat_map(repetitions);
         let mut open = Vec::new();
+        let mut padded = Vec::new();
         let mut are_all_kept = true;
         for boundary in media_types.flat_map(spellings).chain(repetitions) {
             let bytes = boundary.trim_ascii_end().to_vec();
             if boundary.len() > BOUNDARY_BYTES_MAX || open.len() == BOUNDARIES_MAX {
                 are_all_kept = false;
-            } else if !open.contains(&bytes) {
+                continue;
+            }
+            if bytes.len() < boundary.len() && padded.len() < BOUNDARIES_MAX {
+                padded.push(boundary.to_vec());
+            }
+            if !open.contains(&bytes) {
                 open.push(bytes);
             }
         }
         let is_usable = are_all_kept && !open.is_empty();
-        (Self { open, first_used: None }, is_usable)
+        (Self { open, padded, first_used: None }, is_usable)
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -61,6 +69,12 @@ impl Boundaries {
         }
         let index = self.index_of(line.strip_suffix(b"--")?)?;
         Some(Delimiter { index, closes: true })
+    }
+
+    /// Whether a line, given as for [`Self::find`], closes the multipart only for those programs that
+    /// keep the white space at the end of a boundary. RFC 2046 forbids such a boundary.
+    pub(super) fn may_close(&self, line: &[u8]) -> bool {
+        line.strip_suffix(b"--").is_some_and(|text| self.padded.iter().any(|padded| padded == text))
     }
 
     fn index_of(&self, text: &[u8]) -> Option<usize> {

@@ -323,6 +323,14 @@ impl MimeScan {
             return;
         }
 
+        // Some programs show nothing after this line, so an addition must go before it. Others read
+        // on, and so does the scan, because a file could follow.
+        if self.may_close_multipart(line)
+            && let Some(part) = self.parts.list.last_mut()
+        {
+            part.body.end.get_or_insert(self.line_start);
+        }
+
         let Some(header) = &mut self.header else { return self.handle_body_line(line) };
         if !line.trim_ascii().is_empty() {
             if header.len() + line.len() > HEADER_BYTES_MAX {
@@ -380,6 +388,13 @@ impl MimeScan {
             }
         }
         None
+    }
+
+    fn may_close_multipart(&self, line: &[u8]) -> bool {
+        line.strip_prefix(b"--").is_some_and(|text| {
+            let text = text.trim_ascii_end();
+            self.open_multiparts.iter().any(|multipart| multipart.boundaries.may_close(text))
+        })
     }
 
     /// Handles a boundary of the open multipart with the index `at`, which ends all those within.

@@ -363,6 +363,26 @@ fn addition_creates_no_boundary() {
 }
 
 #[test]
+fn disclaimer_precedes_the_end_of_a_boundary_with_a_trailing_space() {
+    for (boundary, written) in [("b ", "b "), ("b ", "b"), ("b\t", "b\t"), ("b\u{a0}", "b\u{a0}")] {
+        let header = format!("Content-Type: multipart/mixed; boundary=\"{boundary}\"\r\n");
+        let body = format!("--{written}\r\n\r\nletter\r\n--{written}--\r\n");
+        let message = format!("{header}\r\n{body}");
+        let copy = changed(message.as_bytes(), Purpose::Disclaimer, "bye").unwrap();
+        let expected = message.replace("letter", "letter\r\n\r\nbye\r\n");
+        assert_eq!(String::from_utf8(copy).unwrap(), expected);
+
+        // Programs that ignore the space find the parts after that line.
+        if written == "b " {
+            let mut scan = MimeScan::new(header.as_bytes());
+            scan.add(format!("{body}--b\r\nContent-Type: a/b; name=a.exe\r\n\r\n").as_bytes());
+            let parts = scan.finish();
+            assert_eq!((parts.list[1].names[0].as_str(), parts.fault), ("a.exe", None));
+        }
+    }
+}
+
+#[test]
 fn banner_is_in_the_text_that_the_reader_sees() {
     for kind in ["text", "text/html charset=utf-8", "text/plain charset=utf-8"] {
         let message = format!("Content-Type: {kind}\r\n\r\nHello\r\n");
