@@ -1,6 +1,6 @@
 //! `ppswctl session`, `route` and `policy check` explain what a node would do, and why.
 
-use std::process::Command;
+use std::{fs, path::Path, process::Command};
 
 use ppsw_tests::{cluster::Cluster, process::program};
 use serde_json::Value;
@@ -73,7 +73,7 @@ fn dry_runs_explain_decisions() {
 
     // A message from a file takes the place of DATA.
     let file = cluster.dir().join("message.eml");
-    std::fs::write(&file, "From: x@example.org\nSubject: hello\n\n.\nand more\n").unwrap();
+    fs::write(&file, "From: x@example.org\nSubject: hello\n\n.\nand more\n").unwrap();
     let ends = ["--client", "127.200.0.1", "--server", "127.10.1.1"];
     let arguments = [&ends[..], &["--message", file.to_str().unwrap()]].concat();
     let envelope = "EHLO x\nMAIL FROM:<x@example.org>\nRCPT TO:<spqr1@hermes.cam.ac.uk>\n";
@@ -118,6 +118,47 @@ fn dry_runs_explain_decisions() {
     assert_eq!(routes[0]["targets"][0]["result"], "deliver", "{routes:#}");
 }
 
+/// Pushes a policy with a table of aliases, and returns what `ppswctl` says.
+fn push(cluster: &Cluster, dir: &Path, policy: &str, aliases: &str) -> String {
+    fs::create_dir_all(dir.join("domains/y.example")).unwrap();
+    fs::write(dir.join("domains/y.example/aliases"), aliases).unwrap();
+    fs::write(dir.join("policy.kdl"), policy).unwrap();
+    let (code, text) =
+        cluster.ctl(&["policy", "push", dir.to_str().unwrap(), "--reason", "test", "--force"]);
+    assert_eq!(code, 0, "{text}");
+    text
+}
+
+#[test]
+fn dry_run_shows_the_replies_for_each_recipient_beside_the_final_dot() {
+    let cluster = Cluster::start();
+    let policy = r#"personality "mx" name="mx.y.example"
+        acl "mx" {
+            rcpt {
+                require domains="y.example"
+                discard local-parts="nobody"
+                accept local-parts="strict" settings="strict=yes"
+                accept
+            }
+            data { deny lookup="{setting:strict}"; accept }
+        }"#;
+    push(&cluster, &cluster.dir().join("pushed"), policy, "");
+
+    let commands = "EHLO x\nMAIL FROM:<a@example.org> PRDR\nRCPT TO:<strict@y.example>\n\
+                    RCPT TO:<a@far.example>\nRCPT TO:<nobody@y.example>\nRCPT TO:<b@y.example>\n\
+                    DATA\nSubject: x\n.\nNOOP\nQUIT\n";
+    let arguments = ["--client", "127.200.0.1", "--server", "127.10.1.1", "--json"];
+    let (code, text) = cluster.session(&arguments, commands);
+    assert_eq!(code, 0, "{text}");
+    let steps: Vec<Value> = serde_json::from_str(&text).unwrap();
+    let codes = |command: &str| {
+        let step = steps.iter().find(|step| step["command"] == command).unwrap();
+        let lines = step["reply"].as_array().unwrap().iter();
+        Vec::from_iter(lines.map(|line| &line.as_str().unwrap()[..3])).join(" ")
+    };
+    assert_eq!([".", "NOOP", "QUIT"].map(codes), ["353 550 250 250 250", "250", "221"], "{text}");
+}
+
 #[test]
 fn policy_check_reports_all_errors() {
     let dir = tempfile::tempdir().unwrap();
@@ -131,9 +172,9 @@ acl "mx" { rcpt {
 acl "a" { deny acl="b"; accept }
 acl "b" { deny acl="a"; accept }
 "#;
-    std::fs::create_dir(dir.path().join("tables")).unwrap();
-    std::fs::write(dir.path().join("tables/domainlist"), "cam.ac.uk\n").unwrap();
-    std::fs::write(dir.path().join("policy.kdl"), policy).unwrap();
+    fs::create_dir(dir.path().join("tables")).unwrap();
+    fs::write(dir.path().join("tables/domainlist"), "cam.ac.uk\n").unwrap();
+    fs::write(dir.path().join("policy.kdl"), policy).unwrap();
     let run = |arguments: &[&str]| {
         let output = Command::new(program("ppswctl"))
             .args(["policy", "check"])
@@ -167,7 +208,7 @@ acl "b" { deny acl="a"; accept }
     assert_eq!(errors[1]["line"], 4, "{errors:#}");
     assert_eq!(errors[1]["help"], "did you mean \"require\"?", "{errors:#}");
 
-    std::fs::write(dir.path().join("policy.kdl"), "").unwrap();
+    fs::write(dir.path().join("policy.kdl"), "").unwrap();
     let (code, text) = run(&[]);
     assert!(code == 0 && text.contains("good"), "{text}");
 }

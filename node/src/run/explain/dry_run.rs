@@ -10,7 +10,10 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -60,6 +63,7 @@ pub(super) fn begin(
         configuration,
         stages: Mutex::default(),
         notes: Mutex::default(),
+        recipient_count: AtomicUsize::default(),
     });
     let simulated = Arc::new(simulated_front_end(front, &rules, makes_callouts));
 
@@ -234,7 +238,16 @@ impl Dialogue {
 
     /// Reads the reply to a command, and adds the rules that led to it.
     async fn read_reply(&mut self, command: String) -> pb::SessionStep {
-        let ReplyLines { lines: reply, ends_session: closed } = self.read_reply_lines().await;
+        let ReplyLines { lines: mut reply, ends_session: mut closed } =
+            self.read_reply_lines().await;
+        // With PRDR, 353 announces a reply for each recipient, and a last one for the message.
+        if reply.last().is_some_and(|line| line.starts_with("353")) {
+            for _ in 0..=self.rules.recipient_count.load(Ordering::Relaxed) {
+                let next = self.read_reply_lines().await;
+                reply.extend(next.lines);
+                closed = next.ends_session;
+            }
+        }
         self.in_message = reply.last().is_some_and(|line| line.starts_with("354"));
 
         let mut stages = self.rules.stages.locked();
@@ -316,6 +329,8 @@ struct ExplainingRules {
     configuration: Arc<Configuration>,
     stages: Mutex<Vec<pb::ExplainedStage>>,
     notes: Mutex<Vec<String>>,
+    /// The number of accepted recipients of the last message.
+    recipient_count: AtomicUsize,
 }
 
 #[async_trait]
@@ -331,6 +346,9 @@ impl Rules for ExplainingRules {
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) -> Decision {
+        if stage == Stage::Data {
+            self.recipient_count.store(transaction.recipients_accepted, Ordering::Relaxed);
+        }
         let explained =
             self.configuration.explain(stage, connection, transaction, eval_context).await;
         let (mut decision, explanation) = explained;
