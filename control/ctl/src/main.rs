@@ -526,6 +526,7 @@ async fn run_policy(
         PolicyCommand::Push(options) => {
             let mut admin = target.connect().await?;
             tables::push(&mut admin, options, json).await?;
+            route::warn_of_postmaster(&mut admin).await;
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -574,7 +575,10 @@ async fn run_tables(
     json: bool,
 ) -> Result<ExitCode, Failure> {
     match command {
-        TablesCommand::Push(options) => tables::push(admin, options, json).await?,
+        TablesCommand::Push(options) => {
+            tables::push(admin, options, json).await?;
+            route::warn_of_postmaster(admin).await;
+        }
         TablesCommand::Versions => tables::versions(admin, json).await?,
         TablesCommand::Diff(options) => tables::diff(admin, options, json).await?,
         TablesCommand::Export { table } => tables::export(admin, &table, json).await?,

@@ -18,7 +18,7 @@
 //!
 //! As in the mail log, `=>` marks a delivery, `==` a deferral, and `**` a failure.
 
-use std::{fmt, process::ExitCode};
+use std::{fmt, process::ExitCode, time::Duration};
 
 use ppsw_policy::{
     offline::{ASSUMED_ADDRESS, Simulator},
@@ -32,7 +32,7 @@ use ppsw_proto::control::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::{Failure, args::Route, non_empty, unpushed::Explainer};
+use crate::{Failure, address::Admin, args::Route, non_empty, unpushed::Explainer};
 
 const EXIT_DELIVERABLE: u8 = 0;
 const EXIT_DEFERRED: u8 = 1;
@@ -40,6 +40,35 @@ const EXIT_UNROUTABLE: u8 = 2;
 
 /// Routing never goes this deep, so a deeper tree comes from a broken reply.
 const DEPTH_MAX: usize = 64;
+
+/// The longest time for which a push waits for the route of `postmaster`, which may need the DNS.
+const POSTMASTER_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Warns after a push if all mail for `postmaster` fails. The node is asked, because the pushed files
+/// lack the tables that were changed in the cluster or come from a source.
+pub(crate) async fn warn_of_postmaster(admin: &mut Admin) {
+    // The node adds `qualify_domain`.
+    let request = RouteRequest { address: "postmaster".to_owned(), ..RouteRequest::default() };
+    // The push has succeeded, so a missing answer must not turn it into a failure.
+    let Ok(Ok(reply)) = tokio::time::timeout(POSTMASTER_WAIT_MAX, admin.route(request)).await
+    else {
+        return;
+    };
+    let RouteReply { stops, targets } = reply.into_inner();
+    let originals = Vec::from_iter(targets.iter().filter(|target| target.copy.is_empty()));
+    if let Some(first) = originals.first()
+        && let Some(Fate::Fail(why)) = &first.fate
+        && originals.iter().all(|target| exit_code(target) == EXIT_UNROUTABLE)
+        && let Some(address) = stops.iter().map(|stop| &stop.address).find(|it| it.contains('@'))
+        // Without `qualify_domain`, the policy names no domain that needs a postmaster.
+        && !address.ends_with("@localhost")
+    {
+        note!(
+            "warning: mail for {address} fails ({why}), but RFC 5321 requires that address; give it \
+             an alias for somebody who reads it, and check with `ppswctl route {address}`"
+        );
+    }
+}
 
 /// Explains the routing of each address, and returns the exit code of the worst result.
 pub(crate) async fn route(

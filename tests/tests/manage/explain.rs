@@ -160,6 +160,52 @@ fn dry_run_shows_the_replies_for_each_recipient_beside_the_final_dot() {
 }
 
 #[test]
+fn push_warns_if_the_live_tables_give_the_postmaster_no_mailbox() {
+    const WARNING: &str = "warning: mail for postmaster@y.example fails";
+    let cluster = Cluster::start();
+    let dir = cluster.dir().join("pushed");
+    let policy = r#"qualify_domain "y.example"
+        routers {
+            redirect "aliases" to="{table:domains/{domain}/aliases:{local_part}}"
+            manualroute "store" local-parts="anna" route="127.10.0.1" transport="smtp"
+            fail "unknown" message="No such user"
+        }
+        transports { smtp "smtp" }"#;
+    for (aliases, is_warned) in [
+        ("postmaster: anna@y.example, gone@y.example\n", false),
+        ("postmaster: gone@y.example\n", true),
+        ("office: anna@y.example\n", true),
+    ] {
+        let text = push(&cluster, &dir, policy, aliases);
+        assert_eq!(text.contains(WARNING), is_warned, "{aliases}: {text}");
+    }
+
+    // The starter, a site that still awaits its users, and a relay have no such fault.
+    for (name, options) in [
+        ("starter", &[][..]),
+        ("empty", &["--no-examples"]),
+        ("relay", &["--relay-only", "--provider", "127.10.0.1"]),
+    ] {
+        let dir = cluster.dir().join(name);
+        let dir = dir.to_str().unwrap();
+        let new = ["policy", "new", dir, "--domain", "z.example", "--hostname", "mx.z.example"];
+        let (code, text) = cluster.ctl(&[&new[..], options].concat());
+        assert_eq!(code, 0, "{text}");
+        let (code, text) = cluster.ctl(&["policy", "push", dir, "--reason", "test", "--force"]);
+        assert!(code == 0 && !text.contains("mail for postmaster"), "{name}: {text}");
+    }
+
+    // A table that was set in the cluster overrides the pushed file.
+    let file = cluster.dir().join("aliases");
+    fs::write(&file, "postmaster: anna@y.example\n").unwrap();
+    let (code, text) =
+        cluster.ctl(&["domains", "set", "y.example", "--aliases", file.to_str().unwrap()]);
+    assert_eq!(code, 0, "{text}");
+    let text = push(&cluster, &dir, policy, "");
+    assert!(!text.contains(WARNING), "{text}");
+}
+
+#[test]
 fn policy_check_reports_all_errors() {
     let dir = tempfile::tempdir().unwrap();
     let policy = r#"
