@@ -4,6 +4,7 @@
 use std::{
     fs::{self, File},
     net::TcpListener,
+    os::unix::fs::symlink,
     path::PathBuf,
     process::{Command, Output},
     time::Duration,
@@ -225,6 +226,29 @@ fn credentials_of_a_cluster_are_never_overwritten() {
     let _container = site.start(1, &found);
     site.await_health(1);
     assert!(!site.volume(1).join("founding").exists());
+}
+
+#[test]
+fn no_cluster_is_founded_while_a_file_cannot_be_examined() {
+    let site = Site::new();
+    // Unlike a closed directory, a loop of links also stops root.
+    symlink("loop", site.at("loop")).unwrap();
+    let path = site.at("loop/file").display().to_string();
+    let found = [("PPSW_FOUND", "force"), ("PPSW_JOIN_LIMIT", "0")];
+    for name in ["CREDENTIALS", "PPSW_FOUND_UNLESS"] {
+        let log = site.refusal(&[found[0], found[1], (name, &path)]);
+        assert!(log.contains(&format!("because it cannot examine {path}")), "{name}");
+    }
+
+    // Nothing can exist below a regular file.
+    let absent = site.at("log-1/file").display().to_string();
+    let mut container = site.start(1, &[found[0], ("PPSW_FOUND_UNLESS", &absent)]);
+    site.await_health(1);
+
+    // A member has nothing to decide.
+    assert_eq!(stop(&mut container), Some(0));
+    let _member = site.start(1, &[found[0], ("PPSW_FOUND_UNLESS", &path)]);
+    site.await_health(1);
 }
 
 #[test]

@@ -14,12 +14,13 @@ use ppsw_control::{
     token::{self, Token},
 };
 use ppsw_sys::{Failure, files, owner::for_owner};
+use rustix::process::geteuid;
 use tokio::time::{Instant, sleep};
 
 use super::{
     survey,
     variables::{self, var},
-    volume::Volume,
+    volume::{Unexamined, Volume},
 };
 
 /// Default of `PPSW_JOIN_LIMIT`, in seconds. The startup probe in Kubernetes waits longer.
@@ -56,6 +57,14 @@ enum Step {
     Join(Vec<SocketAddr>),
     /// The text says for what.
     Wait(String),
+}
+
+/// The reason why a cluster may exist, whatever the peers say.
+enum Sign {
+    /// Only an earlier cluster can have left this file.
+    File(PathBuf),
+    /// This may be such a file, or may name further peers.
+    Unknown(Unexamined),
 }
 
 /// The node's way into a cluster, as the variables describe it.
@@ -119,15 +128,17 @@ impl<'a> Plan<'a> {
         Newcomer { name: self.config.name.clone(), control: self.config.control, may_found }
     }
 
-    /// Returns a file that only an earlier cluster can have left.
-    fn sign_of_cluster(&self) -> Option<PathBuf> {
+    fn sign_of_cluster(&self) -> Option<Sign> {
         let mut credentials = vec![self.credential_for_drains(), self.admin(), self.viewer()];
         if files::exists(&self.config.data.join(FOUNDING_MARK)) {
             credentials.retain(|it| *it != self.admin() && *it != self.viewer());
         }
         let keys = credentials.into_iter().map(|credential| credential.join("key.pem"));
         let mut signs = keys.chain(var("PPSW_FOUND_UNLESS").map(PathBuf::from));
-        signs.find(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0))
+        signs.find_map(|file| match file.metadata() {
+            Ok(metadata) => (metadata.len() > 0).then_some(Sign::File(file)),
+            Err(error) => Unexamined::unless_missing(&file, &error).map(Sign::Unknown),
+        })
     }
 
     async fn ask_until_member(&self, callers: &Callers) -> Result<(), Failure> {
@@ -179,10 +190,15 @@ impl<'a> Plan<'a> {
                     .map_or_else(|| "it is unset".to_owned(), |it| format!("it is {it:?}"));
                 format!(" For a new cluster, PPSW_FOUND must be `yes` on one node; here {found}.")
             }
-            Some(sign) if self.order != Order::Join => format!(
+            Some(Sign::File(sign)) if self.order != Order::Join => format!(
                 " This node founds no cluster, because {} shows that there is one. If that \
                  cluster is gone for good, remove its credentials and tokens.",
                 sign.display()
+            ),
+            Some(Sign::Unknown(unexamined)) if self.order != Order::Join => format!(
+                " This node founds no cluster, because it {unexamined}. Give user {} access to \
+                 that path, and restart the container.",
+                geteuid().as_raw()
             ),
             _ => String::new(),
         }

@@ -21,6 +21,24 @@ const MODE_IN_IMAGE: u32 = 0o1777;
 /// The usual place for credentials that several containers share.
 const SHARED_CREDENTIALS: &str = "/run/ppswd";
 
+/// A path of which it is unknown whether it exists, as in a directory that may not be entered.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("cannot examine {}: {reason}", path.display())]
+pub(super) struct Unexamined {
+    path: PathBuf,
+    reason: String,
+}
+
+impl Unexamined {
+    /// Returns `None` if the error proves that nothing is at the path.
+    pub(super) fn unless_missing(path: &Path, error: &io::Error) -> Option<Self> {
+        match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => None,
+            _ => Some(Self { path: path.to_owned(), reason: error.to_string() }),
+        }
+    }
+}
+
 /// The path of the volume.
 #[derive(Clone)]
 pub(super) struct Volume(pub(super) PathBuf);
@@ -66,7 +84,8 @@ impl Volume {
         }
         let shared = Path::new(SHARED_CREDENTIALS);
         let is_usable = is_mount_point(SHARED_CREDENTIALS)
-            || shared.join("admin").exists()
+            // Credentials that cannot be examined must not be passed over.
+            || shared.join("admin").try_exists().unwrap_or(true)
             || shared.ancestors().find(|it| it.exists()).is_some_and(is_writable);
         if is_usable { shared.into() } else { self.0.join("credentials") }
     }
