@@ -235,19 +235,26 @@ fn no_cluster_is_founded_while_a_file_cannot_be_examined() {
     symlink("loop", site.at("loop")).unwrap();
     let path = site.at("loop/file").display().to_string();
     let found = [("PPSW_FOUND", "force"), ("PPSW_JOIN_LIMIT", "0")];
-    for name in ["CREDENTIALS", "PPSW_FOUND_UNLESS"] {
+    for name in ["CREDENTIALS", "PPSW_FOUND_UNLESS", "PPSW_SETTINGS"] {
         let log = site.refusal(&[found[0], found[1], (name, &path)]);
         assert!(log.contains(&format!("because it cannot examine {path}")), "{name}");
+    }
+    for pattern in ["loop/*.toml", "*/ppswd.toml.local"] {
+        let pattern = site.at(pattern).display().to_string();
+        let log = site.refusal(&[found[0], found[1], ("PPSW_SETTINGS", &pattern)]);
+        assert!(log.contains("because it cannot examine"), "{pattern}");
     }
 
     // Nothing can exist below a regular file.
     let absent = site.at("log-1/file").display().to_string();
-    let mut container = site.start(1, &[found[0], ("PPSW_FOUND_UNLESS", &absent)]);
+    let variables = [found[0], ("PPSW_FOUND_UNLESS", &absent), ("PPSW_SETTINGS", &absent)];
+    let mut container = site.start(1, &variables);
     site.await_health(1);
 
     // A member has nothing to decide.
     assert_eq!(stop(&mut container), Some(0));
-    let _member = site.start(1, &[found[0], ("PPSW_FOUND_UNLESS", &path)]);
+    let _member =
+        site.start(1, &[found[0], ("PPSW_FOUND_UNLESS", &path), ("PPSW_SETTINGS", &path)]);
     site.await_health(1);
 }
 

@@ -166,3 +166,25 @@ fn patterns_nested_variables_and_faulty_peers_are_accepted() {
     }
     assert_eq!(found["listener"][0]["proxy_from"][0].as_str(), Some("192.0.2.1/32"));
 }
+
+#[test]
+fn patterns_match_as_in_a_shell() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("sub")).unwrap();
+    for name in [".hidden.toml", "7.toml", "a.toml", "sub/b.toml", "x[.conf"] {
+        fs::write(dir.path().join(name), format!("site = '{name}'")).unwrap();
+    }
+    for (pattern, first) in [
+        ("*.toml", "7.toml"),
+        (".*.toml", ".hidden.toml"),
+        ("[[:alpha:]].toml", "a.toml"),
+        ("[![:digit:]].toml", "a.toml"),
+        ("a**.toml", "a.toml"),
+        ("*/b.toml", "sub/b.toml"),
+        ("x[.conf", "x[.conf"),
+    ] {
+        let variables = format!("{NODE} PPSW_SETTINGS={}/{pattern}", dir.path().display());
+        let found = settings(&[], &variables).unwrap();
+        assert_eq!(found.get("site").and_then(|site| site.as_str()), Some(first), "{pattern}");
+    }
+}

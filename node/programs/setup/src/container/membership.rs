@@ -75,10 +75,12 @@ pub(super) struct Plan<'a> {
     /// The directory with the credentials `admin` and `viewer`.
     credentials: PathBuf,
     token_file: Option<PathBuf>,
+    /// The files with settings that had to be skipped.
+    skipped: &'a [Unexamined],
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn new(config: &'a NodeConfig, volume: &Volume) -> Self {
+    pub(super) fn new(config: &'a NodeConfig, volume: &Volume, skipped: &'a [Unexamined]) -> Self {
         let order = match var("PPSW_FOUND").as_deref() {
             Some("force") => Order::Force,
             Some(value) if value == "yes" || value == config.name => Order::Found,
@@ -90,7 +92,7 @@ impl<'a> Plan<'a> {
         peers.sort();
         peers.dedup();
         let token_file = var("PPSW_TOKEN_FILE").map(PathBuf::from);
-        Self { config, order, peers, credentials: volume.credentials(), token_file }
+        Self { config, order, peers, credentials: volume.credentials(), token_file, skipped }
     }
 
     pub(super) fn credential_for_drains(&self) -> PathBuf {
@@ -135,10 +137,11 @@ impl<'a> Plan<'a> {
         }
         let keys = credentials.into_iter().map(|credential| credential.join("key.pem"));
         let mut signs = keys.chain(var("PPSW_FOUND_UNLESS").map(PathBuf::from));
-        signs.find_map(|file| match file.metadata() {
+        let sign = signs.find_map(|file| match file.metadata() {
             Ok(metadata) => (metadata.len() > 0).then_some(Sign::File(file)),
             Err(error) => Unexamined::unless_missing(&file, &error).map(Sign::Unknown),
-        })
+        });
+        sign.or_else(|| self.skipped.first().cloned().map(Sign::Unknown))
     }
 
     async fn ask_until_member(&self, callers: &Callers) -> Result<(), Failure> {

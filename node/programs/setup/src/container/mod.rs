@@ -5,6 +5,7 @@
 
 mod health;
 mod membership;
+mod patterns;
 mod settings;
 mod supervisor;
 mod survey;
@@ -117,7 +118,7 @@ async fn prepare_node(volume: &Volume) -> Result<Variables, Failure> {
     volume.store_settings(&settings.text)?;
     let config = NodeConfig::read(&volume.settings())?;
 
-    let plan = Plan::new(&config, volume);
+    let plan = Plan::new(&config, volume, &settings.unexamined);
     plan.become_member().await?;
 
     let mut environment = Variables::from([

@@ -9,15 +9,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use glob::{MatchOptions, glob_with};
 use ppsw_config::{CONTROL_PORT, NODE_CONFIG_BYTES_MAX, decode, error_with_hint, parse_peer};
 use ppsw_sys::{Failure, files};
 use rustix::process::geteuid;
 use toml::{Table, Value};
 
 use super::{
+    patterns,
     variables::{self, Address, var},
-    volume::{Volume, is_mount_point},
+    volume::{Unexamined, Volume, is_mount_point},
 };
 
 const DEFAULT_FILE: &str = "/etc/ppswd/ppswd.toml";
@@ -35,6 +35,8 @@ pub(super) struct Settings {
     pub(super) text: String,
     /// The value of `data`.
     pub(super) data: PathBuf,
+    /// The places where there may be further settings, which had to be skipped.
+    pub(super) unexamined: Vec<Unexamined>,
 }
 
 /// The settings that are decided so far.
@@ -46,19 +48,24 @@ struct Decided {
 
 /// Whether the container is given any settings as text.
 pub(super) fn has_sources() -> bool {
-    var("PPSW_TOML").is_some() || paths().iter().any(|path| path.exists())
+    var("PPSW_TOML").is_some() || !paths(&mut Vec::new()).is_empty()
 }
 
-/// Returns the files with settings. As in a shell, a pattern without matches stands for itself.
-fn paths() -> Vec<PathBuf> {
-    let options = MatchOptions { require_literal_leading_dot: true, ..MatchOptions::new() };
+/// Returns the files with settings that exist. A list may name a file for each node, although only
+/// some have one. Paths that may or may not exist are added to `unexamined`.
+fn paths(unexamined: &mut Vec<Unexamined>) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for word in var("PPSW_SETTINGS").as_deref().unwrap_or(DEFAULT_FILE).split_whitespace() {
-        let matches = Vec::from_iter(glob_with(word, options).into_iter().flatten().flatten());
-        if matches.is_empty() && word.contains(['*', '?', '[']) {
+        let earlier_count = paths.len();
+        for path in patterns::expand(word, unexamined) {
+            match path.metadata() {
+                Ok(_) => paths.push(path),
+                Err(error) => unexamined.extend(Unexamined::unless_missing(&path, &error)),
+            }
+        }
+        if paths.len() == earlier_count && patterns::is_pattern(word) {
             tracing::warn!("no file matches {word} in PPSW_SETTINGS");
         }
-        paths.extend(if matches.is_empty() { vec![word.into()] } else { matches });
     }
     paths
 }
@@ -67,12 +74,15 @@ impl Settings {
     pub(super) fn gather(volume: &Volume) -> Result<Self, Failure> {
         let mut decided = Decided { table: Table::new(), address: Address::find() };
         let mut texts = String::new();
-        for path in paths() {
-            if let Some(text) = read(&path)? {
-                tracing::info!("reading {}", path.display());
-                decided.add_text(&text).map_err(|why| format!("{}: {why}", path.display()))?;
-                texts += &text;
-            }
+        let mut unexamined = Vec::new();
+        for path in paths(&mut unexamined) {
+            let text = read(&path)?;
+            tracing::info!("reading {}", path.display());
+            decided.add_text(&text).map_err(|why| format!("{}: {why}", path.display()))?;
+            texts += &text;
+        }
+        for path in &unexamined {
+            tracing::warn!("skipping a part of PPSW_SETTINGS: {path}");
         }
         if let Some(text) = var("PPSW_TOML") {
             decided.add_text(&text).map_err(|why| format!("PPSW_TOML: {why}"))?;
@@ -87,28 +97,22 @@ impl Settings {
         let body = toml::to_string(&decided.table)?;
         let text =
             format!("# Written at each start by `ppswd container`. Changes are lost.\n{body}");
-        Ok(Self { text, data: volume.0.join(data) })
+        Ok(Self { text, data: volume.0.join(data), unexamined })
     }
 }
 
-/// Reads a file, if it exists. A list may name a file for each node, although only some have one.
-fn read(path: &Path) -> Result<Option<String>, Failure> {
-    let bytes = match path.metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        // Whether it exists is unknown.
-        Err(error) => {
-            tracing::warn!("skipping the settings in {}: {error}", path.display());
-            return Ok(None);
-        }
+fn read(path: &Path) -> Result<String, Failure> {
+    let bytes = if path.is_file() {
+        files::read(path, NODE_CONFIG_BYTES_MAX)
+    } else {
         // Engines mount an empty directory in place of a file that the host lacks.
-        Ok(metadata) if !metadata.is_file() => Err(io::Error::other("it is not a regular file")),
-        Ok(_) => files::read(path, NODE_CONFIG_BYTES_MAX),
+        Err(io::Error::other("it is not a regular file"))
     };
     let path = path.display();
     let user = geteuid().as_raw();
     let bytes = bytes
         .map_err(|error| format!("{path} must be a file that user {user} can read: {error}"))?;
-    Ok(Some(decode(&bytes).map_err(|error| format!("{path}: {error}"))?.into_owned()))
+    Ok(decode(&bytes).map_err(|error| format!("{path}: {error}"))?.into_owned())
 }
 
 impl Decided {
