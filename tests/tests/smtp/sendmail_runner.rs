@@ -1,7 +1,11 @@
 //! The queue runner of the sendmail program, as a service whose output goes to the journal.
 
 use std::{
-    fs, net::TcpListener, os::unix::fs::MetadataExt as _, path::PathBuf, process::Command,
+    fs,
+    net::TcpListener,
+    os::unix::fs::MetadataExt as _,
+    path::PathBuf,
+    process::{Command, Output},
     time::Duration,
 };
 
@@ -55,6 +59,22 @@ impl Machine {
         let mut command = Command::new(program("ppswd"));
         command.args(["sendmail", option]).env("PPSW_SENDMAIL", self.path("sendmail.toml"));
         command
+    }
+
+    /// Takes the runner's lock, so that a message that is queued starts no runner.
+    fn pretend_runner(&self) -> fs::File {
+        let lock = fs::File::create(self.path("spool/service")).unwrap();
+        lock.lock().unwrap();
+        lock
+    }
+
+    /// Sends an empty message.
+    fn send(&self, recipient: &str) -> Output {
+        self.sendmail(recipient).output().unwrap()
+    }
+
+    fn mailq(&self) -> String {
+        String::from_utf8(self.sendmail("-bp").output().unwrap().stdout).unwrap()
     }
 
     fn start_runner(&self) -> Guard {
@@ -115,4 +135,29 @@ fn mailq_lists_a_message_that_is_being_tried() {
     let listed = String::from_utf8(machine.sendmail("-bp").output().unwrap().stdout).unwrap();
     assert!(listed.contains("tried@example.org"), "{listed}");
     assert!(listed.contains("0-0-0.mail cannot be read"), "{listed}");
+}
+
+#[test]
+fn settings_and_aliases_may_be_in_utf16() {
+    let machine = Machine::new(NOWHERE);
+    let _runner = machine.pretend_runner();
+    let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| {
+        Vec::from_iter(format!("\u{feff}{text}").encode_utf16().flat_map(bytes))
+    };
+    let (file, aliases) = (machine.path("sendmail.toml"), machine.path("aliases"));
+    let settings = format!("{}aliases = {aliases:?}\r\n", fs::read_to_string(&file).unwrap());
+    fs::write(&file, utf16(&settings, u16::to_le_bytes)).unwrap();
+
+    let wide = utf16("root: wide@example.org\r\n", u16::to_be_bytes);
+    let latin1 = b"# J\xfcrgen\nroot: latin@example.org\n";
+    for (content, target) in [(&wide[..], "wide@example.org"), (&latin1[..], "latin@example.org")] {
+        fs::write(&aliases, content).unwrap();
+        let sent = machine.send("root");
+        assert!(sent.status.success(), "{sent:?}");
+        assert!(machine.mailq().contains(target), "{}", machine.mailq());
+    }
+
+    // Mail must not bypass aliases that are damaged.
+    fs::write(&aliases, &wide[..wide.len() - 1]).unwrap();
+    assert_eq!(machine.send("root").status.code(), Some(75));
 }

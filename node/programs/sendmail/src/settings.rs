@@ -162,7 +162,15 @@ fn first_line(path: &str) -> Option<String> {
 }
 
 fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&files::read(path, bytes_max)?).into_owned())
+    let bytes = files::read(path, bytes_max)?;
+    let text = match bytes[..] {
+        // These are the byte order marks of UTF-16.
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => ppsw_policy::files::text(&bytes)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?,
+        // Old files have names and comments in Latin-1, which must not stop all mail.
+        _ => String::from_utf8_lossy(&bytes),
+    };
+    Ok(text.into_owned())
 }
 
 #[cfg(test)]
