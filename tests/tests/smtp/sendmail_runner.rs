@@ -12,6 +12,7 @@ use std::{
 use ppsw_tests::{
     cluster::{Cluster, PATIENCE},
     process::{Guard, program},
+    shim::Shim,
     wait_for,
 };
 
@@ -160,4 +161,23 @@ fn settings_and_aliases_may_be_in_utf16() {
     // Mail must not bypass aliases that are damaged.
     fs::write(&aliases, &wide[..wide.len() - 1]).unwrap();
     assert_eq!(machine.send("root").status.code(), Some(75));
+}
+
+#[test]
+fn failed_sync_says_that_the_message_is_queued() {
+    let machine = Machine::new(NOWHERE);
+    let _runner = machine.pretend_runner();
+    let shim = Shim::new(&machine.path("spool"), &machine.path("faults"));
+    // The first sync is that of the content.
+    shim.set(&["fsync errno=EIO after=1"]);
+    let sent = shim.apply(&mut machine.sendmail("kept@example.org")).output().unwrap();
+    assert_eq!(sent.status.code(), Some(75), "{sent:?}");
+    assert!(String::from_utf8_lossy(&sent.stderr).contains("the message is queued"), "{sent:?}");
+    assert!(machine.mailq().contains("kept@example.org"));
+
+    shim.set(&["fsync errno=EIO"]);
+    let sent = shim.apply(&mut machine.sendmail("other@example.org")).output().unwrap();
+    assert_eq!(sent.status.code(), Some(75), "{sent:?}");
+    assert!(String::from_utf8_lossy(&sent.stderr).contains("cannot queue"), "{sent:?}");
+    assert!(!machine.mailq().contains("other@example.org"));
 }

@@ -89,7 +89,16 @@ impl<'a> Outbox<'a> {
         _ = kept::create_spool(dir);
         let created = LockedMessage::create_unsynced(dir, message.clone(), now.0, State::Waiting);
         let outcome = match created {
-            Ok(queued) => self.attempt(queued, Patience::Brief),
+            // After an error, the message stays, because most programs never send theirs again. The
+            // caller must still hear of it, because the message may not be durable.
+            Ok(queued) => self.attempt(queued, Patience::Brief).map_err(|error| {
+                io::Error::other(format!(
+                    "the message is queued, but {} cannot be updated or synced: {error}; check \
+                     that disk. Unless the machine crashes, the message will be retried, so it \
+                     may arrive twice if you send it again",
+                    dir.display()
+                ))
+            }),
             Err(error) => {
                 // Without a spool, the message is safe only if the nodes decide about it right now.
                 let RecipientResults { waiting, why, refused } =
