@@ -2,7 +2,8 @@
 
 use std::{
     fs,
-    net::TcpListener,
+    io::{BufRead as _, BufReader, ErrorKind, Write as _},
+    net::{TcpListener, TcpStream},
     os::unix::fs::MetadataExt as _,
     path::PathBuf,
     process::{Command, Output},
@@ -180,4 +181,59 @@ fn failed_sync_says_that_the_message_is_queued() {
     assert_eq!(sent.status.code(), Some(75), "{sent:?}");
     assert!(String::from_utf8_lossy(&sent.stderr).contains("cannot queue"), "{sent:?}");
     assert!(!machine.mailq().contains("other@example.org"));
+}
+
+/// Plays a node that gives this reply to each recipient. Returns whether it has got a message.
+fn serve(mut stream: &TcpStream, to_recipient: &str) -> bool {
+    let (mut is_in_content, mut has_message) = (false, false);
+    stream.write_all(b"220 node\r\n").unwrap();
+    for line in BufReader::new(stream).lines().map_while(Result::ok) {
+        let reply = match line.as_str() {
+            "." => {
+                (is_in_content, has_message) = (false, true);
+                "250 taken"
+            }
+            _ if is_in_content => continue,
+            "DATA" => {
+                is_in_content = true;
+                "354 go on"
+            }
+            "QUIT" => break,
+            _ if line.starts_with("RCPT") => to_recipient,
+            _ => "250 ok",
+        };
+        stream.write_all(format!("{reply}\r\n").as_bytes()).unwrap();
+    }
+    has_message
+}
+
+#[test]
+fn silent_node_holds_up_no_message_and_is_asked_again_after_a_deferral() {
+    let nodes = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let addresses = nodes.each_ref().map(|node| node.local_addr().unwrap().to_string());
+    let accept = |index: usize| {
+        nodes[index].set_nonblocking(true).unwrap();
+        wait_for("a connection", PATIENCE, || nodes[index].accept().ok()).0
+    };
+    let machine = Machine::new(NOWHERE);
+    let _runner = machine.pretend_runner();
+    machine.save(&format!("address = {addresses:?}\nspool = {:?}\n", machine.path("spool")));
+
+    for (reply, is_taken) in [("250 ok", true), ("451 later", false)] {
+        std::thread::scope(|scope| {
+            let sending = scope.spawn(|| machine.send("x@example.org"));
+            let (first, second) = (accept(0), accept(1));
+            first.set_nonblocking(true).unwrap();
+            let state = first.peek(&mut [0]).map_err(|error| error.kind());
+            assert_eq!(state, Err(ErrorKind::WouldBlock), "the first node's time ran out first");
+
+            assert_eq!(serve(&second, reply), is_taken);
+            if !is_taken {
+                assert!(serve(&accept(0), "250 ok"));
+            }
+            assert!(sending.join().unwrap().status.success());
+        });
+        assert!(nodes.iter().all(|node| node.accept().is_err()), "a node was asked once more");
+        assert!(machine.mailq().contains("no mail waits"), "{}", machine.mailq());
+    }
 }

@@ -1,9 +1,11 @@
 //! Hands a message to the first node that accepts it.
 //!
-//! All recipients start as *waiting*. Each node in turn gets an SMTP transaction for those that
-//! still wait, and accepts, refuses or defers each of them. The first round has short time limits,
-//! so that a *silent* node does not hold up the message. With [`Patience::Long`], the silent nodes
-//! then get a second round with long limits.
+//! All recipients start as *waiting*. The nodes race for a session, in which the earlier ones have
+//! a head start. The winner gets an SMTP transaction, and accepts, refuses or defers each recipient.
+//! While recipients still wait, the other nodes race again, so only one at a time has the message.
+//!
+//! The first round has short time limits, so that *silent* nodes do not hold up the caller. With
+//! [`Patience::Long`], they then get a second round with long limits.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -18,6 +20,7 @@ use ppsw_client::{
     traits::{Fence, InMemoryBody},
     transaction::{self, SessionState},
 };
+use ppsw_dial::race;
 use ppsw_mail::smtp::address::mailbox_fault;
 use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
@@ -102,8 +105,46 @@ enum NodeError {
     Other(String),
 }
 
+/// Whether an IP address has completed its transaction. This is `None` until it has done so or has
+/// failed, so an address that has only lost a race takes part in the next one.
+type AddressResult = Option<Result<(), NodeError>>;
+
+/// A node during one round.
+struct Candidate {
+    node: String,
+    /// This is `None` until the name has been looked up.
+    addresses: Option<Result<Vec<(SocketAddr, AddressResult)>, NodeError>>,
+}
+
+impl Candidate {
+    const fn new(node: String) -> Self {
+        Self { node, addresses: None }
+    }
+
+    fn results(&self) -> impl Iterator<Item = &AddressResult> {
+        self.addresses.iter().flatten().flatten().map(|(_, result)| result)
+    }
+
+    fn failures(&self) -> impl Iterator<Item = &NodeError> {
+        let of_lookup = self.addresses.iter().filter_map(|found| found.as_ref().err());
+        of_lookup.chain(self.results().flatten().filter_map(|result| result.as_ref().err()))
+    }
+
+    fn is_untried(&self) -> bool {
+        self.addresses.is_none() || self.results().any(Option::is_none)
+    }
+
+    fn has_answered(&self) -> bool {
+        self.results().flatten().any(Result::is_ok)
+    }
+
+    fn is_silent(&self) -> bool {
+        self.failures().any(|failure| matches!(failure, NodeError::Silent))
+    }
+}
+
 impl Nodes<'_> {
-    /// Offers the message to the nodes in their order, until no recipient is deferred.
+    /// Offers the message to one node after the other, until no recipient is deferred.
     pub(super) fn submit(&mut self, message: &Message, patience: Patience) -> RecipientResults {
         let mut results = refuse_malformed(message);
         match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -133,9 +174,14 @@ impl Nodes<'_> {
             step_timeout: BRIEF_TIMEOUT,
             final_reply_timeout,
         };
-        let silent = first_round.try_nodes(&self.addresses, results).await;
-        // Move the silent nodes to the end, so that further messages need not wait for them.
-        self.addresses.sort_by_key(|node| silent.contains(node));
+        let mut candidates = first_round.try_nodes(&self.addresses, results).await;
+        // Move the nodes that have answered to the front, so that further messages need not wait
+        // for the head starts of the others.
+        candidates.sort_by_key(|candidate| !candidate.has_answered());
+        self.addresses = candidates.iter().map(|candidate| candidate.node.clone()).collect();
+
+        let silent = candidates.into_iter().filter(Candidate::is_silent);
+        let silent = Vec::from_iter(silent.map(|candidate| candidate.node));
         if patience == Patience::Long {
             Handover { step_timeout: LONG_TIMEOUT, ..first_round }
                 .try_nodes(&silent, results)
@@ -184,50 +230,68 @@ struct Handover<'a> {
 }
 
 impl Handover<'_> {
-    /// Tries the nodes in turn while recipients wait. Returns those that did not answer in time.
-    async fn try_nodes(&self, nodes: &[String], results: &mut RecipientResults) -> Vec<String> {
-        let mut silent = Vec::new();
-        for node in nodes {
-            if results.waiting.is_empty() {
-                break;
-            }
-            let failures = self.try_node(node, results).await;
-            if failures.iter().any(|failure| matches!(failure, NodeError::Silent)) {
-                results.why = format!("{node}: no answer within {} s", self.step_timeout.as_secs());
-                silent.push(node.clone());
-            } else if let Some(NodeError::Other(why)) = failures.last() {
-                results.why = format!("{node}: {why}");
+    /// Tries the nodes while recipients wait, and returns what has become of each.
+    async fn try_nodes(&self, nodes: &[String], results: &mut RecipientResults) -> Vec<Candidate> {
+        let mut candidates = Vec::from_iter(nodes.iter().cloned().map(Candidate::new));
+        while !results.waiting.is_empty() && candidates.iter().any(Candidate::is_untried) {
+            let untried = candidates.iter_mut().filter(|candidate| candidate.is_untried());
+            if let Ok((session, result)) = race(untried.map(|it| self.open_node(it))).await {
+                *result = Some(self.transact(session, results).await);
             }
         }
-        silent
+
+        // The reason that a node has given says more than the failures of the others.
+        if !candidates.iter().any(Candidate::has_answered) {
+            for candidate in &candidates {
+                let node = &candidate.node;
+                if candidate.is_silent() {
+                    let seconds = self.step_timeout.as_secs();
+                    results.why = format!("{node}: no answer within {seconds} s");
+                } else if let Some(NodeError::Other(why)) = candidate.failures().last() {
+                    results.why = format!("{node}: {why}");
+                }
+            }
+        }
+        candidates
     }
 
-    /// Tries each IP address of a node while recipients wait. Returns the failures.
-    async fn try_node(&self, node: &str, results: &mut RecipientResults) -> Vec<NodeError> {
-        let addresses = match timeout(self.step_timeout, tokio::net::lookup_host(node)).await {
-            Ok(Ok(addresses)) => addresses,
-            Ok(Err(error)) => return vec![NodeError::Other(error.to_string())],
-            Err(_) => return vec![NodeError::Silent],
-        };
-        let mut failures = Vec::new();
-        for address in addresses {
-            if results.waiting.is_empty() {
-                break;
-            }
-            if let Err(failure) = self.try_address(address, results).await {
-                failures.push(failure);
-            }
+    /// Opens a session with one of a node's untried addresses, and returns it with the place for its
+    /// result. Failures are recorded at once, because the race may drop this future at any time.
+    async fn open_node<'c>(
+        &self,
+        candidate: &'c mut Candidate,
+    ) -> Result<(Session, &'c mut AddressResult), ()> {
+        if candidate.addresses.is_none() {
+            candidate.addresses = Some(self.look_up(&candidate.node).await);
         }
-        failures
+        let Some(Ok(addresses)) = &mut candidate.addresses else { return Err(()) };
+        let untried = addresses.iter_mut().filter(|(_, result)| result.is_none());
+        let attempts = untried.map(|(address, result)| async move {
+            match self.open(*address).await {
+                Ok(session) => Ok((session, result)),
+                Err(failure) => {
+                    *result = Some(Err(failure));
+                    Err(())
+                }
+            }
+        });
+        race(attempts).await.map_err(drop)
+    }
+
+    async fn look_up(&self, node: &str) -> Result<Vec<(SocketAddr, AddressResult)>, NodeError> {
+        match timeout(self.step_timeout, tokio::net::lookup_host(node)).await {
+            Ok(Ok(addresses)) => Ok(addresses.map(|address| (address, None)).collect()),
+            Ok(Err(error)) => Err(NodeError::Other(error.to_string())),
+            Err(_) => Err(NodeError::Silent),
+        }
     }
 
     /// Runs one transaction for the waiting recipients, and records its results in `results`.
-    async fn try_address(
+    async fn transact(
         &self,
-        to: SocketAddr,
+        mut session: Session,
         results: &mut RecipientResults,
     ) -> Result<(), NodeError> {
-        let mut session = self.open(to).await?;
         let mail = self.mail_command();
         let recipients: Vec<Rcpt> =
             results.waiting.iter().map(|address| self.rcpt_command(address)).collect();
@@ -355,7 +419,8 @@ mod tests {
             final_reply_timeout: LONG_TIMEOUT,
         };
         let mut results = refuse_malformed(&message);
-        assert_eq!(attempt.try_nodes(&nodes, &mut results).await, nodes);
+        let candidates = attempt.try_nodes(&nodes, &mut results).await;
+        assert_eq!(Vec::from_iter(candidates.iter().map(Candidate::is_silent)), [true, true]);
         assert_eq!((results.waiting, results.refused.len()), (vec!["a@x.example".to_owned()], 1));
     }
 }
