@@ -22,6 +22,7 @@ mod microsoft365;
 mod monitoring;
 mod package;
 mod podman;
+mod postinst;
 mod preset;
 mod service;
 
