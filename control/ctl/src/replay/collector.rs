@@ -151,6 +151,10 @@ impl OpenMessage {
         }
         let key = (recipient.to_owned(), address.map(str::to_owned));
         let recorded_end = deliveries.entry(key).or_insert(DeliveryEnd::Waiting);
+        // The unnamed addresses of a recipient share an entry. One that took the mail counts most.
+        if address.is_none() && *recorded_end == DeliveryEnd::Local {
+            return;
+        }
         if *recorded_end == DeliveryEnd::Waiting
             || !matches!(end, DeliveryEnd::Waiting | DeliveryEnd::Failed)
         {

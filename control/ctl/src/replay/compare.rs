@@ -311,13 +311,7 @@ impl<'a> LogAndSimulation<'a> {
         by_mx: &mut Vec<MxDelivery>,
     ) -> Option<Difference> {
         let Some(address) = address else {
-            // The log does not say which of the final addresses it was, so any of them will do.
-            let is_routed =
-                targets_without_copies(recipient).any(|to| is_delivered(to) || is_discarded(to));
-            if *end == DeliveryEnd::Local && !is_routed {
-                return Some(Difference::in_routing(ChangeKind::Undeliverable));
-            }
-            return None;
+            return unnamed_difference(recipient, end);
         };
         let Some([first, others @ ..]) = self.targets.get(&address_key(address)).map(Vec::as_slice)
         else {
@@ -344,6 +338,19 @@ impl<'a> LogAndSimulation<'a> {
             && !is_discarded(target)
             && (is_delivered(target) || !ends.iter().any(|delivery| is_lost(delivery.end)))
     }
+}
+
+/// Checks a logged delivery whose final address the log does not name, so that any target will do.
+fn unnamed_difference(recipient: &Recipient, end: &DeliveryEnd) -> Option<Difference> {
+    let mut targets = targets_without_copies(recipient);
+    let (has_match, kind) = match end {
+        DeliveryEnd::Local => {
+            (targets.any(|to| is_delivered(to) || is_discarded(to)), ChangeKind::Undeliverable)
+        }
+        DeliveryEnd::Unroutable => (targets.any(|to| !is_delivered(to)), ChangeKind::Deliverable),
+        _ => return None,
+    };
+    if has_match { None } else { Some(Difference::in_routing(kind)) }
 }
 
 /// Classifies a logged delivery to an address that the policy does not lead to.

@@ -432,7 +432,13 @@ fn parse_delivery<'a>(daemon: &str, text: &'a str) -> Option<Delivery<'a>> {
         }
         // local(8) does not log the addresses to which an alias or a `.forward` file has led.
         _ if daemon == "local" => {
-            return Some(Delivery { recipient, address: None, end: DeliveryEnd::Local });
+            let end = match (status, field_value(rest, "dsn=")) {
+                ("bounced", Some("5.1.1")) => DeliveryEnd::Unroutable,
+                // The user exists, but the mailbox is full, for example.
+                ("bounced", _) => DeliveryEnd::Failed,
+                _ => DeliveryEnd::Local,
+            };
+            return Some(Delivery { recipient, address: None, end });
         }
         _ if daemon == "discard" => DeliveryEnd::Discarded,
         // error(8) bounces the addresses that the configuration has routed to it.

@@ -294,3 +294,26 @@ async fn lost_route_is_found_without_the_dns() {
         assert_eq!(report.mx_unchecked, 1 - changed);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bounce_of_the_local_agent_is_no_delivery() {
+    const SENT: &str = "dsn=2.0.0, status=sent (delivered to mailbox)";
+    const UNKNOWN: &str = r#"dsn=5.1.1, status=bounced (unknown user: "ben")"#;
+    const FULL: &str = "dsn=5.2.2, status=bounced (cannot update mailbox)";
+    for (user, results, kind) in [
+        ("ben", &[UNKNOWN][..], None),
+        ("ben", &[SENT], Some("undeliverable")),
+        ("ben", &[SENT, UNKNOWN], Some("undeliverable")),
+        ("anna", &[UNKNOWN], Some("deliverable")),
+        ("anna", &[FULL], None),
+        ("anna", &[SENT], None),
+    ] {
+        let mut log = log_of(&FORWARDED[..2], syslog);
+        for result in results {
+            let text = format!("AAAAA1: to=<{user}@x.example>, relay=local, {result}\n");
+            log += &syslog("local", &text);
+        }
+        let report = json!(replayed(&log, ANY_CONTENT).summary());
+        assert_eq!(report["changes"][0]["kind"].as_str(), kind, "{log}{report:#}");
+    }
+}
