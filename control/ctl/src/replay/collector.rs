@@ -143,7 +143,8 @@ impl OpenMessage {
     /// defers a message until it expires, for example, we keep that host: the replay compares where
     /// mail was routed, and not whether it arrived.
     pub(super) fn add_attempt(&mut self, recipient: &str, address: Option<&str>, end: DeliveryEnd) {
-        self.has_unknown_addresses |= address.is_none();
+        // Mail for `:blackhole:` has no final address that could be unknown.
+        self.has_unknown_addresses |= address.is_none() && end != DeliveryEnd::Discarded;
         let deliveries = &mut self.accepted.deliveries;
         if deliveries.len() >= ADDRESSES_MAX {
             self.has_unknown_addresses = true;

@@ -348,6 +348,7 @@ fn unnamed_difference(recipient: &Recipient, end: &DeliveryEnd) -> Option<Differ
             (targets.any(|to| is_delivered(to) || is_discarded(to)), ChangeKind::Undeliverable)
         }
         DeliveryEnd::Unroutable => (targets.any(|to| !is_delivered(to)), ChangeKind::Deliverable),
+        DeliveryEnd::Discarded => (targets.any(is_discarded), ChangeKind::Kept),
         _ => return None,
     };
     if has_match { None } else { Some(Difference::in_routing(kind)) }

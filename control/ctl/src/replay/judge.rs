@@ -24,7 +24,7 @@ use ppsw_policy::{
 use super::{
     compare::{self, Change, ChangeKind, Comparison},
     reason,
-    record::{Accepted, Body, Handling, Logged, Record, Refused},
+    record::{Accepted, Body, DeliveryEnd, Handling, Logged, Record, Refused},
 };
 
 /// The most combinations of guesses that one search tries. Each guess that makes a rule refuse
@@ -107,9 +107,10 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
     };
 
     let origin = if comparison.is_empty() { String::new() } else { describe_origin(&envelope) };
-    let logged_deliveries = result.iter().flat_map(|accepted| accepted.deliveries.keys());
-    let deliveries =
-        logged_deliveries.filter(|(_, address)| address.is_some() && depends_on.is_none()).count();
+    let logged_deliveries = result.iter().flat_map(|accepted| &accepted.deliveries);
+    let comparable = logged_deliveries
+        .filter(|((_, address), end)| address.is_some() || **end == DeliveryEnd::Discarded);
+    let deliveries = if depends_on.is_none() { comparable.count() } else { 0 };
     Judgement { recipients: envelope.recipients.len(), deliveries, origin, comparison, depends_on }
 }
 

@@ -317,3 +317,22 @@ async fn bounce_of_the_local_agent_is_no_delivery() {
         assert_eq!(report["changes"][0]["kind"].as_str(), kind, "{log}{report:#}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn mail_for_the_blackhole_is_compared() {
+    let log = "\
+2026-12-06 10:00:00 1vN3kq-000002-02 <= eve@home.example H=pc.example [10.0.0.7] P=esmtp S=400
+2026-12-06 10:00:00 1vN3kq-000002-02 => :blackhole: <anna@x.example> R=aliases
+2026-12-06 10:00:00 1vN3kq-000002-02 Completed
+";
+    for (aliases, kind) in [
+        ("anna: :blackhole:", None),
+        ("anna: a@home.example", Some("not_discarded")),
+        ("anna: hole@x.example, a@home.example\nhole: :blackhole:", Some("other_addresses")),
+    ] {
+        let report = json!(replayed(log, ("anna: a@home.example", aliases)).summary());
+        assert_eq!(report["changes"][0]["kind"].as_str(), kind, "{aliases}: {report:#}");
+    }
+    let report = json!(replayed(log, ANY_CONTENT).summary());
+    assert_eq!(report["deliveries"], json!({ "compared": 1, "not_compared": 0 }));
+}
