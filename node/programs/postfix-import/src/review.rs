@@ -19,11 +19,17 @@ use crate::{
     choices::Choices,
     read::source::{Directory, Tree, Unreadable},
     report::{Origin, Report},
-    translate::{self, Corrections, Relaying},
+    translate::{self, Corrections, Output, Relaying},
 };
 
 /// Maximum number of translations. A check reports only a limited number of errors at a time.
 const ROUNDS_MAX: usize = 100;
+
+/// The domain that stands for those in `mydestination` that cannot be listed.
+const UNLISTED_DOMAIN: &str = "unlisted.invalid";
+
+/// The most addresses that a note names.
+const SHOWN_ADDRESSES_MAX: usize = 20;
 
 /// The directory for a translation that has errors. It is hidden, so that no push includes it.
 const DRAFT: &str = ".draft";
@@ -72,7 +78,7 @@ pub(crate) async fn translate(
     loop {
         rounds += 1;
         let report = Report::default();
-        let output =
+        let mut output =
             translate::translate(&Tree::new(directory, &report), choices, &corrections, &report)?;
         let files = output.files();
         let (errors, open_relay) = check(&files).await;
@@ -90,7 +96,7 @@ pub(crate) async fn translate(
             open_relay.is_some() && !matches!(corrections.relaying, Relaying::Stopped(_));
         if !can_correct_entries && !can_restrict_relaying {
             let files = if errors.is_empty() {
-                report_discarded_postmasters(&files, &output.mydestination, &report).await;
+                report_discarded_postmasters(&mut output, &report).await;
                 files
             } else {
                 replace_with_deferring_policy(files, errors, &report)
@@ -109,26 +115,51 @@ pub(crate) async fn translate(
 
 /// Reports the local domains whose mail for `postmaster` nobody gets. Several kinds of alias can give
 /// that address a recipient, so only routing it tells.
-async fn report_discarded_postmasters(files: &Files, mydestination: &[String], report: &Report) {
-    let Ok(configuration) = Configuration::from_files(files) else { return };
-    let (dns, context) = (FixedDns::default(), MessageContext::default());
-    let mut domains = BTreeSet::from_iter(mydestination.iter().filter(|word| is_domain(word)));
-    domains.insert(&configuration.options().qualify_domain);
+///
+/// This adds a domain to `output`, which must therefore not be written afterwards.
+async fn report_discarded_postmasters(output: &mut Output, report: &Report) {
+    let unlisted = output.local_domains.unlisted.join(", ");
+    if !unlisted.is_empty() {
+        output.add_local_domain(UNLISTED_DOMAIN);
+    }
+    let Ok(configuration) = Configuration::from_files(&output.files()) else { return };
+    let mut domains = BTreeSet::from([configuration.options().qualify_domain.as_str()]);
+    domains.extend(output.local_domains.names.iter().map(String::as_str));
+    for table in &output.local_domains.maps {
+        domains.extend(configuration.tables().entries(table).map(|(key, _, _)| key));
+    }
 
     let mut discarded = Vec::new();
-    for domain in domains {
-        let address = format!("postmaster@{domain}");
-        let targets = route(configuration.routes(), &dns, &context, &address).await;
-        // A blind copy, as for an archive, does not reach the postmaster.
-        if targets.iter().filter(|target| target.copy.is_none()).all(is_discarded) {
-            discarded.push(address);
+    for domain in domains.into_iter().filter(|word| is_domain(word)) {
+        if discards_postmaster(&configuration, domain).await {
+            discarded.push(format!("postmaster@{domain}"));
         }
     }
+    let origin = Origin::new("main.cf", 0);
+    let advice = "Give postmaster an alias, and import again.";
     if !discarded.is_empty() {
-        let what = format!("mail for {} is discarded, as it was by Postfix", discarded.join(", "));
-        let advice = "Give postmaster an alias, and import again.";
-        report.note(&Origin::new("main.cf", 0), &what, advice);
+        let mut addresses = discarded[..discarded.len().min(SHOWN_ADDRESSES_MAX)].join(", ");
+        if discarded.len() > SHOWN_ADDRESSES_MAX {
+            addresses += &format!(" and {} more", discarded.len() - SHOWN_ADDRESSES_MAX);
+        }
+        let what = format!("mail for {addresses} is discarded, as it was by Postfix");
+        report.note(&origin, &what, advice);
     }
+    if !unlisted.is_empty() && discards_postmaster(&configuration, UNLISTED_DOMAIN).await {
+        let what = format!(
+            "mail for postmaster is discarded, as it was by Postfix, in each domain of {unlisted} \
+             that has no alias of its own for it"
+        );
+        report.note(&origin, &what, advice);
+    }
+}
+
+async fn discards_postmaster(configuration: &Configuration, domain: &str) -> bool {
+    let (dns, context) = (FixedDns::default(), MessageContext::default());
+    let address = format!("postmaster@{domain}");
+    let targets = route(configuration.routes(), &dns, &context, &address).await;
+    // A blind copy, as for an archive, does not reach the postmaster.
+    targets.iter().filter(|target| target.copy.is_none()).all(is_discarded)
 }
 
 /// Returns the next measure against an open relay, after `tried` has let `example` through.

@@ -53,6 +53,25 @@ fn discarded_postmaster_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn discarded_postmaster_is_reported_for_files_tables_and_patterns() {
+    for (spec, content, expected) in [
+        ("/etc/postfix/own", "c.example\n", "postmaster@c.example is discarded"),
+        ("hash:/etc/postfix/own", "c.example OK\n", "postmaster@c.example is discarded"),
+        ("regexp:/etc/postfix/own", "/^c\\.example$/ OK\n", "in each domain of patterns/own"),
+    ] {
+        let lines = format!("mydestination = {spec}\nrelayhost = [192.0.2.1]");
+        let result = complete(&lines, &[("own", content), ("aliases", "")]);
+        assert!(mentions(&result, "main.cf", expected), "{spec}: {:#?}", result.findings);
+        assert!(!text(&result, "policy.kdl").contains("unlisted.invalid"));
+
+        let aliases = ("aliases", "postmaster: anna@b.example\n");
+        let result = complete(&lines, &[("own", content), aliases]);
+        assert!(!mentions(&result, "main.cf", "is discarded"), "{spec}: {:#?}", result.findings);
+    }
+}
+
+#[test]
 fn local_targets_have_no_virtual_aliases() {
     let lines = format!("{LOCAL}\nvirtual_alias_maps = inline:{{root=virtual@b.example}}");
     let result = complete(&lines, &[("aliases", "postmaster: root\nroot: local@b.example\n")]);

@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::{
+    directories,
     output::{Kind, block, quoted},
     site::{Classes, Relaying, Role, Site, cite},
     tables::describe_missing,
@@ -233,11 +234,26 @@ impl Site<'_> {
                         "It has no effect in Postfix, and was left out. Put exceptions first.";
                     self.report.note(&item.origin, &what, advice);
                 } else {
+                    if name == "mydestination" && !item.negated {
+                        self.record_local_domains(&entry.member, &item);
+                    }
                     members.push(entry);
                 }
             }
         }
         members
+    }
+
+    fn record_local_domains(&mut self, member: &Member, item: &Item) {
+        let domains = &mut self.out.local_domains;
+        let (kind, _) = type_and_name(&item.text);
+        let is_unlisted =
+            matches!(kind, "regexp" | "pcre" | "static") || directories::TYPES.contains(&kind);
+        match member {
+            Member::Text(name) => domains.names.push(name.clone()),
+            Member::Table(table, _) if is_unlisted => domains.unlisted.push(table.clone()),
+            Member::Table(table, _) => domains.maps.push(table.clone()),
+        }
     }
 
     /// Translates an item that is a table. An unreadable one is reported and left out.

@@ -42,8 +42,11 @@ mod values;
 
 use std::io::ErrorKind;
 
-pub(crate) use self::site::{Corrections, Relaying};
-use self::{output::Output, site::Site};
+use self::site::Site;
+pub(crate) use self::{
+    output::Output,
+    site::{Corrections, Relaying},
+};
 use crate::{
     choices::Choices,
     read::{
@@ -89,6 +92,5 @@ pub(crate) fn translate(
     site.write_key_tables();
     site.report_leftovers(&settings);
     site.review_mailboxes();
-    site.out.mydestination = site.mydestination;
     Ok(site.out)
 }

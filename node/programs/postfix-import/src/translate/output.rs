@@ -84,11 +84,30 @@ pub(crate) struct Output {
     pub(crate) node_files: BTreeMap<String, Vec<u8>>,
     /// The tables, by their paths.
     pub(super) tables: BTreeMap<String, TableLines>,
-    /// The words of `mydestination`, which may also be tables or patterns.
-    pub(crate) mydestination: Vec<String>,
+    pub(crate) local_domains: LocalDomains,
+}
+
+/// The items of `mydestination`, without its exceptions.
+#[derive(Debug, Default)]
+pub(crate) struct LocalDomains {
+    pub(crate) names: Vec<String>,
+    /// The tables whose keys are domains.
+    pub(crate) maps: Vec<String>,
+    /// The tables whose domains cannot be listed: patterns, and copies that are not loaded yet.
+    pub(crate) unlisted: Vec<String>,
 }
 
 impl Output {
+    /// Adds a domain to `mydestination`, provided that this list has a table.
+    pub(crate) fn add_local_domain(&mut self, domain: &str) {
+        let is_the_list =
+            |it: &&mut Definition| it.kind == Kind::Domains && it.requested_name == "mydestination";
+        if let Some(list) = self.definitions.iter_mut().find(is_the_list) {
+            // A list with a table is a block.
+            list.body = list.body.replacen('{', &format!("{{\n    item {}", quoted(domain)), 1);
+        }
+    }
+
     /// Adds a named statement, and returns its name. Services often share a setting, so an equal
     /// statement is written once. A different one gets a number after its name.
     ///
