@@ -103,6 +103,13 @@ fn sql_tables(kind: &str, server: &str) -> Vec<(&'static str, String)> {
     tables
 }
 
+/// Returns a table of aliases for each condition on the tables `fwd` and `twin`.
+fn with_conditions(server: &str, conditions: &[&str]) -> Vec<(&'static str, String)> {
+    let table =
+        |condition| format!("{server}\nquery = SELECT dst FROM fwd, twin WHERE {condition}\n");
+    conditions.iter().map(|condition| (ALIASES, table(condition))).collect()
+}
+
 /// Writes a configuration of Postfix with these tables, which are named `t0.cf` and so on.
 fn configure(dir: &Path, kind: &str, tables: &[(&str, String)]) {
     let mut main = "compatibility_level = 3.6\nmyhostname = mx.a.example\nmydestination =\n\
@@ -213,6 +220,8 @@ fn copies_of_postgresql_answer_as_postfix_does() {
         RECIPIENTS,
         format!("{server}\nquery = SELECT dst FROM ci WHERE src = '%s' AND src NOT LIKE '@%%'\n"),
     ));
+    let collated = [r#"src = '%s' COLLATE "C""#, r#"src COLLATE "C" = '%s'"#];
+    tables.splice(..0, with_conditions(&server, &collated));
     compare("pgsql", &tables);
 }
 
@@ -228,6 +237,8 @@ fn copies_of_sqlite_answer_as_postfix_does() {
     let mut tables = sql_tables("sqlite", &server);
     let caseless = "SELECT dst FROM fwd WHERE live = 1 AND src='%s' COLLATE NOCASE";
     tables.insert(0, (ALIASES, format!("{server}\nquery = {caseless}\n")));
+    let collated = ["src COLLATE NOCASE = '%s'", "'%s' COLLATE BINARY = src"];
+    tables.splice(..0, with_conditions(&server, &collated));
     compare("sqlite", &tables);
 }
 
@@ -241,12 +252,25 @@ fn copies_of_mariadb_answer_as_postfix_does() {
     command.args(["--no-defaults", "--user=root", "--skip-grant-tables", "--skip-networking"]);
     command.args([&socket, &format!("--datadir={path}"), "--innodb-log-file-size=4M"]);
     let _server = Guard::spawn(&mut command, &dir.path().join("log"));
-    let rows = format!("CREATE DATABASE mail CHARACTER SET utf8mb4; USE mail; {ROWS}");
+    let narrow =
+        "CREATE TABLE old (src varchar(99) COLLATE latin1_bin) AS SELECT src, dst FROM fwd";
+    let rows = format!("CREATE DATABASE mail CHARACTER SET utf8mb4; USE mail; {ROWS}{narrow}");
     wait_for("MariaDB", PATIENCE, || {
         let done = Command::new("mysql").args([&socket, "--execute", &rows]).output().unwrap();
         done.status.success().then_some(())
     });
-    compare("mysql", &sql_tables("mysql", &format!("hosts = unix:{path}/socket\ndbname = mail")));
+    let server = format!("hosts = unix:{path}/socket\ndbname = mail");
+    let mut tables = with_conditions(
+        &server,
+        &[
+            "src COLLATE utf8mb4_bin = '%s'",
+            "name = '%d' AND src COLLATE utf8mb4_unicode_ci = CONCAT('%u', '@', origin)",
+        ],
+    );
+    let caseless = "SELECT dst FROM old WHERE src = '%s' COLLATE utf8mb4_general_ci";
+    tables.push((ALIASES, format!("{server}\nquery = {caseless}\n")));
+    tables.extend(sql_tables("mysql", &server));
+    compare("mysql", &tables);
 }
 
 #[test]

@@ -5,13 +5,13 @@
 //! `address` in the domain of some `alias`. Too many candidates do no harm, because the branch itself
 //! is then evaluated for each of them.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use super::{
     dialect::Dialect,
     pieces::{self, Bindings, Piece},
     select::Branch,
-    text::{split, unwrapped, uses_key},
+    text::{is_operand, split, unwrapped, uses_key},
 };
 use crate::translate::directories::{error::QueryError, query::KeyPart};
 
@@ -30,37 +30,81 @@ pub(super) struct Candidates {
 struct Equation<'a> {
     /// Its position among the conditions of the branch.
     index: usize,
-    field: &'a str,
+    field: Operand<'a>,
+    key: Operand<'a>,
     pieces: Vec<Piece>,
-    /// Whether the field is compared with a literal that has only a placeholder.
+    /// Whether the field is compared with a literal that has only a placeholder, and no `COLLATE`.
     is_direct: bool,
+}
+
+/// One side of an equation: `text` or `text COLLATE collation`.
+#[derive(Clone, Copy)]
+struct Operand<'a> {
+    text: &'a str,
+    collation: Option<&'a str>,
+}
+
+impl<'a> Operand<'a> {
+    fn parse(text: &'a str) -> Self {
+        match split(unwrapped(text), "collate")[..] {
+            [text, name] if is_operand(name) => Self { text, collation: Some(name) },
+            _ => Self { text, collation: None },
+        }
+    }
+}
+
+impl fmt::Display for Operand<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.collation {
+            Some(collation) => write!(f, "{} COLLATE {collation}", self.text),
+            None => f.write_str(self.text),
+        }
+    }
 }
 
 impl<'a> Equation<'a> {
     fn parse(index: usize, condition: &'a str, dialect: Dialect) -> Option<Self> {
-        // The candidates are in lower case, and the branch itself still has the collation.
-        let condition = match split(condition, "collate")[..] {
-            [rest, name] if dialect == Dialect::Sqlite && name.eq_ignore_ascii_case("nocase") => {
-                rest
-            }
-            _ => condition,
-        };
         let [left, right] = split(condition, "=")[..] else { return None };
         let (field, key) = if uses_key(left) { (right, left) } else { (left, right) };
         if uses_key(field) || !uses_key(key) {
             return None;
         }
+        // The candidates are in lower case, and the branch itself still has the collation.
+        let (field, key) = (Operand::parse(field), Operand::parse(key));
         // Any other operator in the field might bind less tightly than `=`.
-        pieces::parse(field, dialect)?;
-        let pieces = pieces::parse(key, dialect)?;
+        pieces::parse(field.text, dialect)?;
+        let pieces = pieces::parse(key.text, dialect)?;
         let is_direct = matches!(pieces[..], [Piece::Part(_)])
-            && pieces::literal(unwrapped(key), dialect).is_some();
-        Some(Self { index, field, pieces, is_direct })
+            && pieces::literal(unwrapped(key.text), dialect).is_some()
+            && field.collation.or(key.collation).is_none();
+        Some(Self { index, field, key, pieces, is_direct })
+    }
+
+    /// Whether [`Dialect::may_equal`] holds for all rows that satisfy the equation. In MySQL, it uses
+    /// the field's own collation, which may be stricter than the one that the equation names.
+    fn allows_filter(&self, dialect: Dialect) -> bool {
+        dialect != Dialect::Mysql || self.field.collation.or(self.key.collation).is_none()
+    }
+
+    /// Rewrites the condition if it would change its meaning once a column replaces the placeholder.
+    fn adapt(&self, dialect: Dialect) -> Option<String> {
+        let Self { field, key, .. } = *self;
+        match dialect {
+            // The column has the character set of its field, which may not suit the collation.
+            Dialect::Mysql => {
+                let collation = key.collation?;
+                let (set, _) = collation.trim_matches(['\'', '"', '`']).split_once('_')?;
+                // MariaDB's newer collations do not name their character set.
+                let set = if set.to_lowercase().starts_with("uca") { "utf8mb4" } else { set };
+                Some(format!("{field} = CONVERT({} USING {set}) COLLATE {collation}", key.text))
+            }
+            Dialect::Postgresql | Dialect::Sqlite => None,
+        }
     }
 
     /// Returns the part of the key that the field determines, if it determines one.
     fn solve(&self, dialect: Dialect) -> Option<Solution> {
-        let field = dialect.text(self.field);
+        let field = dialect.text(self.field.text);
         match &self.pieces[..] {
             [Piece::Part(part)] => Some(Solution { part: *part, value: field, condition: None }),
             [Piece::Text(prefix), Piece::Part(part)] if !prefix.contains('%') => {
@@ -129,15 +173,20 @@ pub(super) fn find(
     let numbered = branch.conditions.iter().enumerate();
     let mut equations: Vec<_> =
         numbered.filter_map(|(index, text)| Equation::parse(index, text, dialect)).collect();
+    for equation in &equations {
+        if let Some(condition) = equation.adapt(dialect) {
+            builder.conditions[equation.index] = condition;
+        }
+    }
     // An equation for the whole key makes those for its parts unnecessary.
     equations.sort_by_key(|equation| !equation.pieces.contains(&Piece::Part(KeyPart::Whole)));
     equations.retain(|equation| !builder.try_to_solve(equation));
     builder.complete_key(used);
 
     // The other equations often join the tables, whose product would be far too large.
-    for equation in equations {
+    for equation in equations.iter().filter(|equation| equation.allows_filter(dialect)) {
         if let Some(value) = pieces::write(&equation.pieces, &builder.values, dialect) {
-            builder.filters.push(dialect.may_equal(&dialect.text(equation.field), &value));
+            builder.filters.push(dialect.may_equal(&dialect.text(equation.field.text), &value));
         }
     }
     builder.finish(&branch.tables, used)
@@ -152,7 +201,7 @@ impl Builder {
         if self.values.contains_key(&KeyPart::Whole) || self.values.contains_key(&part) {
             return false;
         }
-        self.filters.extend(condition);
+        self.filters.extend(condition.filter(|_| equation.allows_filter(self.dialect)));
         // Postfix turns the key into lower case.
         let folded = format!("LOWER({value})");
 
