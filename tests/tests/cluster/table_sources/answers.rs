@@ -211,7 +211,8 @@ fn compare(kind: &str, tables: &[(&str, String)]) {
 #[test]
 #[ignore = "needs PostgreSQL and Postfix"]
 fn copies_of_postgresql_answer_as_postfix_does() {
-    let caseless = "CREATE EXTENSION citext; CREATE TABLE ci AS SELECT src::citext, dst FROM fwd";
+    let caseless = "CREATE EXTENSION citext; CREATE TABLE ci AS
+        SELECT src::citext, UPPER(src)::citext AS loud, UPPER(src) AS exact, dst FROM fwd";
     let postgres = Postgres::start(&format!("{ROWS}{caseless}"));
     let socket = postgres.dir.path().display();
     let server = format!("hosts = unix:{socket}\nuser = postgres\ndbname = postgres");
@@ -222,6 +223,15 @@ fn copies_of_postgresql_answer_as_postfix_does() {
     ));
     let collated = [r#"src = '%s' COLLATE "C""#, r#"src COLLATE "C" = '%s'"#];
     tables.splice(..0, with_conditions(&server, &collated));
+    for condition in
+        ["src = '%s' AND loud = '%s'", "src = '%s' AND (exact = '%s' OR dst LIKE 'b%%')"]
+    {
+        tables.insert(
+            0,
+            (ALIASES, format!("{server}\nquery = SELECT dst FROM ci WHERE {condition}\n")),
+        );
+    }
+    tables.push((RECIPIENTS, format!("{server}\nquery = SELECT dst FROM ci WHERE loud = '@%s'\n")));
     compare("pgsql", &tables);
 }
 

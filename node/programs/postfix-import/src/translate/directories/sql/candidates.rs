@@ -98,7 +98,14 @@ impl<'a> Equation<'a> {
                 let set = if set.to_lowercase().starts_with("uca") { "utf8mb4" } else { set };
                 Some(format!("{field} = CONVERT({} USING {set}) COLLATE {collation}", key.text))
             }
-            Dialect::Postgresql | Dialect::Sqlite => None,
+            // A literal takes the type `citext` from its field, and then ignores case. The first
+            // comparison lets the database join the tables without testing every pair of rows.
+            Dialect::Postgresql => {
+                pieces::literal(unwrapped(key.text), dialect)?;
+                let is_alike = dialect.may_equal(&dialect.text(field.text), key.text);
+                Some(format!("{is_alike} AND ({field} = {key} OR {})", is_citext(field.text)))
+            }
+            Dialect::Sqlite => None,
         }
     }
 
@@ -133,6 +140,11 @@ impl<'a> Equation<'a> {
             _ => None,
         }
     }
+}
+
+/// Returns the condition that a field of PostgreSQL has the type that ignores case.
+fn is_citext(field: &str) -> String {
+    format!("PG_TYPEOF({field})::text LIKE '%%citext'")
 }
 
 /// A part of the key, as an expression over the fields of a row.
@@ -211,8 +223,7 @@ impl Builder {
         if self.dialect == Dialect::Postgresql && equation.is_direct {
             let Equation { index, field, .. } = *equation;
             self.columns.push(format!("{field} AS ppsw_field_{index}"));
-            self.filters
-                .push(format!("({value} = {folded} OR PG_TYPEOF({field})::text LIKE '%%citext')"));
+            self.filters.push(format!("({value} = {folded} OR {})", is_citext(field.text)));
             self.conditions[index] = format!("{field} = ppsw_field_{index}");
         }
         self.values.insert(part, folded);
