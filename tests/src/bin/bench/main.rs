@@ -186,6 +186,15 @@ fn main() {
     if !all_suit && !arguments.servers.is_empty() {
         eprintln!("Some of these cases leave out --servers; --help names those that do not.");
     }
+    if cases.iter().any(Case::suits_any_server) {
+        let needs_tls = cases.iter().any(|case| case.client == Client::Tls);
+        if let Err(why) =
+            arguments.servers.iter().try_for_each(|it| External::check(*it, needs_tls))
+        {
+            eprintln!("{why}\n--help says how to set up a server for --servers.");
+            std::process::exit(1);
+        }
+    }
     // Cases with the same nodes, sync delay and policy share a cluster.
     let kind =
         |case: &Case| (case.nodes, case.slower_us, case.protects, case.client == Client::Day);
