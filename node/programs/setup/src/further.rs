@@ -77,6 +77,14 @@ pub(super) async fn set_up(args: &JoinArgs, token_text: &str) -> Result<(), Fail
             );
         }
     }
+    if !was_running {
+        let others = operator::other_nodes(config)?;
+        let ask = |member: &str| status_from(config, &[member.to_owned()]);
+        // A member may need a moment to learn of this node.
+        if let Err(error) = retry_during_start(|| check_each_member(&others, node, ask)).await {
+            say(&format!("Warning: {error}."));
+        }
+    }
     say("`ppswctl dns records DOMAIN` now includes the address of this node.");
     say(&verdict);
     Ok(())
@@ -157,6 +165,27 @@ async fn wait_for_the_cluster(config: &NodeConfig, node: NodeId) -> Result<Strin
     Ok(verdict)
 }
 
+/// Fails if a member does not reach this node. A firewall may admit only some of them, and each
+/// answers `ask` with what it has heard itself. One that is down cannot be tested.
+fn check_each_member(
+    members: &[String],
+    node: NodeId,
+    ask: impl Fn(&str) -> Result<Value, Failure>,
+) -> Result<(), Failure> {
+    let misses_node = |status: Value| node_status(&status, node)["not_ready"].is_null();
+    let mut cut_off = members.to_vec();
+    cut_off.retain(|member| ask(member).is_ok_and(misses_node));
+    if cut_off.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "node {node} cannot be reached from {}. Open the control port of this machine to all nodes, and \
+         check `ppswctl status`",
+        cut_off.join(", ")
+    )
+    .into())
+}
+
 /// Returns the cluster's status if it shows this node as ready. A witness node takes no mail from
 /// clients, so any report from it is enough.
 fn status_if_ready(config: &NodeConfig, node: NodeId) -> Result<Value, Failure> {
@@ -173,8 +202,13 @@ fn status_from_others(config: &NodeConfig) -> Result<Value, Failure> {
     if others.is_empty() {
         others.push(config.control.to_string());
     }
+    status_from(config, &others)
+}
+
+/// Returns the status according to the first of these nodes that answers.
+fn status_from(config: &NodeConfig, addresses: &[String]) -> Result<Value, Failure> {
     let mut command = operator::ppswctl_command();
-    for address in others {
+    for address in addresses {
         command.arg("--address").arg(address);
     }
     command.arg("--credentials").arg(identity::dir(&config.data));
@@ -194,4 +228,26 @@ fn status_from_others(config: &NodeConfig) -> Result<Value, Failure> {
 fn node_status(status: &Value, node: NodeId) -> &Value {
     let mut nodes = status["nodes"].as_array().into_iter().flatten();
     nodes.find(|entry| entry["id"] == node).unwrap_or(&Value::Null)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_member_that_answers_must_reach_the_new_node() {
+        let ask = |member: &str| -> Result<Value, Failure> {
+            match member {
+                "open" => Ok(json!({ "nodes": [{ "id": 4, "not_ready": [] }] })),
+                "closed" => Ok(json!({ "nodes": [{ "id": 4, "not_ready": null }] })),
+                _ => Err("no answer".into()),
+            }
+        };
+        let members = ["open", "down", "closed"].map(str::to_owned);
+        assert!(check_each_member(&members[..2], 4, ask).is_ok());
+        let error = check_each_member(&members, 4, ask).unwrap_err().to_string();
+        assert!(error.starts_with("node 4 cannot be reached from closed."), "{error}");
+    }
 }
