@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::levels::ESCAPING_LEVEL;
-use ppsw_control::{Plane, secrets::Secrets};
+use ppsw_control::{Plane, secrets::Secrets, state::dkim::signs};
 use ppsw_interface::Cluster as _;
 use ppsw_policy::{
     return_path::{PathSecret, ReturnPaths},
@@ -12,7 +12,7 @@ use ppsw_policy::{
 };
 use tokio::{sync::watch, time::sleep};
 
-use ppsw_sign_and_verify::sign::KeyRing;
+use ppsw_sign_and_verify::sign::{KeyRing, MissingSecrets};
 
 /// Pause after the secrets could not be read.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -34,6 +34,11 @@ pub(super) async fn follow(
 
         let encrypted = (Arc::clone(&state.dkim_keys), Arc::clone(&state.path_secrets));
         if state.known() && installed.as_ref() != Some(&encrypted) {
+            if installed.is_none() {
+                let may_have_signing_keys = state.dkim_keys.values().any(signs);
+                let ring = KeyRing::lacking(MissingSecrets { may_have_signing_keys });
+                key_ring.send_replace(Some(Arc::new(ring)));
+            }
             match plane.secrets().await {
                 Ok(Secrets { signing_keys, path_secrets }) => {
                     installed = Some(encrypted);

@@ -25,6 +25,7 @@ mod relay;
 mod reputation;
 mod return_paths;
 mod routes;
+mod secrets;
 mod short_names;
 mod soft_bounce;
 mod sts;

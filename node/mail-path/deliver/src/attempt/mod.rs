@@ -42,13 +42,14 @@ mod watch;
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
 use ppsw_base::{MutexExt as _, UnixMs};
 use ppsw_interface::ActiveRules;
+use ppsw_sign_and_verify::sign::MissingSecrets;
 use ppsw_spool::queue::{QueuedMessage, Replica};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -90,6 +91,9 @@ pub(crate) struct Attempt<'a> {
     is_closing: AtomicBool,
     /// Lets [`Self::watch`] ask [`Self::run_rounds`] for a further round.
     review: Notify,
+    /// Set if the node lacked the cluster's secrets when a round was planned. Its senders have no
+    /// tags then, even if the secrets have arrived since.
+    missing_secrets: OnceLock<MissingSecrets>,
 }
 
 /// The message as it was last read from the queue.
@@ -181,6 +185,7 @@ impl<'a> Attempt<'a> {
             open_rounds: AtomicUsize::new(0),
             is_closing: AtomicBool::new(false),
             review: Notify::new(),
+            missing_secrets: OnceLock::new(),
         }
     }
 
@@ -189,10 +194,16 @@ impl<'a> Attempt<'a> {
         routing: &'r dyn Routing,
         cancellation: &CancellationToken,
     ) -> Result<(Admitted, Option<SlowRouting<'r>>), AttemptEnd> {
+        let planning = async {
+            if let Some(missing) = self.context.deps.dkim_keys.missing().await {
+                self.missing_secrets.get_or_init(|| missing);
+            }
+            self.plan_round(routing).await
+        };
         tokio::select! {
             biased;
             () = cancellation.cancelled() => Err(AttemptEnd::Done),
-            planned = self.plan_round(routing) => planned,
+            planned = planning => planned,
         }
     }
 

@@ -18,7 +18,7 @@ use ppsw_client::{
 };
 use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{retry::Cause, route::Protocol};
-use ppsw_sign_and_verify::provenance::kind_of;
+use ppsw_sign_and_verify::{provenance::kind_of, sign::MissingSecrets};
 use ppsw_soft_state::tickets::Original;
 use ppsw_spool::queue::QueuedMessage;
 use tokio::sync::OnceCell;
@@ -38,9 +38,12 @@ use crate::{
     context::DeliveryContext,
     operations::standing_rules::is_suspended,
     scheduling::destinations::{Permit, PermitRequest, Position},
-    traits::Routing,
+    traits::{Routing, retry_soon},
     transports::{built_in::deliver_to_built_in, pipe::deliver_to_program, smtp::Transmission},
 };
+
+const NO_SECRETS: &str = "this node has not decrypted the cluster's DKIM keys and SRS secrets yet: \
+                          its journal says why";
 
 /// Result of one transaction.
 pub(crate) enum TransactionResult {
@@ -99,6 +102,12 @@ impl Transactions<'_> {
         // with outgoing mail does not delay it.
         let is_own =
             destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
+        if let Some(missing) = attempt.missing_secrets.get()
+            && self.may_need_secrets(*missing, delivery, is_own)
+        {
+            let now = clock.now();
+            return unsent_result(delivery, &retry_soon(message, now, NO_SECRETS.to_owned()), now);
+        }
         let limits = &routing.options().destinations;
         let sender = &*delivery.sender_without_verp();
         let request = PermitRequest {
@@ -147,6 +156,29 @@ impl Transactions<'_> {
         let inquiry =
             if is_own { context.inquire(message, routing, delivery, &answers).await } else { None };
         TransactionResult::Sent { answers, began, inquiry }
+    }
+
+    /// Whether a delivery may lack a signature or a tagged sender without the cluster's secrets, for
+    /// which the next hop could refuse it. Mailboxes and programs check neither.
+    fn may_need_secrets(&self, missing: MissingSecrets, delivery: &Delivery, is_own: bool) -> bool {
+        let client = &delivery.destination.client;
+        let envelope = &self.message.envelope;
+        match delivery.destination.protocol {
+            // A list chooses the author of its copy by the keys that will sign it.
+            Protocol::List => missing.may_have_signing_keys,
+            Protocol::Smtp if client.is_content_filter => false,
+            Protocol::Smtp if is_own => {
+                let may_sign = kind_of(envelope) == SenderKind::ListPost
+                    || envelope.provenance.as_ref().is_none_or(|provenance| provenance.signs);
+                missing.may_have_signing_keys && (may_sign || client.arc_seal.is_some())
+            }
+            Protocol::Smtp => {
+                missing.may_have_signing_keys
+                    || self.routing.options().srs_domain.is_some()
+                    || envelope.application.is_some()
+            }
+            Protocol::Lmtp | Protocol::Pipe | Protocol::Application | Protocol::Discard => false,
+        }
     }
 }
 

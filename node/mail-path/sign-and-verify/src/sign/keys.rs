@@ -8,14 +8,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// How long mail waits after the start until this node has the keys. Without them it goes on
-/// unsigned.
+/// How long attempts wait after the start until this node has the keys. Afterwards, the mail that
+/// needs them is deferred, and other mail goes on.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The keys of this node, which other nodes may change at any time. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    /// Holds `None` until the keys have been decrypted for the first time.
+    /// Holds `None` until the node knows the state of the cluster.
     ring: watch::Receiver<Option<Arc<KeyRing>>>,
     /// The time at which [`Self::current`] stops waiting for the first keys.
     deadline: Instant,
@@ -27,6 +27,14 @@ pub struct KeyRing {
     by_domain: HashMap<String, Vec<SigningKey>>,
     /// Whether the node has got a secret for return paths together with these keys.
     pub has_path_secret: bool,
+    /// Set while the ring is empty only because the node has yet to decrypt the keys.
+    missing: Option<MissingSecrets>,
+}
+
+/// What a node knows about the cluster's secrets before it has decrypted them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissingSecrets {
+    pub may_have_signing_keys: bool,
 }
 
 impl Default for Keys {
@@ -51,14 +59,18 @@ impl Keys {
     /// Returns the current keys. Just after startup, it waits for them to be loaded, and returns an
     /// empty ring if that takes too long.
     pub async fn current(&self) -> Arc<KeyRing> {
-        if let Some(ring) = &*self.ring.borrow() {
-            return Arc::clone(ring);
-        }
+        self.missing().await;
+        self.ring.borrow().clone().unwrap_or_default()
+    }
+
+    /// Returns `None` if this node has decrypted the secrets. Just after startup, it waits for that.
+    pub async fn missing(&self) -> Option<MissingSecrets> {
+        missing_in(self.ring.borrow().as_deref())?;
         let mut keys = self.ring.clone();
-        match timeout_at(self.deadline, keys.wait_for(Option::is_some)).await {
-            Ok(Ok(ring)) => ring.clone().unwrap_or_default(),
-            Ok(Err(_)) | Err(_) => Arc::default(),
-        }
+        let arrival = keys.wait_for(|ring| missing_in(ring.as_deref()).is_none());
+        // However the wait ends, the ring tells the result.
+        let _ = Box::pin(timeout_at(self.deadline, arrival)).await;
+        missing_in(self.ring.borrow().as_deref())
     }
 
     /// Just after startup, waits for the secret that SRS needs. A new cluster has to make it first.
@@ -68,12 +80,21 @@ impl Keys {
         }
         let mut keys = self.ring.clone();
         let arrival = keys.wait_for(|ring| ring.as_ref().is_some_and(|ring| ring.has_path_secret));
-        // After the deadline, mail goes on without SRS, as it does without a signature.
+        // After the deadline, mail goes on without SRS if the cluster has no such secret.
         let _ = timeout_at(self.deadline, arrival).await;
     }
 }
 
+fn missing_in(ring: Option<&KeyRing>) -> Option<MissingSecrets> {
+    ring.map_or(Some(MissingSecrets { may_have_signing_keys: true }), |ring| ring.missing)
+}
+
 impl KeyRing {
+    /// Returns the ring of a node that has not decrypted the secrets yet.
+    pub fn lacking(missing: MissingSecrets) -> Self {
+        Self { missing: Some(missing), ..Self::default() }
+    }
+
     pub fn new(keys: Vec<SigningKey>) -> Self {
         let mut ring = Self::default();
         for key in keys {

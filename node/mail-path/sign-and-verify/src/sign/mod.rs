@@ -3,5 +3,5 @@
 mod keys;
 mod message;
 
-pub use keys::{KeyRing, Keys};
+pub use keys::{KeyRing, Keys, MissingSecrets};
 pub use message::{Form, SharedHash, Signer, read_header, sign};
