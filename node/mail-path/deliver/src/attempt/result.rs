@@ -251,7 +251,7 @@ impl AttemptContext<'_> {
                 let status = local_status.or(remote_status).unwrap_or(Status::UNDEFINED);
                 let refusal = decision(AddressStatus::Failed, &why.text, status);
                 self.postpone(Failure::Refusal, &refusal, address, &error, period)
-                    .unwrap_or(refusal)
+                    .unwrap_or_else(|| self.failure_after(refusal))
             }
             RecipientResult::Unread(text) => {
                 // We could not read our own copy of the message. That says nothing about the
@@ -279,6 +279,17 @@ impl AttemptContext<'_> {
                     .unwrap_or_else(|| expired(overdue, remote_status))
             }
         })
+    }
+
+    /// Describes a refusal that is not postponed. The option `soft_bounce` makes every refusal
+    /// temporary, so the address has failed only because its retries have ended.
+    fn failure_after(&self, refusal: RetryDecision) -> RetryDecision {
+        // The event for a suppressed address is chosen by this status.
+        if !self.routing.options().soft_bounce || refusal.status == Status::SUPPRESSED {
+            return refusal;
+        }
+        let status = refusal.status.in_class(4);
+        expired(RetryDecision { status, ..refusal }, Some(status))
     }
 
     /// Returns the grace period of a change that has shortened the retry rule of an overdue address.

@@ -91,6 +91,7 @@ impl AttemptContext<'_> {
         };
 
         let suppresses = kind == EventKind::Bounced
+            && result.status.is_permanent()
             && !address.has_sibling_addresses
             && AddrSpec::new(to).is_same(&address.rcpt.address)
             && result.reply.as_deref().is_some_and(|reply| {

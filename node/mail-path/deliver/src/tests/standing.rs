@@ -229,6 +229,11 @@ async fn soft_bounce_in_the_policy_lets_mail_and_bounces_expire_on_time() {
             setting.later(if sender.is_empty() { kept } else { LIFETIME });
             setting.until("expired", || setting.queue.is_empty()).await;
             assert_eq!(server.complete().len(), reports, "{refusal}");
+            for report in server.complete() {
+                let text = String::from_utf8_lossy(&report.data);
+                let status = format!("Status: 4{}", &refusal[5..9]);
+                assert!(text.contains(&status) && text.contains("retry timeout"), "{text}");
+            }
         }
     }
 }
