@@ -6,7 +6,9 @@
 //! copies. A list with `errors-to` starts afresh: its owner gets the reports, and they name the
 //! members. Throughout, `number` is the index of a recipient in the queued message.
 
-use ppsw_base::Recipient;
+use std::collections::{BTreeMap, HashSet};
+
+use ppsw_base::{Expansion, Recipient};
 use ppsw_client::envelope::Rcpt;
 use ppsw_mail::{
     AddrSpec,
@@ -15,7 +17,7 @@ use ppsw_mail::{
         orcpt,
     },
 };
-use ppsw_policy::route::Target;
+use ppsw_policy::route::{RouteResult, Target};
 use ppsw_spool::queue::QueuedMessage;
 
 use crate::traits::Routing;
@@ -161,12 +163,16 @@ fn shares_given_address(message: &QueuedMessage, number: u32) -> bool {
 enum TargetRank {
     Unchanged,
     Redirected,
+    /// Its members inherit no requests, so it is reported by [`recipients_at_lists`].
+    List,
     Copied,
 }
 
 impl TargetRank {
     const fn of(target: &Target) -> Self {
-        if is_unchanged(target) {
+        if matches!(target.result, RouteResult::Expand(_)) && target.errors_to.is_some() {
+            Self::List
+        } else if is_unchanged(target) {
             Self::Unchanged
         } else if target.copy.is_none() {
             Self::Redirected
@@ -192,6 +198,25 @@ pub(crate) fn target_for_success_report(
         && targets.iter().any(|it| !it.is_blind && it.address != chosen.address);
     let is_expanded = has_others || message.expansion_of(number).is_some();
     Some((index, SuccessRecipient { recipient: number, is_expanded }))
+}
+
+/// Returns the unfinished recipients who have asked for a report of success, and have so far led
+/// only to recorded lists with `errors-to`, apart from copies. No member stands for them, because
+/// the arrival at a list is the delivery (RFC 3461 §5.2.7.1).
+pub(crate) fn recipients_at_lists(message: &QueuedMessage) -> Vec<u32> {
+    let mut lists = BTreeMap::<u32, HashSet<String>>::new();
+    for list in message.expansions.iter().filter(|list| list.errors_to.is_some()) {
+        if asks(notify_of(message, list.recipient), Event::Success) {
+            lists.entry(list.recipient).or_default().insert(Expansion::key(&list.address));
+        }
+    }
+    lists.retain(|number, keys| {
+        message.recipients.get(*number as usize).is_some_and(|entry| {
+            let mut done = entry.done.iter();
+            entry.is_open() && done.all(|key| keys.contains(key) || Target::is_key_of_copy(key))
+        })
+    });
+    lists.into_keys().collect()
 }
 
 /// The facts that decide what the next hop may report about a recipient.

@@ -78,7 +78,7 @@ impl PartialOutcomes<'_> {
                 other_host_replies: sent.other_host_replies.clone(),
                 ..AddressResult::from_decision(address.clone(), decision)
             };
-            if attempt_context.reports(std::slice::from_ref(&result)).is_empty() {
+            if !attempt_context.needs_report(&result) {
                 unrecorded.push((index, result));
             }
         }

@@ -93,7 +93,7 @@ impl Progress {
     /// Adds results, and starts the time of gathering for their kinds if it is not running yet.
     fn add(&mut self, attempted: &AttemptContext<'_>, results: Vec<AddressResult>, now: Instant) {
         for result in &results {
-            let is_reported = needs_report(attempted, result);
+            let is_reported = attempted.needs_report(result);
             let since = if is_reported {
                 &mut self.first_needing_report_at
             } else {
@@ -122,7 +122,7 @@ impl Progress {
     ) -> Vec<AddressResult> {
         let first_plain_at = self.first_plain_at.take();
         let taken =
-            self.unrecorded.extract_if(.., |it| includes_reports || !needs_report(attempted, it));
+            self.unrecorded.extract_if(.., |it| includes_reports || !attempted.needs_report(it));
         let taken = taken.collect();
         // Whatever is left needs a report, and must have a deadline. A result that was plain when
         // it was added may need a delay warning by now. If no other result has started the time for
@@ -153,10 +153,6 @@ impl Progress {
             () = stop.cancelled(), if report_deadline.is_some() => {}
         }
     }
-}
-
-fn needs_report(attempted: &AttemptContext<'_>, result: &AddressResult) -> bool {
-    !attempted.reports(std::slice::from_ref(result)).is_empty()
 }
 
 /// Spaces the partial outcomes of a round. Each costs time in proportion to the message's

@@ -152,7 +152,7 @@ pub(crate) fn add_warnings_and_expiries(
         {
             let RetryDecision { verdict, text, status, .. } = decision;
             result = AddressResult { verdict, text, status, ..result };
-        } else if attempted.reports(std::slice::from_ref(&result)).is_empty() {
+        } else if !attempted.needs_report(&result) {
             continue;
         }
         result.obstacle =

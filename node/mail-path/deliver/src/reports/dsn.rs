@@ -28,13 +28,16 @@ use ppsw_mail::{
         fields, header_and_body,
     },
 };
-use ppsw_policy::{AddressForm, Options, retry::DeliveryError};
+use ppsw_policy::{AddressForm, Options, retry::DeliveryError, route::Target};
 use ppsw_sign_and_verify::provenance::is_returned;
 use ppsw_spool::queue::{AddressStatus, AttemptOutcome, Created, QueuedMessage};
 
-use super::own_mail::{form_in, rewrite_recipients};
+use super::{
+    own_mail::{form_in, rewrite_recipients},
+    waiting::stored_address,
+};
 use crate::attempt::{
-    dsn_options::{ReportedName, notify_of, reported_name, sender_for},
+    dsn_options::{ReportedName, notify_of, recipients_at_lists, reported_name, sender_for},
     result::{AddressResult, AttemptContext},
 };
 use crate::traits::Routing;
@@ -48,6 +51,9 @@ pub(crate) struct RequestedReport {
     /// For each of `recipients`, its index in the message and the key of its address in the
     /// outcome.
     keys: Vec<(u32, String)>,
+    /// Set for the success of a recipient that has led to a list. No result belongs to this report,
+    /// so it goes into the outcome that finishes the recipient.
+    list_recipient: Option<u32>,
 }
 
 impl RequestedReport {
@@ -144,9 +150,14 @@ impl ReportCollector<'_> {
         if !self.reported_aliases.insert(EntryKey { kind, to: to.to_owned(), identity }) {
             return;
         }
-        let requested = self.reports.entry((kind, to.to_owned())).or_insert_with(|| {
-            RequestedReport { kind, to: to.to_owned(), recipients: Vec::new(), keys: Vec::new() }
-        });
+        let requested =
+            self.reports.entry((kind, to.to_owned())).or_insert_with(|| RequestedReport {
+                kind,
+                to: to.to_owned(),
+                recipients: Vec::new(),
+                keys: Vec::new(),
+                list_recipient: None,
+            });
         requested.recipients.push(describe_recipient(kind, name, result, self.routing));
         requested.keys.push((number, result.address.key.clone()));
     }
@@ -157,6 +168,12 @@ impl ReportCollector<'_> {
 fn as_first_received(content: &[u8]) -> &[u8] {
     let stamp = fields(header_and_body(content).0).find(|it| it.value_of(STAMP_FIELD).is_some());
     &content[stamp.map_or(0, |field| field.range.start)..]
+}
+
+/// Whether an outcome finishes a recipient without a result for any address but those of copies.
+fn finishes_by_itself(outcome: &AttemptOutcome, number: u32) -> bool {
+    let mut results = outcome.results.iter().filter(|result| result.recipient == number);
+    outcome.finished.contains(&number) && results.all(|it| Target::is_key_of_copy(&it.address))
 }
 
 /// Returns the report for a recipient who has asked to hear of success, if it is ours to send.
@@ -233,6 +250,32 @@ impl AttemptContext<'_> {
         if self.is_bounce() {
             return Vec::new();
         }
+        let mut reports = self.reports_about(results);
+        let at_lists = recipients_at_lists(self.message);
+        reports.extend(at_lists.into_iter().map(|number| self.success_at_list(number)));
+        reports
+    }
+
+    /// Whether somebody has asked for a report about this result.
+    pub(crate) fn needs_report(&self, result: &AddressResult) -> bool {
+        !self.is_bounce() && !self.reports_about(std::slice::from_ref(result)).is_empty()
+    }
+
+    fn success_at_list(&self, number: u32) -> RequestedReport {
+        let kind = Kind::Expanded;
+        let address = stored_address(self.message, number, "");
+        let result = AddressResult::without_host(address, AddressStatus::Delivered, String::new());
+        let name = reported_name(self.message, number);
+        RequestedReport {
+            kind,
+            to: self.message.envelope.sender.clone(),
+            recipients: vec![describe_recipient(kind, name, &result, self.routing)],
+            keys: Vec::new(),
+            list_recipient: Some(number),
+        }
+    }
+
+    fn reports_about(&self, results: &[AddressResult]) -> Vec<RequestedReport> {
         let message = self.message;
         let is_warning_due =
             !message.warned && self.known_age() >= self.routing.options().delay_warning;
@@ -248,12 +291,16 @@ impl AttemptContext<'_> {
         };
         for result in results {
             let address = &result.address;
-            if address.return_path.is_empty() || address.is_blind {
-                // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
+            if address.is_blind {
+                // A report would reveal the copy.
                 continue;
             }
 
             collector.add_successes(message, result);
+            if address.return_path.is_empty() {
+                // Nobody wants to hear of problems after `errors-to=""`.
+                continue;
+            }
             match (&result.verdict, delayed) {
                 (AddressStatus::Failed, _) => collector.add_problem(Kind::Failed, message, result),
                 (AddressStatus::Deferred { .. }, Some(delayed)) => {
@@ -287,6 +334,9 @@ impl AttemptContext<'_> {
         new_id: &dyn Fn() -> Option<MessageId>,
     ) -> Result<(), NoMessageId> {
         for report in requested {
+            if report.list_recipient.is_some_and(|number| !finishes_by_itself(outcome, number)) {
+                continue;
+            }
             if report.is_warning() {
                 // This is set even if no warning is sent, so that the decision is made only once.
                 outcome.warned = true;
@@ -308,7 +358,7 @@ impl AttemptContext<'_> {
         original: &ReturnedMessage,
         new_id: &dyn Fn() -> Option<MessageId>,
     ) -> Result<(), NoMessageId> {
-        let RequestedReport { kind, to, recipients, keys } = requested;
+        let RequestedReport { kind, to, recipients, keys, .. } = requested;
         let options = self.routing.options();
         let envelope = &self.message.envelope;
         // Only the sender can be forged. Any other addressee comes from our own policy.

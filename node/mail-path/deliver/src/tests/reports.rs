@@ -287,3 +287,57 @@ async fn recipient_that_a_rule_has_added_does_not_learn_of_another() {
     assert_eq!(rcpts.len(), 2);
     assert!(rcpts.iter().all(|rcpt| !rcpt.contains("ORCPT")), "{rcpts:?}");
 }
+
+/// Sends a message to `to@own.example` that asks for a report of success, and returns the reports.
+async fn success_reports(mut table: Table, sender: &str, targets: Vec<Target>) -> Vec<String> {
+    table.routes.insert("to@own.example".into(), targets);
+    let setting = Setting::new(table);
+    let address = "to@own.example".into();
+    let envelope = Envelope {
+        sender: sender.into(),
+        recipients: vec![Recipient { address, notify: "SUCCESS".into(), ..<_>::default() }],
+        received: setting.clock_now(),
+        ..Envelope::default()
+    };
+    let id = setting.put_envelope(1, envelope);
+    setting.until("the delivery", || setting.queue.get(id).is_none()).await;
+    let outcomes = setting.outcomes().into_iter().filter(|outcome| outcome.message == id);
+    let reports = outcomes.flat_map(|outcome| outcome.creates);
+    reports.map(|it| String::from_utf8_lossy(it.content().unwrap()).into_owned()).collect()
+}
+
+#[tokio::test]
+async fn errors_to_leaves_the_sender_one_report_of_success() {
+    let server = Server::start(Script::default()).await;
+    let there = destination(&[&server], Protocol::Smtp);
+    let own = deliver_to("to@own.example", &there);
+    let members = vec![member("relayed", 0), member("relayed", 1)];
+    let list = Target {
+        errors_to: Some("owner@own.example".into()),
+        ..target("to@own.example", RouteResult::Expand(members))
+    };
+    let blind = Target { copy: Some("tap".into()), is_blind: true, ..deliver_to("t@y", &there) };
+    for (targets, action) in [
+        (vec![Target { errors_to: Some(String::new()), ..own.clone() }], "relayed"),
+        (vec![list.clone()], "expanded"),
+        (vec![blind, list.clone()], "expanded"),
+        (vec![list, own], "relayed"),
+    ] {
+        let reports = success_reports(table(&server, &server), SENDER, targets).await;
+        let status = format!("Final-Recipient: rfc822; to@own.example\r\nAction: {action}\r\n");
+        assert!(matches!(&reports[..], [it] if it.contains(&status)), "{action}: {reports:?}");
+        assert!(!reports[0].contains("secret"), "{reports:?}");
+    }
+}
+
+#[tokio::test]
+async fn store_that_gets_no_sender_does_not_take_over_the_report() {
+    let server = Server::start(Script { ehlo: "250-here\r\n250 DSN", ..Script::default() }).await;
+    let mut store = destination(&[&server], Protocol::Smtp);
+    store.client.downgrades_utf8 = Some(true);
+    for (sender, count) in [("pelé@x.example", 1), ("s@bücher.example", 0), (SENDER, 0)] {
+        let targets = vec![deliver_to("to@own.example", &store)];
+        let reports = success_reports(Table::default(), sender, targets).await;
+        assert_eq!(reports.len(), count, "{sender}");
+    }
+}

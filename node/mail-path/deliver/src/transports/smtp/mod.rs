@@ -43,7 +43,7 @@ use ppsw_healing::{
     paths::Path,
 };
 use ppsw_mail::{
-    AddrSpec,
+    AddrSpec, ascii_address,
     message::{
         Status,
         bounce::{Event, asks},
@@ -624,7 +624,10 @@ impl Transmitter {
         session: Session,
         outcome: transaction::TransactionOutcome,
     ) -> HostReplies {
-        let sends_dsn = session.extensions.dsn;
+        // A store gets the null sender in place of one that it cannot read, and so reports nothing.
+        let has_sender =
+            session.extensions.smtputf8 || ascii_address(&transmission.mail.sender).is_some();
+        let sends_dsn = session.extensions.dsn && has_sender;
         let encryption = session.encryption.clone();
         let announced_max = session.extensions.limits.messages.unwrap_or(u32::MAX);
         let transactions_max =
