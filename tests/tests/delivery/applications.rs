@@ -175,13 +175,20 @@ fn application_hears_of_each_recipient_and_stops_writing_to_dead_ones() {
     let mx = site.cluster.node(1).mx;
     let bounce = report(
         "delivery-status",
-        "\nFinal-Recipient: rfc822; b@example.net\nAction: failed\nStatus: 5.1.1",
+        "\nFinal-Recipient: rfc822; Good@store.example.org\nAction: failed\nStatus: 5.1.1",
         "",
     );
     let forged = copy.sender.replacen("-0-", "-1-", 1);
     assert!(send_message(mx, "", &[&forged], bounce.as_bytes()).is_err());
     send_message(mx, "", &[&copy.sender], bounce.as_bytes()).unwrap();
     assert_eq!(site.webhook.event("email.bounced", good)["email_id"], id);
+
+    // The failure of another mailbox says nothing about the other members of an alias.
+    let team = "team@example.org";
+    site.send(1, "", &letter(team));
+    let of_member = bounce.replace("Good@", "member@");
+    send_message(mx, "", &[&site.copy(team).sender], of_member.as_bytes()).unwrap();
+    site.webhook.event("email.bounced", team);
 
     let annoyed = "annoyed@example.org";
     site.send(1, "", &letter(annoyed));

@@ -83,6 +83,8 @@ pub struct ReportedFailure {
     pub status: Option<Status>,
     /// The reply of the server that has refused the message, or empty.
     pub reply: String,
+    /// The address that has failed, if the report has a field for it. It may lie behind an alias.
+    pub final_recipient: Option<String>,
 }
 
 /// Checks if an address is one from which mail servers send their reports.
@@ -125,7 +127,7 @@ pub fn reported_failure(content: &[u8]) -> Option<ReportedFailure> {
     // qmail gives its own reasons without a reply code, as in `No mailbox here. (#5.1.1)`.
     let own_reason = || lines.iter().find(|line| line.contains("(#")).map(|it| (*it).to_owned());
     let reply = quoted_reply(&lines).or_else(own_reason).unwrap_or_default();
-    Some(ReportedFailure { status: Status::find(&reply), reply })
+    Some(ReportedFailure { status: Status::find(&reply), reply, final_recipient: None })
 }
 
 /// Reads a message as a delivery status notification, or else as free text.
@@ -157,7 +159,6 @@ fn read_status_report(header: &[u8], body: &[u8]) -> Vec<ReportedRecipient> {
 fn reported_recipient(group: &str) -> Option<ReportedRecipient> {
     let recipient =
         field(group, "Original-Recipient").or_else(|| field(group, "Final-Recipient"))?;
-    let address = recipient.rsplit_once(';').map_or(recipient, |(_, address)| address);
 
     // Many reports have a general status, and the precise one in the reply.
     let reply = field(group, "Diagnostic-Code").unwrap_or_default();
@@ -167,8 +168,15 @@ fn reported_recipient(group: &str) -> Option<ReportedRecipient> {
     // A server that gives up after temporary failures reports `failed` with a status of class 4.
     let has_failed =
         first_word(group, "Action").is_some_and(|action| action.eq_ignore_ascii_case("failed"));
-    let failure = has_failed.then(|| ReportedFailure { status, reply: reply.to_owned() });
-    Some(ReportedRecipient { address: normalise(address), failure })
+    let final_recipient = field(group, "Final-Recipient").map(typed_address);
+    let failure =
+        has_failed.then(|| ReportedFailure { status, reply: reply.to_owned(), final_recipient });
+    Some(ReportedRecipient { address: typed_address(recipient), failure })
+}
+
+/// Returns the address in a value such as `rfc822; anna@example.org`.
+fn typed_address(value: &str) -> String {
+    normalise(value.rsplit_once(';').map_or(value, |(_, address)| address))
 }
 
 fn field<'a>(group: &'a str, name: &str) -> Option<&'a str> {

@@ -166,20 +166,26 @@ impl Applications {
             from: history.sender.clone(),
             ..Submission::default()
         };
+        let recipient = history.recipients.get(copy.recipient as usize)?;
         let mut event = Event {
             kind: EventKind::Complained,
             submission: &submission,
             message_id: &history.message_id,
             received,
-            to: &history.recipients.get(copy.recipient as usize)?.given,
+            to: &recipient.given,
             text: String::new(),
             reply: None,
             // One member must not stop the mail for all others.
             suppresses: !copy.is_for_group,
         };
-        if let Some(ReportedFailure { status, reply }) = failure {
+        if let Some(ReportedFailure { status, reply, final_recipient }) = failure {
             event.kind = EventKind::Bounced;
             event.suppresses &= names_dead_mailbox(status, &reply);
+            // Another mailbox may be just one member of an alias at the other site. Another domain
+            // is usually that of its store.
+            let mut ours = recipient.led_to.keys().chain([&recipient.given, &recipient.address]);
+            event.suppresses &=
+                final_recipient.is_none_or(|failed| ours.any(|it| has_local_part_of(it, &failed)));
             let status = status.map(|status| format!(" (status {status})")).unwrap_or_default();
             event.text =
                 format!("A server has accepted the message, and returned it later{status}.");
@@ -230,6 +236,11 @@ impl Applications {
             Err(why) => retry_soon(message, self.now(), why).into(),
         }
     }
+}
+
+fn has_local_part_of(address: &str, other: &str) -> bool {
+    let [one, other] = [address, other].map(|it| AddrSpec::new(it).key());
+    AddrSpec::new(&one).local() == AddrSpec::new(&other).local()
 }
 
 /// Removes the type with which a `Diagnostic-Code` begins, such as `smtp;`.
