@@ -14,6 +14,7 @@ mod comparison;
 mod crashes;
 mod dane;
 mod dmarc_reports;
+mod dns_faults;
 mod dsn;
 mod from_exim;
 mod from_postfix;

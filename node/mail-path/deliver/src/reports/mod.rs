@@ -8,5 +8,6 @@ pub mod events;
 pub(crate) mod incoming;
 pub mod lost_bounces;
 pub mod own_mail;
+mod postponed;
 pub mod tls;
 pub(crate) mod waiting;

@@ -13,8 +13,14 @@ use futures::{StreamExt as _, stream};
 use ppsw_base::Clock;
 use ppsw_interface::Cluster;
 use ppsw_mail::AddrSpec;
-use ppsw_policy::{AddressForm, Configuration, dns::Dns};
-use ppsw_sender_auth::dmarc::{self, Published};
+use ppsw_policy::{
+    AddressForm, Configuration,
+    dns::{Dns, DnsError},
+};
+use ppsw_sender_auth::{
+    LookupError,
+    dmarc::{self, Published},
+};
 use ppsw_sign_and_verify::verify::{Records, Row};
 use ppsw_soft_state::{
     daily::{self, DailyCounts, Subject},
@@ -23,7 +29,11 @@ use ppsw_soft_state::{
 use report::{Record, Report};
 use tokio::sync::watch;
 
-use super::{attachment::is_plain, own_mail::OwnMail};
+use super::{
+    attachment::is_plain,
+    own_mail::OwnMail,
+    postponed::{Postponed, Unsent},
+};
 
 /// Addresses to which one domain may want its reports.
 const DESTINATIONS_MAX: usize = 5;
@@ -45,65 +55,85 @@ impl DmarcReporter {
     /// Sends the reports about each finished day. Never returns.
     pub async fn run(self) {
         let mut job = OnLeader::every(daily::SETTLED, || self.cluster.leads_control());
+        let mut postponed = Postponed::default();
         loop {
             job.turn().await;
             let finished = self.results.finished(daily::today(self.clock.now()));
             let from = self.configuration.borrow().options().dmarc_report_sender.clone();
-            for day_counts in finished.chunk_by(|(a, _), (b, _)| a.day == b.day) {
+            let mut due = postponed.take_due();
+            due.extend(finished.chunk_by(|(a, _), (b, _)| a.day == b.day).map(Unsent::new));
+            for unsent in &due {
                 if let Some(from) = &from {
-                    self.report_day(from, day_counts).await;
+                    self.report_day(from, unsent, &mut postponed).await;
                 }
-                self.results.forget(day_counts[0].0.day);
+                self.results.forget(unsent.counts[0].0.day);
             }
         }
     }
 
     /// Sends one report for each DMARC record, which covers the subdomains that inherit it.
-    async fn report_day(&self, from: &str, counts: &[(Subject, u32)]) {
+    async fn report_day(&self, from: &str, unsent: &Unsent, postponed: &mut Postponed) {
+        let counts = &unsent.counts;
         let mut lookups = Vec::new();
         for author_counts in counts.chunk_by(|(a, _), (b, _)| a.domain == b.domain) {
-            lookups.push(self.policy_and_records(author_counts));
+            lookups
+                .push(async move { (author_counts, self.policy_and_records(author_counts).await) });
         }
         let found: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).collect().await;
 
         // Group the authors by the domain that publishes their policy.
-        let mut reports: BTreeMap<String, Report<'_>> = BTreeMap::new();
-        for (published, records) in found.into_iter().flatten() {
-            let domain = published.domain.clone();
-            let report = reports.entry(domain).or_insert_with(|| Report {
-                from,
-                day: counts[0].0.day,
-                published,
-                records: Vec::new(),
+        let mut reports: BTreeMap<String, (Report<'_>, Vec<(Subject, u32)>)> = BTreeMap::new();
+        let mut unresolved = Vec::new();
+        for (author_counts, lookup) in found {
+            let (published, records) = match lookup {
+                Ok(Some(found)) => found,
+                Ok(None) => continue,
+                Err(error) => {
+                    let author = &author_counts[0].0.domain;
+                    tracing::debug!(author, %error, "cannot look up where to send a DMARC report");
+                    unresolved.extend_from_slice(author_counts);
+                    continue;
+                }
+            };
+            let (report, covered) = reports.entry(published.domain.clone()).or_insert_with(|| {
+                (Report { from, day: counts[0].0.day, published, records: Vec::new() }, Vec::new())
             });
             report.records.extend(records);
+            covered.extend_from_slice(author_counts);
         }
+        postponed.add(unsent.rest(&unresolved, None));
 
-        for (domain, report) in reports {
-            self.send_report(&domain, &report).await;
+        for (domain, (report, covered)) in reports {
+            let uris = report.published.report_to.iter().take(DESTINATIONS_MAX);
+            for uri in uris.filter(|uri| unsent.is_for(uri)) {
+                if let Err(why) = self.send_report(&domain, &report, uri).await {
+                    tracing::info!(domain, uri, why, "cannot send a DMARC report");
+                    postponed.add(unsent.rest(&covered, Some(uri)));
+                }
+            }
         }
     }
 
-    /// Sends a report to the addresses in the DMARC record of `domain`.
-    async fn send_report(&self, domain: &str, report: &Report<'_>) {
-        for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
-            let Some(to) = self.authorised_report_address(domain, uri).await else { continue };
-            let sent =
-                self.mail.send(AddressForm::Original, |id, now| report.to_message(to, id, now));
-            if let Err(why) = sent.await {
-                tracing::warn!(domain, to, why, "cannot send a DMARC report");
-            }
-        }
+    /// Sends a report to one URI in the DMARC record of `domain`, if that may get it.
+    async fn send_report(
+        &self,
+        domain: &str,
+        report: &Report<'_>,
+        uri: &str,
+    ) -> Result<(), String> {
+        let Some(to) = self.authorised_report_address(domain, uri).await? else { return Ok(()) };
+        self.mail.send(AddressForm::Original, |id, now| report.to_message(to, id, now)).await?;
+        Ok(())
     }
 
     /// Returns the policy of one author domain and the records for its report, if it wants reports.
     async fn policy_and_records(
         &self,
         counts: &[(Subject, u32)],
-    ) -> Option<(Published, Vec<Record>)> {
-        let (first, _) = counts.first()?;
+    ) -> Result<Option<(Published, Vec<Record>)>, LookupError> {
+        let Some((first, _)) = counts.first() else { return Ok(None) };
         let author = &first.domain;
-        let published = self.policy_wanting_reports(author).await?;
+        let Some(published) = self.policy_wanting_reports(author).await? else { return Ok(None) };
         let mut records = Vec::new();
         for (subject, count) in counts {
             let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };
@@ -116,27 +146,18 @@ impl DmarcReporter {
             let author = author.clone();
             records.push(Record { source, author, count: *count, passes_spf, passes_dkim, row });
         }
-        Some((published, records))
+        Ok(Some((published, records)))
     }
 
     /// Looks up the DMARC policy of an author domain, and returns it if it asks for reports.
-    async fn policy_wanting_reports(&self, author: &str) -> Option<Published> {
+    async fn policy_wanting_reports(&self, author: &str) -> Result<Option<Published>, LookupError> {
         let dns = Records(&*self.dns);
         // The domain appears in the header of the report.
         if !author.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
-            return None;
+            return Ok(None);
         }
-        let published = match dmarc::published(&dns, author).await {
-            Ok(published) => published?,
-            Err(error) => {
-                tracing::info!(author, %error, "cannot look up where to send a DMARC report");
-                return None;
-            }
-        };
-        if published.report_to.is_empty() {
-            return None;
-        }
-        Some(published)
+        let published = dmarc::published(&dns, author).await?;
+        Ok(published.filter(|published| !published.report_to.is_empty()))
     }
 
     /// Whether an SPF or DKIM check of a [`Row`] counts for DMARC: it must have passed, with a
@@ -148,26 +169,30 @@ impl DmarcReporter {
     }
 
     /// Returns the address in a URI. Another organisation must have agreed to get the reports about
-    /// a domain (RFC 9990 §4), or anybody could have them sent to a victim.
-    async fn authorised_report_address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
-        let (scheme, rest) = uri.split_once(':')?;
+    /// a domain (RFC 9990 §4), or anybody could have them sent to a victim. An error means that the DNS
+    /// has left this open.
+    async fn authorised_report_address<'a>(
+        &self,
+        domain: &str,
+        uri: &'a str,
+    ) -> Result<Option<&'a str>, String> {
+        let Some((scheme, rest)) = uri.split_once(':') else { return Ok(None) };
         // A size limit (`!10m`) or a query may follow the address.
-        let address = rest.split(['!', '?']).next()?;
+        let address = rest.split(['!', '?']).next().unwrap_or_default();
         if !scheme.eq_ignore_ascii_case("mailto") || !is_plain(address) {
-            return None;
+            return Ok(None);
         }
 
         let receiver = AddrSpec::new(address).domain().to_ascii_lowercase();
         // Relaxed (not strict) alignment means the same organisation, which needs no consent.
-        if dmarc::is_aligned(&Records(&*self.dns), domain, &receiver, false).await == Ok(true) {
-            return Some(address);
+        let is_aligned = dmarc::is_aligned(&Records(&*self.dns), domain, &receiver, false).await;
+        if is_aligned == Ok(true) {
+            return Ok(Some(address));
         }
-        let consent_records =
-            self.dns.texts(&format!("{domain}._report._dmarc.{receiver}")).await.ok()?;
-        if consent_records.iter().any(|text| text.starts_with("v=DMARC1")) {
-            Some(address)
-        } else {
-            None
+        match self.dns.texts(&format!("{domain}._report._dmarc.{receiver}")).await {
+            Ok(texts) if texts.iter().any(|text| text.starts_with("v=DMARC1")) => Ok(Some(address)),
+            Err(error @ DnsError::Temporary(_)) => Err(error.to_string()),
+            _ => is_aligned.map(|_| None).map_err(|error| error.to_string()),
         }
     }
 }

@@ -11,7 +11,10 @@ use ppsw_client::{
     sts::{self, StsPolicies},
 };
 use ppsw_interface::Cluster;
-use ppsw_policy::{AddressForm, Configuration, dns::Dns};
+use ppsw_policy::{
+    AddressForm, Configuration,
+    dns::{Dns, DnsError},
+};
 use ppsw_soft_state::{daily, leader::OnLeader};
 use tokio::sync::watch;
 
@@ -19,7 +22,11 @@ use super::{
     Subject, TlsResultType, TlsSessions,
     report::{Policy, Report, report_addresses},
 };
-use crate::reports::{attachment::is_plain, own_mail::OwnMail};
+use crate::reports::{
+    attachment::is_plain,
+    own_mail::OwnMail,
+    postponed::{Postponed, Unsent},
+};
 
 /// Places to which one domain may want its reports.
 const DESTINATIONS_MAX: usize = 5;
@@ -49,31 +56,40 @@ impl Reporter {
     /// Sends the reports about each finished day. Never returns.
     pub async fn run(&self) {
         let mut job = OnLeader::every(daily::SETTLED, || self.cluster.leads_control());
+        let mut postponed = Postponed::default();
         loop {
             job.turn().await;
             let finished = self.sessions.finished(daily::today(self.clock.now()));
-            let Some(last_day) = finished.last().map(|(subject, _)| subject.day) else { continue };
+            let mut due = postponed.take_due();
+            due.extend(finished.chunk_by(is_same_report).map(Unsent::new));
             let from = self.configuration.borrow().options().tls_report_sender.clone();
             if let Some(from) = from {
-                for sessions in finished.chunk_by(is_same_report) {
-                    self.send_report(&from, sessions).await;
+                for unsent in &due {
+                    self.send_report(&from, unsent, &mut postponed).await;
                 }
             }
-            self.sessions.forget(last_day);
+            if let Some((last, _)) = finished.last() {
+                self.sessions.forget(last.day);
+            }
         }
     }
 
     /// Reports about one domain and one day, if the domain wants that.
-    async fn send_report(&self, from: &str, sessions: &[(Subject, u32)]) {
+    async fn send_report(&self, from: &str, unsent: &Unsent, postponed: &mut Postponed) {
+        let sessions = &unsent.counts;
         let Some((Subject { day, domain, .. }, _)) = sessions.first() else { return };
-        let records = self.dns.texts(&format!("_smtp._tls.{domain}")).await.unwrap_or_default();
+        let records = match self.dns.texts(&format!("_smtp._tls.{domain}")).await {
+            Ok(records) => records,
+            Err(DnsError::NoName | DnsError::NoRecord) => return,
+            Err(DnsError::Temporary(_)) => return postponed.add(unsent.rest(sessions, None)),
+        };
         let destinations = report_addresses(&records);
         if destinations.is_empty() {
             return;
         }
 
         let published = self.sts.published(domain).await;
-        let mut sessions = sessions.to_vec();
+        let mut sessions = sessions.clone();
         if let Some(policy) = &published {
             fail_unlisted_hosts(&mut sessions, policy);
         }
@@ -85,9 +101,10 @@ impl Reporter {
         });
         let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
 
-        for to in destinations.iter().take(DESTINATIONS_MAX) {
+        for to in destinations.iter().take(DESTINATIONS_MAX).filter(|to| unsent.is_for(to)) {
             if let Err(why) = self.send_to(to, &report).await {
                 tracing::info!(domain, to, why, "cannot send a TLS report");
+                postponed.add(unsent.rest(&unsent.counts, Some(to)));
             }
         }
     }
