@@ -22,8 +22,10 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-/// Default of `PPSWD_LOG`.
-const DEFAULT_LEVELS: &str = "info,openraft=warn,h2=warn,hickory_server=warn";
+/// Default of `PPSWD_LOG`. The DNS client warns of each datagram that it ignores, such as a refusal
+/// that omits the question.
+const DEFAULT_LEVELS: &str =
+    "info,openraft=warn,h2=warn,hickory_server=warn,hickory_net::udp=error";
 
 /// Pairs of a module path up to version 0.5.0 and its path in 0.6.0.
 const MOVED_IN_0_6: [(&str, &str); 12] = [

@@ -4,6 +4,7 @@ use std::{
     fs,
     net::UdpSocket,
     os::unix::fs::FileExt as _,
+    path::PathBuf,
     sync::{Arc, Mutex},
     thread,
     time::Duration,
@@ -28,7 +29,11 @@ struct Resolver {
     failed: Vec<&'static str>,
 }
 
-fn put_resolver_before(cluster: &mut Cluster) -> Arc<Mutex<Resolver>> {
+/// Restarts node 1 with a [`Resolver`], and with these environment variables.
+fn put_resolver_before(
+    cluster: &mut Cluster,
+    environment: &[(&'static str, PathBuf)],
+) -> Arc<Mutex<Resolver>> {
     let server = cluster.file.dns;
     let socket = UdpSocket::bind((server.ip(), 0)).unwrap();
     let path = cluster.node_dir(1).join("ppswd.toml");
@@ -66,7 +71,7 @@ fn put_resolver_before(cluster: &mut Cluster) -> Arc<Mutex<Resolver>> {
         }
     });
     cluster.terminate(1);
-    cluster.restart(1);
+    cluster.restart_with(1, environment);
     cluster.wait_ready(1);
     resolver
 }
@@ -80,7 +85,7 @@ shop MX 10 sink
 
 #[test]
 fn daily_reports_are_sent_when_the_dns_works_again() {
-    // All clocks can leap by a day, twice (tests/shim/fast_time.c).
+    // The node's clocks can leap by a day, twice (tests/shim/fast_time.c).
     let dir = tempfile::tempdir().unwrap();
     let [library, leaps] = ["fast_time.so", "leaps"].map(|name| dir.path().join(name));
     preload::compile("fast_time.c", &library);
@@ -90,9 +95,8 @@ fn daily_reports_are_sent_when_the_dns_works_again() {
         let file = fs::File::options().write(true).open(&leaps).unwrap();
         file.write_all_at(&count.to_ne_bytes(), 8).unwrap();
     };
-    let clock = [("LD_PRELOAD", &library), ("PPSW_TIME_LEAPS", &leaps)]
-        .map(|(name, path)| (name, path.display().to_string()));
-    let mut cluster = Cluster::start_under(&["--nodes", "1"], &clock);
+    let clock = [("LD_PRELOAD", library), ("PPSW_TIME_LEAPS", leaps.clone())];
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let policy = cluster.dir().join("config/policy.kdl");
     let text = fs::read_to_string(&policy).unwrap().replace("\"delay\" \"5s\"", "\"delay\" \"0s\"");
     let senders =
@@ -100,7 +104,7 @@ fn daily_reports_are_sent_when_the_dns_works_again() {
     fs::write(&policy, text + &senders.concat()).unwrap();
     cluster.apply_config();
     hops::add_to_zone(&cluster, ZONE, "shop");
-    let resolver = put_resolver_before(&mut cluster);
+    let resolver = put_resolver_before(&mut cluster, &clock);
 
     let (shop, ours) = ("a@shop.example.org", "spqr1@cam.ac.uk");
     let mut client =
@@ -129,4 +133,25 @@ fn daily_reports_are_sent_when_the_dns_works_again() {
     resolver.lock().unwrap().faults.clear();
     leap(2);
     wait_for("the reports", PATIENCE, || (receivers.map(&mut count) == [1, 1]).then_some(()));
+}
+
+#[test]
+fn refusals_do_not_fill_the_journal() {
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    let resolver = put_resolver_before(&mut cluster, &[]);
+    resolver.lock().unwrap().faults.push(("unwanted", REFUSED));
+    let journal = || fs::read_to_string(cluster.process_log(1)).unwrap();
+    let warnings = journal().matches("WARN").count();
+
+    thread::scope(|scope| {
+        for number in 0..10 {
+            let cluster = &cluster;
+            scope.spawn(move || {
+                let (code, trace) = cluster.ctl(&["route", &format!("a@unwanted{number}.example")]);
+                assert!(code != 0 && trace.contains("DNS"), "{trace}");
+            });
+        }
+    });
+    assert!(resolver.lock().unwrap().failed.len() >= 10);
+    assert!(journal().matches("WARN").count() < warnings + 5, "{}", journal());
 }
